@@ -1,12 +1,12 @@
-//! Admin HTTP interface of a node, for operators, scripts and balancers: queries about the cluster, and commands to it.
+//! A node's admin HTTP API, which operators, scripts and load balancers use to query and control the cluster.
 //!
 //! ```text
 //! request ─▶ access (token and role) ─▶ routes ─▶ requirement ─▶ handler (state, other nodes) ─▶ JSON
 //! ```
 //!
-//! `src/docs/reference/admin.md` has the requests and their responses.
+//! `src/docs/reference/admin.md` documents the requests and responses.
 //!
-//! The modules are layers. From the top:
+//! The modules are layered, from top to bottom:
 //!
 //! | module | purpose |
 //! | --- | --- |

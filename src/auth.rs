@@ -57,19 +57,19 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::auth::*;
 
-/// Decides who the clients of a node are, and what they may do.
+/// Decides who a node's clients are, and what they may do.
 #[doc(hidden)]
 pub struct Authenticator {
     pub mode: AuthMode,
-    /// Default rights: for clients without a token, and for each right that a token does not claim.
+    /// Default rights, used for clients without a token and for each right that a token does not claim.
     pub rights: Arc<Rights>,
     /// Name of the claim or field that other users may see. `None` if nothing is published about users.
     pub info: Option<String>,
-    /// Time for which an identity stays valid after it has expired, because clocks differ.
+    /// How long an identity stays valid after it expires, to allow for clock skew.
     leeway: Duration,
 }
 
-/// Method by which a node identifies its clients.
+/// How a node identifies its clients.
 #[doc(hidden)]
 pub enum AuthMode {
     /// Clients are trusted without proof.
@@ -86,24 +86,24 @@ pub struct TokenVerifier {
     rules: ClaimRules,
     /// True if a client without a token is admitted as a guest.
     allows_guests: bool,
-    /// True if pages of every origin may connect.
+    /// True if pages from any origin may connect.
     allows_any_origin: bool,
-    /// Throttles log lines about refused clients, whose developers often see no more than `unauthorized`.
+    /// Throttles log lines about refused clients, whose developers often see nothing but `unauthorized`.
     refusal_log: LogThrottle,
 }
 
-/// A way in which `jwt.keys` has lost keys.
+/// How keys were removed from `jwt.keys`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum KeyRemoval {
-    /// A key was taken out of its file, or deleted with it.
+    /// A key was removed from its file, or the file was deleted.
     FromFile,
-    /// A URL was taken out of the setting.
+    /// A URL was removed from the setting.
     WithUrl,
 }
 
 impl Authenticator {
     /// # Errors
-    /// If a file with keys or another setting cannot be used.
+    /// If a key file or another setting is unusable.
     pub fn open(config: &Config) -> Result<Self, String> {
         let config::Rights { namespaces, rooms, read } = &config.rights;
         let everywhere = || GlobPatterns::new(["*"]);
@@ -114,7 +114,7 @@ impl Authenticator {
         });
         let mode = match config.auth {
             Some(Auth::Open) => AuthMode::Open,
-            // Tokens are the safe default: if the setting `auth` is missing, no client is trusted without proof.
+            // Tokens are the safe default: without the `auth` setting, no client is trusted without proof.
             Some(Auth::Jwt) | None => AuthMode::Tokens(Box::new(TokenVerifier::open(config, rights.clone())?)),
             Some(Auth::Hook) => AuthMode::Hook(Box::new(AuthHookClient::open(config, rights.clone())?)),
         };
@@ -122,25 +122,25 @@ impl Authenticator {
         Ok(Self { mode, rights, info: config.user_info.clone(), leeway })
     }
 
-    /// Identity of a client without a token: one that is trusted without proof, or a guest.
+    /// Returns the identity of a guest, or of a client that is trusted without proof.
     pub fn tokenless_identity(&self, user: User) -> Identity {
         Identity { user, expires: None, rights: self.rights.clone(), key: None, info: None }
     }
 
-    /// Time from `now` until a client is refused, if its token or the backend's response expires at `expires`.
+    /// How long after `now` a client will be refused, given when its token or the backend's response `expires`.
     pub fn time_left(&self, expires: Duration, now: Duration) -> Duration {
         expires.saturating_add(self.leeway).saturating_sub(now)
     }
 
-    /// True if a file of `jwt.keys` has this key.
+    /// True if a file in `jwt.keys` contains this key.
     pub fn has_key(&self, key: ShortKeyFingerprint) -> bool {
         self.keyring().is_some_and(|keys| keys.file_fingerprints().contains(&key))
     }
 
-    /// True if a client has to reconnect, because its token may have been signed with a key that `jwt.keys` has lost.
+    /// True if a client must reconnect because its token may have been signed with a key since removed from `jwt.keys`.
     ///
-    /// `key` is `None` for a key from a URL, and for a client that was inherited from a version that does not record it. The
-    /// `removal` that the caller knows of decides then. Only a client without a token never `expires`.
+    /// `key` is `None` if it came from a URL, or if the client was inherited from a version that does not record it. In
+    /// that case `removal` decides. `expires` is `None` only for a client without a token.
     pub(crate) fn may_have_lost_key(
         &self,
         key: Option<ShortKeyFingerprint>,
@@ -157,10 +157,11 @@ impl Authenticator {
         }
     }
 
-    /// Checks that a process with the settings `next` would find its key files. It would start without one, as after a rotation.
+    /// Checks that a process with the `next` settings would find its key files. It would not fail at startup, because a
+    /// missing file looks like a key rotation.
     ///
     /// # Errors
-    /// Names a missing file that `now` does not name yet, or whose keys have not ended.
+    /// Names a missing file that is new in `next`, or whose keys are still in use.
     pub(crate) fn check_next_key_files(&self, now: &Config, next: &Config) -> Result<(), String> {
         if next.auth != Some(Auth::Jwt) {
             return Ok(());
@@ -178,8 +179,8 @@ impl Authenticator {
         }
     }
 
-    /// Checks that a process with the settings `next` would get keys from its URLs. One that has never given this process any is
-    /// skipped, because nothing is lost then.
+    /// Checks that a process with the `next` settings could fetch keys from its URLs. Skips URLs that have never given
+    /// this process any keys, because nothing would be lost.
     ///
     /// # Errors
     /// Names a URL that fails.
@@ -198,12 +199,12 @@ impl Authenticator {
         }
     }
 
-    /// A warning for each file of `jwt.keys` that is missing or broken.
+    /// Returns a warning for each missing or broken file in `jwt.keys`.
     pub fn key_file_warnings(&self) -> Vec<String> {
         self.keyring().map(Keyring::file_warnings).unwrap_or_default()
     }
 
-    /// Fingerprint that is equal on nodes with the same token keys. Empty without such keys.
+    /// Returns a fingerprint that is equal on nodes with the same token keys, or an empty string if there are none.
     pub fn fingerprint(&self) -> String {
         self.keyring().map(Keyring::fingerprint).unwrap_or_default()
     }
@@ -216,7 +217,6 @@ impl Authenticator {
         }
     }
 
-    /// The keys of tokens. `None` if clients are identified in another way.
     fn keyring(&self) -> Option<&Keyring> {
         match &self.mode {
             AuthMode::Open | AuthMode::Hook(_) => None,
@@ -251,9 +251,9 @@ impl TokenVerifier {
         self.keys.missing_keys()
     }
 
-    /// Token in the `Authorization` header of a client's first request. This token counts only if the request comes
-    /// from no page, or from a page of the server's own origin or a listed one. A proxy may add the header to the
-    /// requests of every page, so other pages could act as the user.
+    /// Returns the token in the `Authorization` header of a client's first request. It is ignored if the request comes
+    /// from a page whose origin is neither the server's nor a listed one, because a proxy may add the header to every
+    /// page's requests, letting other pages act as the user.
     pub fn bearer<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
         let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         // If origins are listed, requests from other origins were refused earlier.
@@ -265,11 +265,11 @@ impl TokenVerifier {
         (scheme.eq_ignore_ascii_case("bearer") && is_trusted_origin()).then(|| token.trim())
     }
 
-    /// Returns the identity that a client's token names, or `None` for a guest, who has no token. A client with a wrong
-    /// token is refused, and never becomes a guest. `time` is the cluster's.
+    /// Returns the identity in a client's token, or `None` for a guest, who has no token. A client with an invalid
+    /// token is refused, and never becomes a guest. `time` is the cluster time.
     ///
     /// # Errors
-    /// If the client is refused, with the check that failed.
+    /// Names the check that failed.
     pub async fn admit(&self, token: Option<&str>, time: Duration) -> Result<Option<Identity>, TokenRefusal> {
         let admitted = match token {
             Some(token) => self.check(token, time).await.map(Some),
@@ -286,11 +286,11 @@ impl TokenVerifier {
         })
     }
 
-    /// Checks a token at the cluster's `time`. The caller takes the time before it calls, so that a token cannot expire while it
-    /// waits for keys.
+    /// Checks a token at the cluster's `time`. The caller reads the time beforehand, so that a token cannot expire
+    /// while waiting for keys.
     ///
     /// # Errors
-    /// If the token is refused, with the check that failed.
+    /// Names the check that failed.
     pub async fn check(&self, token: &str, time: Duration) -> Result<Identity, TokenRefusal> {
         #[expect(clippy::disallowed_methods, reason = "the second witness for the time of a token")]
         let wall = now();
@@ -303,8 +303,8 @@ impl TokenVerifier {
     }
 }
 
-/// Wall clock of this machine since the Unix epoch, as tokens count time. A node uses the cluster's time, which does
-/// not jump.
+/// This machine's wall clock, as time since the Unix epoch like in tokens. Nodes use the cluster time instead, which
+/// does not jump.
 #[doc(hidden)]
 #[expect(clippy::disallowed_methods, reason = "the callers give their reasons")]
 pub fn now() -> Duration {

@@ -1,13 +1,13 @@
-//! Signed requests to the application's backend, and its verdicts. `src/docs/extend/backend.md` is the guide.
+//! Sends signed requests to the application's backend, and interprets its responses. See `src/docs/extend/backend.md`.
 //!
 //! | file | purpose |
 //! | --- | --- |
 //! | `endpoint` | posts JSON with a timeout and a concurrency limit, also for `auth = "hook"` |
-//! | `failure_streak` | the requests that have failed in a row, for the node's status |
-//! | `signature` | the secrets, and the headers of Standard Webhooks |
-//! | `header_file` | further headers, such as `Authorization` |
-//! | `credentials` | opens and reloads the files of both |
-//! | `event_hooks`, `response` | requests about the events of clients; what each response means |
+//! | `failure_streak` | tracks consecutive failures, for the node's status |
+//! | `signature` | signs requests as Standard Webhooks specifies |
+//! | `header_file` | adds extra headers, such as `Authorization` |
+//! | `credentials` | opens and reloads the secret and header files |
+//! | `event_hooks`, `response` | ask the backend about client events, and interpret its responses |
 //! | `chat/request/backend_hooks.rs` | makes these requests, after the middleware and the access rule |
 //! | `node/webhook.rs` | sends the events of `raft/src/state/cluster/outbox.rs` |
 

@@ -1,4 +1,4 @@
-//! The decisions of a deploy. They do no I/O and read no clock.
+//! The decisions made during a deploy. They do no I/O and read no clock.
 //!
 //! | module | decides | acted on by |
 //! | --- | --- | --- |
@@ -7,7 +7,7 @@
 //! | `withdrawal` | whether a node with a problem leaves new clients to the others | `node::service_monitor` |
 //! | `gate` | whether a command may touch the next node | `cli::deploy` |
 //!
-//! The verdict reads the node's own `evidence`, and the reports of each `other_node`.
+//! The verdict is based on the node's `evidence` and its peers' reports (`other_node`).
 
 pub mod evidence;
 #[cfg(feature = "cli")]

@@ -1,5 +1,5 @@
-//! The HTTP client: for a node's requests to the application's backend and to its login service, and for a command's requests to a
-//! node. The client follows no redirects. Callers set their own timeouts.
+//! The HTTP client that a node uses to reach the application's backend and login service, and that the CLI uses to
+//! reach a node. It follows no redirects, and callers set their own timeouts.
 
 mod connector;
 
@@ -26,29 +26,29 @@ use crate::tls::crypto_provider;
 #[doc(hidden)]
 pub use crate::aliases::http_client::*;
 
-/// Time for which an idle connection is kept. Servers keep one longer (Node.js: 5 s). So this side closes it first, because a
-/// request on a connection that the server is closing is lost.
+/// Shorter than servers' idle timeouts (Node.js: 5 s), so that this side closes first. A request is lost if it is sent
+/// on a connection that the server is closing.
 const HTTP_POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The `User-Agent` of all requests. Firewalls refuse requests without one.
+/// Firewalls refuse requests without a `User-Agent`.
 const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("moim/", env!("CARGO_PKG_VERSION")));
 
-/// Extension of a request that is safe to repeat, although it is no `GET`.
+/// A request extension that marks a non-`GET` request as safe to retry.
 #[derive(Clone)]
 pub(crate) struct Idempotent;
 
 /// An HTTP client for one address.
 pub struct HttpClient {
     direct: PooledHttpsClient<TcpConnector>,
-    /// Connections through the proxy that the variable `HTTPS_PROXY` names for this address.
+    /// Connections through the proxy that `HTTPS_PROXY` names for this address.
     proxied: Option<PooledHttpsClient<Tunnel<TcpConnector>>>,
-    /// The host that is dialed. While it is held, a node refreshes its address.
+    /// The host to dial. The resolver keeps its address fresh while this is held.
     host: Option<Host>,
 }
 
 type PooledHttpsClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
 
 impl HttpClient {
-    /// Makes a client that uses no proxy. It trusts the certificates of `tls`, or else those that this machine trusts.
+    /// Creates a client that uses no proxy. It trusts the certificates in `tls`, or else the system's.
     ///
     /// # Errors
     /// If `uri` is an `https://` address and there are no certificates.
@@ -56,12 +56,12 @@ impl HttpClient {
         Self::for_ip(uri, None, tls)
     }
 
-    /// Like [`HttpClient::without_proxy`], but dials `ip` if that is given. TLS still verifies the host of `uri`.
+    /// Like [`HttpClient::without_proxy`], but dials `ip` if given. TLS still verifies the host in `uri`.
     pub(crate) fn for_ip(uri: &Uri, ip: Option<IpAddr>, tls: Option<ClientConfig>) -> Result<Self, String> {
         Ok(Self::new(tls.map_or_else(|| system_tls_config(uri), Ok)?, TcpConnector { ip }, None))
     }
 
-    /// Makes a client with the certificates and the proxy of this machine.
+    /// Creates a client that uses the system's certificates and proxy.
     ///
     /// # Errors
     /// If `uri` is an `https://` address and the machine has no certificates.
@@ -89,7 +89,7 @@ impl HttpClient {
         }
     }
 
-    /// Waits for the first lookup of the host, for a caller that would rather be late than use a saved address.
+    /// Waits for the host's first lookup, for callers that would rather be late than use a saved address.
     pub(crate) async fn wait_for_first_lookup(&self) {
         if let Some(host) = &self.host {
             host.wait_for_first_lookup().await;
@@ -101,7 +101,7 @@ impl HttpClient {
         request.headers_mut().insert(header::USER_AGENT, USER_AGENT);
         if let Some(proxied) = &self.proxied {
             match proxied.request(request.clone()).await {
-                // Addresses inside the cluster are often missing in `NO_PROXY`.
+                // Fall back to a direct connection, because cluster addresses are often missing from `NO_PROXY`.
                 Err(error) if error.is_connect() => {}
                 response => return response.map_err(HttpRequestError),
             }
@@ -109,15 +109,16 @@ impl HttpClient {
         self.direct.request(request).await.map_err(HttpRequestError)
     }
 
-    /// Sends a request, and returns the whole response. Its body may have at most `bytes_max` bytes.
+    /// Sends a request and returns the whole response, whose body is limited to `bytes_max` bytes.
     ///
     /// # Errors
     /// If there is no response, or it is a redirect.
     pub async fn fetch(&self, request: Request<Full<Bytes>>, bytes_max: usize) -> Result<Response<Bytes>, FetchError> {
         let is_idempotent = request.method() == Method::GET || request.extensions().get::<Idempotent>().is_some();
         let response = match self.send(request.clone()).await {
-            // An idempotent request is retried once: the server may have closed an idle connection just when the request
-            // was written to it. Another one is not retried, because the backend may have used up a ticket in it.
+            // Retry an idempotent request once, since the server may have closed an idle connection just as it was
+            // written. Other requests are not retried, because they may carry a single-use ticket that the backend has
+            // consumed.
             Err(error) if !error.0.is_connect() && is_idempotent => self.send(request).await,
             response => response,
         };
@@ -135,19 +136,19 @@ impl HttpClient {
     }
 }
 
-/// Reason why [`HttpClient::fetch`] has no usable response.
+/// Why [`HttpClient::fetch`] has no usable response.
 #[derive(Debug)]
 pub struct FetchError {
-    /// The text contains nothing of the request.
+    /// Never quotes the request.
     pub why: String,
-    /// True if no connection could be made.
+    /// True if connecting failed.
     pub is_connect: bool,
 }
 
 /// Reads the whole body of a response.
 ///
 /// # Errors
-/// If the body is cut off, or has more than `bytes_max` bytes.
+/// If the body is truncated, or exceeds `bytes_max` bytes.
 pub async fn read_whole_response(response: Response<Incoming>, bytes_max: usize) -> Result<Response<Bytes>, String> {
     let (head, body) = response.into_parts();
     let body = Limited::new(body, bytes_max).collect().await.map_err(|error| root_cause(&*error))?;
@@ -158,7 +159,7 @@ pub fn status_and_body(response: Response<Bytes>) -> (StatusCode, Bytes) {
     (response.status(), response.into_body())
 }
 
-/// A TLS configuration with the certificates that this machine trusts. They are read only for an `https://` address.
+/// Builds a TLS configuration with the system's root certificates, which are loaded only for an `https://` address.
 fn system_tls_config(uri: &Uri) -> Result<ClientConfig, String> {
     let tls = ClientConfig::builder_with_provider(crypto_provider());
     let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
@@ -175,18 +176,18 @@ fn system_tls_config(uri: &Uri) -> Result<ClientConfig, String> {
     Ok(tls.with_no_client_auth())
 }
 
-/// Reason why a request got no response.
+/// Why a request got no response.
 #[derive(Debug)]
 pub struct HttpRequestError(legacy::Error);
 
 impl HttpRequestError {
-    /// True if the TCP connection was made, and the TLS handshake has failed.
+    /// True if TCP connected but the TLS handshake failed.
     pub fn is_tls_handshake_failure(&self) -> bool {
-        // hyper-rustls reports a handshake as an `io::Error`. The connector has its own type for the errors of TCP.
+        // hyper-rustls reports a failed handshake as an `io::Error`, whereas TCP errors have the connector's type.
         self.0.is_connect() && self.0.source().is_some_and(|source| source.is::<io::Error>())
     }
 
-    /// True if the server has sent something that is not HTTP.
+    /// True if the server sent something other than HTTP.
     pub fn is_non_http_response(&self) -> bool {
         error_chain(&self.0).any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_parse))
     }
@@ -198,8 +199,7 @@ impl fmt::Display for HttpRequestError {
     }
 }
 
-/// The innermost cause of an error, which says what happened. hyper's own errors only name the part of the request in which it
-/// happened.
+/// Returns the innermost cause, which says what happened. hyper's own errors only name the stage that failed.
 fn root_cause(error: &(dyn Error + 'static)) -> String {
     error_chain(error).last().unwrap_or(error).to_string()
 }

@@ -1,17 +1,17 @@
-//! Observability: everything that reports to operators what happens on this node.
+//! Observability: everything that tells operators what is happening on this node.
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `health` | decides whether the node may get clients, and names the reason if not |
+//! | `health` | decides whether the node should receive clients, and if not, why |
 //! | `service` | the node's report of its problems and refusals |
-//! | `metrics` | counters and times for Prometheus |
+//! | `metrics` | counters and histograms for Prometheus |
 //! | `latency_and_disk` | the numbers that matter first during an incident |
 //! | `process_usage` | CPU time, memory and files of this process |
-//! | `recent_messages` | rate and ack latency of the messages of the last seconds |
-//! | `disk_usage` | queries of the file system that survive its hang |
+//! | `recent_messages` | message rate and ack latency over the last few seconds |
+//! | `disk_usage` | file system queries that tolerate a hung disk |
 //! | `session_attach_history` | sessions that were opened and resumed |
-//! | `client_count_timeline` | number of clients of each node in the last minutes |
-//! | `log` | the filter and the format of the log |
+//! | `client_count_timeline` | each node's client count over the last few minutes |
+//! | `log` | the log's filter and format |
 //! | `status_log` | log lines about the state of the cluster |
 
 pub mod client_count_timeline;

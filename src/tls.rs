@@ -1,5 +1,5 @@
-//! TLS of the client port and the admin port: a certificate and its key, which are reloaded when the files change. The
-//! module [`peer`] has the certificates that nodes present to each other.
+//! TLS for the client and admin ports: a certificate and key that are reloaded when their files change. [`peer`]
+//! handles the certificates that nodes present to each other.
 //!
 //! Invariants:
 //! - A new certificate applies only to new connections.
@@ -35,11 +35,10 @@ use rustls::{
 #[doc(hidden)]
 pub use crate::aliases::tls::*;
 
-/// Interval at which the files are polled.
 const CERT_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval between two warnings about a certificate that has expired or is about to.
+/// How often to repeat the warning about an expired or expiring certificate.
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
-/// The verifiers of a port's certificate, as warnings name them.
+/// Who verifies a port's certificate, as named in warnings.
 const PORT_CERT_VERIFIERS_TEXT: &str = "browsers";
 
 /// A port's certificate and key. Cheap to clone.
@@ -80,7 +79,7 @@ impl fmt::Debug for PortTls {
 
 impl PortTls {
     /// # Errors
-    /// A text that says what is wrong with the files, and what to do about it.
+    /// Says what is wrong with the files, and what to do about it.
     pub fn open(cert: &Path, key: &Path) -> Result<Self, String> {
         let expiry = CertificateExpiry::new(PORT_CERT_VERIFIERS_TEXT);
         let watcher = Arc::new(FileWatcher::open(vec![cert.to_owned(), key.to_owned()], CERT_POLL_INTERVAL));
@@ -102,12 +101,12 @@ impl PortTls {
         self
     }
 
-    /// The certificate in use. `None` without a renewal guard.
+    /// Summarizes the certificate in use. `None` without a renewal guard.
     pub(crate) fn summary(&self) -> Option<CertificateSummary> {
         Some(self.current.guard.get()?.lock().accepted.clone())
     }
 
-    /// The reason why clients would reject `next`, although they accept the certificate in use. Expiry has its own rule.
+    /// Why clients that accept the current certificate would reject `next`. Expiry is handled separately.
     pub(crate) fn flaw_of(&self, next: &[CertificateDer<'_>]) -> Option<CertificateFlaw> {
         let guard = self.current.guard.get()?;
         if self.expiry.has_expired() || expiry::has_expired(next.first()?) {
@@ -117,7 +116,7 @@ impl PortTls {
         guard.lock().flaw_of(&next)
     }
 
-    /// A warning while the certificate in the files is held back.
+    /// Returns a warning while the certificate in the files is held back.
     pub(crate) fn renewal_warning(&self) -> Option<String> {
         let (_, flaw) = self.current.guard.get()?.lock().held_back.clone()?;
         Some(format!("{}; the old certificate stays in use", self.describe_flaw(&flaw)))
@@ -159,7 +158,7 @@ impl PortTls {
         self.install(&next)
     }
 
-    /// Installs a certificate that was held back once the one in use has expired, because no client accepts that one any more.
+    /// Installs a held-back certificate once the current one has expired, since no client accepts that any more.
     async fn replace_at_expiry(&self) {
         let Some(guard) = self.current.guard.get() else { return };
         loop {
@@ -189,8 +188,8 @@ impl PortTls {
     }
 }
 
-/// Calls `reload` with the texts of the files whenever they change, and warns daily of a certificate that expires soon. The first
-/// file holds that certificate. Never returns.
+/// Calls `reload` with the files' contents whenever they change, and warns daily if the certificate in the first file
+/// expires soon. Never returns.
 async fn watch_certificate(
     watcher: &FileWatcher,
     expiry: &CertificateExpiry,
@@ -210,7 +209,6 @@ async fn watch_certificate(
     tokio::join!(reloading, reminding);
 }
 
-/// Implementation of the algorithms that TLS uses.
 #[expect(deprecated, reason = "aws-lc, which knows post-quantum algorithms, takes minutes to compile")]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -223,7 +221,7 @@ fn watched_files_as_pem(watcher: &FileWatcher, contents: &[FileReadResult]) -> R
     files.map(|(file, content)| pem(content).map_err(|why| format!("{}: {why}", redacted_path(file)))).collect()
 }
 
-/// Parses a certificate chain and its key, the first two of `contents`.
+/// Parses a certificate chain from `contents[0]` and its key from `contents[1]`.
 fn parse_certified_key(cert: &Path, key: &Path, contents: &[String]) -> Result<Arc<CertifiedKey>, String> {
     let [certificates, private, ..] = contents else { return Err("a certificate needs its key".to_owned()) };
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificates.as_bytes()).collect();

@@ -1,5 +1,5 @@
-//! Files for browsers: the chat page at `/`, the official Socket.IO client below `/socket.io/`, and the dashboard, which
-//! the admin port serves.
+//! Files for browsers: the chat page at `/`, the official Socket.IO client under `/socket.io/`, and the admin port's
+//! dashboard.
 
 mod blocked_ports;
 mod chat_client_files;
@@ -13,8 +13,8 @@ use http::StatusCode;
 
 pub use blocked_ports::is_browser_blocked_port;
 
-/// Routes of the client port if `/` is no namespace of the chat because of workers. The chat page could not work there.
-/// `path` is the setting of that name.
+/// The client port's routes when workers serve the `/` namespace, where the chat page could not work. `path` is the
+/// `path` setting.
 pub(crate) fn client_port_routes_for_workers(path: &str) -> Router {
     let page = format!(
         "This is a moim node that holds the Socket.IO connections of workers. It has no pages.\n\
@@ -23,12 +23,12 @@ pub(crate) fn client_port_routes_for_workers(path: &str) -> Router {
     socketio_client_bundle::client_library_routes().route("/", get(page)).fallback(not_found)
 }
 
-/// Routes of the client port if the application has its own routes: the Socket.IO client, then `app`.
+/// The client port's routes when the application has its own: the Socket.IO client, then `app`.
 pub fn client_port_routes_with_app(app: Router) -> Router {
     socketio_client_bundle::client_library_routes().fallback_service(app)
 }
 
-/// Routes of the client port.
+/// The client port's default routes.
 pub fn client_port_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     socketio_client_bundle::client_library_routes().route("/", get(chat_page::serve_chat_page))
 }

@@ -1,4 +1,4 @@
-//! The declaration of a route, and the OpenAPI document that is generated from these declarations.
+//! Route declarations, and the OpenAPI document generated from them.
 
 pub mod openapi;
 mod openapi_parameters;

@@ -1,4 +1,4 @@
-//! Shared parts of the route handlers: extractors, responses, errors, and the requirements of a route.
+//! Code shared by the route handlers: extractors, responses, errors and route requirements.
 
 pub mod caller;
 pub mod canonical_names;

@@ -1,5 +1,5 @@
-//! Routes that carry events between the cluster and the application: emits, the event stream, the webhook, and the links
-//! of workers.
+//! Routes that carry events between the cluster and the application: emits, the event stream, the webhook and worker
+//! links.
 
 pub mod emit;
 pub mod event_stream;

@@ -1,7 +1,7 @@
-//! The file of `moim export`: JSON Lines with a header, one line for each record, and an end mark.
+//! The file format of `moim export`: JSON Lines with a header, one line per record, and an end marker.
 //!
-//! `src/docs/reference/formats.md` has the lines. Every released version of the format stays readable. A reader refuses
-//! a type or a field that it does not know, because it would otherwise lose data. So an addition needs a new version.
+//! `src/docs/reference/formats.md` specifies the lines. Every released format version stays readable. Readers reject
+//! unknown types and fields rather than lose data, so any addition requires a new version.
 
 mod counts;
 mod fields;
@@ -38,7 +38,7 @@ pub struct ExportHeader {
 #[expect(clippy::large_enum_variant, reason = "all lines but one are records")]
 pub enum ExportLine {
     Record(ExportRecord),
-    /// The last line, with the number of lines between the header and itself.
+    /// The last line. `records` counts the lines between it and the header.
     End {
         records: u64,
     },

@@ -1,4 +1,4 @@
-//! Routes that show the condition of the cluster: status, probes, metrics and the dashboard.
+//! Routes for monitoring the cluster: status, probes, metrics and the dashboard.
 
 mod chat_summary;
 pub mod client_count_history;

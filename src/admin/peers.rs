@@ -1,4 +1,4 @@
-//! Requests between nodes, with which any node serves an operator for the whole cluster.
+//! Node-to-node requests, which let any node serve admin requests for the whole cluster.
 
 mod local_actions;
 pub mod node_reports;

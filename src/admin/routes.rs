@@ -1,5 +1,5 @@
-//! Table of the admin routes. The router, the checks of roles, query keys and requirements, and the OpenAPI document
-//! ([`openapi`]) are generated from it.
+//! The table of admin routes. The router, the role, query key and requirement checks, and the OpenAPI document
+//! ([`openapi`]) are all generated from it.
 
 use std::sync::LazyLock;
 
@@ -139,19 +139,18 @@ pub static ROUTES: &[Route] = &[
         summary: "Upgrades the connection to a worker link.", handler: || get_route_with_schemas(worker_link::open_worker_link) },
 ];
 
-/// `GET /openapi.json`. This handler is beside the table, because its response is generated from the table.
+/// `GET /openapi.json`. This handler lives here because its response is generated from the table.
 async fn serve_openapi() -> openapi::OpenApiResponse {
     static OPENAPI_DOCUMENT: LazyLock<String> = LazyLock::new(|| openapi::build_openapi_document(ROUTES).to_string());
     openapi::OpenApiResponse(&OPENAPI_DOCUMENT)
 }
 
-/// Finds the route of a request.
 pub(super) fn find_admin_route(method: &Method, path: &str) -> Option<&'static Route> {
     let method = if *method == Method::HEAD { &Method::GET } else { method };
     ROUTES.iter().find(|route| route.method == *method && route.path == path)
 }
 
-/// Role that a request needs. An unknown path needs the lowest role that can use that method under `/v1`.
+/// Returns the role that a request needs. An unknown path needs the lowest role that can use that method under `/v1`.
 pub(super) fn required_role(method: &Method, path: &str) -> Option<Role> {
     match find_admin_route(method, path) {
         Some(route) => route.role,

@@ -1,4 +1,4 @@
-//! Routes for users and their sessions, and for the deletion of a whole user or room.
+//! Routes for users and their sessions, and for deleting a whole user or room.
 
 pub mod room_and_user_deletion;
 pub mod session_queries;

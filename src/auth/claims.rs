@@ -1,4 +1,4 @@
-//! Claims of a token, and the check that decides whether they admit a client (RFC 7519, 4.1).
+//! Checks a token's claims to decide whether they admit a client (RFC 7519, 4.1).
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,25 +8,24 @@ use serde_json::Value;
 use super::{READ_ONLY_CLAIM, Rights, rights::ClaimedRights, token::TokenRefusal, token_key::ShortKeyFingerprint};
 use crate::json::{self, RawJsonObject};
 
-/// Largest size of the data that others may see of a user, as JSON.
+/// Maximum JSON size of the user data that others may see.
 pub(crate) const USER_INFO_BYTES_MAX: usize = 1024;
 
 /// Requirements for the claims of all tokens.
 #[derive(Clone, Debug, Default)]
 pub struct ClaimRules {
-    /// Accepted issuers, of which `iss` must be one. If empty, every issuer is accepted.
+    /// `iss` must be one of these. If empty, any issuer is accepted.
     pub issuers: Vec<String>,
-    /// Accepted audiences, of which `aud` must contain one. If empty, only tokens without `aud` are accepted.
+    /// `aud` must contain one of these. If empty, only tokens without `aud` are accepted.
     pub audiences: Vec<String>,
-    /// Largest accepted difference between two clocks.
+    /// Maximum tolerated clock skew.
     pub leeway: Duration,
     /// Default rights, for each right that a token does not claim.
     pub rights: Arc<Rights>,
     pub names: ClaimNames,
 }
 
-/// Names of the claims that moim reads. They are configurable, because a login service may not let its users choose
-/// them.
+/// Names of the claims that moim reads. They are configurable because some login services dictate them.
 #[derive(Clone, Debug)]
 pub struct ClaimNames {
     pub user: String,
@@ -44,26 +43,24 @@ impl Default for ClaimNames {
     }
 }
 
-/// Claims of a token whose signature was checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignatureCheckedClaims {
     pub json: Vec<u8>,
-    /// True if the key was fetched from a URL. A login service publishes it, and may sign tokens for many applications
-    /// with it.
+    /// True if the key was fetched from a URL. A login service publishes such a key, and may use it to sign tokens for
+    /// many applications.
     pub is_key_published: bool,
     /// The signing key, if it comes from a file.
     pub key: Option<ShortKeyFingerprint>,
 }
 
-/// Identity of a client, and its rights.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub user: User,
-    /// Expiry of the token or of the backend's response, since the Unix epoch. `None` if there is none, as for a client
+    /// When the token or the backend's response expires, as time since the Unix epoch. `None` if it never does, e.g.
     /// without a token.
     pub expires: Option<Duration>,
     pub rights: Arc<Rights>,
-    /// The key that has signed the token, if it comes from a file.
+    /// The key that signed the token, if it comes from a file.
     pub key: Option<ShortKeyFingerprint>,
     /// JSON that other users may see.
     pub info: Option<String>,
@@ -76,14 +73,13 @@ pub(crate) struct SignedToken {
     pub kind: String,
 }
 
-/// All claims of a token.
 struct Claims<'a>(RawJsonObject<'a>);
 
 impl Claims<'_> {
-    /// The claim with this name, which may be `null`.
+    /// Returns the claim with this name, which may be `null`.
     ///
     /// # Errors
-    /// If the token has it twice: other programs might read the first one, and this server the last.
+    /// If the claim appears twice, because other software might read the first value and this server the last.
     fn get_nullable(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
         let mut occurrences = self.0.members().filter(|(other, _)| *other == name);
         match (occurrences.next(), occurrences.next()) {
@@ -93,8 +89,8 @@ impl Claims<'_> {
         }
     }
 
-    /// The claim with the rights `name`. Some login services drop claims whose names are not URLs, so a URL that ends
-    /// in this name counts as the name.
+    /// Returns the rights claim `name`. Some login services drop claims whose names are not URLs, so a URL ending in
+    /// `/name` counts too.
     fn rights_claim(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
         let is_url_form = |other: &str| {
             let rest = other.strip_suffix(name).and_then(|rest| rest.strip_suffix('/'));
@@ -120,8 +116,8 @@ impl ClaimRules {
         self.check_signed(&SignatureCheckedClaims { json: claims.to_vec(), is_key_published: false, key: None }, now)
     }
 
-    /// Like [`ClaimRules::check_signed`] with two clocks, of which the first one decides. The token is refused as
-    /// expired or early only if both agree: that refusal is permanent for a stock client, and clocks are sometimes
+    /// Like [`ClaimRules::check_signed`], but `time` decides and `witness` must confirm. A token is refused as expired
+    /// or early only if both clocks agree, because that refusal is permanent for a stock client and clocks can be
     /// wrong.
     pub fn check_with_two_clocks(
         &self,
@@ -201,7 +197,7 @@ impl ClaimRules {
         let claims = Claims(RawJsonObject::read(std::str::from_utf8(&signed.json).ok()?)?);
         let user = |name| User::new(&parse_user_name(&claims.get(name).ok()??)?);
         let kind = ["iss", "aud", "client_id", "azp"].map(|name| claims.0.get_non_null(name).unwrap_or_default());
-        // `jwt.user-claim` may be the setting that is wrong.
+        // Fall back to `sub`, because `jwt.user-claim` may be the misconfigured setting.
         Some(SignedToken { user: user(&self.names.user).or_else(|| user("sub"))?, kind: kind.join(",") })
     }
 
@@ -215,12 +211,12 @@ impl ClaimRules {
     }
 }
 
-/// Smallest timestamp that is read as milliseconds. Read as seconds, it would lie 30,000 years ahead, so a token whose
-/// time was made with JavaScript's `Date.now()` would never expire.
+/// Timestamps from this value on are read as milliseconds. As seconds they would lie 30,000 years ahead, so a token
+/// made with JavaScript's `Date.now()` would never expire.
 const MILLIS_TIMESTAMP_MIN: f64 = 1e12;
 
-/// Parses a number of seconds since the Unix epoch. A negative number counts as 0, which is in the past too. A number
-/// that is too large counts as the largest possible time, which never comes.
+/// Parses seconds since the Unix epoch. A negative number counts as 0, which is also in the past. An overly large one
+/// counts as the maximum time, which never comes.
 pub fn parse_claim_timestamp(value: &Value) -> Option<Duration> {
     let number = value.as_f64()?.max(0.0);
     let seconds = if number < MILLIS_TIMESTAMP_MIN { number } else { number / 1000.0 };
@@ -236,8 +232,8 @@ pub fn extract_user_info(object: &RawJsonObject, name: Option<&str>) -> Option<S
     Some(if is_valid { info } else { "null".to_owned() })
 }
 
-/// Reads a user's name. A whole number counts as its digits, because ids from a database are numbers: `42` and `"42"`
-/// are the same user.
+/// Reads a user name. An integer counts as its digits, because database ids are numbers: `42` and `"42"` are the same
+/// user.
 pub fn parse_user_name(value: &Value) -> Option<String> {
     match value {
         Value::String(name) => Some(name.clone()),

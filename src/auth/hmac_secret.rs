@@ -1,7 +1,7 @@
-//! HMAC secrets for tokens, and texts that must not be mistaken for one.
+//! Parses HMAC secrets for tokens, and rejects text that must not be mistaken for one.
 //!
-//! Anybody who knows a secret can sign tokens. So a text that is public, or stands for something else, is refused:
-//! people write a public key, its URL or its fingerprint into the file in many forms.
+//! Anyone who knows a secret can sign tokens, so text that is public or stands for something else is refused. People
+//! put public keys, their URLs or their fingerprints into the file in many forms.
 
 use std::path::Path;
 
@@ -19,19 +19,19 @@ const LENIENT_BASE64: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true);
 const BASE64_DECODERS: [GeneralPurpose; 2] =
     [GeneralPurpose::new(&STANDARD, LENIENT_BASE64), GeneralPurpose::new(&URL_SAFE, LENIENT_BASE64)];
-/// Extensions of file names. Secrets in base 64 contain no dot.
+/// File name extensions. A base64 secret never contains a dot.
 const KEY_FILE_EXTENSIONS: [&str; 9] = [".pem", ".key", ".pub", ".crt", ".cer", ".der", ".json", ".txt", ".secret"];
-/// Prime numbers that divide most random numbers, but no modulus.
+/// Most random numbers are divisible by one of these primes, but an RSA modulus never is.
 const RSA_CHECK_SMALL_PRIMES: [u32; 14] = [3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47];
 
 const MISSING_PEM_HEADER_ERROR: &str =
     "it contains a key without its first and last line, such as -----BEGIN PUBLIC KEY-----";
 
-/// Returns the keys for a file that holds one line of text. There are two if quotes or a name are around the secret: some
-/// backends sign with the whole line, others without them.
+/// Returns the keys for a file with one line of text. If the secret is quoted or has a name in front, there are two
+/// keys, because some backends sign with the whole line and others with the bare secret.
 ///
 /// # Errors
-/// The cause, as the end of a sentence that begins with the file's name. It contains nothing of the text.
+/// The reason, worded to follow the file's name in a sentence. It never quotes the text.
 pub fn parse_hmac_secrets(text: &str) -> Result<Vec<TokenKey>, String> {
     let whole = text.trim();
     let secret = user_file::extract_bare_secret(text);
@@ -84,13 +84,13 @@ fn why_text_is_not_a_secret(text: &str) -> Option<&'static str> {
     }
 }
 
-/// True for a hash with its algorithm's name in front, or in pairs of hex digits.
+/// True for a hash that is prefixed with its algorithm, or written as pairs of hex digits.
 fn looks_like_key_fingerprint(text: &str) -> bool {
     let is_pair = |pair: &str| pair.len() == 2 && pair.chars().all(|c| c.is_ascii_hexdigit());
     text.starts_with("SHA256:") || (text.contains(':') && text.split(':').all(is_pair))
 }
 
-/// Decodes a text as hex and as base 64, and returns each result. The text may be truncated.
+/// Returns every successful decoding of `text` as hex or base64. The text may be truncated.
 fn decode_hex_and_base64(text: &str) -> impl Iterator<Item = Vec<u8>> {
     let whole = text.trim_end_matches('=');
     let from_base64 = BASE64_DECODERS.iter().filter_map(move |alphabet| {
@@ -115,8 +115,7 @@ fn why_bytes_are_not_a_secret(bytes: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// True if these bytes are probably the modulus of an RSA key. A random secret of the same length is mistaken for one
-/// with a chance of 7 %.
+/// True if these bytes are probably an RSA modulus. A random secret of the same length has a 7% chance of matching.
 fn looks_like_rsa_modulus(bytes: &[u8]) -> bool {
     let divides = |prime: &u32| bytes.iter().fold(0, |rest, byte| (rest << 8 | u32::from(*byte)) % prime) == 0;
     matches!(bytes, [0x80..=0xff, .., last] if last % 2 == 1)

@@ -1,12 +1,12 @@
 //! `auth = "hook"`: the application's backend authenticates clients.
 //!
 //! Invariants:
-//! - Only a response of the backend admits a new client. Only status 401 or 403 refuses a client permanently, and only
-//!   if the response comes from an application: a firewall in front of the backend responds with a page or plain text.
-//! - The response is cached in the client's session, and ends with it. A client that sends the same data within
+//! - Only a response from the backend admits a new client. Only status 401 or 403 refuses a client permanently, and
+//!   only if it comes from the application: a firewall in front of it responds with HTML or plain text.
+//! - The response is cached in the client's session, and expires with it. A client that sends the same data within
 //!   `hook.keep` is admitted without a new request. After that, the cached response admits it only if the backend is
-//!   down (`AuthHookFailure`). No response is used after its `expires`.
-//! - One failed request says nothing about other clients: somebody may have caused it.
+//!   down (`AuthHookFailure`). A response is never used after its `expires`.
+//! - A single failed request says nothing about other clients, because someone may have provoked it.
 //! - Requests to the backend have a concurrency limit and a timeout. No client address can take all slots.
 
 use std::{
@@ -44,17 +44,16 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::auth_hook::*;
 
-/// Largest number of concurrent requests from one node to the backend. Further clients wait.
+/// Maximum concurrent requests from one node to the backend. Further clients wait.
 const HOOK_CONCURRENCY_MAX: usize = 64;
-/// Largest size of a response, in bytes. All of it may be stored with a session.
+/// Maximum size of a response. All of it may be stored with a session.
 const HOOK_RESPONSE_BYTES_MAX: usize = 16 << 10;
-/// Time for which the backend counts as down after the last failure of an outage. Clients with a cached response need
-/// not wait for it then.
+/// How long the backend counts as down after the last failure of an outage. Meanwhile, clients with a cached response
+/// do not wait for it.
 const HOOK_OUTAGE_WINDOW: Duration = Duration::from_secs(5);
-/// Shortest interval between two log lines about the same failure.
 const HOOK_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Client for the application's backend, configured by the settings `hook.…`.
+/// Client for the application's backend, configured by the `hook.*` settings.
 pub struct AuthHookClient {
     pub(crate) endpoint: Endpoint,
     headers: Vec<HeaderName>,
@@ -66,18 +65,17 @@ pub struct AuthHookClient {
     /// Name of the field that other users may see.
     info_field: Option<String>,
     outage: Mutex<AuthHookOutage>,
-    /// Failures of every kind, for the node's status. `outage` has only those that justify a cached response.
+    /// All failures, for the node's status. `outage` tracks only those that justify using a cached response.
     pub(crate) failures: FailureStreak,
-    /// The last request and its client's address, while the backend has never given a valid response.
+    /// The last request and its client's address, kept until the backend gives its first valid response.
     failed_request: Mutex<Option<(Value, IpAddr)>>,
-    /// Throttles log lines about failed requests.
     log_throttle: LogThrottle,
 }
 
-/// Requests that have failed since the backend's last response to anybody.
+/// Requests that have failed since the backend last responded to anyone.
 #[derive(Debug, Default)]
 struct AuthHookOutage {
-    /// Addresses of the affected clients. Two are enough, and one is not: a single client may have caused the failure.
+    /// Addresses of the affected clients. It takes two, because a single client may have caused its own failure.
     addresses: Vec<IpAddr>,
     last_failure: Option<Instant>,
     last_response: Option<Instant>,
@@ -92,11 +90,11 @@ enum BackendDecision {
 /// Why there is no valid response about a client.
 #[derive(Debug)]
 enum AuthHookFailure {
-    /// There is no response: the connection failed, the request timed out, or a balancer reports that.
+    /// No response: the connection failed or timed out, or a load balancer reports that it did.
     Unreachable(String),
-    /// The backend has failed (status 500). It may be unhealthy, or fail only for this client.
+    /// Status 500. The backend may be unhealthy, or may be failing only for this client.
     ServerError(String),
-    /// The backend is up, but has not identified the client: its response is unusable, or no slot became free.
+    /// The backend is up but did not identify the client: its response is unusable, or no slot became free.
     Inconclusive(String),
 }
 
@@ -106,27 +104,27 @@ pub struct AuthHookRequest<'a> {
     /// The client's `auth` as a JSON object, without the members that only moim needs.
     pub auth: String,
     pub address: IpAddr,
-    /// Headers of the client's first request. The backend gets those that `hook.headers` names.
+    /// Headers of the client's first request. The backend receives those listed in `hook.headers`.
     pub headers: &'a HeaderMap,
 }
 
 /// A client that the backend has admitted.
 pub struct AuthHookAdmission {
     pub identity: Identity,
-    /// Note that has to be stored with the client's session. `None` if the session has it already.
+    /// The response to cache as the session's note. `None` if the session already has it.
     pub note: Option<Vec<u8>>,
 }
 
-/// Reason why a client is not admitted.
+/// Why a client is not admitted.
 #[derive(Debug, PartialEq, Eq)]
 pub enum AuthHookDenial {
-    /// The backend has refused the client permanently, with this reason.
+    /// The backend refused the client permanently, for this reason.
     Final(String),
-    /// A transient failure: the backend has given no valid response. The client should retry.
+    /// A transient failure: the backend gave no valid response. The client should retry.
     Passing,
 }
 
-/// Outcome of a request, as the metric counts it.
+/// Outcome of a request, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HookOutcome {
     LetIn,
@@ -164,7 +162,7 @@ struct AuthHookResponse {
     info: Option<String>,
 }
 
-/// Reads a field that may be `null`, which is not the same as one that is missing.
+/// Reads a field so that `null` stays distinct from a missing field.
 fn deserialize_nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(deserializer).map(Some)
 }
@@ -174,9 +172,9 @@ fn deserialize_nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Op
 struct CachedAuthHookResponse {
     /// Time of the response, in seconds since the Unix epoch.
     at: u64,
-    /// Hash of the data that the client had sent.
+    /// Hash of the data that the client sent.
     of: Vec<u8>,
-    /// Fingerprint of the `hook.url` that has responded. Earlier versions store none.
+    /// Fingerprint of the `hook.url` that responded. Earlier versions did not store it.
     #[serde(default)]
     by: Option<String>,
     answer: AuthHookResponse,
@@ -184,7 +182,7 @@ struct CachedAuthHookResponse {
 
 impl AuthHookClient {
     /// # Errors
-    /// If the settings cannot be used.
+    /// If the settings are unusable.
     pub fn open(config: &Config, rights: Arc<Rights>) -> Result<Self, String> {
         let (_, headers) = backend_urls::parse_hook_settings(config)?;
         Ok(Self {
@@ -202,8 +200,8 @@ impl AuthHookClient {
         })
     }
 
-    /// Decides whether a client is admitted. `note` is the note of its earlier session. If a request is sent to the
-    /// backend, `observe` gets its outcome and duration. `now` is the cluster's time.
+    /// Decides whether to admit a client. `note` is the cached response from its earlier session, and `now` is the
+    /// cluster time. If the backend is asked, `observe` receives the request's outcome and duration.
     ///
     /// # Errors
     /// If the client is not admitted.
@@ -254,7 +252,6 @@ impl AuthHookClient {
         }
     }
 
-    /// Sends a request to the backend, and returns the identity with the response, or the reason for a refusal.
     async fn authenticate(
         &self,
         mut body: Value,
@@ -268,7 +265,7 @@ impl AuthHookClient {
             response_bytes_max: HOOK_RESPONSE_BYTES_MAX,
             is_idempotent: false,
         };
-        // The backend is not down: it is busy with other clients.
+        // Having no free slot does not mean that the backend is down, only that it is busy.
         let _slot = self
             .endpoint
             .acquire_slot(address)
@@ -285,7 +282,7 @@ impl AuthHookClient {
         result
     }
 
-    /// Repeats the last request to a backend that has never worked. Only `failures` gets the result.
+    /// Retries the last request if the backend has never worked. The result only updates `failures`.
     pub(crate) async fn retry_failed_request(&self, now: Duration) {
         let failed = self.failed_request.lock().clone();
         if let Some((body, address)) = failed {
@@ -323,8 +320,8 @@ impl AuthHookClient {
         }
     }
 
-    /// Builds the request's body, but without the client's address. The address may differ when the client reconnects,
-    /// so it must not be part of the hash that identifies the request.
+    /// Builds the request body without the client's address. The address may change on a reconnect, so it must not be
+    /// part of the hash that identifies the request.
     fn request_body(&self, request: &AuthHookRequest<'_>) -> Value {
         let headers = self.headers.iter().filter_map(|name| {
             let values = request.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
@@ -337,7 +334,6 @@ impl AuthHookClient {
         json!({ "namespace": request.namespace, "auth": auth, "headers": headers })
     }
 
-    /// Returns the identity that a response names.
     fn identity_from_response(&self, response: &AuthHookResponse, now: Duration) -> Result<Identity, &'static str> {
         let expires = match &response.expires {
             None | Some(Value::Null) => None,
@@ -356,13 +352,13 @@ impl AuthHookClient {
         Ok(Identity { user, expires, rights, key: None, info: response.info.clone() })
     }
 
-    /// True if requests for two or more client addresses have failed recently, with no response to anybody since.
+    /// True if requests for at least two client addresses failed recently, and the backend has not responded since.
     fn is_backend_down(&self) -> bool {
         let outage = self.outage.lock();
         outage.addresses.len() > 1 && outage.last_failure.is_some_and(|last| last.elapsed() < HOOK_OUTAGE_WINDOW)
     }
 
-    /// True if another client got a response meanwhile, so that the backend is not down.
+    /// True if another client received a response since `begun`, which means that the backend is not down.
     fn has_responded_since(&self, begun: Instant) -> bool {
         self.outage.lock().last_response.is_some_and(|at| at >= begun)
     }

@@ -1,4 +1,4 @@
-//! Keys as login services publish them: a JWK, or a set of them (RFC 7517).
+//! Parses keys in the formats that login services publish: a JSON Web Key (JWK) or a JWK set (RFC 7517).
 
 use base64::{
     Engine,
@@ -14,13 +14,13 @@ use super::{
     token_key::{CURVES, TokenKey, UNCOMPRESSED_POINT},
 };
 
-/// Base 64 with or without padding. RFC 7515 forbids padding, but some programs write it.
+/// Base64 with or without padding. RFC 7515 forbids padding, but some software writes it.
 const JWK_BASE64: GeneralPurpose = GeneralPurpose::new(
     &URL_SAFE,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Beginnings of the names of algorithms and curves that only encrypt (RFC 7518, 4.1; RFC 8037).
+/// Name prefixes of the algorithms and curves that only encrypt (RFC 7518, 4.1; RFC 8037).
 const ENCRYPTION_NAMES: [&str; 9] = ["RSA-OAEP", "RSA1_5", "ECDH", "A128", "A192", "A256", "dir", "X25519", "X448"];
 
 #[derive(Deserialize)]
@@ -43,9 +43,9 @@ struct Jwk {
     y: Option<String>,
 }
 
-/// Reads a set, an array of keys, a single key, or an object with a certificate for each `kid`. Keys for other uses are
-/// left out, because a set may hold them beside the keys for tokens. A signing key that cannot be used causes only a
-/// warning (RFC 7517, 5): login services add new ones while the others stay valid.
+/// Parses a JWK set, an array of keys, a single key, or an object with a certificate per `kid`. Keys for other uses are
+/// skipped, because a set may mix them with token keys. An unusable signing key causes only a warning (RFC 7517, 5),
+/// because login services add new kinds while the others stay valid.
 pub fn parse_jwk_keys(text: &str) -> Result<KeySet, String> {
     let json: Value = serde_json::from_str(text).map_err(|error| {
         format!("it looks like JSON, but is invalid at line {}, column {}", error.line(), error.column())
@@ -70,7 +70,7 @@ pub fn parse_jwk_keys(text: &str) -> Result<KeySet, String> {
     }))
 }
 
-/// Collects the entries of a set, each with its name for messages. Fails only if none has a usable key.
+/// Collects a set's entries, each paired with its name for warnings. Fails only if no entry has a usable key.
 fn collect_key_set<K: IntoIterator<Item = TokenKey>>(
     entries: impl Iterator<Item = (String, Result<K, String>)>,
 ) -> Result<KeySet, String> {
@@ -92,7 +92,7 @@ fn collect_key_set<K: IntoIterator<Item = TokenKey>>(
     Ok(set)
 }
 
-/// Quotes a name from a JWK for a message.
+/// Truncates and quotes a name from a JWK, for use in a message.
 fn quote(name: &str) -> String {
     format!("{:?}", name.chars().take(100).collect::<String>())
 }
@@ -101,7 +101,7 @@ fn is_pem_string(value: &Value) -> bool {
     value.as_str().is_some_and(|text| text.starts_with("-----BEGIN"))
 }
 
-/// Reads `{ "kid": "-----BEGIN CERTIFICATE-----…" }`, as Firebase publishes its keys.
+/// Parses `{ "kid": "-----BEGIN CERTIFICATE-----…" }`, the format in which Firebase publishes its keys.
 fn parse_kid_certificate_map(certificates: &Map<String, Value>) -> Result<KeySet, String> {
     collect_key_set(certificates.iter().map(|(id, certificate)| {
         let pem = user_file::pem(certificate.as_str().unwrap_or_default().as_bytes());
@@ -110,7 +110,7 @@ fn parse_kid_certificate_map(certificates: &Map<String, Value>) -> Result<KeySet
     }))
 }
 
-/// The name of an algorithm as [`TokenKey::algorithm`] returns it. `Ed25519` is the newer name of `EdDSA` (RFC 9864).
+/// Returns the name that [`TokenKey::algorithm`] uses. `Ed25519` is the newer name of `EdDSA` (RFC 9864).
 pub fn canonical_jwt_algorithm(algorithm: &str) -> &str {
     if algorithm == "Ed25519" { "EdDSA" } else { algorithm }
 }
@@ -118,7 +118,7 @@ pub fn canonical_jwt_algorithm(algorithm: &str) -> &str {
 /// Converts a JWK to a key. Returns `None` if the JWK is not for signatures.
 fn key_from_jwk(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
     let field = |name: &str, value: &Option<String>| {
-        // People paste secrets in the standard alphabet of base 64, whose last two characters differ.
+        // People paste secrets in the standard base64 alphabet, which differs in its last two characters.
         let bytes = value.as_ref().and_then(|value| JWK_BASE64.decode(value.replace('+', "-").replace('/', "_")).ok());
         bytes.ok_or_else(|| format!("a key in it has no usable \"{name}\""))
     };

@@ -1,7 +1,7 @@
-//! Reads files with keys. A file holds an HMAC secret, PEM, a JWK, or a set of them.
+//! Parses key files, which contain an HMAC secret, PEM, a JWK or a JWK set.
 //!
-//! Text that resembles the beginning, the end or the inside of a key is read as a key or refused. Such text is never
-//! used as a secret, because everybody knows public keys.
+//! Text that resembles any part of a key is either parsed as a key or refused. It is never used as a secret, because
+//! everyone knows public keys.
 
 use moim_raft::user_file;
 use pem::Pem;
@@ -31,11 +31,10 @@ const DAMAGED_KEY_ERROR: &str = "the key in it is truncated or damaged";
 const KEY_TYPE_ERROR: &str = "the key in it is not RSA, P-256, P-384 or Ed25519";
 const SSH_KEY_ERROR: &str = "it contains an SSH key; \"ssh-keygen -e -m PKCS8 -f FILE\" writes its public key as PEM";
 
-/// Returns the keys in a file: one or more.
+/// Returns the file's keys, of which there is at least one.
 ///
 /// # Errors
-/// Describes what is wrong with the file, as the end of a sentence that begins with its name. The text contains no key
-/// material.
+/// What is wrong with the file, worded to follow its name in a sentence. It contains no key material.
 pub fn parse_key_file(content: &[u8]) -> Result<Vec<TokenKey>, String> {
     parse_key_set(content).map(|set| set.keys)
 }
@@ -44,7 +43,7 @@ pub fn parse_key_file(content: &[u8]) -> Result<Vec<TokenKey>, String> {
 #[derive(Default)]
 pub(crate) struct KeySet {
     pub keys: Vec<TokenKey>,
-    /// A sentence about each signing key of a JWKS that cannot be used.
+    /// One warning for each unusable signing key in a JWK set.
     pub warnings: Vec<String>,
 }
 
@@ -54,7 +53,7 @@ impl From<Vec<TokenKey>> for KeySet {
     }
 }
 
-/// The same as [`parse_key_file`], with the warnings.
+/// Like [`parse_key_file`], but also returns the warnings.
 pub(crate) fn parse_key_set(content: &[u8]) -> Result<KeySet, String> {
     let blocks = user_file::pem(content)?;
     match user_file::text(content) {
@@ -64,7 +63,7 @@ pub(crate) fn parse_key_set(content: &[u8]) -> Result<KeySet, String> {
     }
 }
 
-/// True if the content is PEM or JSON, so that it cannot be a secret.
+/// True if the content is PEM or JSON, and therefore cannot be a secret.
 pub fn is_pem_or_json(content: &[u8]) -> bool {
     user_file::text(content).is_ok_and(|text| is_json(&text) || text.trim_start().starts_with("-----BEGIN"))
 }
@@ -75,11 +74,11 @@ fn is_json(text: &str) -> bool {
 
 pub(super) fn parse_pem(text: &str) -> Result<Vec<TokenKey>, String> {
     let blocks = pem::parse_many(text).map_err(|_| DAMAGED_KEY_ERROR)?;
-    // The parser leaves out blocks without an end, so their number is compared.
+    // The parser silently skips unterminated blocks, so compare the counts.
     if blocks.is_empty() || blocks.len() != text.matches("-----BEGIN").count() {
         return Err(DAMAGED_KEY_ERROR.to_owned());
     }
-    // Otherwise the authority behind a certificate could sign tokens.
+    // A chain is refused, because its certificate authority could otherwise sign tokens.
     if blocks.iter().filter(|block| block.tag() == "CERTIFICATE").count() > 1 {
         return Err("it contains several certificates: keep only those whose keys sign tokens, one per file".to_owned());
     }
@@ -97,7 +96,7 @@ fn parse_pem_block(block: &Pem) -> Result<TokenKey, String> {
     }
     match block.tag() {
         "PUBLIC KEY" => parse_public_key(der),
-        // Some programs write this label for the general form too.
+        // Some software uses this label for the generic format too.
         "RSA PUBLIC KEY" => parse_rsa_public(der).or_else(|why| parse_public_key(der).map_err(|_| why)),
         "PRIVATE KEY" => parse_private_key(der),
         "RSA PRIVATE KEY" => token_key_from_pair(RsaKeyPair::from_der(der).map(PrivateKey::Rsa)),
@@ -155,7 +154,7 @@ fn curve_of(algorithm: &AlgorithmIdentifierRef) -> Result<&'static Curve, &'stat
     CURVES.iter().find(|curve| algorithm.parameters_oid() == Ok(curve.oid)).ok_or(KEY_TYPE_ERROR)
 }
 
-/// Parses a private key in the form of SEC 1, if it is on this curve. ring reads only PKCS #8.
+/// Parses a SEC 1 private key, if it is on this curve. It is wrapped first, because ring reads only PKCS #8.
 fn parse_sec1_key(curve: &'static Curve, der: &[u8]) -> Option<PrivateKey> {
     let algorithm = AlgorithmIdentifierRef { oid: EC_OID, parameters: Some(AnyRef::from(&curve.oid)) };
     let pkcs8 = PrivateKeyInfoRef::new(algorithm, OctetStringRef::new(der).ok()?).to_der().ok()?;

@@ -1,10 +1,11 @@
-//! Keys from all files and URLs that `jwt.keys` names. They are reloaded when they change.
+//! Holds the token keys from all files and URLs in `jwt.keys`, and reloads them when they change.
 //!
 //! Invariants:
-//! - Keys stay in use until there are new ones. A broken file, or a URL that does not respond, removes none.
-//! - The keys of a deleted file end, but only when it has stayed deleted for a while and another source has usable keys.
-//!   A node starts without such a file, and warns: it cannot tell a deleted file from a mistyped name.
-//! - Fetches of URLs are rate-limited, whatever tokens clients send.
+//! - Keys stay in use until they are replaced. A broken file or an unresponsive URL removes none.
+//! - A deleted file's keys are revoked, but only once it has stayed deleted for a while and another source has usable
+//!   keys. A node starts without such a file and only warns, because it cannot tell a deleted file from a mistyped
+//!   name.
+//! - URL fetches are rate-limited, whatever tokens clients send.
 //! - A token that names an unknown key is refused permanently only if all URLs were fetched after the token arrived.
 
 use std::{
@@ -36,69 +37,64 @@ use crate::{
     http_client::{HttpClient, status_and_body},
 };
 
-/// Interval at which the files are polled.
 const KEY_FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Number of polls in a row that must find a file deleted before its keys end. Some tools delete a file to write it anew.
+/// Consecutive polls that must find a file deleted before its keys are revoked. Some tools delete a file to rewrite it.
 pub(super) const DELETION_DEBOUNCE_POLLS: u32 = 4;
-/// Interval at which the age of the keys from URLs is checked.
+/// How often to check whether the URLs are due for a fetch.
 const KEY_URL_POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval between two fetches of the URLs, unless a token names an unknown key.
+/// How often the URLs are fetched, unless a token names an unknown key.
 const KEY_URL_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
-/// Delay before the next fetch after one of the URLs has failed. A URL without any keys is fetched at each poll.
+/// Delay before the next fetch after a URL failed. A URL that has no keys yet is fetched on every poll.
 const KEY_FETCH_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Rate limit: shortest interval between two fetches that tokens cause, whatever keys they name.
+/// Minimum interval between fetches that tokens trigger, whatever keys they name.
 const KEY_FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// Timeout of one fetch.
 const KEY_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Largest size of a response, in bytes.
 const KEY_RESPONSE_BYTES_MAX: usize = 256 << 10;
 
-/// All files and URLs, with their keys.
 #[derive(Default)]
 pub struct Keyring {
     /// The files, then the URLs.
     sources: RwLock<Vec<KeySource>>,
-    /// The files, as they were at the start.
+    /// The key files as they were at startup.
     watcher: FileWatcher,
     /// The URLs, each with its index in `sources`.
     endpoints: Vec<(usize, JwksEndpoint)>,
-    /// State of the last fetch of the URLs. The lock is held during a fetch.
+    /// Locked for the duration of a fetch.
     last_fetch: Mutex<LastKeyFetch>,
     /// Cancelled after the first poll of the files.
     has_polled: CancellationToken,
     /// Notified when a key is removed from its file.
     key_removed: Notify,
-    /// Result of [`Keyring::fingerprint`] since the last poll of the files.
+    /// Caches [`Keyring::fingerprint`] until the next poll of the files.
     fingerprint: RwLock<OnceLock<String>>,
 }
 
-/// Keys that a node should have, and lacks.
+/// Describes keys that the node should have but lacks.
 pub struct MissingKeys {
     pub why: String,
     /// True if the node has no key at all.
     pub are_all: bool,
 }
 
-/// State of the last fetch of the URLs.
 #[derive(Default)]
 struct LastKeyFetch {
     begun: Option<Instant>,
-    /// Time at which a token last caused a fetch.
+    /// When a token last triggered a fetch.
     caused_by_token: Option<Instant>,
     has_failed: bool,
 }
 
-/// A file or a URL, and the keys that it held last.
+/// A file or URL, with the last usable keys that it held.
 struct KeySource {
     name: String,
     keys: Vec<TokenKey>,
-    /// A warning for each of its other signing keys, which cannot be used.
+    /// One warning for each of its unusable signing keys.
     key_warnings: Vec<String>,
     /// Result of the last check, so that each change is applied and logged once.
     version: KeySourceDigest,
-    /// Reason why that check found no usable keys; `None` if it found some.
+    /// Why the last check found no usable keys, or `None` if it found some.
     failure: Option<String>,
-    /// Number of polls in a row that found the file deleted, while another source had usable keys.
+    /// Consecutive polls that found the file deleted while another source had usable keys.
     deleted_polls: u32,
 }
 
@@ -117,12 +113,12 @@ impl Keyring {
     /// Loads the key files and checks the URLs. `plain_http` allows URLs that begin with `http://`.
     ///
     /// # Errors
-    /// If a file holds no usable key, or a URL is invalid. The text names it, and says what to do. A deleted file is an
+    /// If a file has no usable key or a URL is invalid. The error names it and says what to do. A deleted file is an
     /// error only if there is no other source.
     pub fn open(names: &[String], plain_http: bool) -> Result<Self, String> {
         let mut sources = Vec::new();
         let mut endpoints = Vec::new();
-        // Files come first, because a key that is also in a file counts as the file's.
+        // Files come first, so that a key found in both a file and a URL counts as the file's.
         let (uris, paths): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
         let watcher = FileWatcher::open(paths.iter().map(PathBuf::from).collect(), KEY_FILE_POLL_INTERVAL);
         let has_source = !uris.is_empty() || (0..paths.len()).any(|index| !watcher.is_deleted(index));
@@ -169,10 +165,10 @@ impl Keyring {
         Ok(keyring)
     }
 
-    /// Returns the claims of a token that one of the keys has signed. If none has, the URLs are fetched first, because
-    /// they may have new keys. A new key may have no `kid`, so a wrong signature can indicate one too.
+    /// Returns the claims of a token signed by one of the keys. If no key matches, refetches the URLs and tries again.
+    /// This includes a wrong signature, because a new key may have no `kid`.
     pub async fn verify_token(&self, token: &str) -> Result<SignatureCheckedClaims, TokenRefusal> {
-        // A file that was missing at the start may have been away only for that moment, and a refusal is permanent.
+        // A refusal is permanent, so wait for the first poll: a file may have been missing only briefly at startup.
         if !self.has_polled.is_cancelled()
             && (0..self.file_count()).any(|index| self.watcher.is_deleted(index))
             && self.verify_with_known_keys(token).is_err_and(|why| may_need_new_key(&why))
@@ -200,7 +196,7 @@ impl Keyring {
         })
     }
 
-    /// Describes the first URL from which this process has never got keys, if there is one.
+    /// Describes the first URL that has never given this process any keys.
     pub fn missing_keys(&self) -> Option<MissingKeys> {
         let sources = self.sources();
         let source = sources.iter().skip(self.file_count()).find(|source| source.keys.is_empty())?;
@@ -218,12 +214,12 @@ impl Keyring {
         })
     }
 
-    /// True if this process has this URL, and has never got keys from it.
+    /// True if `url` is a configured source that has never given this process any keys.
     pub fn lacks_keys_of(&self, url: &str) -> bool {
         self.sources().iter().any(|source| source.name == url && source.keys.is_empty())
     }
 
-    /// True if this process keeps the keys of this file only in memory, because of a fault such as a missing volume.
+    /// True if this file's keys survive only in memory, because of a fault such as a missing volume.
     pub fn keeps_keys_of_lost_file(&self, file: &Path) -> bool {
         let is_lost = |source: &KeySource| !source.is_usable() && !source.keys.is_empty() && source.deleted_polls == 0;
         self.sources().iter().any(|source| source.name == redacted_path(file) && is_lost(source))
@@ -233,14 +229,14 @@ impl Keyring {
         !self.endpoints.is_empty()
     }
 
-    /// A warning for each file that is missing or broken, and for each key in a file that cannot be used.
+    /// Returns a warning for each missing or broken file, and for each unusable key in a file.
     pub fn file_warnings(&self) -> Vec<String> {
         let sources = self.sources();
         let files = sources.iter().take(self.file_count());
         files.flat_map(|file| file.file_warning().into_iter().chain(file.key_warnings.clone())).collect()
     }
 
-    /// Waits until a key is removed from its file, or with it.
+    /// Waits until a key is removed from its file, or revoked because the file was deleted.
     pub async fn wait_for_key_removal(&self) {
         self.key_removed.notified().await;
     }
@@ -252,8 +248,8 @@ impl Keyring {
         keys.filter(|key| !key.is_published).map(TokenKey::short_fingerprint).collect()
     }
 
-    /// Fingerprint that is equal on nodes with the same keys in their files and the same URLs. Keys from URLs are left
-    /// out, because the nodes fetch them at different times.
+    /// Returns a fingerprint that is equal on nodes with the same file keys and the same URLs. Keys from URLs are
+    /// excluded, because nodes fetch them at different times.
     pub fn fingerprint(&self) -> String {
         self.fingerprint.read().get_or_init(|| self.hash_keys()).clone()
     }
@@ -286,7 +282,7 @@ impl Keyring {
         }
     }
 
-    /// Applies one poll of the files: reloads those that have changed, and ends the keys of deleted ones.
+    /// Applies one poll of the files: reloads changed ones, and revokes the keys of deleted ones.
     pub(super) fn reload_key_files(&self, watcher: &FileWatcher) {
         let before = self.file_fingerprints();
         for (index, content) in watcher.contents().iter().enumerate() {
@@ -338,10 +334,10 @@ impl Keyring {
     }
 }
 
-/// Fetches a URL once, and discards its keys.
+/// Checks that a URL returns keys, without keeping them.
 ///
 /// # Errors
-/// If it has none. The text does not have its path or query.
+/// If it returns none. The error omits the URL's path and query.
 pub async fn check_key_url(url: &str, plain_http: bool) -> Result<(), String> {
     let keys = async { parse_public_keys(strip_url_query(url), &JwksEndpoint::new(url, plain_http)?.fetch().await?) };
     keys.await.map(drop).map_err(|why| format!("jwt.keys: {}: {why}", url_origin(url)))
@@ -384,7 +380,7 @@ impl KeySource {
         self.failure.is_none()
     }
 
-    /// Counts one poll of a file, and ends its keys once it has stayed deleted.
+    /// Records one poll of a file, and revokes its keys once it has stayed deleted.
     fn debounce_deletion(&mut self, is_deleted: bool) {
         self.deleted_polls = if is_deleted { self.deleted_polls.saturating_add(1) } else { 0 };
         if self.deleted_polls >= DELETION_DEBOUNCE_POLLS && !self.keys.is_empty() {
@@ -411,7 +407,7 @@ impl KeySource {
     }
 }
 
-/// Strips the query from a URL for the log, because it can hold a password.
+/// Strips the query from a URL for logging, because it may contain a password.
 fn strip_url_query(name: &str) -> &str {
     match name.split_once('?') {
         Some((endpoint, _)) if name.contains("://") => endpoint,
@@ -456,11 +452,11 @@ impl KeySourceDigest {
     }
 }
 
-/// Reads the public halves of the keys. A node signs nothing, so it keeps no private half.
+/// Parses the keys and discards their private halves, because a node never signs tokens.
 fn parse_public_keys(name: &str, content: &[u8]) -> Result<KeySet, String> {
     let KeySet { mut keys, warnings } = key_file::parse_key_set(content)?;
     if name.contains("://") {
-        // Everybody can read what a URL publishes, and could sign tokens with a secret in it.
+        // Anyone can read a published secret, and could sign tokens with it.
         keys.retain(|key| !key.is_secret());
         keys.iter_mut().for_each(|key| key.is_published = true);
         if keys.is_empty() {

@@ -1,11 +1,10 @@
-//! Operators of the admin port. A file holds their names, their roles and the hashes of their tokens.
+//! The operators who may use the admin port. A file lists their names, roles and token hashes.
 //!
 //! ```text
 //! admin-tokens-file:   ada operate sha256:9f86d081884c7d659a2feaa0c55ad015…
 //! ```
 //!
-//! Tokens are 32 random bytes, so nobody can find one by brute force, even with its hash. A plain hash is enough to
-//! store them.
+//! Tokens are 32 random bytes, so they cannot be brute-forced even with the hash, and a plain hash is enough.
 
 use std::{fmt, path::Path, str::FromStr, time::Duration};
 
@@ -16,12 +15,11 @@ use tokio::sync::Notify;
 
 use crate::config::value;
 
-/// Interval at which the file is polled.
 const OPERATOR_FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Prefix of a hash. It distinguishes a hash from a token, which has the same number of digits.
+/// Distinguishes a hash from a token, which has the same number of digits.
 const TOKEN_HASH_PREFIX: &str = "sha256:";
 
-/// Rights of an operator.
+/// What an operator may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// Only `GET /metrics`.
@@ -30,11 +28,11 @@ pub enum Role {
     Monitor,
     /// Every `GET` that shows state.
     Read,
-    /// Reads and changes of the chat, without changes of the cluster.
+    /// May read and change the chat, but not change the cluster.
     Backend,
     /// Everything.
     Operate,
-    /// Only the link of a worker.
+    /// Only worker links.
     Worker,
 }
 
@@ -89,7 +87,7 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Makes an operator with this token. Its text form is the line for the file.
+    /// Creates an operator with this token. `Display` formats it as a line for the file.
     pub fn new(name: &str, role: Role, token: &str) -> Self {
         Self { name: name.to_owned(), role, hash: Sha256::digest(token).into() }
     }
@@ -110,7 +108,7 @@ impl fmt::Display for Operator {
 impl FromStr for Operator {
     type Err = String;
 
-    /// Errors contain no text of the line, because it may hold a token by mistake.
+    /// Errors never quote the line, because it may contain a token by mistake.
     fn from_str(line: &str) -> Result<Self, String> {
         let [name, role, hash] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             return Err("a line must have three fields: name, role and hash".to_owned());
@@ -131,7 +129,7 @@ fn parse_token_hash(text: &str) -> Option<[u8; 32]> {
     bytes.try_into().ok()
 }
 
-/// The operators of `admin-tokens-file`.
+/// The operators listed in `admin-tokens-file`.
 #[derive(Debug, Default)]
 pub struct Operators {
     /// Watches no file if the port requires no tokens.
@@ -142,7 +140,7 @@ pub struct Operators {
 
 impl Operators {
     /// # Errors
-    /// Fails if the file cannot be read or used. The text says what to do.
+    /// If the file is unreadable or invalid. The error says what to do.
     pub fn open(file: Option<&Path>) -> Result<Self, String> {
         let Some(file) = file else { return Ok(Self::default()) };
         let watcher = FileWatcher::open(vec![file.to_owned()], OPERATOR_FILE_POLL_INTERVAL);
@@ -151,12 +149,10 @@ impl Operators {
         Ok(Self { watcher, operators: RwLock::new(operators), ..Self::default() })
     }
 
-    /// True if the port requires tokens.
     pub fn is_token_required(&self) -> bool {
         !self.watcher.files().is_empty()
     }
 
-    /// Finds the operator with this token.
     pub fn find(&self, token: &str) -> Option<Operator> {
         let hash = Sha256::digest(token).into();
         let operators = self.operators.read();
@@ -205,8 +201,8 @@ fn operators_file_text(content: &FileReadResult) -> Result<String, String> {
     user_file::text(content.as_ref()?)
 }
 
-/// Reads all lines except empty ones and comments. A file that names no operator is refused, because it was probably
-/// cut off or is still being written.
+/// Parses all lines except blank ones and comments. A file without operators is refused, because it was probably
+/// truncated or is still being written.
 fn parse_operators(text: &str) -> Result<Vec<Operator>, String> {
     let lines = text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let parse = |(index, line): (usize, &str)| line.parse().map_err(|why| format!("line {}: {why}", index + 1));

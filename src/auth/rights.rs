@@ -1,5 +1,6 @@
-//! Rights of a session: which namespaces it may connect to, and which rooms it may read and write. Membership belongs
-//! to the user, but rights belong to the session. So a session gets those rooms of its user that its own rights cover.
+//! A session's rights: which namespaces it may connect to, and which rooms it may read and write. Membership belongs to
+//! the user but rights belong to the session, so a session receives only those of its user's rooms that its rights
+//! cover.
 
 use std::sync::Arc;
 
@@ -10,15 +11,15 @@ use moim_raft::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Name of the claim that makes a token read-only. The prefix keeps it apart from claims that a login service has already.
+/// The claim that makes a token read-only. The prefix avoids clashes with a login service's existing claims.
 pub const READ_ONLY_CLAIM: &str = "moim_readonly";
-/// The only pattern in [`Rights::rooms`] of a read-only token. It matches no name, and unlike an empty list it also denies
-/// the rooms that need no pattern. A new field would break programs that construct [`Rights`].
+/// The only pattern in a read-only token's [`Rights::rooms`]. It matches no name, and unlike an empty list it also
+/// denies rooms that need no pattern. A new field instead would break code that constructs [`Rights`].
 const DENY_ALL_PATTERN: &str = "\0deny";
-/// First character of a *user pattern*: one that names the users with whom a client may begin a conversation.
+/// First character of a *user pattern*, which names the users that a client may start a conversation with.
 pub(crate) const USER_PATTERN_PREFIX: char = '@';
 
-/// Glob patterns for names. `*` stands for any number of characters, or none.
+/// Glob patterns for names. `*` matches zero or more characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GlobPatterns(Vec<String>);
 
@@ -32,7 +33,7 @@ pub struct Rights {
     pub read: GlobPatterns,
 }
 
-/// Rights as a token or the backend names them. `None` stands for a field that is missing.
+/// Rights as a token or the backend claims them. `None` means that the field is missing.
 #[derive(Clone, Copy, Debug)]
 pub struct ClaimedRights<'a> {
     pub namespaces: Option<&'a Value>,
@@ -41,11 +42,10 @@ pub struct ClaimedRights<'a> {
 }
 
 impl Rights {
-    /// Returns the rights with these patterns, each of them a JSON array. A field that is missing keeps the patterns of
-    /// `self`.
+    /// Returns these rights with the claimed patterns, each a JSON array. Missing fields keep the patterns of `self`.
     ///
     /// # Errors
-    /// Names the value that is no array of patterns.
+    /// Names the value that is not an array of patterns.
     pub fn with_claimed_patterns(
         self: &Arc<Self>,
         ClaimedRights { namespaces, rooms, read }: ClaimedRights<'_>,
@@ -64,7 +64,8 @@ impl Rights {
         }))
     }
 
-    /// Returns these rights as the value of [`READ_ONLY_CLAIM`] leaves them. Some login services write all claims as text.
+    /// Applies the value of [`READ_ONLY_CLAIM`]. It may be a string, because some login services write all claims as
+    /// text.
     ///
     /// # Errors
     /// If the value is neither true nor false.
@@ -80,17 +81,17 @@ impl Rights {
         }
     }
 
-    /// True if the token may write nowhere.
+    /// True if the token may not write anywhere.
     pub fn is_read_only(&self) -> bool {
         self.rooms.0 == [DENY_ALL_PATTERN]
     }
 
-    /// The facts about this token that the access rule needs for a room.
+    /// Returns what this token allows in a room, as input for the access rule.
     pub fn in_room(&self, room: &str) -> TokenRights {
         self.token_rights(|patterns| patterns.matches(room))
     }
 
-    /// The same as [`Rights::in_room`], as if the token had no user patterns.
+    /// Like [`Rights::in_room`], but ignores the token's user patterns.
     pub(crate) fn without_user_patterns(&self, room: &str) -> TokenRights {
         self.token_rights(|patterns| patterns.matches_among(room, |pattern| !pattern.starts_with(USER_PATTERN_PREFIX)))
     }
@@ -106,7 +107,7 @@ impl Rights {
         TokenRights { listed, is_read_only: self.is_read_only() }
     }
 
-    /// True if the token alone gives the right to this action in an ordinary room.
+    /// True if the token alone permits this action in an ordinary room.
     pub fn allows(&self, action: Action, room: &str) -> bool {
         AccessFacts::of_token(self.in_room(room)).has_right(action)
     }
@@ -131,7 +132,7 @@ impl GlobPatterns {
         Self(patterns.into_iter().map(Into::into).map(|pattern| normalize_name(&pattern).unwrap_or(pattern)).collect())
     }
 
-    /// Parses an array of strings; `None` for any other JSON. `null` is an empty array, as Go writes it.
+    /// Parses an array of strings, or returns `None` for other JSON. `null` counts as empty, because Go writes that.
     pub fn read(json: &Value) -> Option<Self> {
         if json.is_null() {
             return Some(Self::default());
@@ -144,7 +145,7 @@ impl GlobPatterns {
     }
 
     fn matches_among(&self, name: &str, applies: impl Fn(&str) -> bool) -> bool {
-        // Rooms of earlier versions may have another form of the name that the pattern is for.
+        // Rooms created by earlier versions may have a name that is not normalized.
         let normalized = normalize_name(name);
         let name = normalized.as_deref().unwrap_or(name);
         self.0.iter().any(|pattern| applies(pattern) && glob_matches(pattern, name))
@@ -155,7 +156,7 @@ fn glob_matches(pattern: &str, name: &str) -> bool {
     let Some((begin, rest)) = pattern.split_once('*') else { return pattern == name };
     let Some(mut name) = name.strip_prefix(begin) else { return false };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-    // Each part is matched at its first occurrence, which leaves most of the name for the parts after it.
+    // Match each part at its first occurrence, which leaves as much as possible for the later parts.
     for part in middle.split('*') {
         let Some((_, remainder)) = name.split_once(part) else { return false };
         name = remainder;

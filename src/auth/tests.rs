@@ -35,7 +35,7 @@ fn key_file_error(file: impl AsRef<[u8]>) -> String {
     key_file::parse_key_file(file.as_ref()).err().unwrap_or_else(|| panic!("it was accepted as a key"))
 }
 
-/// The public half of an Ed25519 key in the form of SubjectPublicKeyInfo.
+/// Returns the public half of an Ed25519 key as a SubjectPublicKeyInfo.
 fn public_key_der(pair: &str) -> Vec<u8> {
     let der = pem::parse(pair).unwrap().into_contents();
     let pair = Ed25519KeyPair::from_pkcs8(&der).unwrap();
@@ -161,7 +161,7 @@ fn secret_is_read_from_common_file_formats() {
     }
 }
 
-/// Login services publish unsupported keys beside those that sign tokens, and each service uses its own format.
+/// Login services publish unsupported keys alongside those that sign tokens.
 #[test]
 fn unusable_keys_in_a_set_are_skipped() {
     let [_, pair] = generate_key_pairs();
@@ -257,7 +257,7 @@ fn each_key_type_verifies_its_own_signatures() {
                 "{algorithm}"
             );
         }
-        // Two characters are replaced, because the last one has bits that do not count.
+        // Replace two characters, because the last one contains unused bits.
         let (head, last) = token.split_at(token.len() - 2);
         let forged = format!("{head}{}", if last.starts_with('A') { "QQ" } else { "AA" });
         assert!(token::verify_token_signature(&forged, keys.iter()).is_err(), "{algorithm}");
@@ -459,7 +459,7 @@ fn claimed_rights_override_configured_defaults() {
     assert_eq!(check("other", json!(["c"])), Ok(configured.clone()));
     let renamed = check("https://chat.example/rooms", json!(["c"]));
     assert_eq!(renamed, Ok(Rights { rooms: patterns(&["c"]), ..configured.clone() }));
-    // Go writes an empty list like this.
+    // Go serializes an empty list as `null`.
     assert_eq!(check("rooms", Value::Null), Ok(Rights { rooms: patterns(&[]), ..configured.clone() }));
     assert_eq!(check("namespaces", json!(["/c"])), Ok(Rights { namespaces: patterns(&["/c"]), ..configured.clone() }));
     assert_eq!(
@@ -545,7 +545,7 @@ impl RotatedKeys {
         Keyring::open(&names.map(|name| self.directory.path().join(name).display().to_string()), false)
     }
 
-    /// Polls the files several times. Returns whether the old and the new key are valid then.
+    /// Polls the files `polls` times, and returns whether the old and the new key are then valid.
     async fn poll(&self, ring: &Keyring, polls: u32) -> [bool; 2] {
         for _ in 0..polls {
             let files = Self::NAMES.map(|name| self.directory.path().join(name));

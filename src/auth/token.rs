@@ -1,4 +1,4 @@
-//! A signed token in its compact form, `header.claims.signature` (RFC 7515, 7.1).
+//! Verifies and creates signed tokens (JWTs) in their compact form, `header.claims.signature` (RFC 7515, 7.1).
 
 use std::fmt;
 
@@ -12,19 +12,19 @@ use crate::limits::outcomes::ClientCause;
 #[doc(hidden)]
 pub use crate::aliases::auth_token::*;
 
-/// Reason why a token is refused. Clients see it, so it contains nothing of the token.
+/// Why a token is refused. Clients see this, so it never quotes the token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenRefusal {
     Missing,
     Malformed,
-    /// The client sent a page or an error message instead of a token. This is transient, because the server that issues
-    /// tokens may be down only for a moment.
+    /// The client sent a web page or an error message instead of a token. This is transient, because the token server
+    /// may be down only briefly.
     NoToken,
-    /// The clocks disagree whether the token is valid now. This is transient.
+    /// The cluster time and the wall clock disagree on whether the token is valid. This is transient.
     Clocks,
     Algorithm,
     UnknownKey,
-    /// The URL that may have the token's key does not respond. This is transient, because it may respond later.
+    /// A URL that may have the token's key is not responding. This is transient.
     NoKeys,
     Signature,
     Expired,
@@ -34,7 +34,7 @@ pub enum TokenRefusal {
     /// The token names an audience, but the server does not know its own (`jwt.audience` is empty).
     NoAudience,
     Namespace,
-    /// A claim is wrong. The text names the claim and what is wrong with it.
+    /// A claim is invalid. The text says which one and why.
     Claim(&'static str),
 }
 
@@ -66,7 +66,7 @@ impl TokenRefusal {
         matches!(self, Self::NoKeys | Self::NoToken | Self::Clocks)
     }
 
-    /// The cause under which a node counts this refusal.
+    /// The cause that this refusal is counted under.
     pub(crate) fn cause(&self) -> ClientCause {
         match self {
             Self::Missing => ClientCause::NoToken,
@@ -90,10 +90,10 @@ struct TokenHeader {
     crit: Option<IgnoredAny>,
 }
 
-/// Checks the signature of a token, and returns its claims as JSON.
+/// Checks a token's signature, and returns its claims as JSON.
 ///
 /// # Errors
-/// If none of the keys has signed the token, or if the token is malformed.
+/// If the token is malformed, or none of the keys signed it.
 pub fn verify_token_signature<'k>(
     token: &str,
     keys: impl Iterator<Item = &'k TokenKey>,
@@ -101,12 +101,12 @@ pub fn verify_token_signature<'k>(
     verify_token_with_signer(token, keys).map(|(claims, _)| claims)
 }
 
-/// Like [`verify_token_signature`], but also returns the key that has signed the token.
+/// Like [`verify_token_signature`], but also returns the key that signed the token.
 pub fn verify_token_with_signer<'k>(
     token: &str,
     keys: impl Iterator<Item = &'k TokenKey>,
 ) -> Result<(Vec<u8>, &'k TokenKey), TokenRefusal> {
-    // Many examples for Socket.IO put `Bearer TOKEN` into `auth`, as in the header.
+    // Many Socket.IO examples put `Bearer TOKEN` into `auth`, as in the HTTP header.
     let token = token.trim();
     let token = match token.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim_start(),

@@ -1,4 +1,4 @@
-//! A key for tokens: its algorithms, signature verification, and signing if the private key is known.
+//! A token key, which verifies signatures and, if its private half is known, also signs.
 
 use pkcs8::ObjectIdentifier;
 use ring::{
@@ -9,16 +9,16 @@ use ring::{
     signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair, UnparsedPublicKey},
 };
 
-/// Smallest size of a secret in bytes, which is the size of its HMAC (RFC 7518, 3.2).
+/// A secret must be at least as long as its HMAC (RFC 7518, 3.2).
 pub const HMAC_SECRET_BYTES_MIN: usize = 32;
 const RSA_BITS_MIN: usize = 2048;
 /// First byte of an uncompressed elliptic curve point.
 pub(super) const UNCOMPRESSED_POINT: u8 = 4;
 
-/// Algorithms of secrets. Java's jjwt chooses one by the length of the secret.
+/// Java's jjwt chooses among these by the length of the secret.
 const HMAC_ALGORITHMS: [(&str, hmac::Algorithm); 3] =
     [("HS256", hmac::HMAC_SHA256), ("HS384", hmac::HMAC_SHA384), ("HS512", hmac::HMAC_SHA512)];
-/// Algorithms of RSA keys: name, parameters for verifying, and encoding for signing.
+/// Each algorithm's name, its parameters for verifying and its encoding for signing.
 const RSA_ALGORITHMS: [(&str, &signature::RsaParameters, &dyn signature::RsaEncoding); 6] = [
     ("RS256", &signature::RSA_PKCS1_2048_8192_SHA256, &signature::RSA_PKCS1_SHA256),
     ("RS384", &signature::RSA_PKCS1_2048_8192_SHA384, &signature::RSA_PKCS1_SHA384),
@@ -65,18 +65,18 @@ impl Curve {
     }
 }
 
-/// First 8 bytes of a key's fingerprint, which identify the key of a client's token later.
+/// The first 8 bytes of a key's fingerprint, used to remember which key signed a client's token.
 pub type ShortKeyFingerprint = u64;
 
-/// A key that verifies tokens. The kind of key decides between HMAC and public-key algorithms, never the token.
-/// Otherwise anybody could sign tokens with the bytes of a public key as the secret (algorithm confusion).
+/// A key that verifies tokens. The key's type, never the token, decides between HMAC and public-key algorithms.
+/// Otherwise anyone could sign tokens by using a public key as the secret (algorithm confusion).
 pub struct TokenKey {
-    /// The `kid` by which tokens name it. Only a JWK has one.
+    /// The `kid` that tokens use to name this key. Only a JWK has one.
     pub id: Option<String>,
     fingerprint: Vec<u8>,
     /// True if the key is published at a URL. A login service may sign tokens for many applications with it.
     pub is_published: bool,
-    /// The only algorithm that the key is for. `None` if it accepts every algorithm of its kind.
+    /// Restricts the key to one algorithm. If `None`, it accepts every algorithm for its type.
     only_algorithm: Option<&'static str>,
     public: VerifyingKey,
     private: Option<PrivateKey>,
@@ -162,7 +162,6 @@ impl TokenKey {
         matches!(self.public, VerifyingKey::Secret(_))
     }
 
-    /// The same key with this `kid`.
     pub fn with_key_id(self, id: Option<String>) -> Self {
         Self { id, ..self }
     }
@@ -173,7 +172,7 @@ impl TokenKey {
         Some(Self { only_algorithm: Some(only), ..self })
     }
 
-    /// Names of its algorithms in the header of a token (RFC 7518, 3.1).
+    /// The key's algorithms, as named in a token's header (RFC 7518, 3.1).
     fn algorithms(&self) -> impl Iterator<Item = &'static str> + use<> {
         let names: Vec<&'static str> = match &self.public {
             VerifyingKey::Secret(_) => HMAC_ALGORITHMS.iter().map(|(name, _)| *name).collect(),
@@ -185,17 +184,16 @@ impl TokenKey {
         names.into_iter().filter(move |name| only.is_none_or(|only| only == *name))
     }
 
-    /// Name of the algorithm with which it signs.
+    /// The algorithm used for signing.
     pub fn algorithm(&self) -> &'static str {
         self.algorithms().next().unwrap_or_default()
     }
 
-    /// True if the key verifies tokens with this algorithm.
     pub fn accepts_algorithm(&self, algorithm: &str) -> bool {
         self.algorithms().any(|name| name == algorithm)
     }
 
-    /// Bytes by which nodes compare their keys. They do not reveal a secret.
+    /// Lets nodes compare their keys without revealing a secret.
     pub fn fingerprint(&self) -> Vec<u8> {
         self.fingerprint.clone()
     }
@@ -204,7 +202,7 @@ impl TokenKey {
         self.fingerprint.iter().take(8).fold(0, |prefix, byte| prefix << 8 | ShortKeyFingerprint::from(*byte))
     }
 
-    /// True if the signature of `text` is this key's, made with this algorithm.
+    /// True if this key made `signature` for `text` with this algorithm.
     pub fn has_signed(&self, algorithm: &str, text: &[u8], signature: &[u8]) -> bool {
         if !self.accepts_algorithm(algorithm) {
             return false;
@@ -250,7 +248,7 @@ impl TokenKey {
 
 fn key_fingerprint(public: &VerifyingKey) -> Vec<u8> {
     match public {
-        // No token has this text, so the result is not the signature of any token.
+        // No token consists of this text, so the result is never a valid token signature.
         VerifyingKey::Secret(secret) => {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"fingerprint").as_ref().to_vec()
         }

@@ -1,4 +1,4 @@
-//! The files with which a node proves itself to the application's backend.
+//! The secret and header files that a node uses to authenticate to the application's backend.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub struct BackendCredentials {
 
 impl BackendCredentials {
     /// # Errors
-    /// If a file cannot be used.
+    /// If a file is unusable.
     pub fn open(FullConfig { backend, webhook, .. }: &FullConfig) -> Result<Self, String> {
         let webhook_headers =
             webhook.headers_file.as_deref().map(|file| HeaderFile::read("webhook.headers-file", Some(file)));
@@ -33,7 +33,7 @@ impl BackendCredentials {
         self.webhook_headers.as_ref().unwrap_or(&self.headers)
     }
 
-    /// One warning for each setting whose files cannot be used now.
+    /// Returns a warning for each setting whose files are currently unusable.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let webhook_watcher = self.webhook_headers.as_ref().map(|file| &file.watcher);
         let watchers = [&self.signer.watcher, &self.headers.watcher].into_iter().chain(webhook_watcher);

@@ -1,5 +1,5 @@
-//! One address of the application's backend. Its requests have a timeout and a concurrency limit, of which no client
-//! address can take all.
+//! Posts JSON to one URL of the application's backend, with a timeout and a concurrency limit. No single client address
+//! can take all slots.
 
 use std::{fmt, net::IpAddr, sync::Arc, time::Duration};
 
@@ -23,22 +23,20 @@ pub struct Endpoint {
     header_file: Arc<HeaderFile>,
 }
 
-/// A request with a JSON body.
 pub struct JsonRequest {
     pub headers: HeaderMap,
     pub body: String,
     pub response_bytes_max: usize,
-    /// True if the request is repeated when the backend closes an idle connection just as it is written.
+    /// True to retry if the backend closes an idle connection just as the request is written.
     pub is_idempotent: bool,
 }
 
-/// Reason why a request has no usable response.
+/// Why a request has no usable response.
 #[derive(Debug, PartialEq, Eq)]
 pub enum RequestFailure {
-    /// No slot of this owner became free within the timeout.
+    /// No slot became free within the timeout. Names whose limit was hit, e.g. "this node".
     Busy(&'static str),
     Timeout(Duration),
-    /// No connection could be made.
     Connect(String),
     Other(String),
 }
@@ -55,7 +53,7 @@ impl fmt::Display for RequestFailure {
 
 impl Endpoint {
     /// # Errors
-    /// If the URL cannot be used. The error names its `setting`.
+    /// If the URL is unusable. The error names its `setting`.
     pub fn open(setting: &str, url: &str, timeout: Duration, concurrency_max: usize) -> Result<Self, String> {
         let url = parse_url_setting(url).map_err(|why| format!("{setting} {why}"))?;
         let client = HttpClient::from_env(&url).map_err(|why| format!("{setting}: {why}"))?;
@@ -67,8 +65,8 @@ impl Endpoint {
         self.header_file = file.clone();
     }
 
-    /// Waits for a slot of a client's address. The wait has its own timeout: under overload, each request would otherwise be
-    /// sent with too little time left, and all would fail.
+    /// Waits for a slot for this client address. The wait has a separate timeout, because under overload every request
+    /// would otherwise be sent with too little time left, and all would fail.
     pub async fn acquire_slot(&self, address: IpAddr) -> Result<QuotaPermit, RequestFailure> {
         timeout(self.timeout, self.quota.acquire(address)).await.map_err(|_| RequestFailure::Busy("this node"))
     }

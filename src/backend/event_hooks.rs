@@ -1,4 +1,4 @@
-//! Event hooks: requests to `backend.url` about the events of clients.
+//! Event hooks: asks the backend at `backend.url` to check client events, or forwards them to it.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -24,28 +24,27 @@ use crate::{
     limits::log_throttle::LogThrottle,
 };
 
-/// Largest number of concurrent requests of one node. They have their own slots, so that they never delay a login.
+/// Maximum concurrent requests per node. They do not share slots with the auth hook, so they never delay a login.
 const EVENT_HOOK_CONCURRENCY_MAX: usize = 256;
-/// Shortest interval between two log lines about the same failure.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Client for the settings `backend.…`.
+/// Client for the backend, configured by the `backend.*` settings.
 pub struct EventHooks {
     settings: Backend,
     endpoint: Endpoint,
     signer: Arc<RequestSigner>,
     /// Events for the backend, from their arrival until they are processed.
     pub queued: JobTracker,
-    /// Those of them that are at the backend.
+    /// The queued events that have been sent to the backend.
     pub in_flight: JobTracker,
-    /// Time from which no further request begins, because an upgrade in place could not wait for it.
+    /// No request starts after this time, because an upgrade in place could not wait for it.
     cutoff: Mutex<Option<Instant>>,
     pub failures: FailureStreak,
     log_throttle: LogThrottle,
 }
 
 impl EventHooks {
-    /// `None` if the settings name no backend.
+    /// Returns `None` if no events are checked or forwarded.
     pub fn open(config: &FullConfig, credentials: &BackendCredentials) -> Result<Option<Self>, String> {
         if config.backend.check.is_empty() && config.backend.forward.is_empty() {
             return Ok(None);
@@ -85,7 +84,7 @@ impl EventHooks {
         *self.cutoff.lock() = cutoff;
     }
 
-    /// Waits for a slot of a user and of this node, and then signs and posts a request. `now` reads the cluster's time.
+    /// Waits for a per-user and a per-node slot, then signs and posts the request. `now` reads the cluster time.
     pub async fn post(
         &self,
         id: &str,

@@ -1,4 +1,4 @@
-//! The requests to one address of the backend that have failed in a row.
+//! Tracks consecutive failed requests to one backend URL, for the node's status.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::limits::outcomes::RECENT_WINDOW;
 
-/// Number of failures in a row from which the backend counts as failing. Fewer may be chance.
+/// The backend counts as failing after this many consecutive failures. Fewer may be chance.
 const FAILING_STREAK_MIN: u32 = 3;
 
 #[derive(Default)]
@@ -18,18 +18,18 @@ pub struct FailureStreak {
     has_responded: AtomicBool,
 }
 
-/// The last request, which has failed.
+/// The most recent request's failure.
 #[derive(Clone, Debug)]
 pub struct RecentFailure {
     pub why: String,
     pub age: Duration,
-    /// True if no connection could be made. No client can cause that, while its data may cause any other failure.
+    /// True if the connection failed. Unlike other failures, this cannot be caused by a client's data.
     pub is_connect: bool,
     count: u32,
 }
 
 impl RecentFailure {
-    /// True if the requests before this one have failed too.
+    /// True if the preceding requests failed too.
     pub fn is_repeated(&self) -> bool {
         self.count >= FAILING_STREAK_MIN
     }
@@ -41,7 +41,7 @@ impl FailureStreak {
         self.has_responded.store(true, Relaxed);
     }
 
-    /// True if any request of this process has got a valid response.
+    /// True if this process has ever received a valid response.
     pub fn has_responded(&self) -> bool {
         self.has_responded.load(Relaxed)
     }
@@ -54,7 +54,7 @@ impl FailureStreak {
         *last = Some((Instant::now(), failure));
     }
 
-    /// `None` if the last request has succeeded, or was long ago.
+    /// Returns `None` if the last request succeeded, or was long ago.
     pub fn last_failure(&self) -> Option<RecentFailure> {
         let (at, failure) = self.last.lock().clone()?;
         Some(RecentFailure { age: at.elapsed(), ..failure }).filter(|failure| failure.age < RECENT_WINDOW)

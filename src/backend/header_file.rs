@@ -1,4 +1,4 @@
-//! Headers from a file, for a backend behind a gateway that wants `Authorization` or an API key.
+//! Reads extra request headers from a file, for a backend behind a gateway that requires `Authorization` or an API key.
 
 use std::{
     path::{Path, PathBuf},
@@ -10,7 +10,7 @@ use moim_raft::user_file::{self, FileReadResult, FileWatcher};
 use parking_lot::RwLock;
 
 const HEADER_FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Limit of all headers. Common servers refuse a larger request head.
+/// Limits all headers together, because common servers refuse a larger request head.
 const HEADER_BYTES_MAX: usize = 16 << 10;
 /// Headers that frame, describe or sign a request.
 const RESERVED_HEADERS: [&str; 13] = [
@@ -29,7 +29,7 @@ const RESERVED_HEADERS: [&str; 13] = [
     "webhook-timestamp",
 ];
 
-/// The headers of `backend.headers-file` or `webhook.headers-file`. It has none if the setting is missing.
+/// The headers in `backend.headers-file` or `webhook.headers-file`. Empty if the setting is missing.
 #[derive(Default)]
 pub struct HeaderFile {
     setting: &'static str,
@@ -39,7 +39,7 @@ pub struct HeaderFile {
 
 impl HeaderFile {
     /// # Errors
-    /// If the file cannot be read, or has a line that is no header.
+    /// If the file is unreadable, or a line is not a header.
     pub fn read(setting: &'static str, file: Option<&Path>) -> Result<Self, String> {
         let watcher = FileWatcher::open(file.into_iter().map(PathBuf::from).collect(), HEADER_FILE_POLL_INTERVAL);
         let opened = Self { setting, watcher, headers: RwLock::default() };
@@ -67,7 +67,8 @@ impl HeaderFile {
     }
 }
 
-/// Reads all lines except empty ones and comments. An empty file is refused, because it is probably still being written.
+/// Parses all lines except blank ones and comments. An empty file is refused, because it is probably still being
+/// written.
 fn parse_headers(text: &str) -> Result<HeaderMap, String> {
     if text.trim().is_empty() {
         return Err("it is empty; write a line such as Authorization: Bearer TOKEN".to_owned());
@@ -88,7 +89,7 @@ fn parse_headers(text: &str) -> Result<HeaderMap, String> {
     Ok(headers)
 }
 
-/// Errors contain no value, because it is a secret.
+/// Errors never quote the value, because it is a secret.
 fn parse_header(line: &str) -> Result<(HeaderName, HeaderValue), String> {
     const FORM: &str = "write a name, a colon and a value, without quotes, such as Authorization: Bearer TOKEN";
     if line.starts_with('\'') {

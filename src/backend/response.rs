@@ -1,13 +1,13 @@
-//! Decides what a response of the backend means.
+//! Interprets the backend's responses to checked and forwarded events.
 //!
-//! Invariant: only a response that is fully understood allows an event. A misspelt `text` must not store the original one.
+//! Invariant: only a fully understood response allows an event. A misspelled `text` must not store the original text.
 
 use http::StatusCode;
 use serde_json::{Value, value::RawValue};
 
 use crate::json::{self, RawJsonObject};
 
-/// Largest numbers of characters of the backend's `message` and `code` that a client gets.
+/// The backend's `message` and `code` are truncated to these lengths before a client sees them.
 const REFUSAL_MESSAGE_CHARS_MAX: usize = 200;
 const REFUSAL_CODE_CHARS_MAX: usize = 64;
 
@@ -19,7 +19,7 @@ pub struct BackendRefusal {
     pub retry: bool,
 }
 
-/// The JSON of the parts of an event that the backend replaces. None of them: the event is allowed as it is.
+/// The parts of an event that the backend replaces, as JSON. If all are `None`, the event is allowed unchanged.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     pub text: Option<String>,
@@ -27,10 +27,10 @@ pub struct Changes {
     pub emoji: Option<String>,
 }
 
-/// The backend's decision, or the reason why its response is not understood.
+/// The inner result is the backend's decision. The outer error says why its response is not understood.
 pub type ParsedResponse<T> = Result<Result<T, BackendRefusal>, String>;
 
-/// Reads the response to a check.
+/// Parses the response to a check.
 pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes> {
     if let Some(refusal) = parse_refusal(status, body) {
         return Ok(Err(refusal));
@@ -39,7 +39,7 @@ pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes>
     let object =
         object.ok_or_else(|| format!("status {} without {{ \"ok\": true }} allows nothing", status.as_u16()))?;
     let mut changes = Changes::default();
-    // Typed languages write `null` for a member that is not set, and PHP writes `[]` for an empty object.
+    // Typed languages write `null` for an unset member, and PHP writes `[]` for an empty object.
     for (name, json) in object.members().filter(|(name, json)| *name != "ok" && *json != "null") {
         match name {
             "text" => changes.text = Some(json.to_owned()),
@@ -51,7 +51,7 @@ pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes>
     Ok(Ok(changes))
 }
 
-/// Reads the response to a forwarded event as its ack.
+/// Parses the response to a forwarded event, which becomes its ack.
 pub fn parse_ack(status: StatusCode, body: &[u8]) -> ParsedResponse<Box<RawValue>> {
     if !status.is_success()
         && let Some(refusal) = parse_refusal(status, body)
@@ -73,12 +73,12 @@ fn success_text(status: StatusCode, body: &[u8]) -> Result<&str, String> {
     }
 }
 
-/// The body without white space, and without the byte-order mark that a PHP file may begin with.
+/// Returns the body without surrounding whitespace, or the byte-order mark that a PHP file may start with.
 fn body_text(body: &[u8]) -> Option<&str> {
     Some(str::from_utf8(body).ok()?.trim_start_matches('\u{feff}').trim_ascii())
 }
 
-/// Describes the status of a signed request that has failed.
+/// Describes the status of a failed signed request.
 pub fn describe_status(status: StatusCode) -> String {
     match status.as_u16() {
         status @ (400 | 401 | 403) => {
@@ -88,7 +88,7 @@ pub fn describe_status(status: StatusCode) -> String {
     }
 }
 
-/// A refusal has `"ok": false`, or the status 403 of an application. Status 401 is about the signature, not about the user.
+/// A refusal has `"ok": false`, or is a 403 from the application. A 401 is about the signature, not the user.
 fn parse_refusal(status: StatusCode, body: &[u8]) -> Option<BackendRefusal> {
     let json = parse_object(body);
     let is_refusal = match status.as_u16() {
@@ -106,14 +106,14 @@ fn parse_refusal(status: StatusCode, body: &[u8]) -> Option<BackendRefusal> {
     })
 }
 
-/// Parses a body that may quote a client's odd values. Returns `null` unless it is a JSON object.
+/// Parses a body leniently, since it may quote a client's malformed values. Returns `null` unless it is a JSON object.
 pub(crate) fn parse_object(body: &[u8]) -> Value {
     let json = body_text(body).and_then(json::readable_json);
     json.and_then(|json| serde_json::from_str(json.get()).ok()).filter(Value::is_object).unwrap_or_default()
 }
 
-/// True if a refusal comes from an application: its body is JSON, empty, or the status in words. Something else may
-/// respond instead of the application's backend, such as a firewall.
+/// True if a refusal comes from the application rather than, say, a firewall: its body is JSON, empty, or the status
+/// text.
 pub fn is_app_refusal(code: StatusCode, body: &[u8]) -> bool {
     let body = body.trim_ascii();
     let status_text = code.canonical_reason().unwrap_or_default();
@@ -122,7 +122,7 @@ pub fn is_app_refusal(code: StatusCode, body: &[u8]) -> bool {
         || serde_json::from_slice::<&RawValue>(body).is_ok()
 }
 
-/// Reason for a refusal: the backend's own `message`, or else a general one.
+/// Returns the backend's `message`, or else a generic one.
 pub fn refusal_message(error: &Value) -> String {
     let message = error["message"].as_str().filter(|message| !message.is_empty());
     message.unwrap_or("refused by the server's backend").chars().take(REFUSAL_MESSAGE_CHARS_MAX).collect()

@@ -1,4 +1,5 @@
-//! Signs requests by the scheme of [Standard Webhooks](https://www.standardwebhooks.com), which has libraries for most languages.
+//! Signs requests according to [Standard Webhooks](https://www.standardwebhooks.com), which has libraries for most
+//! languages.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -12,7 +13,7 @@ use ring::hmac;
 const SECRET_BYTES_MIN: usize = 24;
 const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The secrets of `backend.secret-file`.
+/// Signs with the secrets in `backend.secret-file`.
 #[derive(Default)]
 pub struct RequestSigner {
     keys: RwLock<Vec<hmac::Key>>,
@@ -21,7 +22,7 @@ pub struct RequestSigner {
 
 impl RequestSigner {
     /// # Errors
-    /// If a file has no secret.
+    /// If a file contains no valid secret.
     pub fn open(files: &[String]) -> Result<Self, String> {
         let watcher = FileWatcher::open(files.iter().map(PathBuf::from).collect(), SECRET_POLL_INTERVAL);
         let signer = Self { keys: RwLock::default(), watcher };
@@ -46,7 +47,7 @@ impl RequestSigner {
         Ok(())
     }
 
-    /// The headers of a request, with one signature for each secret. `now` is the time since the Unix epoch.
+    /// Returns a request's headers, with one signature per secret. `now` is the time since the Unix epoch.
     pub fn headers(&self, id: &str, now: Duration, body: &str) -> HeaderMap {
         let signed = format!("{id}.{}.{body}", now.as_secs());
         let sign = |key| format!("v1,{}", STANDARD.encode(hmac::sign(key, signed.as_bytes())));
@@ -59,7 +60,7 @@ impl RequestSigner {
     }
 }
 
-/// Decodes a secret as the scheme's libraries do. The hex digits of `moim token secret` are valid base 64 too.
+/// Decodes a secret as the scheme's libraries do. The hex output of `moim token secret` is also valid base64.
 fn parse_secret(content: &[u8]) -> Result<Vec<u8>, String> {
     let text = user_file::text(content)?;
     let text = user_file::extract_bare_secret(&text);

@@ -1,7 +1,7 @@
-//! The users whom this process has served and refused. The [verdict](super::verdict) counts users, never attempts.
+//! Records which users this process has served and refused. The [verdict](super::verdict) counts users, never attempts.
 //!
-//! Only a *known user* is recorded as refused: one who has a session, a validly signed token, or credentials that a node has
-//! admitted. A stranger has none of these.
+//! Refusals are recorded only for *known users*: those with a session, a validly signed token, or credentials that some
+//! node has admitted.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,28 +15,28 @@ use sha2::{Digest, Sha256};
 
 use crate::limits::outcomes::{BACKEND_EVENT_CAUSE, ClientCause, RECENT_WINDOW};
 
-/// Number of served users after which a process has proven itself.
+/// A process has proven itself once it has served this many users.
 const SERVED_USERS_MAX: usize = 100;
-/// Maximum number of refused users that are remembered.
 const REFUSED_USERS_MAX: usize = 1000;
-/// Maximum length of one list in a node's report.
+/// Maximum length of each list in a node's report.
 const REPORTED_MAX: usize = 256;
 
 #[derive(Default)]
 pub struct Evidence {
     pub connects: UserOutcomes<ConnectCause>,
     pub messages: UserOutcomes<MessageCause>,
-    /// The credentials of the last admitted clients that cannot recover, the oldest first.
+    /// Credentials of the most recently admitted clients that cannot recover a session, oldest first.
     pub admitted_credentials: VecDeque<Fingerprint>,
-    /// The credentials that the other nodes have admitted.
+    /// Credentials that other nodes have admitted.
     pub admitted_elsewhere: BTreeSet<Fingerprint>,
     /// The kinds of tokens that this process has refused.
     pub refused_token_kinds: BTreeSet<Fingerprint>,
-    /// True if the inherited clients have to reconnect. Until then they have their old rights, and prove nothing.
+    /// True if clients inherited from the previous process must reconnect. Until then they have their old rights, and
+    /// prove nothing.
     pub inherited_rights_are_stale: bool,
 }
 
-/// A short hash, by which nodes compare what they must not send to each other.
+/// A short hash that lets nodes compare values that they must not send to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Fingerprint(pub u64);
 
@@ -47,11 +47,11 @@ impl Fingerprint {
     }
 }
 
-/// Cause of the refusal of a known user's CONNECT.
+/// Why a known user's CONNECT was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectCause {
     pub cause: ClientCause,
-    /// The issuer and audience of a token that was refused for one of them. A node refuses all tokens of one kind alike.
+    /// The token's issuer and audience, if one of them caused the refusal. A node refuses all tokens of one kind alike.
     pub token_kind: Option<Fingerprint>,
 }
 
@@ -75,12 +75,12 @@ impl Evidence {
     }
 }
 
-/// Cause of the refusal of a message.
+/// Why a message was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MessageCause {
-    /// moim or the backend has refused it. Holds the label under which the metrics count that.
+    /// moim or the backend refused it. Holds the metrics label.
     Refused(&'static str),
-    /// The backend has given no valid response.
+    /// The backend gave no valid response.
     BackendFailure,
 }
 
@@ -93,16 +93,16 @@ impl MessageCause {
     }
 }
 
-/// The outcomes of one kind of request. A single success makes a user served.
+/// Per-user outcomes for one kind of request. A single success counts a user as served.
 pub struct UserOutcomes<Cause> {
     served: BTreeSet<User>,
-    /// The last cause of each refused user. `None` once the user is acquitted.
+    /// Each refused user's last cause, or `None` once the refusal is acquitted, i.e. no longer held against this node.
     refused: BTreeMap<User, Option<Cause>>,
-    /// The time of each user's last refusal. Other nodes need these even after this one has proven itself.
+    /// When each user was last refused. Other nodes need this even after this one has proven itself.
     recent_refusals: BTreeMap<User, Instant>,
 }
 
-/// The finding that a node has refused more users than it has served.
+/// A finding that a node has refused more users than it has served.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RefusedUsers<Cause> {
     pub refused: Vec<User>,
@@ -126,7 +126,7 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
         }
     }
 
-    /// Records a refusal. `cause` is `None` if the refusal is no fault of this node, as with an expired token.
+    /// `cause` is `None` if the refusal is not this node's fault, e.g. for an expired token.
     pub fn record_refused(&mut self, user: &User, cause: Option<Cause>, now: Instant) {
         self.recent_refusals.insert(user.clone(), now);
         let is_settled = self.is_proven() || self.served.contains(user) || self.refused.get(user) == Some(&None);
@@ -152,7 +152,8 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
         !self.served.is_empty()
     }
 
-    /// The refused users, if they are the majority and at least `min`. So many `excused` ones are left out of the count.
+    /// Returns the refused users if they are the majority and number at least `min`, after discounting `excused` of
+    /// them.
     pub fn refused_majority(&self, min: usize, excused: usize) -> Option<RefusedUsers<Cause>> {
         let convicting = self.refused.iter().filter_map(|(user, cause)| Some((user.clone(), (*cause)?)));
         let (refused, causes): (Vec<_>, Vec<_>) = convicting.skip(excused).unzip();
@@ -164,7 +165,7 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
         Some(RefusedUsers { refused, served: self.served.len(), cause })
     }
 
-    /// The users who were refused in the last minute, and not served since.
+    /// Users who were refused in the last minute and have not been served since.
     pub fn recently_refused(&self) -> BTreeSet<User> {
         self.recent_refusals.keys().take(REPORTED_MAX).cloned().collect()
     }

@@ -1,6 +1,6 @@
-//! The gate of a deploy: compares the cluster with its state at the beginning, and says whether the deploy may continue.
+//! The deploy gate: compares the cluster with its state before the deploy, and decides whether the deploy may continue.
 //!
-//! The rule: a deploy touches the next node only when the restarted ones serve as well as the old ones.
+//! A deploy touches the next node only when the restarted nodes serve as well as the old ones.
 //!
 //! ```text
 //! status now ─┐
@@ -13,7 +13,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `cluster` | the status, reduced to what the gate needs |
-//! | `history` | what the gate remembers: the beginning, the old processes, the nodes that were restarted |
+//! | `history` | the initial state, the old processes and the restarted nodes |
 //! | `node_objections` | the quorum, readiness, unplanned restarts and new problems |
 //! | `client_objections` | refusals, nodes that clients do not reach, and clients that do not return |
 
@@ -31,29 +31,30 @@ use self::{
     history::History,
 };
 
-/// Timeout for the gate to open. It outlasts every grace period, and ends a series of objections that each pass.
+/// How long to wait for the gate to open. This outlasts every grace period, and cuts off an endless series of
+/// short-lived objections.
 pub const GATE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The point of a deploy at which the gate is asked.
+/// Where the deploy is when it asks the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// No node has been touched.
     Begin,
     BeforeDrain,
     Draining,
-    /// The node is drained, and is stopped next.
+    /// The node is drained and about to be stopped.
     BeforeStop,
     BeforeUpgrade,
     /// The node is back.
     Watch,
-    /// The last node is back, or somebody else restarts the nodes.
+    /// The last node is back, or someone else is restarting the nodes.
     End,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Step<'a> {
     pub phase: Phase,
-    /// Id of the node whose turn it is.
+    /// Id of the node that this step acts on.
     pub node: Option<&'a str>,
     pub moves: StepMoves,
 }
@@ -63,7 +64,7 @@ pub struct Step<'a> {
 pub struct StepMoves {
     pub moved: u64,
     pub returned: u64,
-    /// Number of clients that have returned in earlier steps.
+    /// Clients that returned in earlier steps.
     pub returned_earlier: u64,
     /// Time since the step began.
     pub elapsed: Duration,
@@ -72,7 +73,7 @@ pub struct StepMoves {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
     Continue,
-    /// Something may be wrong, or may pass. The deploy does nothing, and asks again.
+    /// Something may be wrong, but may also pass. The deploy waits and asks again.
     Wait(String),
     Stop {
         why: String,
@@ -86,7 +87,7 @@ struct Objection {
     /// Identifies the objection from one status to the next.
     key: String,
     why: String,
-    /// Time for which the deploy waits for the objection to end.
+    /// How long the deploy waits for the objection to clear.
     grace: Duration,
     kind: ObjectionKind,
 }
@@ -95,7 +96,7 @@ struct Objection {
 enum ObjectionKind {
     /// The deploy stops after the grace period.
     Fault,
-    /// The same, unless the operator has allowed refusals.
+    /// Like `Fault`, unless the operator has allowed refusals.
     Refusal,
     /// There is too little evidence. The deploy waits for more once, and continues after the grace period.
     Doubt,
@@ -104,11 +105,11 @@ enum ObjectionKind {
 pub struct Gate {
     history: History,
     allows_refusals: bool,
-    /// Id of the only node that is judged. `None` if the whole cluster is.
+    /// If set, only the node with this id is judged, rather than the whole cluster.
     only_node: Option<String>,
-    /// Time since which each objection has held.
+    /// When each current objection began.
     held_since: BTreeMap<String, Duration>,
-    /// Time at which each doubt first arose.
+    /// When each doubt first arose.
     doubted_at: BTreeMap<String, Duration>,
 }
 
@@ -120,28 +121,29 @@ impl Step<'_> {
 }
 
 impl Gate {
-    /// A gate for a deploy that begins in the state `before`. Without one, every problem counts as new, and nothing is waited for.
+    /// Creates a gate for a deploy that starts from `before`. Without it, every problem counts as new and has no grace
+    /// period.
     pub fn new(before: Option<Cluster>, allows_refusals: bool) -> Self {
         let history = History::new(before);
         Self { history, allows_refusals, only_node: None, held_since: BTreeMap::new(), doubted_at: BTreeMap::new() }
     }
 
-    /// A gate for the upgrade of the node with this id. The other nodes may be down.
+    /// Creates a gate for upgrading the node with this id. The other nodes may be down.
     pub fn for_one_node(before: Cluster, id: &str, allows_refusals: bool) -> Self {
         Self { only_node: Some(id.to_owned()), ..Self::new(Some(before), allows_refusals) }
     }
 
-    /// Records that the deploy has restarted a node, which now has this status.
+    /// Records that the deploy has restarted `node`.
     pub fn record_restart(&mut self, node: &Member) {
         self.history.record_restart(node);
     }
 
-    /// Counts one start of each node as planned. This is for a deploy that somebody else carries out.
+    /// Counts one start of each node as planned, for a deploy that someone else carries out.
     pub fn assume_planned_restarts(&mut self, now: &Cluster) {
         self.history.assume_planned_restarts(now);
     }
 
-    /// Judges the status `now`. `at` is the time since any fixed moment.
+    /// Judges the current status. `at` is the time since any fixed moment.
     pub fn judge(&mut self, now: &Cluster, step: Step, at: Duration) -> Decision {
         let now = &self.without_down_learners(now, step);
         self.history.observe(now);
@@ -183,7 +185,7 @@ impl Gate {
         }
     }
 
-    /// Leaves out the learners that are down, unless this deploy may be the cause.
+    /// Omits learners that are down, unless this deploy may be the cause.
     fn without_down_learners(&mut self, now: &Cluster, step: Step) -> Cluster {
         let is_ignored = |node: &Member| node.is_down_learner() && !self.history.is_touched(node, step);
         let (ignored, nodes): (Vec<_>, Vec<_>) = now.nodes.iter().cloned().partition(is_ignored);

@@ -1,4 +1,4 @@
-//! Another node, as it has last described itself.
+//! A peer's last report, as input for the deploy verdict and the withdrawal decision.
 
 use std::collections::BTreeSet;
 
@@ -10,34 +10,34 @@ use crate::{
     limits::usual_handshake::UsualHandshake, observe::service::ServiceStatus, tls::acceptance::CertificateSummary,
 };
 
-/// Number of consecutive requests without a response for which the last report of a node still holds.
+/// A node's last report stays valid for this many consecutive unanswered requests.
 const MISSED_REPORTS_MAX: u32 = 3;
 
 #[derive(Clone, Debug, Default)]
 pub struct OtherNode {
     pub id: NodeId,
     pub missed_reports: u32,
-    /// True also if it has withdrawn, or is full.
+    /// Also true if the node has withdrawn or is full.
     pub is_ready: bool,
-    /// True if its process began before this one.
+    /// True if its process started before this one.
     pub is_older: bool,
     pub sockets: usize,
     pub has_worker: bool,
-    /// `None` if its version reports nothing.
+    /// `None` if the node's version does not report it.
     pub service: Option<ServiceStatus>,
-    /// `None` if its version reports none.
+    /// `None` if the node's version does not report it.
     pub baseline: Option<Baseline>,
-    /// True if it is known to have other rules, although its version may compute their fingerprint differently.
+    /// True if it is known to have different rules, even though its version may fingerprint them differently.
     pub has_other_settings: bool,
 }
 
-/// The facts with which a changed node compares itself.
+/// The facts that a changed node compares itself with.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Baseline {
-    /// The known users whom the node has recently refused to admit.
+    /// Known users that the node has recently refused to admit.
     pub refused_users: BTreeSet<User>,
-    /// The users whose last message it has recently refused.
+    /// Users whose last message the node has recently refused.
     pub refused_writers: BTreeSet<User>,
     /// The issuers and audiences whose tokens it refuses.
     pub refused_token_kinds: BTreeSet<Fingerprint>,
@@ -45,18 +45,18 @@ pub struct Baseline {
     pub handshake: Option<UsualHandshake>,
     /// The certificate of its client port.
     pub certificate: Option<CertificateSummary>,
-    /// True if another node has had a certificate for the same name. Otherwise each node may have a name of its own.
+    /// True if another node has had a certificate for the same name. Otherwise each node may have its own name.
     pub shares_name: bool,
 }
 
 impl OtherNode {
-    /// `None` if the report is too old by now.
+    /// Counts a missed report. Returns `None` once the last one is too old.
     pub fn after_missed_report(&self) -> Option<Self> {
         let stale = Self { missed_reports: self.missed_reports + 1, ..self.clone() };
         (self.missed_reports < MISSED_REPORTS_MAX).then_some(stale)
     }
 
-    /// True if the node has a problem for which new clients should go elsewhere.
+    /// True if the node has a problem that should send new clients elsewhere.
     pub fn is_faulty(&self) -> bool {
         self.service.as_ref().is_some_and(|service| !service.can_admit())
     }
@@ -65,7 +65,7 @@ impl OtherNode {
         self.service.as_ref().is_some_and(|service| service.problems.iter().any(|problem| problem.kind == kind))
     }
 
-    /// True if this node may admit a client that `own` refuses.
+    /// True if this peer may admit a client that the node with the status `own` refuses.
     pub fn may_decide_otherwise(&self, own: &ServiceStatus) -> bool {
         self.service.as_ref().is_none_or(|service| !service.is_same_deploy(own))
     }

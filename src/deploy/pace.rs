@@ -1,20 +1,24 @@
-//! Decides how fast a node closes its clients: as fast as the other nodes admit them, within the window and the deadline.
+//! Decides how fast a draining node closes its clients: as fast as the other nodes admit them, within the window and
+//! the deadline.
 //!
-//! A client that is still on a draining node is served well, but one that waits for its CONNECT reply is not. So the signal is the
-//! *backlog*: the nodes' connects in progress, above their *baseline*. A busy processor, a slow log and a slow hook or middleware all
-//! raise it. A client that returns late or never does not, and neither does a node that reports nothing.
+//! A client that is still on a draining node is served well, but one that waits for its CONNECT reply is not. The
+//! signal is therefore the *backlog*: the nodes' connects in progress, above their *baseline*. A busy processor, a slow
+//! log and a slow hook or middleware all raise it. A client that returns late or never does not, and neither does a
+//! node that reports nothing.
 //!
-//! The baseline stands for the connects that the drain has not caused, such as those of new visitors or of bots that a middleware never
-//! admits. It is the lowest count so far. It rises if a pause does not change the backlog, so other clients cannot stall a drain.
+//! The baseline stands for connects that the drain did not cause, such as new visitors or bots that a middleware never
+//! admits. It is the lowest count so far. It rises if a pause does not change the backlog, so other clients cannot
+//! stall a drain.
 //!
-//! A close shows in the backlog only when its client returns, up to two seconds later. So the rate follows TCP's congestion control:
+//! A close shows in the backlog only when its client returns, up to two seconds later, so the rate follows TCP's
+//! congestion control:
 //!
 //! ```text
-//! slow start: the rate doubles each second ─▶ a backlog: no closes, and the rate falls ─▶ the rate rises slowly ─▶ a backlog …
+//! slow start: the rate doubles each second ─▶ backlog: no closes, the rate falls ─▶ the rate rises slowly ─▶ backlog …
 //! ```
 //!
-//! The closes also load this node. If it falls behind itself, its clients do not even reach the others, and no backlog shows. Its steps
-//! are late then, which lowers the rate too.
+//! The closes also load this node. If it falls behind, its clients do not even reach the other nodes and no backlog
+//! shows, but its steps run late, which also lowers the rate.
 //!
 //! The window caps the rate. A deadline overrides the backlog early enough that the last clients do not leave in a burst.
 //!
@@ -27,44 +31,43 @@ use std::{collections::BTreeMap, time::Duration};
 
 use moim_raft::NodeId;
 
-/// Largest backlog at which clients are closed. `tests/clients/bench/large_roll.mjs` bounds it from both sides: with a larger one the
-/// acks of other clients become too slow, and with a smaller one the roll takes too long.
+/// Closes pause above this backlog. `tests/clients/bench/large_roll.mjs` bounds it from both sides: a larger value
+/// slows other clients' acks too much, and a smaller one makes the roll take too long.
 const BACKLOG_MAX: usize = 24;
-/// Further backlog that is allowed, in standard deviations of the baseline. It covers the way from its lowest count to its highest.
+/// Extra backlog allowed, in standard deviations of the baseline. This spans its lowest to its highest count.
 const BASELINE_DEVIATIONS: usize = 5;
-/// Time of a pause after which a backlog that has not changed becomes the baseline.
+/// A backlog that stays unchanged for this long during a pause becomes the baseline.
 const STEADY_BACKLOG_TIME: Duration = Duration::from_secs(5);
-/// Closes a second at the beginning. Late steps keep at least this rate, because a node that is always busy must be drained too.
+/// Closes per second at the start. Late steps keep at least this rate, because an always-busy node must drain too.
 const INITIAL_RATE: f64 = 50.0;
-/// Closes a second after a long pause.
+/// Closes per second after a long pause.
 const RATE_MIN: f64 = 5.0;
-/// Factors by which the rate changes in a second.
+/// Factors applied to the rate per second.
 const SLOW_START_GROWTH: f64 = 2.0;
 const STEADY_GROWTH: f64 = 1.15;
 const DECAY: f64 = 0.25;
 /// The rate that a deadline may force, as a multiple of the even rate that would meet it. This leaves a third of the time for pauses.
 const FORCED_RATE_FACTOR: f64 = 1.5;
-/// Time for which a report counts. It outlasts the silence of an overloaded node.
+/// How long a report counts. This outlasts the silence of an overloaded node.
 const REPORT_TTL: Duration = Duration::from_secs(2);
-/// Interval at which steps are due.
 pub const STEP_INTERVAL: Duration = Duration::from_millis(10);
-/// Time since the previous step after which a step is late.
+/// A step is late if it comes this long after the previous one.
 const LATE_STEP_TIME: Duration = Duration::from_millis(20);
-/// Longest time that one step counts for, so that a node that was stalled does not catch up in a burst.
+/// A step counts for at most this long, so that a stalled node does not catch up in a burst.
 const STEP_MAX: Duration = Duration::from_millis(100);
 
-/// The pace of one series of closes. Rates are closes a second, and times count from its beginning.
+/// Paces one series of closes. Rates are in closes per second, and times count from the start of the series.
 pub struct Pace {
-    /// The rate at which the closes take the whole window.
+    /// The rate that spreads the closes over the whole window.
     rate_max: f64,
     rate: f64,
-    /// The rate up to which it doubles: half of the one that has last caused a backlog.
+    /// The rate doubles until it reaches this: half of the rate that last caused a backlog.
     slow_start_threshold: f64,
     /// The deadline forces the pace once the remaining clients need more than this rate. `None` without a deadline.
     forced_rate: Option<f64>,
-    /// Closes that the rate has allowed, and that are not made yet.
+    /// Closes that the rate has allowed but that have not been made yet.
     credit: f64,
-    /// The connects in progress at an earlier time of the present pause. `None` outside of a pause.
+    /// Connects in progress earlier in the current pause. `None` if not paused.
     pause: Option<Sample>,
     last_step: Duration,
     nodes: BTreeMap<NodeId, NodeLoad>,
@@ -88,7 +91,7 @@ pub struct Closes {
     pub limit: Limit,
 }
 
-/// The cause of the present pace.
+/// What currently determines the pace.
 #[derive(Clone, Copy, Debug)]
 pub enum Limit {
     Rate,
@@ -142,7 +145,7 @@ impl Pace {
         Closes { count, limit }
     }
 
-    /// Begins or ends a pause.
+    /// Starts or ends a pause.
     fn update_pause(&mut self, now: Duration) {
         let reporting = || self.nodes.values().filter(|load| now < load.report.at + REPORT_TTL);
         let connects: usize = reporting().map(|load| load.report.connects).sum();

@@ -1,8 +1,8 @@
-//! A node's verdict on itself: does it fail users whom the old nodes serve? Readiness and the gate both read it.
+//! A node's verdict on itself: does it fail users that the old nodes serve? Both readiness and the deploy gate use it.
 //!
-//! The verdict never asks why a client was refused, or which setting has changed. The client runs the experiment instead: a
-//! changed node disconnects a known user whom it refuses, so the user retries on an old node. If that node refuses the user
-//! too, the refusal is *acquitted*. Strangers are no evidence, however many they are.
+//! The verdict never asks why a client was refused, or which setting changed. The client runs the experiment instead: a
+//! changed node disconnects a known user that it refuses, so the user retries on an old node. If that node also refuses
+//! the user, the refusal is *acquitted*. Unknown clients are never evidence, however many there are.
 //!
 //! Invariants:
 //! - Evidence does not expire, because a withdrawn node gets no new clients that could renew it. The exception is a CONNECT
@@ -32,17 +32,17 @@ use crate::{
     tls::acceptance::{CertificateFlaw, CertificateSummary},
 };
 
-/// Number of known users that a verdict needs. One may be an outdated bot.
+/// A verdict needs this many known users, because a single one may be an outdated bot.
 const KNOWN_USERS_MIN: usize = 2;
-/// Number of writers or handshakes that a verdict needs.
+/// A verdict needs this many refused writers or handshakes.
 const REFUSALS_MIN: usize = 3;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum DeployVerdict {
     RefusesUsers(RefusedUsers<ConnectCause>),
-    /// The node turns away every handshake with a property that most clients of the old nodes have.
+    /// The node refuses every handshake with a property that most of the old nodes' clients have.
     RefusesHandshakes(HandshakeProperty),
-    /// The node has admitted no user, and has turned away clients that it could not identify.
+    /// The node has admitted no user, and has refused clients that it could not identify.
     AdmitsNobody {
         refused: u64,
         cause: String,
@@ -53,7 +53,8 @@ pub enum DeployVerdict {
     Inherited(InheritedVerdict),
 }
 
-/// A verdict that outlasts an upgrade in place which changes nothing. The node has lost the clients that could prove it again.
+/// A verdict carried across an upgrade in place that changed nothing. The node has lost the clients that could prove it
+/// again.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InheritedVerdict {
     rules: String,
@@ -62,7 +63,7 @@ pub struct InheritedVerdict {
     until: Proof,
 }
 
-/// The event that ends an inherited verdict.
+/// The event that clears an inherited verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 enum Proof {
     Admission,
@@ -70,23 +71,23 @@ enum Proof {
     Worker,
 }
 
-/// The judging node's own state.
+/// The state of the node that judges itself.
 pub struct OwnNode<'a> {
     pub service: &'a ServiceStatus,
     pub evidence: &'a mut Evidence,
-    /// The outcomes of clients since the node's start.
+    /// Client outcomes since the node started.
     pub clients: Outcomes,
-    /// The usual properties with which no handshake was admitted, and the number that were turned away.
+    /// The usual handshake properties that were never admitted, each with its number of refusals.
     pub refused_handshakes: Vec<(HandshakeProperty, u64)>,
     pub certificate: Option<&'a CertificateSummary>,
-    /// True if the node has namespaces of workers, and no worker is ready.
+    /// True if the node has worker namespaces but no ready worker.
     pub lacks_worker: bool,
     /// True if `backend.url` has given this process a valid response.
     pub has_reached_backend: bool,
     pub is_only_member: bool,
 }
 
-/// The state of the verdict.
+/// Reaches the verdict, and keeps the state that it needs between reports.
 #[derive(Default)]
 pub struct Judge {
     /// The rules and binaries of nodes that started before this one. A node that restarts unchanged is still an old
@@ -94,14 +95,15 @@ pub struct Judge {
     old_deploys: BTreeSet<Option<DeployId>>,
     /// This node's rules when the evidence began. Reloading keys changes them.
     rules: Option<String>,
-    /// Number of sessions that old nodes have refused, if their version does not name the users.
+    /// Sessions refused by old nodes whose version does not name the users.
     unnamed_acquittals: usize,
     waits_for_worker: bool,
     pub inherited: Option<InheritedVerdict>,
 }
 
 impl Judge {
-    /// Records the nodes that have responded, and begins or ends the comparison. `are_all` is true if no member is missing.
+    /// Records the nodes that responded, and starts or ends the comparison. `all_responded` is true if no member is
+    /// missing.
     pub fn observe(
         &mut self,
         own: &ServiceStatus,
@@ -126,14 +128,14 @@ impl Judge {
         }
     }
 
-    /// The serving nodes whose rules or program this one was meant to replace.
+    /// The serving nodes whose rules or binary this node was meant to replace.
     fn old_nodes<'a>(&self, own: &ServiceStatus, others: &'a [OtherNode]) -> Vec<&'a OtherNode> {
         let is_old =
             |other: &&OtherNode| other.may_decide_otherwise(own) && self.old_deploys.contains(&deploy_of(other));
         others.iter().filter(is_old).filter(|old| !old.is_faulty()).collect()
     }
 
-    /// The handshake of the old node with the most clients, unless all old nodes together have only one.
+    /// The usual handshake of the busiest old node, unless all old nodes together have only one client.
     fn usual_handshake<'a>(&self, own: &ServiceStatus, others: &'a [OtherNode]) -> Option<&'a UsualHandshake> {
         let old = self.old_nodes(own, others);
         let busiest = old.iter().max_by_key(|old| old.sockets)?;
@@ -153,7 +155,7 @@ impl Judge {
             Proof::Message => own.evidence.messages.has_served_anybody(),
             Proof::Worker => !own.lacks_worker,
         });
-        // A command must not take a successor for healthy, only because it has not heard from the others yet.
+        // The CLI must not take a successor process for healthy just because it has not heard from its peers yet.
         if others.is_empty()
             && !own.is_only_member
             && let Some(InheritedVerdict { until, .. }) = self.inherited
@@ -196,7 +198,8 @@ impl Judge {
         judge_early_refusals(own, old).or_else(|| self.inherited_verdict(own, Proof::Admission))
     }
 
-    /// Judges the node by its users' messages. An unchanged node is judged too, because its rules omit the backend's credentials.
+    /// Judges the node by its users' messages. This includes an unchanged node, because its rules omit the backend's
+    /// credentials.
     fn judge_messages(&self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
         let older: Vec<_> = others.iter().filter(|other| other.is_older).collect();
         let baselines = || older.iter().filter_map(|older| older.baseline.as_ref());
@@ -214,7 +217,7 @@ impl Judge {
         verdict.or_else(|| self.inherited_verdict(own, Proof::Message))
     }
 
-    /// The settings by which workers reach a node differ on each one, so an unchanged node is judged too.
+    /// Also judges an unchanged node, because the settings that workers use to reach a node differ on each one.
     fn judge_workers(&mut self, own: &OwnNode, old: &[&OtherNode], others: &[OtherNode]) -> Option<DeployVerdict> {
         let recent = &own.service.recent.clients;
         let waiting = recent.refused_for(cause::NO_WORKER);
@@ -234,8 +237,8 @@ impl Judge {
 
 /// Judges a changed node that has admitted no user by its unanswered CONNECTs.
 ///
-/// An old node without a baseline cannot tell which clients are its users. Beside such a node every refusal counts too, but only
-/// if the settings change together with the version.
+/// An old node without a baseline cannot tell which clients are its users. Next to such a node every refusal counts
+/// too, but only if the settings changed along with the version.
 fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<DeployVerdict> {
     let lacks_baseline = old.iter().any(|old| old.baseline.is_none() && old.has_other_settings);
     let is_lasting = |label: &str| match ClientCause::from_label(label) {
@@ -248,13 +251,13 @@ fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<DeployVerdi
     (*refused >= REFUSALS_MIN as u64).then(|| DeployVerdict::AdmitsNobody { refused: *refused, cause: cause.clone() })
 }
 
-/// A client that rejects a certificate sends nothing that could be counted, so the certificates themselves are compared.
+/// Compares the certificates directly, because a client that rejects one sends nothing that could be counted.
 fn judge_certificate(own: &OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
     let older = others.iter().filter(|other| other.is_older && !other.is_faulty());
     let flaws = older
         .filter_map(|other| other.baseline.as_ref())
         .filter_map(|older| Some(own.certificate?.flaw_compared_to(older.certificate.as_ref()?, older.shares_name)));
-    // A single older node that serves with such a certificate shows that the change is intended.
+    // If even one older node serves with such a certificate, the change is intended.
     flaws.collect::<Option<Vec<_>>>()?.pop().map(DeployVerdict::HasWorseCertificate)
 }
 
@@ -277,7 +280,8 @@ impl DeployVerdict {
         }
     }
 
-    /// The verdict for the successor of the node with the report `own`. `None` if the successor reaches it without any client.
+    /// The verdict that the next process inherits from a node with the status `own`. `None` if it can reach that
+    /// verdict without any client.
     pub fn for_successor(&self, own: &ServiceStatus) -> Option<InheritedVerdict> {
         let until = match self {
             Self::RefusesUsers(_) | Self::RefusesHandshakes(_) | Self::AdmitsNobody { .. } => Proof::Admission,

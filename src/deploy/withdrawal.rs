@@ -1,21 +1,21 @@
-//! Decides whether a node withdraws: it cannot serve clients, so it tells balancers to send new clients to the other nodes.
+//! Decides whether a node that cannot serve clients withdraws, i.e. tells load balancers to send new clients elsewhere.
 //!
 //! Invariants:
 //! - A node withdraws only while another ready node has capacity. A cluster never withdraws as a whole.
-//! - Once the healthy nodes are full, one faulty node at most stays withdrawn. It keeps halting a rollout.
-//! - A withdrawn node keeps its clients and its vote, and still admits whom it can.
+//! - Once the healthy nodes are full, at most one faulty node stays withdrawn, so that it still halts a rollout.
+//! - A withdrawn node keeps its clients and its vote, and still admits any client that it can.
 
 use moim_raft::NodeId;
 
 use super::other_node::OtherNode;
 use crate::observe::service::{Certainty, ServiceProblem, ServiceStatus, WITHDRAWAL_TEXT, problem_kind};
 
-/// The problem for which the node `id` with the report `own` withdraws, if it does.
+/// Returns the problem that makes the node `id`, whose status is `own`, withdraw.
 pub fn withdrawal_cause<'a>(id: NodeId, own: &'a ServiceStatus, others: &[OtherNode]) -> Option<&'a ServiceProblem> {
     let ready = others.iter().filter(|other| other.is_ready);
     let (faulty, healthy): (Vec<_>, Vec<_>) = ready.partition(|other| other.is_faulty());
     let has_capacity = |other: &&OtherNode| !other.has_problem(problem_kind::FULL);
-    // The faulty nodes with lower ids come to the opposite conclusion, and take the clients.
+    // Faulty nodes with lower ids reach the opposite conclusion, and take the clients.
     let is_last_to_return = faulty.iter().any(has_capacity) && faulty.iter().all(|other| other.id < id);
     if !healthy.iter().any(has_capacity) && !is_last_to_return {
         return None;
@@ -33,7 +33,7 @@ pub fn withdrawal_cause<'a>(id: NodeId, own: &'a ServiceStatus, others: &[OtherN
     own.problems.iter().filter(|problem| problem.admits_nobody).find(is_cause)
 }
 
-/// The reason that the node `name` gives for its withdrawal.
+/// Explains to the operator why the node `name` has withdrawn.
 pub fn describe_withdrawal(name: &str, own: &ServiceStatus, cause: &ServiceProblem) -> String {
     let why = &cause.why;
     let reason = if cause.kind != problem_kind::REFUSALS {
@@ -83,6 +83,7 @@ mod tests {
     fn withdrawals_never_hide_the_last_free_capacity() {
         const NODES: u64 = 4;
         for state in 0..1 << (2 * NODES) {
+            // `state` has two bits per node.
             let is_faulty = |id: NodeId| state >> (2 * id) & 1 == 1;
             let is_full = |id: NodeId| state >> (2 * id) & 2 == 2;
             let nodes: Vec<_> = (0..NODES).map(|id| node(id, report(is_faulty(id), is_full(id)))).collect();

@@ -1,4 +1,4 @@
-//! Opens the TCP connections of the HTTP client through the process's resolver, in place of hyper's own connector.
+//! Opens the HTTP client's TCP connections. It replaces hyper's connector in order to use moim's resolver.
 
 use std::{
     error::Error,
@@ -15,11 +15,11 @@ use tokio::net::TcpStream;
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct TcpConnector {
-    /// The address to dial in place of those of the URL's host.
+    /// If set, this is dialed instead of resolving the URL's host.
     pub ip: Option<IpAddr>,
 }
 
-/// Failure of a lookup or of TCP. Its type tells it from the failure of a TLS handshake, which is a bare `io::Error`.
+/// A DNS or TCP failure. The type distinguishes it from a TLS handshake failure, which is a bare `io::Error`.
 #[derive(Debug)]
 pub(super) struct ConnectError(io::Error);
 

@@ -1,8 +1,8 @@
-//! Per-address quotas on pools of permits that any client can acquire, such as those for requests to the application's
-//! backend. No address can starve the others.
+//! Per-address quotas on permit pools that any client can draw from, such as the slots for backend requests. No address
+//! can starve the others.
 //!
-//! - [`AddressQuota::try_acquire`] refuses an address that holds as many permits as are free. So one address gets half
-//!   of them, and two get a third each.
+//! - [`AddressQuota::try_acquire`] refuses an address that already holds as many permits as are free, so one address
+//!   can get half of them, and two a third each.
 //! - A waiter in [`AddressQuota::acquire`] is served before all waiters whose address holds more permits.
 
 use std::{
@@ -29,13 +29,12 @@ struct PermitPoolState {
     size: usize,
     in_use: usize,
     by_address: HashMap<IpAddr, AddressPermits>,
-    /// Addresses with waiters, in the order in which they get the next permits: by the number of permits that each
-    /// holds, then by the rank of its first waiter.
+    /// Addresses with waiters, in serving order: by the number of permits held, then by the first waiter's rank.
     next_waiting: BTreeSet<(usize, u64, IpAddr)>,
     arrivals: u64,
 }
 
-/// Number of permits that one address holds, and its waiters by rank.
+/// How many permits one address holds, and its waiters by rank.
 #[derive(Debug, Default)]
 struct AddressPermits {
     held: usize,
@@ -54,12 +53,12 @@ impl AddressQuota {
         Self(Arc::new(PermitPool::new(size)))
     }
 
-    /// A pool that serves the latest waiter first (LIFO), among those whose addresses hold equally many permits.
+    /// Creates a pool that serves the newest waiter first (LIFO) when addresses hold equally many permits.
     pub(crate) fn newest_first(size: usize) -> Self {
         Self(Arc::new(PermitPool { is_newest_first: true, ..PermitPool::new(size) }))
     }
 
-    /// Changes the number of permits. Those in use stay valid.
+    /// Changes the number of permits. Permits in use stay valid.
     pub(crate) fn resize(&self, size: usize) {
         self.0.state.lock().size = size;
         while self.0.serve_waiter(self.0.state.lock()) {}
@@ -93,14 +92,13 @@ impl AddressQuota {
         receiver.await.expect("a pool keeps each waiter until a permit is free")
     }
 
-    /// Waits for a permit, and holds it while the runtime runs each of its waiting tasks once. This interleaves a burst of work with the
-    /// other tasks, and a slow client or backend delays nobody.
+    /// Waits for a permit and holds it while the runtime polls each ready task once. This interleaves a burst of work
+    /// with other tasks, without letting a slow client or backend delay anyone.
     pub(crate) async fn hold_for_one_round(&self, address: IpAddr) {
         let _permit = self.acquire(address).await;
         tokio::task::yield_now().await;
     }
 
-    /// True if all permits are in use.
     #[cfg(test)]
     fn is_exhausted(&self) -> bool {
         let state = self.0.state.lock();
@@ -119,14 +117,14 @@ impl PermitPool {
         QuotaPermit { pool: self.clone(), address }
     }
 
-    /// Gives a free permit to the next waiter. Returns false if either is missing.
+    /// Gives a free permit to the next waiter. Returns false if there is no permit or no waiter.
     fn serve_waiter(self: &Arc<Self>, mut state: MutexGuard<PermitPoolState>) -> bool {
         if state.in_use >= state.size {
             return false;
         }
         let Some((address, sender)) = state.pop_fairest_waiter() else { return false };
         let permit = self.grant(&mut state, address);
-        // Unlock first: if the waiter has gone, its permit is dropped, which takes the lock.
+        // Unlock first: if the waiter is gone, its permit is dropped, which takes the lock.
         drop(state);
         drop(sender.send(permit));
         true
@@ -138,7 +136,7 @@ impl PermitPoolState {
         self.by_address.get(&address).map_or(0, |entry| entry.held)
     }
 
-    /// Updates the state of an address, and its position in `next_waiting`.
+    /// Updates an address's state, and its position in `next_waiting`.
     fn update_address<T>(&mut self, address: IpAddr, change: impl FnOnce(&mut AddressPermits) -> T) -> T {
         let mut entry = self.by_address.remove(&address).unwrap_or_default();
         let queue_key = |entry: &AddressPermits| entry.waiting.keys().next().map(|rank| (entry.held, *rank, address));
@@ -161,7 +159,7 @@ impl PermitPoolState {
     }
 }
 
-/// Removes a waiter that gives up from its queue.
+/// Removes a cancelled waiter from its queue.
 struct WaiterGuard<'a> {
     pool: &'a PermitPool,
     address: IpAddr,
@@ -183,7 +181,7 @@ impl Drop for QuotaPermit {
     }
 }
 
-/// The network that counts as one client: a single IPv4 address, or all IPv6 addresses with the same first 64 bits.
+/// Returns the network that counts as one client: a single IPv4 address, or an IPv6 /64.
 pub fn ip_to_quota_network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

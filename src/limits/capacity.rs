@@ -21,7 +21,7 @@ use super::{
     limit_hits::{ClientLimit, LimitHits},
 };
 
-/// Slots for all connections of a node. Cheap to clone.
+/// A node's connection slots. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ConnectionCapacity(Arc<ConnectionCapacityInner>);
 
@@ -29,9 +29,9 @@ pub struct ConnectionCapacity(Arc<ConnectionCapacityInner>);
 struct ConnectionCapacityInner {
     size: usize,
     slots: Arc<Semaphore>,
-    /// True after a connection was rejected for lack of file descriptors, until one is free again.
+    /// Set when a connection is rejected for lack of file descriptors, until one is free again.
     lacks_files: AtomicBool,
-    /// Time and cause of the last moment at which the node was found full.
+    /// When and why the node was last found full.
     last_full: Mutex<Option<(Instant, ClientLimit)>>,
     limit_hits: LimitHits,
 }
@@ -49,8 +49,7 @@ impl ConnectionCapacity {
         }))
     }
 
-    /// Acquires a slot for a new connection. Returns `None` if the connection must be rejected, which is counted and
-    /// logged.
+    /// Acquires a slot for a new connection. Returns `None`, and records the rejection, if there is no capacity.
     pub fn try_admit(&self, connection: &TcpStream) -> Option<OwnedSemaphorePermit> {
         let limit = match self.try_acquire() {
             None => ClientLimit::Connections,
@@ -61,7 +60,7 @@ impl ConnectionCapacity {
         None
     }
 
-    /// True if there is capacity for a new tunnel, which needs a descriptor and no slot. A rejection is counted and logged.
+    /// True if there is capacity for a new tunnel, which needs a descriptor but no slot. Records a rejection.
     pub(crate) fn admit_tunnel(&self, tunnel: &ByteStream) -> bool {
         let lacks_files = file_descriptors::tunnel_uses_reserved_fd(tunnel);
         if lacks_files {
@@ -88,7 +87,7 @@ impl ConnectionCapacity {
         self.0.slots.available_permits() < self.0.size / 2
     }
 
-    /// Reason why the next client would be rejected; `None` if there is capacity for it.
+    /// Why the next client would be rejected, or `None` if there is capacity.
     pub fn full_reason(&self) -> Option<String> {
         if self.0.slots.available_permits() == 0 {
             *self.0.last_full.lock() = Some((Instant::now(), ClientLimit::Connections));
@@ -100,8 +99,8 @@ impl ConnectionCapacity {
         lacks_files.then(|| self.describe_limit(ClientLimit::Files))
     }
 
-    /// The same as [`Self::full_reason`], also if the node was full within `time`. A node at its limit is full only now and then,
-    /// because connections of probes and polls come and go.
+    /// Like [`Self::full_reason`], but also if the node was full within the last `time`. A node at its limit is full
+    /// only intermittently, because probe and polling connections come and go.
     pub fn recent_full_reason(&self, time: Duration) -> Option<String> {
         self.full_reason().or_else(|| {
             let (_, limit) = self.0.last_full.lock().filter(|(at, _)| at.elapsed() < time)?;

@@ -1,20 +1,20 @@
-//! Open files: raises the system's limit, and reserves the last ones for the node itself.
+//! Raises the open file limit, and reserves the last descriptors for the node itself.
 //!
-//! Reason: each connection is an open file. If clients took the last one, the log could not open its next file, and the
-//! node would end. Its clients would then go to another node and end that too.
+//! Each connection is an open file. If clients took the last one, the log could not open its next file and the node
+//! would exit. Its clients would then move to another node and bring that down too.
 //!
-//! Invariant: a client's connection, or one that proxies its requests, is closed at once if it got one of the last
-//! descriptors. The system always assigns the lowest free number, so the number shows how many are in use.
+//! Invariant: a client connection, or one that proxies its requests, is closed immediately if it received a reserved
+//! descriptor. The system always assigns the lowest free number, so the number shows how many are in use.
 
 use std::os::{fd::AsRawFd, unix::net::UnixDatagram};
 
 use moim_raft::net::ByteStream;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Number of descriptors that are reserved for the store, the other nodes and operators. It is more than they need, but at
-/// most half of the limit.
+/// Descriptors reserved for the store, peers and operators. This is more than they need, and is capped at half the
+/// limit.
 const RESERVED_FD_COUNT: u64 = 512;
-/// The limit that macOS always accepts. Its hard limit is "unlimited", which it may refuse as the soft limit.
+/// A limit that macOS always accepts. Its hard limit is "unlimited", which it may refuse as the soft limit.
 const MACOS_OPEN_MAX: u64 = 10_240;
 
 /// Raises the limit as far as the system allows. [`open_file_limit`] returns the result.
@@ -45,7 +45,7 @@ pub fn uses_reserved_fd(connection: &impl AsRawFd) -> bool {
     connection.as_raw_fd() as u64 >= limit - RESERVED_FD_COUNT.min(limit / 2)
 }
 
-/// The same for a tunnel that has just been opened. A pipe does not show the descriptor of its encrypted connection.
+/// Like [`uses_reserved_fd`], for a newly opened tunnel. An encrypted one is a pipe that hides its descriptor.
 pub(crate) fn tunnel_uses_reserved_fd(tunnel: &ByteStream) -> bool {
     tunnel.tcp().map_or_else(are_client_fds_exhausted, uses_reserved_fd)
 }

@@ -1,4 +1,4 @@
-//! Counts how often each limit was reached: in a counter for Prometheus, and in the log with one line a minute.
+//! Counts how often each client limit was reached, for Prometheus and for at most one log line per minute.
 
 use std::{
     collections::BTreeMap,
@@ -9,11 +9,9 @@ use std::{
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts};
 
-/// Minimum interval between two log lines about one limit.
 const LIMIT_HIT_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A limit on what clients may do. Each is named after its setting under `limits.`, except the system's limit of open
-/// files.
+/// A limit on what clients may do. Each is named after its `limits.*` setting, except the system's open file limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClientLimit {
     Files,
@@ -52,7 +50,7 @@ impl ClientLimit {
     }
 }
 
-/// Counts how often each limit of a node was reached. Cheap to clone.
+/// A node's counts of limit hits. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LimitHits(Arc<LimitHitsInner>);
 
@@ -62,7 +60,7 @@ struct LimitHitsInner {
     tallies: Mutex<BTreeMap<ClientLimit, UnloggedLimitHits>>,
 }
 
-/// Time of the last log line about a limit, and the number of times that it was reached since then.
+/// When a limit was last logged, and how often it has been reached since.
 #[derive(Debug, Default)]
 struct UnloggedLimitHits {
     logged_at: Option<Instant>,
@@ -73,7 +71,7 @@ impl Default for LimitHits {
     fn default() -> Self {
         let opts = Opts::new("moim_limits_reached_total", "Times a client was delayed or refused, by limit.");
         let counter = IntCounterVec::new(opts, &["limit"]).expect("name and label are constants");
-        // Each label value is used once here, because a value that was never used is missing from the output.
+        // Touch each label value, because unused ones are missing from the output.
         for limit in ClientLimit::ALL {
             counter.with_label_values(&[limit.as_str()]);
         }
@@ -87,7 +85,7 @@ impl LimitHits {
         self.0.counter.clone()
     }
 
-    /// Counts one client, connection or event that reached the limit. If another log line is due, returns the number since the
+    /// Counts one client, connection or event that reached the limit. If a log line is due, returns the count since the
     /// last one.
     pub fn record(&self, limit: ClientLimit) -> Option<u64> {
         self.record_at(limit, Instant::now())

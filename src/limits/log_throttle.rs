@@ -1,4 +1,4 @@
-//! Throttles log lines that others can cause, such as one about a refused client, so that nobody can flood the log.
+//! Throttles log lines that outsiders can trigger, e.g. about a refused client, so that nobody can flood the log.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ impl LogThrottle {
         Self { interval, logged_at: Mutex::new(BTreeMap::new()) }
     }
 
-    /// True if a line about `what` is due. The caller then writes it.
+    /// True if the caller should log a line about `what` now.
     pub fn is_due(&self, what: &str) -> bool {
         let mut logged_at = self.logged_at.lock();
         logged_at.retain(|_, at| at.elapsed() < self.interval);

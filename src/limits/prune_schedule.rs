@@ -1,9 +1,10 @@
-//! Decides when a table of rate meters is pruned: each time that it has doubled, so that an insert has a constant cost on average.
+//! Decides when to prune a table of rate meters: whenever it has doubled in size, so that inserts take amortized
+//! constant time.
 
-/// The schedule of a table that is not pruned while it has fewer than `MIN` entries.
+/// A table with fewer than `MIN` entries is never pruned.
 #[derive(Default)]
 pub struct PruneSchedule<const MIN: usize> {
-    /// Number of entries that the last pruning has left.
+    /// Entries left after the last pruning.
     remaining: usize,
 }
 

@@ -13,11 +13,10 @@ const NANOS_PER_SECOND: u128 = 1_000_000_000;
 /// Time zero of all meters.
 static RATE_METER_EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Rate at which something may be spent.
 #[derive(Clone, Copy, Debug)]
 pub struct RateLimit {
     pub per_second: u64,
-    /// Largest amount that may be spent at once, when nothing was spent before.
+    /// The most that may be spent at once after an idle period.
     pub burst: u64,
 }
 
@@ -35,14 +34,14 @@ fn nanos_since_epoch(now: Instant) -> u64 {
     saturate(now.saturating_duration_since(*RATE_METER_EPOCH).as_nanos())
 }
 
-/// Amount that one client or one node has spent, stored as the moment (in nanoseconds) at which it would have been
-/// spent at exactly the allowed rate.
+/// Tracks what a client or node has spent, as the time (in nanoseconds) when it would have been spent at exactly the
+/// allowed rate.
 #[derive(Debug, Default)]
 pub struct RateMeter(AtomicU64);
 
 impl RateMeter {
-    /// Spends `amount`, and returns how long to wait until that is within the rate. The wait is zero within the burst.
-    /// Returns `None` and spends nothing if the wait would be longer than `wait_max`.
+    /// Spends `amount`, and returns how long to wait to stay within the rate, which is zero within the burst. Returns
+    /// `None` and spends nothing if the wait would exceed `wait_max`.
     pub fn spend_and_get_delay(
         &self,
         amount: u64,
@@ -62,19 +61,19 @@ impl RateMeter {
         spent.is_ok().then_some(wait)
     }
 
-    /// Spends `amount`, even beyond the burst. This is for a cost that is known only afterwards.
+    /// Spends `amount` even beyond the burst, for a cost that is only known afterwards.
     pub(crate) fn spend(&self, amount: u64, rate: RateLimit, now: Instant) {
         self.spend_and_get_delay(amount, rate, Duration::MAX, now);
     }
 
-    /// Takes back `amount`. No more than the whole burst becomes available.
+    /// Refunds `amount`, up to the full burst.
     pub(crate) fn refund(&self, amount: u64, rate: RateLimit) {
         _ = self
             .0
             .fetch_update(Relaxed, Relaxed, |spent_until| Some(spent_until.saturating_sub(rate.cost_nanos(amount))));
     }
 
-    /// Amount that was spent and is not replenished yet.
+    /// The amount that was spent and has not been replenished yet.
     pub(crate) fn spent(&self, rate: RateLimit, now: Instant) -> u64 {
         let nanos = self.0.load(Relaxed).saturating_sub(nanos_since_epoch(now));
         saturate(u128::from(nanos) * u128::from(rate.per_second) / NANOS_PER_SECOND)

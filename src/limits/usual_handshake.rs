@@ -1,7 +1,7 @@
-//! The way in which most clients connect, and the handshakes of that kind that a node admits and turns away.
+//! Describes how most clients connect, and counts the refusals of such handshakes as evidence of a bad deploy.
 //!
-//! A node refuses a wrong path or origin before the CONNECT, which names the user. But a stranger's handshake differs from the
-//! usual one in the very property for which it is refused.
+//! A wrong path or origin is refused before the CONNECT, so the user is unknown. But a stranger's handshake differs
+//! from the usual one in the very property that it is refused for.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::outcomes::{ClientCause, cause};
 
-/// The most common value of each property among the clients of one node.
+/// The most common value of each property among a node's clients.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsualHandshake {
@@ -23,7 +23,7 @@ pub struct UsualHandshake {
     pub has_proxy_header: bool,
 }
 
-/// A property for which a node can turn a handshake away.
+/// A property that can cause a node to refuse a handshake.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HandshakeProperty {
     Path(String),
@@ -51,7 +51,7 @@ pub fn most_common<T: Ord>(values: impl Iterator<Item = T>) -> Option<T> {
 }
 
 impl HandshakeProperty {
-    /// The cause under which the metrics count a refusal for this property.
+    /// The metrics label for a refusal caused by this property.
     pub fn cause(&self) -> &'static str {
         match self {
             Self::Path(_) => cause::PATH,
@@ -75,12 +75,12 @@ impl fmt::Display for HandshakeProperty {
     }
 }
 
-/// Counts the refusals of the usual properties. Those of any other property take no memory.
+/// Counts refusals for the usual properties only, so that other ones take no memory.
 #[derive(Debug, Default)]
 pub struct HandshakeWatch(Mutex<Option<BTreeMap<HandshakeProperty, u64>>>);
 
 impl HandshakeWatch {
-    /// Begins to watch these properties, unless a watch is under way.
+    /// Starts watching these properties, unless already watching.
     pub fn begin(&self, usual: &UsualHandshake) {
         let properties = [
             Some(HandshakeProperty::Path(usual.path.clone())),
@@ -102,7 +102,7 @@ impl HandshakeWatch {
         }
     }
 
-    /// Stops watching a property, because it has turned out not to lock clients out.
+    /// Stops watching a property that turned out not to lock clients out.
     pub fn dismiss(&self, property: &HandshakeProperty) {
         if let Some(counts) = self.0.lock().as_mut() {
             counts.remove(property);

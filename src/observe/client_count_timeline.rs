@@ -1,4 +1,4 @@
-//! Number of clients of each node in the last minutes, so that a dashboard can show the time before it was opened.
+//! Keeps each node's client count for the last few minutes, so that a dashboard can show the time before it was opened.
 
 use std::collections::VecDeque;
 
@@ -7,10 +7,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// Maximum number of samples that are kept.
 const TIMELINE_SAMPLES_MAX: usize = 90;
 
-/// States of all nodes as this one saw them, every two seconds.
+/// This node's view of all nodes, sampled every two seconds.
 #[derive(Default)]
 pub struct ClusterTimeline(Mutex<VecDeque<(Instant, ClusterTimelineSample)>>);
 

@@ -1,4 +1,4 @@
-//! Disk usage for metrics and status, which must respond while the file system hangs.
+//! Reads disk usage for the metrics and status, which must respond even while the file system hangs.
 
 use std::{path::Path, time::Duration};
 
@@ -11,7 +11,7 @@ use tokio::{
 
 use super::latency_and_disk::disk_used_percent;
 
-/// Timeout of a query, after which the last result is used.
+/// After this long, the previous result is returned instead.
 const DISK_QUERY_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Default)]

@@ -1,5 +1,5 @@
-//! Health: whether this node may get clients, and the reason if not. This module holds the node's phase and takes the
-//! samples; `decision` has the rules.
+//! Tracks whether this node should receive clients, and if not, why. This module holds the node's phase and samples its
+//! state; the rules are in `decision`.
 
 mod decision;
 
@@ -18,10 +18,9 @@ pub(crate) use self::decision::Cause;
 use self::decision::{ClientService, HealthDecision, Reason, Sample, decide};
 use crate::limits::capacity::ConnectionCapacity;
 
-/// Interval at which [`NodeHealth::watch_leader_silence`] checks whether the leader is silent.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Reason why a node is not ready: a word for balancers, a sentence for people.
+/// Why a node is not ready: a word for load balancers, and a sentence for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotReadyReason {
     pub word: &'static str,
@@ -35,21 +34,21 @@ pub struct NodeHealth(Arc<NodeHealthInner>);
 struct NodeHealthInner {
     store: Store,
     capacity: ConnectionCapacity,
-    /// The setting `node.isolation`.
+    /// The `node.isolation` setting.
     isolation: Duration,
     started_at: Instant,
-    /// Time at which the current drain began.
+    /// When the current drain began.
     draining: Mutex<Option<Instant>>,
     /// True once the current drain rejects new clients.
     rejects_clients: AtomicBool,
     stopping: AtomicBool,
-    /// True once the namespaces are registered and the player runs.
+    /// True once the namespaces are registered and the log is being played to sockets.
     serving: AtomicBool,
-    /// True after a silence of the leader, until this node has everything that was committed meanwhile.
+    /// Set after the leader was silent, until this node has caught up with what was committed meanwhile.
     catching_up: AtomicBool,
-    /// True once this node was ready.
+    /// True once this node has been ready.
     was_ready: AtomicBool,
-    /// Reason why the node has withdrawn.
+    /// Why the node has withdrawn.
     withdrawal: Mutex<Option<String>>,
 }
 
@@ -74,7 +73,7 @@ impl NodeHealth {
         self.0.started_at
     }
 
-    /// Begins or ends a drain. Idempotent: beginning it twice keeps the first start time.
+    /// Starts or ends a drain. Idempotent: starting it twice keeps the first start time.
     pub fn set_draining(&self, draining: bool) {
         let mut since = self.0.draining.lock();
         *since = draining.then(|| since.unwrap_or_else(Instant::now));
@@ -90,7 +89,6 @@ impl NodeHealth {
         self.draining_since().is_some()
     }
 
-    /// Time at which the current drain began.
     pub fn draining_since(&self) -> Option<Instant> {
         *self.0.draining.lock()
     }
@@ -112,36 +110,36 @@ impl NodeHealth {
         *self.0.withdrawal.lock() = why;
     }
 
-    /// Reason why this node leaves new clients to the others, if it admits nobody.
+    /// Why this node has withdrawn, i.e. leaves new clients to other nodes because it admits nobody.
     pub fn withdrawal(&self) -> Option<NotReadyReason> {
         self.0.withdrawal.lock().clone().map(|why| NotReadyReason { word: Cause::CannotAdmit.word(), why })
     }
 
-    /// All reasons why balancers should send no clients, the most important one first. A full node and a withdrawn one are
-    /// healthy, but cannot take them.
+    /// All reasons why load balancers should send no clients, most important first. This includes being full or
+    /// withdrawn, although such a node is healthy.
     pub fn balancer_unready_reasons(&self) -> Vec<NotReadyReason> {
         with_words(self.decision(self.0.capacity.full_reason()).reasons)
     }
 
-    /// All reasons why the node is not ready, the most important one first.
+    /// All reasons why the node is not ready, most important first.
     pub fn not_ready_reasons(&self) -> Vec<NotReadyReason> {
         with_words(self.not_ready_causes())
     }
 
-    /// The same reasons with their causes, for code that has to tell them apart.
+    /// Like [`Self::not_ready_reasons`], but with typed causes.
     pub(crate) fn not_ready_causes(&self) -> Vec<Reason> {
         let mut reasons = self.decision(None).reasons;
         reasons.retain(|reason| !reason.cause.is_only_for_balancers());
         reasons
     }
 
-    /// Reason why this node must disconnect its clients, if there is one. It is not ready then either.
+    /// Why this node must disconnect its clients, if it must. It is then also not ready.
     pub fn release_reason(&self) -> Option<&'static str> {
         let ClientService::Release { why, .. } = self.decision(None).service else { return None };
         Some(why)
     }
 
-    /// Decides from a new sample. Only readiness for balancers depends on `full`, which can cost a system call.
+    /// Decides from a fresh sample. `full` can cost a system call, and only load balancer readiness needs it.
     fn decision(&self, full: Option<String>) -> HealthDecision {
         let NodeHealthInner { store, was_ready, .. } = &*self.0;
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
@@ -167,7 +165,7 @@ impl NodeHealth {
         decision
     }
 
-    /// Runs forever. Declares the node not ready after a silence of the leader, until the node has caught up.
+    /// Marks the node as not ready after the leader has been silent, until it has caught up. Never returns.
     pub async fn watch_leader_silence(&self) {
         let catching_up = &self.0.catching_up;
         loop {
@@ -197,7 +195,7 @@ impl NodeHealth {
         stored.is_some_and(|node| node.live && node.incarnation == store.incarnation())
     }
 
-    /// Readiness as reported to balancers: `Ok`, or the word for the first reason against it.
+    /// Readiness as reported to load balancers: `Ok`, or the word for the first reason against it.
     pub fn check_ready(&self) -> Result<(), &'static str> {
         self.balancer_unready_reasons().first().map_or(Ok(()), |reason| Err(reason.word))
     }
@@ -210,7 +208,7 @@ impl NodeHealth {
         }
     }
 
-    /// Time since the last contact with a leader that has a quorum; `None` if there was none since the start.
+    /// Time since the last contact with a leader that has a quorum, or `None` if there has been none.
     pub fn time_since_leader_contact(&self) -> Option<Duration> {
         self.0.store.status().silent_for
     }
@@ -220,7 +218,7 @@ fn with_words(reasons: Vec<Reason>) -> Vec<NotReadyReason> {
     reasons.into_iter().map(|Reason { cause, why }| NotReadyReason { word: cause.word(), why }).collect()
 }
 
-/// The leader, if this node had contact with it recently. A node that was cut off still remembers the previous one.
+/// Returns the leader if this node has heard from it recently. A node that was cut off still remembers the old one.
 pub fn recently_seen_leader(status: &StoreStatus) -> Option<NodeId> {
     if status.silent_for? < READY_WITHOUT_LEADER_TIMEOUT { status.leader } else { None }
 }

@@ -1,4 +1,4 @@
-//! Numbers that an operator needs first during an incident: the latency of the log, and the disk usage.
+//! The numbers that an operator needs first during an incident: log latency and disk usage.
 
 use std::{
     path::Path,
@@ -8,10 +8,10 @@ use std::{
 use moim_raft::disk::space;
 use parking_lot::Mutex;
 
-/// Length of one window. The maximum of the current and the previous window is reported.
+/// The reported maximum covers the current and the previous window.
 const RECENT_MAX_WINDOW: Duration = Duration::from_secs(15);
 
-/// Maximum of the durations that were observed in the last 15 to 30 seconds.
+/// The longest duration observed in the last 15 to 30 seconds.
 pub struct RecentMaxDuration(Mutex<RecentMaxWindows>);
 
 struct RecentMaxWindows {
@@ -52,7 +52,7 @@ impl RecentMaxWindows {
     }
 }
 
-/// Percentage of the file system of `directory` that is in use. `None` if the system does not report it.
+/// Usage of the file system that holds `directory`, or `None` if the system does not report it.
 pub fn disk_used_percent(directory: &Path) -> Option<u8> {
     space::used_percent(directory).ok()?.try_into().ok()
 }

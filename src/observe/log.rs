@@ -1,4 +1,4 @@
-//! The filter and the format of a node's log.
+//! Sets up the filter and format of a node's log.
 
 use std::io::{self, IsTerminal};
 
@@ -7,13 +7,13 @@ use tracing_subscriber::{EnvFilter, filter::filter_fn, fmt::MakeWriter, layer::S
 
 use crate::config::{Log, LogFormat};
 
-/// Libraries that write whole packets to the log, with tokens and `pid`s in them, at the level debug or trace.
+/// Libraries that log whole packets, including tokens and private session ids, at debug or trace level.
 const PACKET_LOGGING_CRATES: [&str; 5] = ["engineioxide", "socketioxide", "tungstenite", "tokio_tungstenite", "hyper"];
 
-/// Makes a subscriber that writes the log to `writer`.
+/// Builds a subscriber that writes the log to `writer`.
 ///
 /// # Errors
-/// If `log.filter` cannot be read.
+/// If `log.filter` is invalid.
 pub fn build_log_subscriber(
     config: &Log,
     writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
@@ -32,16 +32,16 @@ pub fn build_log_subscriber(
     })
 }
 
-/// Installs the global subscriber for an application, unless it has set one, or `log.filter` is `off`.
+/// Installs the global subscriber, unless the application has set one or `log.filter` is `off`.
 ///
 /// # Errors
-/// The same as for [`build_log_subscriber`].
+/// See [`build_log_subscriber`].
 pub(crate) fn init_default_subscriber(
     config: &Log,
     writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
 ) -> Result<(), String> {
     if config.filter != "off" && !dispatcher::has_been_set() {
-        // An error means that another server of this process was faster.
+        // An error means that another server in this process won the race.
         _ = dispatcher::set_global_default(build_log_subscriber(config, writer)?);
     }
     Ok(())

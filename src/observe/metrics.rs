@@ -1,8 +1,8 @@
-//! Metrics of this node, for Prometheus.
+//! This node's Prometheus metrics.
 //!
-//! Names of metrics never change, because operators build dashboards on them. Counters and histograms are updated when
-//! something happens. Gauges (sockets, Raft's indexes) are read at each scrape. All metrics exist from the start,
-//! except `moim_starts_total`.
+//! Metric names never change, because operators build dashboards on them. Counters and histograms are updated as things
+//! happen, while gauges (sockets, Raft indexes) are read on each scrape. All metrics exist from the start, except
+//! `moim_starts_total`.
 
 mod backend;
 mod gauges;
@@ -41,15 +41,15 @@ use crate::{
 /// Buckets for durations, from half a millisecond to half a minute.
 const DURATION_BUCKETS: [f64; 15] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
-/// Buckets for numbers of commands, up to the largest batch.
+/// Buckets for commands per batch, up to the largest batch.
 const BATCH_SIZE_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0];
 
-/// Reason why a session was without a transport.
+/// Why a session was without a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReconnectGapCause {
-    /// Its node was taken out of service. The gap starts at the loss that the log has recorded.
+    /// Its node was taken out of service. The gap starts at the loss recorded in the log.
     Drain,
-    /// The transport was lost. The gap starts at the loss that the log has recorded.
+    /// The connection was lost. The gap starts at the loss recorded in the log.
     Lost,
     /// Its node died. The gap starts when that node was last known to be alive.
     Killed,
@@ -120,7 +120,7 @@ struct DeltaCounter {
 }
 
 impl DeltaCounter {
-    /// Adds `by(increase)` if the value has risen. The first value only sets the baseline.
+    /// Adds `by(increase)` if the value has increased. The first value only sets the baseline.
     fn update(&self, now: u64, by: impl Fn(u64) -> u64) {
         let last = self.last.swap(now, Relaxed);
         if last > 0 && now > last {
@@ -165,7 +165,7 @@ impl MetricFactory {
         metric
     }
 
-    /// The registered metrics in Prometheus' text format.
+    /// Encodes the registered metrics in the Prometheus text format.
     pub fn encode_text(&self) -> String {
         // Encoding fails only for a metric without a name, and there is none.
         TextEncoder::new().encode_to_string(&self.0.gather()).unwrap_or_default()
@@ -279,29 +279,28 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Records that a session is live again.
     pub fn record_session_resumed(&self, cause: ReconnectGapCause, gap: Duration, replayed: usize) {
         self.reconnect_gap.with_label_values(&[cause.as_str()]).observe(gap.as_secs_f64());
         self.session_resumed.inc();
         self.replayed.inc_by(replayed as u64);
     }
 
-    /// Counts a refused replay. `why` is one of `REPLAY_REFUSAL_LABELS`.
+    /// `why` is one of `REPLAY_REFUSAL_LABELS`.
     pub fn count_refused_replay(&self, why: &str) {
         self.replays_refused.with_label_values(&[why]).inc();
     }
 
-    /// Counts a refused connection. `why` is one of `CONNECT_REFUSAL_LABELS`.
+    /// `why` is one of `CONNECT_REFUSAL_LABELS`.
     pub fn count_refused_connection(&self, why: &str) {
         self.connections_refused.with_label_values(&[why]).inc();
     }
 
-    /// Counts a refused request to the admin port. `why` is one of `ADMIN_REFUSAL_LABELS`.
+    /// `why` is one of `ADMIN_REFUSAL_LABELS`.
     pub fn count_refused_admin_request(&self, why: &str) {
         self.admin_refused.with_label_values(&[why]).inc();
     }
 
-    /// Records a request to the application's backend about a client.
+    /// Records an authentication request to the application's backend.
     pub fn record_hook_request(&self, outcome: HookOutcome, took: Duration) {
         self.hook_duration.with_label_values(&[outcome.as_str()]).observe(took.as_secs_f64());
     }
@@ -313,7 +312,7 @@ impl Metrics {
         }
     }
 
-    /// Records the ack of an applied command if it is a new message.
+    /// Counts an applied command if it is a new message, and records its ack latency.
     pub fn record_if_new_message(&self, applied: &AppliedCommand, began: Instant) {
         if applied.is_new_message() {
             let now = Instant::now();
@@ -324,7 +323,7 @@ impl Metrics {
     }
 
     pub(crate) fn message_traffic(&self) -> MessageTraffic {
-        // The copy is sorted without the lock, for which acks would wait.
+        // Work on a copy, so that acks do not wait for the lock while it is sorted.
         let recent = self.recent_messages.lock().clone();
         recent.traffic(Instant::now())
     }
@@ -344,7 +343,6 @@ impl Metrics {
         }
     }
 
-    /// Counter of messages that are sent to sockets.
     pub fn delivered_messages_counter(&self) -> IntCounter {
         self.delivered.clone()
     }
@@ -355,7 +353,6 @@ impl Metrics {
         self.snapshots.update(status.snapshot + 1, |_| 1);
     }
 
-    /// Counter of slow clients that were cut off.
     pub fn slow_consumers_counter(&self) -> IntCounter {
         self.slow_consumers.clone()
     }
@@ -374,28 +371,27 @@ impl Metrics {
         }
     }
 
-    /// The slowest commit and the slowest sync of the last seconds.
+    /// The slowest commit and the slowest sync in the last 15 to 30 seconds.
     pub fn slowest_commit_and_sync(&self) -> (Duration, Duration) {
         (self.slowest_commit.get(), self.slowest_sync.get())
     }
 
-    /// Number of sessions that could not be continued, for all causes.
+    /// Number of sessions that could not be recovered, for any cause.
     pub fn refused_replay_count(&self) -> u64 {
         REPLAY_REFUSAL_LABELS.iter().map(|cause| self.replays_refused.with_label_values(&[*cause]).get()).sum()
     }
 
-    /// All metrics in Prometheus' text format.
+    /// Encodes all metrics in the Prometheus text format.
     pub fn encode_text(&self, now: &GaugeValues) -> String {
-        // Locked until the end, so that a concurrent scrape does not reset series meanwhile.
+        // Hold the lock until the end, so that a concurrent scrape cannot reset any series in between.
         let gauges = self.gauges.lock();
         gauges.set(now);
         self.count_store_status_changes(&now.status);
-        // Encoding fails only for a metric without a name, and there is none.
         let mut metrics = self.registry.gather();
-        // The number of starts is unknown until the node has rejoined. Prometheus would take a 0 for a reset of the
-        // counter.
+        // The start count is unknown until the node has rejoined, and Prometheus would take a 0 for a counter reset.
         metrics.retain(|metric| now.starts > 0 || metric.name() != gauges::STARTS_METRIC);
         metrics.extend(process_metrics().unwrap_or_default());
+        // Encoding fails only for a metric without a name, and there is none.
         TextEncoder::new().encode_to_string(&metrics).unwrap_or_default()
     }
 }

@@ -1,4 +1,4 @@
-//! The CPU time, memory and files of this process. They are known only on Linux with `/proc`.
+//! This process's CPU time, memory and open files. They are available only on Linux with `/proc`.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ mod system {
         Some(Uptime::current().ok()?.uptime)
     }
 
-    /// The time is read once, because it moves with the wall clock, and a changed start time would look like a restart.
+    /// Read only once, because the value moves with the wall clock, and a changed start time would look like a restart.
     pub fn boot_time() -> Option<u64> {
         static BOOT_TIME: std::sync::LazyLock<Option<u64>> = std::sync::LazyLock::new(|| procfs::boot_time_secs().ok());
         *BOOT_TIME
@@ -72,7 +72,7 @@ pub fn process_age() -> Option<Duration> {
     Duration::try_from_secs_f64(system::uptime_seconds()? - process_usage()?.start_seconds).ok()
 }
 
-/// The metrics that Prometheus' client libraries export for a process. Those that are not known are left out.
+/// The standard process metrics of Prometheus client libraries. Unknown values are omitted.
 pub(super) fn process_metrics() -> prometheus::Result<Vec<MetricFamily>> {
     let Some(usage) = process_usage() else { return Ok(Vec::new()) };
     let cpu = Counter::new("process_cpu_seconds_total", "User and system CPU time.")?;

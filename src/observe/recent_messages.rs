@@ -1,4 +1,4 @@
-//! The rate and the ack latency of the messages that this node has accepted in the last seconds, for the dashboard.
+//! Tracks the rate and ack latency of the messages that this node accepted in the last few seconds, for the dashboard.
 
 use std::{
     collections::VecDeque,
@@ -9,18 +9,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 const WINDOW: Duration = Duration::from_secs(10);
-/// Number of messages that are kept. A busy node has a shorter window.
+/// This cap shortens the window on a busy node.
 const SAMPLES_MAX: usize = 4096;
 
-/// The time and the latency of each ack, oldest first.
+/// The time and latency of each ack, oldest first.
 #[derive(Clone, Default)]
 pub struct RecentMessages(VecDeque<(Instant, Duration)>);
 
-/// The messages that a node has accepted in the last 10 seconds, or its last 4,096.
+/// Statistics for the messages that a node accepted in the last 10 seconds, up to the last 4,096.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MessageTraffic {
     per_second: f64,
-    /// Median and 99th percentile of the time to the ack, in milliseconds. `null` without messages.
+    /// Median and 99th percentile of the ack latency, in milliseconds. `null` if there were no messages.
     ack_p50_ms: Option<f64>,
     ack_p99_ms: Option<f64>,
 }

@@ -1,7 +1,7 @@
-//! Whether a node serves its clients: its problems, and what it has accepted and refused recently.
+//! A node's report on how well it serves clients: its problems, and what it has recently accepted and refused.
 //!
-//! Readiness (`health`) is about the node's store. A node with a healthy store may still refuse every client, because a setting
-//! is wrong or a dependency fails. The node reports that here. The `deploy` module acts on the reports.
+//! Readiness (`health`) covers the node's store. A node with a healthy store may still refuse every client, because a
+//! setting is wrong or a dependency fails. It reports that here, and the `deploy` module acts on the reports.
 
 pub mod new_refusals;
 
@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::outcomes::NodeOutcomes;
 
-/// Beginning of the reason why a node has withdrawn. An earlier version passes on only that reason, and calls the node ready.
+/// Prefix of a withdrawn node's reason. An earlier version passes on only that reason, and reports the node as ready.
 pub const WITHDRAWAL_TEXT: &str = "this node admits nobody";
 
 /// A dependency counts as failing if one in this many requests has failed.
 const FAILING_SHARE_DIVISOR: u64 = 10;
 
-/// A node's report of how it serves clients. The counts are those of the last minute.
+/// A node's report on how it serves clients. The counts cover the last minute.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default, rename = "Service")]
@@ -25,13 +25,13 @@ pub struct ServiceStatus {
     pub rules: String,
     /// Fingerprint of the part of the rules that decides whether a token is needed, and which signatures are valid.
     pub credentials: String,
-    /// True if another node has broadcast other access settings. `null` until one has broadcast any. Nodes of earlier versions
-    /// report their rules only in this way.
+    /// True if another node has broadcast different access settings. `null` until any node has broadcast them. Earlier
+    /// versions report their rules only in this way.
     pub differs_from_peers: Option<bool>,
-    /// Fingerprint of the program.
+    /// Fingerprint of the binary.
     pub program: String,
     pub problems: Vec<ServiceProblem>,
-    /// True if the only reason why the node is not ready is a problem for which it leaves new clients to the others.
+    /// True if the node is unready only because a problem makes it leave new clients to other nodes.
     pub withdrawn: bool,
     #[serde(flatten)]
     pub recent: NodeOutcomes,
@@ -39,7 +39,7 @@ pub struct ServiceStatus {
     pub last_admission_ms: Option<u64>,
     /// True while a balancer polls `/readyz` on the client port.
     pub has_balancer: bool,
-    /// True if anybody has requested `/readyz` on the client port of this process.
+    /// True if `/readyz` has ever been requested on this process's client port.
     pub was_probed: bool,
 }
 
@@ -49,7 +49,7 @@ pub struct ServiceStatus {
 pub struct ServiceProblem {
     /// `keys`, `client_certificate`, `admin_certificate`, `peer_certificate`, `hook`, `backend`, `webhook`, `full`, `refusals` or `link`.
     pub kind: String,
-    /// A sentence for people.
+    /// A human-readable explanation.
     pub why: String,
     /// True if new clients should go to another node.
     pub admits_nobody: bool,
@@ -59,18 +59,18 @@ pub struct ServiceProblem {
     pub(crate) certainty: Certainty,
 }
 
-/// The certainty that a problem is the node's own, and not provoked by a client's data.
+/// How certain it is that a problem lies with the node, and was not provoked by a client's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Certainty {
     #[default]
     Certain,
-    /// The dependency fails, and has never worked for this process. So the node's settings may be wrong.
+    /// The dependency has never worked for this process, so the node's settings may be wrong.
     IfRulesDiffer,
-    /// The dependency can be reached, and has worked before.
+    /// The dependency is reachable, and has worked before.
     Uncertain,
 }
 
-/// Kinds of problems. A report names them as text, because another version may have more.
+/// Kinds of problems. Reports name them as strings, because another version may have more.
 pub mod problem_kind {
     pub const KEYS: &str = "keys";
     pub const CLIENT_CERTIFICATE: &str = "client_certificate";
@@ -90,7 +90,7 @@ pub mod problem_kind {
 }
 
 impl ServiceProblem {
-    /// A problem with which the node still admits clients.
+    /// Creates a problem that does not stop the node from admitting clients.
     pub fn new(kind: &str, why: String) -> Self {
         Self { kind: kind.to_owned(), why, ..Self::default() }
     }
@@ -101,12 +101,12 @@ impl ServiceStatus {
         !self.withdrawn && self.problems.iter().all(|problem| !problem.admits_nobody)
     }
 
-    /// True if both nodes decide alike about every client and event.
+    /// True if both nodes make the same decision about every client and event.
     pub fn is_same_deploy(&self, other: &Self) -> bool {
         self.rules == other.rules && self.program == other.program
     }
 
-    /// True if the dependency with this name has caused a notable share of the node's refusals, though not in a row.
+    /// True if the dependency named `cause` has failed a notable share of requests, even if not consecutively.
     pub(crate) fn fails_often(&self, cause: &str) -> bool {
         [&self.recent.clients, &self.recent.events].into_iter().any(|outcomes| {
             let refused = outcomes.refused_for(cause);

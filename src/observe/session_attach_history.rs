@@ -1,11 +1,11 @@
-//! Report of sessions that were opened and resumed, as `moim rolling-restart` needs it.
+//! Records which sessions were opened and resumed, for `moim rolling-restart`.
 //!
-//! The report is separate from [`events`](moim_raft::events): in a busy chat, messages evict session events there within
-//! seconds, and a rolling restart takes minutes.
+//! This is separate from [`events`](moim_raft::events), where a busy chat's messages evict session events within
+//! seconds, while a rolling restart takes minutes.
 //!
-//! The report is made from the played log, so it is the same on all nodes, except for sessions from before a node's own start.
-//! A session that is kept through an upgrade in place is not in it, because its client was never without a connection.
-//! Gaps are differences of the leader's stamps, from the recorded loss to the resume.
+//! The history is built from the log, so it is the same on all nodes, except for sessions from before a node's start.
+//! It omits sessions kept through an upgrade in place, whose clients were never disconnected. Gaps are measured with
+//! the leader's timestamps, from the recorded loss to the resume.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -15,7 +15,7 @@ use moim_raft::{
 };
 use parking_lot::Mutex;
 
-/// Maximum number of attachments that are kept. The oldest are evicted first.
+/// Beyond this, the oldest records are evicted.
 const SESSION_ATTACH_RECORDS_MAX: usize = 100_000;
 
 /// One session that was opened or resumed.
@@ -26,7 +26,7 @@ pub struct SessionAttachRecord {
     user_key: (Namespace, User),
     /// False for a new session.
     pub resumed: bool,
-    /// Milliseconds without a transport, if the loss was recorded.
+    /// Milliseconds without a connection, if the loss was recorded.
     pub gap_ms: Option<u64>,
 }
 
@@ -52,8 +52,8 @@ impl SessionAttachHistory {
         });
     }
 
-    /// Attachments after a position, oldest first. A client that cannot continue its session gets an additional new
-    /// one, and is listed once, as resumed.
+    /// Returns the records after a position, oldest first. A client that cannot recover resumes its session and then
+    /// opens a new one, but is listed only once, as resumed.
     pub fn attachments_after(&self, position: Position) -> Vec<SessionAttachRecord> {
         let all_records = self.0.lock();
         let mut records: Vec<_> =

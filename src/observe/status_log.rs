@@ -1,7 +1,8 @@
-//! Log lines at the default level about the state of the cluster: a node's readiness or the reason against it, the leader,
-//! and nodes that leave and return.
+//! Logs changes in the cluster's state at the default level: this node's readiness, the leader, and nodes that leave or
+//! return.
 //!
-//! Operators read the logs of all nodes side by side after an incident. So each log also has what its node saw of the others.
+//! After an incident, operators read all nodes' logs side by side, so each log also records what its node saw of the
+//! others.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use super::health::{self, NodeHealth};
 /// The cluster as a node sees it at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ClusterStatusSnapshot {
-    /// A word and a sentence; `None` if the node is ready.
+    /// The `/readyz` word and its explanation, or `None` if the node is ready.
     not_ready: Option<(&'static str, String)>,
     /// Name and term of the leader, if this node has contact with one.
     leader: Option<(String, u64)>,
@@ -53,7 +54,7 @@ impl ClusterStatusLogger {
         for line in describe_status_changes(&before, &now) {
             tracing::info!("{line}");
         }
-        // The last leader stays known while there is none, so that its return is not logged as a change.
+        // Remember the last leader while there is none, so that its return is not logged as a change.
         self.0 = Some(ClusterStatusSnapshot { leader: now.leader.clone().or(before.leader), ..now });
     }
 }

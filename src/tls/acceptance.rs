@@ -1,7 +1,7 @@
-//! Decides whether clients would reject a certificate, although they accept another one.
+//! Decides whether clients that accept one certificate would reject another.
 //!
-//! A node does not know which authorities its clients trust. It assumes that they accept the certificate in use, and finds the
-//! ways in which the next one is worse. A private authority therefore works like a public one.
+//! A node does not know which authorities its clients trust. It assumes that they accept the current certificate, and
+//! looks for ways in which the next one is worse. A private authority therefore works like a public one.
 
 use std::{
     fmt,
@@ -30,7 +30,7 @@ pub struct CertificateSummary {
     /// True if the chain leads to an authority that this machine trusts.
     pub is_trusted: bool,
     pub is_self_signed: bool,
-    /// Hash of the name of the authority that a client has to know already.
+    /// Hash of the name of the authority that a client must already know.
     pub anchor: String,
     /// Hashes of the names of the authorities between the certificate and the anchor.
     pub intermediates: Vec<String>,
@@ -46,7 +46,7 @@ pub enum CertificateFlaw {
 }
 
 impl CertificateSummary {
-    /// `chain` begins with the leaf, and is in order.
+    /// `chain` must be in order, starting with the leaf.
     pub fn of(chain: &[CertificateDer<'_>]) -> Self {
         let parsed: Vec<_> = chain.iter().map_while(|der| Certificate::from_der(der)).collect();
         let Some((leaf, authorities)) = parsed.split_first() else { return Self::default() };
@@ -61,7 +61,7 @@ impl CertificateSummary {
         }
         Self {
             names: leaf.names().unwrap_or_default(),
-            // Expiry has its own rule, and a new certificate may begin a moment after this machine's time.
+            // Expiry is handled separately, and a new certificate may start slightly after this machine's time.
             is_trusted: leaf.validity().is_some_and(|(begin, _)| is_trusted_at(chain, begin.max(wall_clock()))),
             is_self_signed: leaf.issuer() == leaf.subject(),
             anchor: hash(anchor),
@@ -69,7 +69,7 @@ impl CertificateSummary {
         }
     }
 
-    /// The reason why clients that accept `accepted` would reject this certificate.
+    /// Why clients that accept `accepted` would reject this certificate.
     pub fn flaw_compared_to(&self, accepted: &Self, compares_names: bool) -> Option<CertificateFlaw> {
         let replaces_placeholder = self.is_trusted && accepted.is_self_signed;
         if compares_names
@@ -122,7 +122,7 @@ fn is_trusted_at(chain: &[CertificateDer<'_>], time: SystemTime) -> bool {
         .is_ok()
 }
 
-/// The authorities that this machine trusts. Without any, every authority counts as a private one.
+/// The authorities that this machine trusts. If there are none, every authority counts as private.
 fn system_roots() -> &'static RootCertStore {
     static ROOTS: OnceLock<RootCertStore> = OnceLock::new();
     ROOTS.get_or_init(|| {

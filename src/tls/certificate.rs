@@ -1,4 +1,4 @@
-//! Fields of an X.509 certificate, and the order of a certificate chain.
+//! Reads the fields of an X.509 certificate, and puts a certificate chain in order.
 
 use std::{
     iter,
@@ -12,7 +12,7 @@ use pkcs8::der::{
 };
 use rustls::pki_types::CertificateDer;
 
-/// The encoded object identifier of the extension with a certificate's names.
+/// The encoded object identifier of the extension that lists a certificate's names.
 const SUBJECT_ALT_NAME: [u8; 3] = [0x55, 0x1d, 0x11];
 /// First bytes of the fields that RFC 5280 tags by their position: `[3]`, `[2]` and `[7]`.
 const EXTENSIONS_TAG: u8 = 0xa3;
@@ -57,7 +57,7 @@ impl<'a> Certificate<'a> {
         self.subject.value()
     }
 
-    /// The host names, in lower case, and the IP addresses for which the certificate is valid.
+    /// The certificate's host names, in lowercase, and its IP addresses.
     pub(super) fn names(&self) -> Option<Vec<String>> {
         let lists_names =
             |extension: &AnyRef| children(*extension).next().is_some_and(|id| id.value() == SUBJECT_ALT_NAME);
@@ -78,13 +78,13 @@ impl<'a> Certificate<'a> {
         Some((decode_certificate_time(&mut times)?, decode_certificate_time(&mut times)?))
     }
 
-    /// The public key, in the form of a PEM file's `PUBLIC KEY`.
+    /// The public key, encoded like the content of a PEM `PUBLIC KEY` block.
     pub fn public_key(&self) -> Option<Vec<u8>> {
         self.key.to_der().ok()
     }
 }
 
-/// The values that are encoded inside `parent`.
+/// Iterates over the values encoded inside `parent`.
 fn children(parent: AnyRef<'_>) -> impl Iterator<Item = AnyRef<'_>> {
     let mut reader = SliceReader::new(parent.value()).ok();
     iter::from_fn(move || AnyRef::decode(reader.as_mut()?).ok())
@@ -103,8 +103,8 @@ fn decode_certificate_time(fields: &mut SliceReader<'_>) -> Option<SystemTime> {
     Some(UNIX_EPOCH + since)
 }
 
-/// Orders a chain as TLS requires: first the certificate at index `leaf`, then its issuer, and so on. People put them
-/// into a file in any order. Certificates that signed none of the others keep their order, and come last.
+/// Orders a chain as TLS requires, because people list it in any order: first the certificate at index `leaf`, then its
+/// issuer, and so on. Unrelated certificates keep their order and come last.
 pub fn order_certificate_chain(mut chain: Vec<CertificateDer<'static>>, leaf: usize) -> Vec<CertificateDer<'static>> {
     let is_issuer = |issuer: &[u8], issued: &[u8]| match (Certificate::from_der(issuer), Certificate::from_der(issued))
     {

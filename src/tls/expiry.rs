@@ -1,4 +1,4 @@
-//! The validity period of a port's certificate, and the warnings before it expires.
+//! Tracks the validity period of a port's certificate, and warns before it expires.
 
 use std::{
     path::Path,
@@ -11,17 +11,16 @@ use rustls::sign::CertifiedKey;
 
 use super::certificate::Certificate;
 
-/// Start and end of a certificate's validity period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ValidityPeriod {
     begin: SystemTime,
     end: SystemTime,
 }
 
-/// The validity of the certificate that a port uses now. Clones share it.
+/// The validity of a port's current certificate. Clones share it.
 #[derive(Clone, Debug)]
 pub struct CertificateExpiry {
-    /// The programs that verify the certificate, as warnings name them.
+    /// Who verifies the certificate, as named in warnings.
     verifiers: &'static str,
     current: Arc<Mutex<Option<ValidityPeriod>>>,
 }
@@ -66,7 +65,7 @@ impl CertificateExpiry {
         Ok(())
     }
 
-    /// End of the validity period. `None` if the certificate does not state it in a known form.
+    /// `None` if the certificate does not state its expiry in a known format.
     pub fn expires_at(&self) -> Option<SystemTime> {
         self.current.lock().map(|current| current.end)
     }
@@ -76,15 +75,15 @@ impl CertificateExpiry {
         self.expires_at().is_some_and(|end| end <= SystemTime::now())
     }
 
-    /// Logs that the certificate has expired or is about to.
+    /// Logs a warning if the certificate has expired or is about to.
     pub(super) fn log_warning(&self, file: &Path) {
         if let Some(warning) = self.warning() {
             tracing::warn!(file = %file.display(), "{warning}");
         }
     }
 
-    /// The warning for a certificate that has expired, or has less than a tenth of its validity left. Automatic renewal
-    /// happens before that.
+    /// Returns a warning if the certificate has expired, or has less than a tenth of its validity left. Automatic
+    /// renewal happens before that.
     #[expect(clippy::disallowed_methods, reason = "a certificate expires by the wall clock")]
     pub fn warning(&self) -> Option<String> {
         self.warning_at(SystemTime::now())
@@ -132,7 +131,7 @@ mod tests {
     const CERT_FILE_NAME: &str = "cert.pem";
     const DAY: Duration = Duration::from_secs(86_400);
 
-    /// A certificate that is valid from the first day of one year to that of another.
+    /// A certificate that is valid from January 1 of the year `begin` to January 1 of `end`.
     fn test_certificate(begin: i32, end: i32) -> Vec<u8> {
         let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
         params.not_before = date_time_ymd(begin, 1, 1);

@@ -1,5 +1,5 @@
-//! Certificates that nodes present to each other in addition to the cluster's secret. This node's files are reloaded
-//! when they change.
+//! Certificates that nodes present to each other, in addition to the cluster secret. They are reloaded when their files
+//! change.
 
 use std::path::{Path, PathBuf};
 
@@ -13,10 +13,10 @@ use super::{
     CERT_POLL_INTERVAL, expiry::CertificateExpiry, parse_certified_key, watch_certificate, watched_files_as_pem,
 };
 
-/// The verifiers of this certificate, as warnings name them.
+/// Who verifies this certificate, as named in warnings.
 const PEER_CERT_VERIFIERS_TEXT: &str = "the other nodes";
 
-/// This node's certificate and key, and the certificate authorities that must have signed those of other nodes.
+/// This node's certificate and key, and the certificate authorities that must have signed its peers' certificates.
 pub struct PeerTls {
     cert: PathBuf,
     key: PathBuf,
@@ -29,7 +29,7 @@ pub struct PeerTls {
 
 impl PeerTls {
     /// # Errors
-    /// A text that says what is wrong with the files, and what to do about it.
+    /// Says what is wrong with the files, and what to do about it.
     pub fn open(cert: &Path, key: &Path, ca: Option<&Path>, names: &[String]) -> Result<Self, String> {
         let cert = cert.to_owned();
         let key = key.to_owned();
@@ -48,7 +48,7 @@ impl PeerTls {
         Ok(opened)
     }
 
-    /// The certificates for the store. They change when the files do.
+    /// Returns a handle for the store, which follows changes to the files.
     pub fn certificates(&self) -> Certificates {
         self.certificates.clone()
     }
@@ -83,7 +83,7 @@ impl PeerTls {
     }
 }
 
-/// Parses a name that certificates may have: a host name or an IP address.
+/// Parses a host name or an IP address.
 fn parse_server_name(text: &String) -> Result<ServerName<'static>, String> {
     ServerName::try_from(text.clone())
         .map_err(|_| format!("names: \"{text}\" is neither a full host name, such as moim.example, nor an IP address"))

@@ -1,4 +1,4 @@
-//! The state by which the client port holds back a renewal that clients would reject.
+//! State that lets the client port hold back a renewed certificate that clients would reject.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,7 +6,7 @@ use rustls::{pki_types::CertificateDer, sign::CertifiedKey};
 
 use super::acceptance::{CertificateFlaw, CertificateSummary};
 
-/// Maximum number of names whose requests are counted. A wildcard allows any number.
+/// Caps the names that are counted, because a wildcard certificate matches any number.
 const REQUESTED_NAMES_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub struct RenewalGuard {
     pub accepted: CertificateSummary,
     /// The certificate in the files, if it is not in use.
     pub held_back: Option<(Arc<CertifiedKey>, CertificateFlaw)>,
-    /// Number of handshakes that have asked for each name of the accepted certificate.
+    /// How many handshakes have asked for each name of the accepted certificate.
     requests: BTreeMap<String, u64>,
 }
 
@@ -32,7 +32,7 @@ impl RenewalGuard {
         }
     }
 
-    /// A renewal may drop names, but not the one that most clients ask for.
+    /// Why clients would reject `next`. A renewal may drop names, but not the one that most clients ask for.
     pub fn flaw_of(&self, next: &CertificateSummary) -> Option<CertificateFlaw> {
         match self.requests.iter().max_by_key(|(_, count)| **count) {
             Some((usual, _)) if !next.is_valid_for(usual) => Some(CertificateFlaw::OtherName(usual.clone())),

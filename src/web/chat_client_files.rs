@@ -1,4 +1,4 @@
-//! moim's own files for front ends: the types of the chat's events, and the client store with its types.
+//! Serves moim's files for front ends: the TypeScript types of chat events, and the client store with its types.
 
 use axum::{Router, http::header, routing::get};
 
@@ -11,7 +11,7 @@ const CHAT_CLIENT_FILES: [(&str, &str, &str); 3] = [
     ("/socket.io/moim-store.mjs", "text/javascript; charset=utf-8", CLIENT_STORE),
 ];
 
-/// Routes of the files. Browsers request them anew for each use, because they change with moim's version.
+/// Browsers must revalidate these files on each use, because they change with moim's version.
 pub fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     CHAT_CLIENT_FILES.into_iter().fold(Router::new(), |router, (path, media_type, text)| {
         let headers = [

@@ -1,4 +1,4 @@
-//! The chat page.
+//! The built-in chat page, which the client port serves at `/`.
 
 use std::sync::LazyLock;
 
@@ -6,7 +6,7 @@ use axum::response::Response;
 
 use super::{chat_client_files::CLIENT_STORE, inlined_page::InlinedHtmlPage};
 
-/// Styles and scripts, in the order in which `index.html` names them.
+/// Styles and scripts, in the same order as in `index.html`.
 const CHAT_PAGE_ASSETS: [(&str, &str); 19] = [
     ("base.css", include_str!("base.css")),
     ("chat.css", include_str!("chat.css")),
@@ -30,13 +30,12 @@ const CHAT_PAGE_ASSETS: [(&str, &str); 19] = [
 ];
 
 static CHAT_PAGE: LazyLock<InlinedHtmlPage> = LazyLock::new(|| {
-    // An inlined module cannot be imported, so the store becomes a script that defines only its export.
+    // An inlined module cannot be imported, so turn the store into a script that defines only its export.
     let body = CLIENT_STORE.replace("\nexport function createStore", "\nfunction createStore");
     let store = format!("const createStore = (() => {{ \"use strict\"; {body}\nreturn createStore; }})();");
     InlinedHtmlPage::new(include_str!("index.html"), &[&CHAT_PAGE_ASSETS[..], &[("moim-store.js", &store)]].concat())
 });
 
-/// `GET /`
 pub async fn serve_chat_page() -> Response {
     CHAT_PAGE.response("ws: wss:")
 }

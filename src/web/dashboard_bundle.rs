@@ -1,10 +1,10 @@
-//! The dashboard's files, as one page. `admin/monitoring/dashboard_page_and_cors.rs` serves it.
+//! Bundles the dashboard's files into one page, which `admin/monitoring/dashboard_page_and_cors.rs` serves.
 
 use std::sync::LazyLock;
 
 use super::inlined_page::InlinedHtmlPage;
 
-/// Styles and scripts, in the order in which `dashboard/index.html` names them.
+/// Styles and scripts, in the same order as in `dashboard/index.html`.
 const DASHBOARD_ASSETS: [(&str, &str); 21] = [
     ("base.css", include_str!("base.css")),
     ("dashboard.css", include_str!("dashboard/dashboard.css")),

@@ -1,7 +1,7 @@
 //! A web page that is sent as one response, with all its scripts and styles inlined.
 //!
-//! The parts of a page are files, and its HTML names them as any page would. They are sent together, because two
-//! requests may reach nodes of different versions during an upgrade.
+//! The parts are separate files, which the HTML references as usual. They are sent together because two requests may
+//! reach nodes of different versions during an upgrade.
 
 use axum::{
     http::header,
@@ -9,13 +9,13 @@ use axum::{
 };
 use moim_raft::command::bytes_to_url_safe_chars;
 
-/// Placeholder for the nonce in a page. Each response has its own nonce.
+/// Replaced with a fresh nonce in each response.
 const CSP_NONCE_PLACEHOLDER: &str = "{nonce}";
 
 pub struct InlinedHtmlPage(String);
 
 impl InlinedHtmlPage {
-    /// Inlines the parts into the HTML, replacing the tags that name them. A part is a file's name and its text.
+    /// Replaces the tags that reference the `parts` with their content. Each part is a file name and its text.
     pub fn new(html: &str, parts: &[(&str, &str)]) -> Self {
         Self(parts.iter().fold(html.to_owned(), |html, (name, text)| {
             let (tag, part) = if name.ends_with(".css") {
@@ -26,7 +26,7 @@ impl InlinedHtmlPage {
             } else {
                 (
                     format!("<script src=\"{name}\"></script>"),
-                    // `sourceURL` gives the script a name, so browsers show it in their tools as the file that it was.
+                    // `sourceURL` makes browser tools show the script under its file name.
                     format!(
                         "<script nonce=\"{CSP_NONCE_PLACEHOLDER}\">\n{text}\n//# sourceURL=/moim/{name}\n</script>"
                     ),
@@ -36,12 +36,12 @@ impl InlinedHtmlPage {
         }))
     }
 
-    /// The page with its content security policy. `connect` lists the addresses that its scripts may connect to,
-    /// besides the page's origin. The response is never cached, because a page of an old version must not outlive its
+    /// Serves the page with its content security policy. `connect` lists the addresses, besides the page's origin, that
+    /// its scripts may connect to. The response is never cached, because an old version's page must not outlive its
     /// server.
     pub fn response(&self, connect: &str) -> Response {
         let mut random = [0; 24];
-        // The nonce must be unguessable, because it blocks scripts that users inject through their texts.
+        // The nonce must be unguessable, because it blocks scripts that users inject through their messages.
         getrandom::fill(&mut random).expect("the operating system has a random generator");
         let nonce = bytes_to_url_safe_chars(&random);
         let policy = format!(

@@ -1,4 +1,4 @@
-//! The official Socket.IO client, served as Socket.IO's own server does.
+//! Serves the official Socket.IO client, just as Socket.IO's own server does.
 //!
 //! The files are `dist/` of the npm package `socket.io-client` 4.8.4, unchanged (MIT, © Guillermo Rauch; see
 //! `LICENSE-socket.io-client`). All files except the one that the chat page needs are stored compressed (`gzip -9n`),
@@ -24,8 +24,7 @@ const GZIP_ETAG: &str = "\"4.8.4-gzip\"";
 /// The bytes of a file, and whether they are compressed.
 type ClientLibraryFile = (&'static [u8], bool);
 
-/// Routes of the client's files. Their path is below that of the Socket.IO protocol, so requests have to come here
-/// first.
+/// These paths lie under the Socket.IO protocol's path, so requests must be routed here first.
 pub fn client_library_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     super::chat_client_files::routes().route("/socket.io/{file}", get(serve_client_library_file))
 }
@@ -44,7 +43,7 @@ fn find_client_library_file(name: &str) -> Option<ClientLibraryFile> {
     })
 }
 
-/// Serves a file of the client. Browsers revalidate their cached copy on each use.
+/// Browsers revalidate their cached copy on each use.
 async fn serve_client_library_file(Path(name): Path<String>, request: Request) -> Response {
     let Some((bytes, is_compressed)) = find_client_library_file(&name) else {
         return StatusCode::NOT_FOUND.into_response();

@@ -24,10 +24,10 @@ use crate::{
     workers::WORKER_PROTOCOL,
 };
 
-/// The manual, whose examples are tested against a node.
+/// The admin API manual. Its examples are tested against a running node.
 const ADMIN_MANUAL: &str = include_str!("../../docs/reference/admin.md");
 
-/// An error response that several routes have in common.
+/// An error response shared by several routes.
 struct OpenApiCommonError {
     status: &'static str,
     codes: &'static [&'static str],
@@ -88,7 +88,6 @@ const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
     },
 ];
 
-/// Response with the OpenAPI document.
 pub struct OpenApiResponse(pub &'static str);
 
 impl IntoResponse for OpenApiResponse {
@@ -183,7 +182,7 @@ fn openapi_operation(
         "responses": responses,
     });
     if let Some(role) = route.role {
-        // An empty requirement means that none is needed: a port on loopback may have no tokens.
+        // The empty entry makes the token optional, because a loopback port may have no tokens.
         operation["security"] = json!([{ "token": [] }, {}]);
         let token = format!("Requires the `{role}` role if tokens are configured.");
         operation["description"] = json!(format!("{token} {}", route.requirement.description()));
@@ -235,14 +234,13 @@ fn openapi_operation_tag(route: &Route) -> &str {
     if route.path.starts_with("/v1/") { route_path_segments(route).next().unwrap_or_default() } else { "node" }
 }
 
-/// An example response from the manual.
 struct ManualResponseExample {
     method: &'static str,
     path: &'static str,
     response: Value,
 }
 
-/// Reads the examples of the manual: each is a block of HTTP, followed by a block of JSON.
+/// Parses the manual's examples. Each is an HTTP block followed by a JSON block.
 fn parse_manual_examples() -> impl Iterator<Item = ManualResponseExample> {
     ADMIN_MANUAL.split("```http\n").skip(1).filter_map(|text| {
         let (request, rest) = text.split_once("```")?;
@@ -260,7 +258,7 @@ impl ManualResponseExample {
         self.method == route.method.as_str()
             && parts.clone().count() == pattern.clone().count()
             && parts.zip(pattern).all(|(part, pattern)| part == pattern || pattern.starts_with('{'))
-            // A route's literal path is no example for a route with parameters: `/v1/state/hash` is no session.
+            // A literal route takes precedence over a parameterized one: `/v1/state/hash` is not a session.
             && !routes.iter().any(|other| other.path == self.path && other.path != route.path)
     }
 }
@@ -283,7 +281,7 @@ mod tests {
         for route in ROUTES.iter().filter(|route| route.path != "/openapi.json") {
             let is_json = (route.handler().response)(&mut response_schemas).schema.is_some();
             let has_example = parse_manual_examples().any(|example| example.matches_route(route, ROUTES));
-            // A change may be shown as a command instead.
+            // The manual may show a mutation as a command instead.
             let is_shown = has_example || route.is_privileged();
             assert!(!is_json || is_shown, "{} {} is not in src/docs/reference/admin.md", route.method, route.path);
         }

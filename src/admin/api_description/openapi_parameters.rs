@@ -1,4 +1,4 @@
-//! Path and query parameters in the OpenAPI document, each with the values that it may have.
+//! Describes each route's path and query parameters, and their allowed values, for the OpenAPI document.
 
 use moim_raft::command::{EMOJI_BYTES_MAX, cluster_event_types};
 use serde_json::{Value, json};
@@ -9,7 +9,6 @@ use crate::{
     chat::wire::names::name_schema,
 };
 
-/// Describes the parameters of a route.
 pub(super) fn openapi_parameters(route: &Route) -> Vec<Value> {
     let names = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_query = route.query_keys().iter().filter_map(|key| query_parameter(route, key));
@@ -76,7 +75,7 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
     Some(json!({ "name": key, "in": "query", "schema": schema, "description": about }))
 }
 
-/// Schema of `after`, which is the key by which the route's list is sorted.
+/// Schema of the `after` cursor, which is the sort key of the route's list.
 fn cursor_schema(route: &Route) -> Value {
     match route.path {
         "/v1/events" | "/v1/rooms/{room}/messages" | "/v1/users/{user}/unread" => position_schema(),

@@ -1,13 +1,13 @@
-//! The names under which releases have published the schemas of responses.
+//! Keeps the names that earlier releases published for response schemas.
 //!
-//! Generated clients name their types after the schemas, so a name must keep its meaning. These names were once
-//! numbered in the order of the routes. A new schema is named after its Rust type instead, and needs no row here.
+//! Generated clients name their types after the schemas, so a name must keep its meaning. These names were originally
+//! numbered in route order. New schemas are named after their Rust types instead, and need no row here.
 
 use serde_json::{Map, Value};
 
 const REFERENCE_PREFIX: &str = "#/components/schemas/";
 
-/// Each name, and the id of an operation that responds with its schema.
+/// Pairs of a released name and the id of an operation that returns its schema.
 const RELEASED_NAMES: [(&str, &str); 44] = [
     ("Answer", "get_cluster"),
     ("Answer2", "get_cluster_history"),
@@ -55,7 +55,7 @@ const RELEASED_NAMES: [(&str, &str); 44] = [
     ("Done21", "post_nodes_name_check"),
 ];
 
-/// Renames the schemas of responses, and the operations' references to them. No other schema refers to one of these.
+/// Renames the response schemas and updates the operations' references. No other schema refers to them.
 pub fn restore_released_names(paths: &mut Map<String, Value>, schemas: &mut Map<String, Value>) {
     let operations = paths.values_mut().filter_map(Value::as_object_mut).flat_map(Map::values_mut);
     let mut references: Vec<(Value, &mut Value)> = operations

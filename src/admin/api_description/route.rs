@@ -1,4 +1,4 @@
-//! A row of the table of routes, and the constructors for each kind of route.
+//! A row of the route table, with a constructor for each kind of route.
 
 use http::Method;
 
@@ -12,11 +12,11 @@ pub struct Route {
     pub method: Method,
     /// Path in axum's form: `{name}` stands for one segment.
     pub path: &'static str,
-    /// Role that a token needs. `None` if the route is open to everybody who can reach the port.
+    /// Role that the caller's token needs. `None` if the route is open to anyone who can reach the port.
     pub role: Option<Role>,
-    /// Keys that the query may have. `None` allows any key, because balancers and scrapers add their own.
+    /// Allowed query keys. `None` allows any key, because load balancers and scrapers add their own.
     pub(in crate::admin) query: Option<&'static [&'static str]>,
-    /// Condition that the node must meet. Each kind of route has its default, which [`Route::needs`] replaces.
+    /// Condition that the node must meet. Each constructor sets a default, which [`Route::needs`] overrides.
     pub(in crate::admin) requirement: Requirement,
     /// One sentence on the route's purpose, for the OpenAPI document.
     pub(in crate::admin) summary: &'static str,
@@ -65,7 +65,7 @@ impl Route {
         self
     }
 
-    /// True if the role `read` is not enough, because the route changes something or makes a backup.
+    /// True if the `read` role is not enough, because the route changes something or makes a backup.
     pub(in crate::admin) fn is_privileged(&self) -> bool {
         matches!(self.role, Some(Backend | Operate))
     }

@@ -1,4 +1,4 @@
-//! The sender of a request, and what its role allows.
+//! Identifies the sender of an admin request, and checks its role.
 
 use http::StatusCode;
 
@@ -8,20 +8,18 @@ use crate::{
     node::Node,
 };
 
-/// Name in the audit log of a caller that needed no token.
+/// How the audit log names a caller that needed no token.
 const TOKENLESS_CALLER_NAME: &str = "(no token)";
 
-/// Sender of a request.
 #[derive(Clone)]
 pub enum AdminCaller {
-    /// A tool on this machine, while no tokens are configured. It may do everything.
+    /// A tool on this machine when no tokens are configured. It has full access.
     Local,
     Operator(Operator),
     Unauthenticated,
 }
 
 impl AdminCaller {
-    /// Refuses a caller whose role is insufficient.
     pub fn require_role(&self, needed: Role) -> Result<(), AdminFailure> {
         match self {
             Self::Local => Ok(()),
@@ -35,7 +33,7 @@ impl AdminCaller {
         }
     }
 
-    /// True as long as the caller's token is valid. An endless response checks this again before each chunk.
+    /// True while the caller's token is valid. Streaming responses recheck this before each chunk.
     pub fn has_valid_token(&self, node: &Node) -> bool {
         match self {
             Self::Operator(operator) => node.operators.contains(operator),

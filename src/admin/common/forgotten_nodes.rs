@@ -1,4 +1,4 @@
-//! The nodes that the cluster has forgotten, as the status and a compaction name them.
+//! Lists the nodes that the cluster has forgotten, for the status and compaction responses.
 
 use moim_raft::{Store, internal};
 use schemars::JsonSchema;
@@ -12,7 +12,7 @@ pub struct ForgottenNode {
 }
 
 impl ForgottenNode {
-    /// Number of nodes in a list. A cluster whose machines are replaced forgets more with each deploy.
+    /// Caps the list, because a cluster whose machines are replaced forgets more nodes with each deploy.
     const LISTED_MAX: usize = 10;
 
     pub fn list(store: &Store) -> Vec<Self> {
@@ -20,7 +20,7 @@ impl ForgottenNode {
         nodes.map(|node| Self { id: node.id.to_string(), name: node.info.name }).collect()
     }
 
-    /// The names in a list, for a sentence. `None` if it is empty.
+    /// Joins the names for use in a sentence. Returns `None` if the list is empty.
     pub fn names(list: &[Self]) -> Option<String> {
         let names: Vec<_> = list.iter().map(|node| node.name.as_str()).collect();
         let rest = if list.len() == Self::LISTED_MAX { " and any earlier ones" } else { "" };

@@ -1,5 +1,5 @@
-//! Typed handlers: the handler of each route, with the types of its request and response. The OpenAPI document
-//! (`api_description::openapi`) is generated from these types, so it always agrees with the code.
+//! Pairs each route's handler with the schemas of its request and response types. The OpenAPI document
+//! (`api_description::openapi`) is generated from these, so it always agrees with the code.
 
 use std::sync::Arc;
 
@@ -19,7 +19,6 @@ use super::{
 };
 use crate::node::Node;
 
-/// A handler and the schemas of its types.
 pub struct HandlerWithSchemas {
     pub router: MethodRouter<Arc<Node>>,
     /// Describes the request's body, if the handler takes one.
@@ -28,12 +27,12 @@ pub struct HandlerWithSchemas {
     pub response: fn(&mut SchemaGenerator) -> ContentSpec,
 }
 
-/// Description of the body of a request or response.
+/// Describes a request or response body.
 pub struct ContentSpec {
     pub media_type: &'static str,
     /// `None` for text, which has no structure.
     pub schema: Option<Schema>,
-    /// A valid example, as JSON. Only requests have one here: example responses come from the manual.
+    /// A valid JSON example. Set only for requests, because example responses come from the manual.
     pub example: Option<&'static str>,
 }
 
@@ -52,7 +51,7 @@ impl HandlerWithSchemas {
         Self { router, body: H::body, response: H::response }
     }
 
-    /// Sets the largest size of a request's body.
+    /// Sets the maximum size of the request body.
     pub fn with_body_limit(self, bytes: usize) -> Self {
         Self { router: self.router.layer(DefaultBodyLimit::max(bytes)), ..self }
     }
@@ -110,7 +109,7 @@ impl_handler_types!(A1, A2, A3, A4);
 
 /// Argument of a handler.
 pub trait HandlerArgument {
-    /// Content of the request's body, if this argument is read from it.
+    /// Describes the request body, if this argument is extracted from it.
     fn body(_: &mut SchemaGenerator) -> Option<ContentSpec> {
         None
     }
@@ -159,7 +158,7 @@ impl<T: JsonSchema + Serialize> HandlerResponse for Json<T> {
     }
 }
 
-/// A response that a handler builds by itself is text.
+/// A raw `Response` is documented as plain text.
 impl HandlerResponse for Response {
     fn content(_: &mut SchemaGenerator) -> ContentSpec {
         ContentSpec::text("text/plain")
@@ -172,7 +171,7 @@ impl HandlerResponse for &'static str {
     }
 }
 
-/// A page that a handler has built with all its headers.
+/// An HTML page, with its headers already set.
 pub struct HtmlResponse(pub Response);
 
 impl IntoResponse for HtmlResponse {

@@ -1,4 +1,4 @@
-//! Code that all mutating routes share: parsing the request's body, writing the command to the log, and the response.
+//! Helpers for mutating routes: parsing the request body, writing the command to the log and building the response.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{empty_values::normalize_empty_values, request_response::AdminFailure};
 use crate::{chat::external::commit_change::ExternalChangeError, node::Node};
 
-/// Type of a request's body.
+/// A type that can be used as a request body.
 pub trait BodyWithExample: DeserializeOwned + JsonSchema + 'static {
     /// A valid body, for error messages and the OpenAPI document.
     const EXAMPLE: &'static str;
@@ -47,11 +47,11 @@ impl<T: BodyWithExample> FromRequest<Arc<Node>> for JsonBody<T> {
     }
 }
 
-/// Details of a change that its path does not contain, for the audit log. They travel as an extension of the response.
+/// Audit log details that the request's path does not show. They are passed along as a response extension.
 #[derive(Clone)]
 pub struct AuditDetail(pub String);
 
-/// Quotes and escapes a name for an audit detail, so that the name cannot pass for a further detail or for `(server)`.
+/// Quotes and escapes a name for the audit log, so that it cannot be mistaken for another detail or for `(server)`.
 pub fn quote_name(name: &str) -> String {
     format!("{name:?}")
 }
@@ -65,7 +65,7 @@ pub fn sender_detail(user: Option<&str>) -> String {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "{T}Result")]
 pub struct MutationResponse<T = EmptyResponseData> {
-    /// Always true: an error has another form.
+    /// Always true. Errors have a different format.
     ok: bool,
     #[serde(flatten)]
     data: T,
@@ -96,13 +96,13 @@ impl<T: Serialize> IntoResponse for MutationResponse<T> {
     }
 }
 
-/// Refuses a change that would not be safe or has no target.
+/// The error for a change that would be unsafe or has no target.
 pub fn change_refused_error(why: impl Into<String>) -> AdminFailure {
     AdminFailure::new(StatusCode::CONFLICT, "refused", why)
 }
 
-/// Writes a command to the log and waits until this node has played it. Refuses if some node runs a version that does
-/// not know the command.
+/// Writes a command to the log and waits until this node has played it, i.e. delivered its effects. Fails if any node
+/// runs a version that does not know the command.
 pub async fn propose_and_await_play(node: &Node, command: Command) -> Result<AppliedCommand, AdminFailure> {
     Ok(node.chat.commit_external_change(command).await?)
 }

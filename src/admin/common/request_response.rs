@@ -1,7 +1,7 @@
-//! Code that all routes share: extractors for requests, the format of responses, and pagination.
+//! Request extractors, response formats and pagination, shared by all routes.
 //!
-//! The response to a read contains its consistency and an index, taken together with the data. The data is at least as
-//! new as that index. Every error is `{ error: { code, message } }`.
+//! A read response includes its consistency level and a log index, captured together with the data. The data is at
+//! least as new as that index. Every error is `{ error: { code, message } }`.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -21,13 +21,12 @@ use tokio::task::yield_now;
 
 use crate::{chat::wire::names::main_namespace, node::Node, session::owner::Owner, socketio::invalid_name_message};
 
-/// Rows of a page if the request has no `limit`.
+/// Page size if the request has no `limit`.
 pub const PAGE_ROWS_DEFAULT: usize = 100;
 pub const PAGE_ROWS_MAX: usize = 1000;
-/// Largest number of rows that one read of the state scans, because apply waits meanwhile.
+/// Maximum rows scanned in one read of the state, because a read blocks the applying of commands.
 pub const STATE_SCAN_BATCH_ROWS: usize = 100;
-/// Largest number of batches that one page scans. A page that reaches this is short, and its `next` says where to
-/// continue.
+/// Maximum batches scanned for one page. A page that hits this limit is short, and its `next` says where to continue.
 const PAGE_BATCHES_MAX: usize = 100;
 
 /// An error response.
@@ -37,7 +36,7 @@ pub struct AdminFailure {
     /// Stable error code that programs can test.
     pub code: &'static str,
     pub message: String,
-    /// True for a 503 that has had no effect and will have none, so that any request may be sent to another node.
+    /// True for a 503 that had no effect and never will, so the request can safely be sent to another node.
     pub is_unexecuted: bool,
 }
 
@@ -60,7 +59,7 @@ impl AdminFailure {
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", why)
     }
 
-    /// Status 503 for a request that may have been executed, or may be later.
+    /// Status 503 for a request that may have been executed, or may still be.
     pub fn service_unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
     }
@@ -130,7 +129,7 @@ impl QueryParams {
         self.get(key).map(|text| parse(text).ok_or_else(|| AdminFailure::bad_request(error_message(text)))).transpose()
     }
 
-    /// Namespace of the request, or `/` if it names none.
+    /// Returns the request's namespace, which defaults to `/`.
     pub fn ns(&self) -> Result<Namespace, AdminFailure> {
         Ok(self.parse_name("ns", |text| Namespace::new(text))?.unwrap_or_else(main_namespace))
     }
@@ -141,7 +140,7 @@ impl QueryParams {
         require_served_namespace(node, &ns).map(|()| ns)
     }
 
-    /// Like [`Self::served_namespace`], but also fails for a namespace of workers.
+    /// Like [`Self::served_namespace`], but also fails if workers serve the namespace.
     pub fn chat_namespace(&self, node: &Node) -> Result<Namespace, AdminFailure> {
         let ns = self.ns()?;
         require_chat_namespace(node, &ns).map(|()| ns)
@@ -174,7 +173,7 @@ impl<S: Sync> FromRequestParts<S> for QueryParams {
     }
 }
 
-/// A name in the path, or a tuple of several.
+/// Extracts a name, or a tuple of names, from the path.
 pub struct PathNameExtractor<T = String>(pub T);
 
 impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for PathNameExtractor<T> {
@@ -186,8 +185,7 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for PathNam
     }
 }
 
-/// A read request: its query, and the requested consistency. The extractor has waited until the node's state is that
-/// fresh.
+/// A read request. Its extractor waits until the node's state is fresh enough for the requested consistency.
 pub struct AdminReadRequest {
     pub params: QueryParams,
     pub node: Arc<Node>,
@@ -211,14 +209,14 @@ impl FromRequestParts<Arc<Node>> for AdminReadRequest {
     }
 }
 
-/// Waits until the node's state has everything that was acknowledged before. A handler calls this before it changes
-/// anything, because the error says that the request was not executed.
+/// Waits until the node's state includes every change acknowledged so far. Call this before changing anything, because
+/// its error says that the request was not executed.
 pub async fn await_fresh_state(node: &Node) -> Result<(), AdminFailure> {
     node.store.linearizable().await.map_err(|e| AdminFailure::not_executed(e.why()))
 }
 
-/// Refuses a namespace in which a write or an event would reach nobody. Reads and deletions do not use this, because a
-/// namespace of workers may still have data of the chat.
+/// Refuses a namespace where a write or event would reach nobody. Reads and deletions skip this check, because a worker
+/// namespace may still contain chat data.
 pub fn require_chat_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
     if node.workers.serves(ns.as_str()) {
         return Err(AdminFailure::bad_request(format!(
@@ -246,7 +244,7 @@ pub type AdminReadResult<T> = Result<AdminReadResponse<T>, AdminFailure>;
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "{T}Response")]
 pub struct AdminReadResponse<T> {
-    /// Log index that the data is at least as new as.
+    /// The data is at least as new as this log index.
     pub applied: u64,
     /// `local` or `linearizable`, as requested.
     #[schemars(extend("enum" = ["local", "linearizable"]))]
@@ -262,14 +260,14 @@ impl<T: Serialize> IntoResponse for AdminReadResponse<T> {
 }
 
 impl AdminReadRequest {
-    /// Copies data out of the state. The closure must be short, because apply waits for it.
+    /// Copies data out of the state. The closure must be quick, because it blocks the applying of commands.
     pub fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> AdminReadResponse<T> {
         let (applied, data) = self.node.store.read_at(|state, applied| (applied, read(state)));
         self.response_at_index(applied, data)
     }
 
-    /// Reads a page of a list in batches, between which apply continues. `part` gets the name to continue after, and
-    /// how many rows it may return; [`scan_page`] limits how many it scans.
+    /// Reads one page of a list in batches, so that commands can be applied in between. `read_batch` receives the
+    /// cursor and the maximum number of rows to return; [`scan_page`] limits how many it scans.
     pub async fn read_page<T, Name>(
         &self,
         after: Option<Name>,
@@ -290,12 +288,11 @@ impl AdminReadRequest {
         page
     }
 
-    /// Builds the response for data that was read at this index.
     pub fn response_at_index<T>(&self, applied: u64, data: T) -> AdminReadResponse<T> {
         AdminReadResponse { applied, consistency: self.consistency, data }
     }
 
-    /// Namespace of the request, or `/` if it names none. Fails if the node does not serve it.
+    /// Returns the request's namespace, which defaults to `/`. Fails if the node does not serve it.
     pub fn ns(&self) -> Result<Namespace, AdminFailure> {
         self.params.served_namespace(&self.node)
     }
@@ -313,14 +310,13 @@ impl AdminReadRequest {
 }
 
 impl<T> AdminReadResponse<T> {
-    /// Replaces the data, and keeps the index and consistency.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> AdminReadResponse<U> {
         AdminReadResponse { applied: self.applied, consistency: self.consistency, data: change(self.data) }
     }
 }
 
-/// Returns the first `limit` wanted rows among the next [`STATE_SCAN_BATCH_ROWS`] candidates. If there may be more, also returns
-/// the candidate to continue after.
+/// Scans up to [`STATE_SCAN_BATCH_ROWS`] candidates and returns the first `limit` that `to_row` accepts. If there may
+/// be more, also returns the candidate to continue after.
 pub fn scan_page<C, R>(
     candidates: impl Iterator<Item = C>,
     limit: usize,

@@ -1,5 +1,5 @@
-//! The requirements of routes. A node that has not joined its cluster has an empty state and knows no other node, so its
-//! handlers would report an empty chat, or an event that has reached everybody.
+//! Conditions that a node must meet to serve a route. A node that has not joined its cluster has an empty state and
+//! knows no peers, so its handlers would wrongly report an empty chat, or that an event reached everyone.
 
 use moim_raft::net::yielded_refusal;
 use serde::Serialize;
@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::request_response::AdminFailure;
 use crate::node::Node;
 
-/// A condition that the node must meet to serve a route. Each requirement includes those before it.
+/// Ordered from weakest to strongest: each requirement implies those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Requirement {
@@ -30,7 +30,7 @@ impl Requirement {
         }
     }
 
-    /// Reason why the node does not meet this requirement now.
+    /// Explains why the node does not currently meet this requirement.
     pub fn unmet_reason(self, node: &Node) -> Option<String> {
         let why = if self >= Self::State && node.store.is_removed() {
             "this node was removed from its cluster".to_owned()
@@ -48,20 +48,19 @@ impl Requirement {
         Some(why)
     }
 
-    /// Refuses a request if the node does not meet this requirement now.
     pub fn check(self, node: &Node) -> Result<(), AdminFailure> {
         let Some(why) = self.unmet_reason(node) else { return Ok(()) };
         Err(AdminFailure::not_executed(format!("{why}; send the request to another node, or try again later")))
     }
 }
 
-/// True if the node has caught up with its cluster once. The state lists a node from then on, so this also holds after a
-/// restart without a quorum. A node with a new disk has a new id, which the state does not list.
+/// True if the node has ever caught up with its cluster. The state lists the node from then on, so this also holds
+/// after a restart without a quorum. A node with a new disk has a new id, which the state does not list.
 fn has_cluster_state(Node { health, store, .. }: &Node) -> bool {
     health.was_ever_ready() || store.read(|state| state.node(store.node()).is_some())
 }
 
-/// Appends what a starting node waits for, if it knows that.
+/// Appends what the starting node is waiting for, if known.
 fn with_startup_progress(why: &str, node: &Node) -> String {
     let status = node.store.status();
     match [status.waiting, status.entering].iter().find(|progress| !progress.is_empty()) {

@@ -1,4 +1,4 @@
-//! Streaming bodies for long responses, so that the node's memory does not grow with them.
+//! Streams long response bodies, so that the node's memory use does not grow with their size.
 
 use std::{
     io::{self, BufWriter, Write},
@@ -9,15 +9,14 @@ use axum::body::{Body, Bytes};
 use futures_util::stream;
 use tokio::{runtime::Handle, sync::mpsc, time::timeout};
 
-/// Size of one chunk, and the number of chunks that may be queued for the caller.
 const BODY_CHUNK_BYTES: usize = 256 << 10;
 const QUEUED_BODY_CHUNKS_MAX: usize = 4;
-/// Timeout for a caller that reads nothing. The response is aborted then.
+/// The response is aborted if the caller reads nothing for this long.
 const BODY_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a body that `write` produces on a blocking thread. The thread waits while the caller reads slowly
-/// (backpressure), and ends when the caller has everything or is gone. `what` names the response in the log if it is
-/// aborted.
+/// Returns a body that `write` produces on a blocking thread. The thread blocks while the caller reads slowly
+/// (backpressure), and exits once everything is sent or the caller is gone. `what` names the response in the log if it
+/// is aborted.
 pub fn body_from_writer(
     what: &'static str,
     write: impl FnOnce(&mut BufWriter<BodyChunkWriter>) -> io::Result<()> + Send + 'static,

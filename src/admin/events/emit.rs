@@ -17,14 +17,14 @@ use crate::{
     workers::operator_request::OperatorRequest,
 };
 
-/// Largest request body. A socket's queue would not hold more anyway.
+/// Maximum size of the request body. A socket's queue could not hold more anyway.
 pub const EMIT_BODY_BYTES_MAX: usize = 1 << 20;
 
 impl BodyWithExample for EmitRequest {
     const EXAMPLE: &'static str = r#"{ "rooms": ["lobby"], "event": "notice", "args": [{ "in": 60 }] }"#;
 }
 
-/// `POST /v1/emit`: responds with the number of sockets that the event was sent to, and the nodes that did not respond.
+/// `POST /v1/emit`: returns how many sockets the event was sent to, and which nodes did not respond.
 pub async fn emit_event(
     State(node): State<Arc<Node>>,
     JsonBody(emit): JsonBody<EmitRequest>,

@@ -1,7 +1,7 @@
-//! `GET /v1/events`: what happens in the cluster, as server-sent events.
+//! `GET /v1/events`: streams cluster events as server-sent events.
 //!
-//! The id of an event is the position of its command, so `Last-Event-ID` works on every node. A command may have several
-//! events. Only the last one of them carries the id, so a reader that is cut off between them gets all of them again.
+//! An event's id is the log position of its command, so `Last-Event-ID` works on every node. If a command has several
+//! events, only the last one carries the id, so a reader that is cut off partway receives them all again.
 
 use std::{convert::Infallible, fmt::Write, sync::Arc, time::Duration};
 
@@ -29,11 +29,10 @@ use crate::{
     node::Node,
 };
 
-/// Number of events that are encoded at once.
 const EVENT_ENCODE_BATCH: usize = 256;
-/// Idle time after which the reader is sent its current cursor, which also keeps the connection open.
+/// An idle stream sends its current cursor this often, which also keeps the connection open.
 const SSE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Number of events of other types after which the cursor is sent too. An old cursor would cause a gap at a reconnect.
+/// The cursor is also sent after this many filtered-out events, because a stale one would cause a gap on reconnect.
 const SKIPPED_EVENTS_MAX: usize = 100;
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,7 +40,6 @@ const LAST_EVENT_ID_HEADER: &str = "last-event-id";
 const ONLY_NODE_EVENTS: &str = "the monitor role can read only node events: choose from the types \
                                 up,down,draining,undrained,leader, or use the read role";
 
-/// State of one event stream, with its cursor.
 struct ClusterEventStream {
     node: Arc<Node>,
     caller: AdminCaller,
@@ -49,7 +47,7 @@ struct ClusterEventStream {
     scope: EventScope,
     cursor: EventCursor,
     types: Vec<String>,
-    /// False if the response ends after the events that are known now.
+    /// If false, the response ends after the events that are already known.
     follow: bool,
     /// Written before anything else.
     preamble: Option<String>,
@@ -137,9 +135,8 @@ fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> 
     }
 }
 
-/// Returns the cursor after a position, and whether events were missed. This node may lag behind the one that the
-/// reader comes from. A position that is ahead of the whole cluster belongs to another cluster, so the reader gets only
-/// new events.
+/// Returns the cursor after `position`, and whether events were missed. This node may lag behind the reader's previous
+/// node. A position ahead of the whole cluster must come from another cluster, so the reader gets only new events.
 async fn event_cursor_after(
     node: &Node,
     scope: EventScope,
@@ -160,7 +157,7 @@ async fn event_cursor_after(
     Ok((EventCursor::after(position), node.store.read(|state| state.is_skipped_position(position))))
 }
 
-/// Waits until this node has all events that any node has, so that a gap is a real one.
+/// Waits until this node has fetched all events that its peers have, so that any reported gap is real.
 async fn wait_for_backfill(node: &Node) -> Result<(), AdminFailure> {
     let is_complete =
         timeout(BACKFILL_TIMEOUT, node.store.events().due_backfill().wait_for(Option::is_none)).await.is_ok();
@@ -169,8 +166,8 @@ async fn wait_for_backfill(node: &Node) -> Result<(), AdminFailure> {
 }
 
 impl ClusterEventStream {
-    /// Waits for the next events and encodes them. Ends when the node is not ready, has skipped events that another one may
-    /// have, or the caller's token is no longer valid.
+    /// Waits for the next events and encodes them. Ends the stream if the node is not ready, if it has skipped events
+    /// that another node may have, or if the caller's token is no longer valid.
     async fn next_chunk(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
         if let Some(preamble) = self.preamble.take() {
             return Some((Ok(preamble.into()), self));
@@ -206,7 +203,7 @@ impl ClusterEventStream {
         }
     }
 
-    /// False if the node is found not to be ready. That is checked at intervals, because it takes several locks.
+    /// Checks readiness only at intervals, because it takes several locks. Returns true between checks.
     fn is_node_ready(&mut self) -> bool {
         if Instant::now() < self.next_health_check {
             return true;
@@ -229,7 +226,7 @@ impl ClusterEventStream {
             if wanted.get(i + 1).is_none_or(|next| next.position != event.position) {
                 writeln!(text, "id: {}", event.position).expect("writing to a String cannot fail");
             }
-            // Users' JSON may have line breaks between its values, and a line break would end the data.
+            // User-supplied JSON may contain line breaks between values, which would end the `data` field.
             let data = encoder.json(event).replace(['\n', '\r'], " ");
             write!(text, "event: {}\ndata: {data}\n\n", event.kind.name()).expect("writing to a String cannot fail");
         }

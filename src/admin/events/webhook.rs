@@ -1,4 +1,4 @@
-//! `/v1/webhook`: shows the webhook's backlog, and skips an event that the backend cannot take.
+//! `/v1/webhook`: shows the webhook's backlog, and skips an event that the backend cannot process.
 
 use std::sync::Arc;
 
@@ -22,9 +22,9 @@ pub struct WebhookBacklog {
     /// Number of events that the backend has not received.
     events: u64,
     bytes: u64,
-    /// Number of all events that were dropped, because the backlog was full.
+    /// Total number of events dropped because the backlog was full.
     dropped: u64,
-    /// The event that the backend gets next, as it gets it.
+    /// The next event for the backend, exactly as it will be sent.
     oldest: Option<OldestWebhookEvent>,
 }
 
@@ -48,9 +48,9 @@ pub async fn get_webhook_backlog(read: AdminReadRequest) -> AdminReadResponse<We
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SkipRequest {
-    /// Id of the oldest event of the backlog.
+    /// Id of the oldest event in the backlog.
     id: String,
-    /// True to skip the `gap` with this id. The backend then never learns that it lacks events.
+    /// True to skip the `gap` with this id. The backend then never learns that it missed events.
     gap: Option<bool>,
 }
 
@@ -60,7 +60,7 @@ impl BodyWithExample for SkipRequest {
 
 #[derive(Serialize, JsonSchema)]
 pub struct SkipOutcome {
-    /// False if the event is not in the backlog any more.
+    /// False if the event is no longer in the backlog.
     skipped: bool,
 }
 
@@ -92,7 +92,7 @@ pub async fn skip_webhook_event(
     };
     match node.chat.commit_external_change(command).await {
         Ok(applied) => Ok(respond(applied.reply == Reply::Done)),
-        // The backend has received the event meanwhile.
+        // The backend received the event in the meantime.
         Err(ExternalChangeError::Refused(_)) => Ok(respond(false)),
         Err(error) => Err(error.into()),
     }

@@ -1,4 +1,4 @@
-//! The route on which a [worker](crate::workers) upgrades its connection to a link.
+//! Upgrades a [worker](crate::workers)'s HTTP connection to a link, which then carries the worker protocol.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The numbers by which an export and its import are summarized.
+//! Record counts that summarize an export or import.
 
 use std::ops::AddAssign;
 
@@ -31,7 +31,7 @@ impl ExportCounts {
         }
     }
 
-    /// Each number with its noun, in the singular.
+    /// Pairs each count with its singular noun.
     pub fn with_nouns(self) -> [(u64, &'static str); 6] {
         [
             (self.rooms, "room"),

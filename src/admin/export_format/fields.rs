@@ -1,4 +1,4 @@
-//! Typed access to the fields of a line, with errors that name the field.
+//! Typed access to the fields of an export line, with errors that name the field.
 
 use moim_raft::command::{Position, User};
 use serde::Deserialize;
@@ -20,7 +20,7 @@ impl<'a> Fields<'a> {
         Self { unread: object.members().collect(), id_max }
     }
 
-    /// Refuses a line with a field that was not read.
+    /// Fails if any field is still unread.
     pub fn finish(self) -> Result<(), String> {
         self.unread.first().map_or(Ok(()), |(name, _)| Err(format!("\"{name:.60}\" is unknown or appears twice")))
     }
@@ -78,7 +78,7 @@ impl<'a> Fields<'a> {
         self.value::<Option<_>>(field)?.map(|users| sorted_users(field, users)).transpose()
     }
 
-    /// Reads the id of an entry, which is never zero.
+    /// Reads an entry's id, which is never zero.
     pub fn id(&mut self, field: &str) -> Result<Position, String> {
         self.position(field)?.filter(|id| *id > Position(0)).ok_or_else(|| missing(field))
     }
@@ -96,7 +96,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Checks names that serde has read, and sorts them.
+/// Validates and sorts deserialized user names.
 pub fn sorted_users(field: &str, mut users: Vec<User>) -> Result<Vec<User>, String> {
     users.sort_unstable();
     if !users.is_sorted_by(|one, next| one < next) {

@@ -1,4 +1,5 @@
-//! Reads and validates the lines of an export. People edit such files, and the state machine trusts each record.
+//! Parses the lines of an export. They are validated because people edit these files, and the state machine trusts
+//! every record.
 
 use moim_raft::{
     backup::ExportSelection,
@@ -21,10 +22,10 @@ use crate::{
     json::RawJsonObject,
 };
 
-/// Highest count of a reaction or of imported messages. Sums of such counts do not overflow.
+/// Maximum count of a reaction or of imported messages, low enough that sums cannot overflow.
 const COUNT_MAX: u64 = 1 << 40;
 
-/// True if a first line is that of an export. A line with a text is a message of another chat, whatever its type.
+/// True if `json` is an export header. A line with a `text` field is a message from another chat, whatever its type.
 pub fn is_header(json: &str) -> bool {
     let kind = format!("\"{HEADER_TYPE}\"");
     RawJsonObject::read(json).is_some_and(|line| line.get("type") == Some(&kind) && line.get("text").is_none())
@@ -43,7 +44,7 @@ pub fn read_header(json: &str) -> Result<ExportHeader, String> {
             ));
         }
         Ok(ExportHeader {
-            // The id of a cluster has the bounds of a name.
+            // A cluster id has the same limits as a room name.
             cluster: line.name("cluster", Room::new)?.to_string(),
             position: line.id("position")?,
             at: line.value("at")?,
@@ -167,7 +168,7 @@ fn read_message(line: &mut Fields) -> Result<ExportedMessage, String> {
         at: line.value("at")?,
         user: line.author("user")?,
         text: line.json("text", TEXT_BYTES_MAX)?.ok_or_else(|| missing("text"))?,
-        // Earlier versions have stored names that are reserved now. Receivers never get those, so they need no check.
+        // Earlier versions stored field names that are now reserved. Recipients never see them, so they need no check.
         fields: line.members("fields", TEXT_BYTES_MAX)?,
         mid: checked_mid(line.value("mid")?).map_err(|refusal| refusal.message)?,
         edited: line.value("edited")?,

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The example in the manual is a file of version 1 with every type and field.
+/// Returns the manual's example, a version 1 file that uses every type and field.
 fn example_lines() -> Vec<&'static str> {
     let manual = include_str!("../../docs/reference/formats.md");
     manual.lines().filter(|line| line.starts_with("{\"type\":")).collect()

@@ -121,7 +121,7 @@ impl<W: Write> Line<W> {
         if value.is_some() { self.field(name, value) } else { Ok(self) }
     }
 
-    /// Leaves an empty list out.
+    /// Omits the field if the list is empty.
     fn list(self, name: &str, items: &[impl Serialize]) -> io::Result<Self> {
         self.optional(name, Some(items).filter(|items| !items.is_empty()))
     }
@@ -131,7 +131,7 @@ impl<W: Write> Line<W> {
         Ok(self)
     }
 
-    /// Writes stored JSON as clients get it, but without line breaks between its values.
+    /// Writes stored JSON as clients receive it, but without line breaks between values.
     fn json(mut self, name: &str, json: Option<&str>) -> io::Result<Self> {
         let readable = json.and_then(readable_json);
         match readable.as_deref().map(RawValue::get).or(json) {

@@ -1,4 +1,4 @@
-//! The figures of the whole chat in the cluster's status. They have no names or texts, so the role `monitor` may see them.
+//! Chat-wide totals for the cluster status. They contain no names or texts, so the `monitor` role may see them.
 
 use moim_raft::{
     command::{Limit, Limits, Stamp},
@@ -13,13 +13,13 @@ use crate::node::retention::PendingFallStatus;
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Chat")]
 pub struct ChatSummary {
-    /// Rooms and conversations. `null` until the cluster has counted them, as is `users`.
+    /// Rooms and conversations. Like `users`, this is `null` until the cluster has counted them.
     rooms: Option<u64>,
-    /// Users that have a session or a room, once for each namespace.
+    /// Users with a session or a room, counted once per namespace.
     users: Option<u64>,
-    /// The limits that are in force for the history of each room. `null` before the cluster has any.
+    /// The history limits in force for each room. `null` until the cluster has any.
     retention: Option<Retention>,
-    /// Left out unless a lower limit waits for the end of `history.grace`.
+    /// Omitted unless a lower limit is waiting for `history.grace` to pass.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pending_fall: Option<PendingFallStatus>,
     /// `null` if no node has a webhook.
@@ -33,7 +33,7 @@ struct Retention {
     ttl_ms: u64,
 }
 
-/// The events that the webhook has not received.
+/// Events not yet delivered to the webhook.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 struct WebhookSummary {
     events: u64,
@@ -45,7 +45,7 @@ struct WebhookSummary {
 }
 
 impl ChatSummary {
-    /// The limits of the history that are in force.
+    /// The history limits currently in force.
     pub(crate) fn history_limits(&self) -> Option<LimitSettings> {
         let Retention { messages, bytes, ttl_ms } = *self.retention.as_ref()?;
         let limits = [(Limit::HistorySize, messages), (Limit::HistoryBytes, bytes), (Limit::HistoryTtl, ttl_ms)];

@@ -1,4 +1,4 @@
-//! `GET /v1/cluster/history`: number of clients of each node in the last minutes.
+//! `GET /v1/cluster/history`: each node's client count over the last few minutes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,13 +19,12 @@ use crate::{
 
 const TIMELINE_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// `GET /v1/cluster/history`
 pub async fn get_client_count_history(read: AdminReadRequest) -> AdminReadResponse<ClusterTimelineResponse> {
     let history = read.node.timeline.history();
     read.read_state(|_| history)
 }
 
-/// Records the states that the nodes report every two seconds, for the timeline and for the service monitor. Never ends.
+/// Collects all nodes' reports every two seconds, for the timeline and the service monitor. Never returns.
 pub async fn record_cluster_timeline(node: &Arc<Node>) {
     let mut tick = interval(TIMELINE_SAMPLE_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

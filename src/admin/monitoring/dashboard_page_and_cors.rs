@@ -1,8 +1,7 @@
 //! The dashboard page, and CORS for its requests to other nodes.
 //!
-//! One node serves the page, and the page sends its requests to the other nodes when that one is down. The browser then
-//! needs the port's permission (CORS). The port gives it only to pages that come from the admin address of a node of
-//! its own cluster.
+//! If the node that served the page is down, the page sends its requests to the other nodes, which requires CORS. A
+//! node allows this only for pages served from an admin address of its own cluster.
 
 use std::sync::Arc;
 
@@ -14,8 +13,8 @@ use crate::{admin::common::handler_schemas::HtmlResponse, node::Node, web::dashb
 /// `GET /`
 pub async fn serve_dashboard(State(node): State<Arc<Node>>) -> HtmlResponse {
     let addresses = cluster_admin_addresses(&node);
-    // The content security policy gets only plain addresses: other characters could end it, and browsers do not accept
-    // IPv6 in it.
+    // Only plain addresses go into the content security policy: other characters could break out of it, and browsers
+    // reject IPv6 there.
     let is_plain =
         |address: &&String| address.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':'));
     let others: Vec<&str> = addresses.iter().filter(is_plain).map(String::as_str).collect();
@@ -27,7 +26,7 @@ fn cluster_admin_addresses(node: &Node) -> Vec<String> {
     moim_raft::internal::member_nodes(&node.store).into_iter().map(|node| node.info.admin).collect()
 }
 
-/// The origin of the page that sends this request, if the page comes from an admin address of this cluster.
+/// Returns the request's origin if it is an admin address of this cluster.
 pub fn cluster_page_origin(node: &Node, headers: &HeaderMap) -> Option<HeaderValue> {
     let mut origins = headers.get_all(header::ORIGIN).iter();
     let (Some(origin), None) = (origins.next(), origins.next()) else { return None };
@@ -35,7 +34,7 @@ pub fn cluster_page_origin(node: &Node, headers: &HeaderMap) -> Option<HeaderVal
     cluster_admin_addresses(node).iter().any(|admin| admin.eq_ignore_ascii_case(&address)).then(|| origin.clone())
 }
 
-/// `host:port` of an origin. `None` if the text is no HTTP origin, or if it is not encrypted and has to be.
+/// Returns an origin's `host:port`. `None` if it is not an HTTP origin, or is unencrypted despite `must_be_secure`.
 fn origin_host_port(origin: &str, must_be_secure: bool) -> Option<String> {
     let (rest, port) = match origin.strip_prefix("https://") {
         Some(rest) => (rest, 443),
@@ -46,7 +45,7 @@ fn origin_host_port(origin: &str, must_be_secure: bool) -> Option<String> {
     Some(if has_port { rest.to_owned() } else { format!("{rest}:{port}") })
 }
 
-/// True for a CORS preflight request, with which a browser checks whether a page may send another request.
+/// True for a CORS preflight, which a browser sends to check whether a page may make a request.
 pub fn is_preflight(method: &Method, headers: &HeaderMap) -> bool {
     *method == Method::OPTIONS && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
@@ -58,7 +57,6 @@ pub fn add_cors_headers(response: &mut Response, origin: HeaderValue) {
     headers.append(header::VARY, HeaderValue::from_static("origin"));
 }
 
-/// The response to a preflight request for a page of this cluster.
 pub fn preflight_response(origin: HeaderValue) -> Response {
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;

@@ -1,4 +1,4 @@
-//! The last deploy, as the cluster has recorded it: what clients noticed while nodes were restarted.
+//! Summarizes the last deploy that the cluster recorded: how the node restarts affected clients.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::{
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Deploy")]
 pub struct DeploySummary {
-    /// Names of the nodes in the order of their restarts.
+    /// Names of the nodes, in restart order.
     nodes: Vec<String>,
     /// Start time, in milliseconds since the Unix epoch.
     pub at: Stamp,
@@ -37,7 +37,7 @@ pub struct DeploySummary {
     pub lost: u64,
     /// Moved sessions whose client may still return.
     away: u64,
-    /// Time without a connection. `null` if no client had to wait.
+    /// How long clients were disconnected. `null` if no client had to wait.
     gap_ms: Option<DeployGapPercentiles>,
     /// Histogram of these times, in ascending order: pairs of milliseconds and the number of clients.
     #[serde(default)]

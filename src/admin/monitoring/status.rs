@@ -1,4 +1,5 @@
-//! Status of the cluster as this node sees it, and of each node as that node reports it.
+//! The status routes: `/v1/cluster`, `/v1/gaps`, `/metrics` and the probes. The cluster status combines this node's
+//! view with each node's own report.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -40,12 +41,11 @@ use crate::{
     },
 };
 
-/// Number of starts within [`CRASH_LOOP_WINDOW_MS`] that causes a warning. Two upgrades have fewer.
+/// This many starts within [`CRASH_LOOP_WINDOW_MS`] trigger a warning. Two upgrades cause fewer.
 const CRASH_LOOP_STARTS_MIN: usize = 4;
 const CRASH_LOOP_WINDOW_MS: u64 = 10 * 60 * 1000;
-/// Uptime from which a broken link causes a warning. The first probes after a start may still be under way before.
+/// Minimum uptime before a broken link triggers a warning, since the first probes may still be in flight.
 const LINK_WARNING_UPTIME_SECONDS: u64 = 5;
-/// Number of starts that are listed for each node.
 const LISTED_STARTS_MAX: usize = 10;
 
 #[derive(Serialize, JsonSchema)]
@@ -70,7 +70,7 @@ pub async fn cluster_status(
     // Read the state last, so that it is at least as new as the nodes' reports.
     let response =
         read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
-    // Only starts that this process has outlived count, because repeated rolling restarts are no crash loop.
+    // Count only starts during this process's lifetime, because repeated rolling restarts are not a crash loop.
     let window = CRASH_LOOP_WINDOW_MS.min(read.node.started_at.elapsed().as_millis() as u64);
     let now = read.node.store.time();
     let starts = read.node.store.events().node_starts_since(now.saturating_sub(window));
@@ -91,7 +91,7 @@ pub async fn cluster_status(
     })
 }
 
-/// Adds the stall that a node reports in its probes. They may get through where its full report does not.
+/// Adds the stall that a node reports in its probes, which may arrive even when its full report does not.
 fn add_stall(node: &mut NodeStatus, store: &Store) {
     let Some(stall) = node.id.parse().ok().and_then(|id| store.stall_of(id)) else { return };
     node.warnings.get_or_insert_with(|| vec![stall.to_string()]);
@@ -99,7 +99,7 @@ fn add_stall(node: &mut NodeStatus, store: &Store) {
         Some(StallStatus { cause: stall.cause.as_str().into(), ms: stall.age.as_millis() as u64, peers: stall.peers });
 }
 
-/// Gives a voter a problem for each running voter that it cannot reach. Two followers need their link only when the leader stops.
+/// Reports each running voter that this voter cannot reach. Two followers need their link only once the leader stops.
 fn add_broken_links(node: &mut NodeStatus, status: &StoreStatus, reports: &BTreeMap<NodeId, NodeStatusReport>) {
     if !node.is_voter() {
         return;
@@ -121,7 +121,7 @@ fn add_starts(node: &mut NodeStatus, store: &Store, now: u64) {
     node.starts = times.into_iter().map(|at| NodeStart { at, ago: now.saturating_sub(at) }).collect();
 }
 
-/// Warns of a node in a crash loop. Each start may seem healthy by itself.
+/// Warns about a node in a crash loop, where each single start may look healthy.
 fn warn_of_crash_loops(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
     let count = node.id.parse().ok().and_then(|id: NodeId| starts.get(&id)).copied().unwrap_or_default();
     if count >= CRASH_LOOP_STARTS_MIN {
@@ -130,7 +130,7 @@ fn warn_of_crash_loops(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) 
     }
 }
 
-/// Returns the members by id, with name and peer address. Includes this node even before it is a member.
+/// Returns each member's name and peer address by id. Includes this node even before it is a member.
 fn cluster_peers_by_id(status: &StoreStatus, this_node: Peer) -> BTreeMap<NodeId, Peer> {
     let mut members: BTreeMap<_, _> = status.peers.iter().cloned().collect();
     members.entry(status.node).or_insert(this_node);
@@ -229,9 +229,9 @@ fn node_name(nodes: &[state::Node], id: NodeId) -> Option<String> {
 #[schemars(rename = "Gaps")]
 pub struct ReconnectGapReport {
     position: u64,
-    /// Number of sessions that were resumed.
+    /// Number of resumed sessions.
     resumed: usize,
-    /// Number of sessions that were newly opened.
+    /// Number of new sessions.
     fresh: usize,
     gaps: Vec<ReconnectGap>,
 }
@@ -243,8 +243,7 @@ struct ReconnectGap {
     ms: u64,
 }
 
-/// `GET /v1/gaps?after=`: sessions that were opened or resumed after a position, as far as this node has applied the
-/// log.
+/// `GET /v1/gaps?after=`: sessions opened or resumed after a position, as far as this node has applied the log.
 pub async fn list_reconnect_gaps(
     read: AdminReadRequest,
 ) -> Result<AdminReadResponse<ReconnectGapReport>, AdminFailure> {
@@ -266,7 +265,7 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
         node.sessions.metrics.record_totals(state);
         node.sessions.metrics.record_pending_fall(state);
     });
-    // The periodic report begins only when the node has started.
+    // Record the backlog here too, because the periodic report begins only after startup.
     let (outbox, age) = node.webhook_backlog();
     node.sessions.metrics.backend.record_backlog(&outbox, age, 0);
     let status = node.store.status();
@@ -292,7 +291,8 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
-/// Counts the voters that respond to this node and were not declared down. The declaration alone needs a quorum.
+/// Counts the voters that respond to this node and have not been declared down. The declaration alone is not enough,
+/// because it needs a quorum.
 fn count_live_voters(store: &Store, status: &StoreStatus) -> usize {
     let responding = status.voters.iter().filter(|id| **id == status.node || store.responds(**id));
     responding.filter(|id| store.read(|state| state.node(**id)).is_some_and(|node| node.live)).count()
@@ -303,8 +303,8 @@ pub async fn livez() -> &'static str {
     "live"
 }
 
-/// `GET /readyz`: responds with one word. `?verbose` lists every reason, one on each line, and says why a learner has
-/// no vote. Reasons contain paths and addresses, so `?verbose` needs the role `monitor`.
+/// `GET /readyz`: responds with one word. `?verbose` lists every reason, one per line, and explains why a learner has
+/// no vote. It needs the `monitor` role, because reasons contain paths and addresses.
 pub async fn readyz(
     State(node): State<Arc<Node>>,
     Extension(caller): Extension<AdminCaller>,

@@ -1,6 +1,6 @@
 //! JSON types for the status of the cluster and its nodes. The admin port writes them, and the CLI reads them.
 //!
-//! A node of another version may omit fields, which then have their default value.
+//! A node running another version may omit fields, which then take their default values.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -22,29 +22,28 @@ use crate::{
 pub struct ClusterStatus {
     /// Name of the responding node.
     pub node: String,
-    /// Id of the cluster. `null` before the cluster is formed.
+    /// The cluster's id. `null` until the cluster is formed.
     pub cluster: Option<String>,
     /// Name of the leader. `null` if this node has had no recent contact with one.
     pub leader: Option<String>,
     pub term: u64,
-    /// Highest committed index that any responding node knows.
+    /// Highest committed index known to any responding node.
     pub committed: u64,
     /// Position of the last command. It skips ahead when all nodes start at once. Message ids are positions.
     pub position: u64,
     pub drain: Option<DrainHolder>,
-    /// Role of the requesting operator. The dashboard offers only the actions of this role.
+    /// The caller's role. The dashboard offers only the actions that it allows.
     pub role: Cow<'static, str>,
     /// The cluster's format level, which is the lowest `max_level` of its nodes and never decreases. `null` before it
     /// is first set.
     pub level: Option<u16>,
-    /// Alarm: the nodes do not have the same state. `null` if all is well.
+    /// Set if the nodes' states differ, which is an alarm. Otherwise `null`.
     pub diverged: Option<DivergedStatus>,
-    /// The last planned restarts, as clients noticed them. `null` before the first one.
+    /// How the last planned restarts affected clients. `null` before the first one.
     pub deploy: Option<DeploySummary>,
     pub chat: Option<ChatSummary>,
     /// The last backup that was stored. `null` before the first one.
     pub last_backup: Option<LastBackupStatus>,
-    /// Reason why the responding node is no member of a cluster, so that another node knows more. Left out for a member.
     #[serde(skip_serializing_if = "Option::is_none")]
     /// Why the responding node does not meet the `membership` requirement, in which case another node knows more.
     /// Omitted for a member.
@@ -70,7 +69,7 @@ impl ClusterStatus {
 #[serde(default)]
 #[schemars(!default, rename = "Diverged")]
 pub struct DivergedStatus {
-    /// Index at which the states were compared.
+    /// Log index where the states were compared.
     pub index: u64,
     /// Names of the nodes whose state differs from that of the majority. Empty if there is no majority.
     pub wrong: Vec<String>,
@@ -86,7 +85,7 @@ pub struct DrainHolder {
     pub incarnation: u64,
 }
 
-/// One node. Fields that only the node itself knows are `null` if it does not respond.
+/// A node's status. Fields that only the node itself knows are `null` if it does not respond.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default, rename = "Node")]
@@ -120,16 +119,16 @@ pub struct NodeStatus {
     pub ready: Option<bool>,
     /// False if the cluster has declared the node down.
     pub live: Option<bool>,
-    /// One sentence for each reason why the node is not ready.
+    /// Why the node is not ready, one sentence per reason.
     pub why: Option<Vec<String>>,
-    /// Reason why the node is still a learner.
+    /// Why the node is still a learner.
     pub note: Option<String>,
     pub vitals: Option<NodeVitals>,
     /// Problems that do not stop the node from working.
     pub warnings: Option<Vec<String>>,
-    /// Outcome of the upgrade in place that started the node's process: connections that were kept and closed.
+    /// How many connections were kept and closed by the upgrade in place that started this process.
     pub upgraded: Option<UpgradeClientImpact>,
-    /// Stage at which the node makes no progress. `why` or `warnings` has a sentence about it.
+    /// The stage where the node is stalled. `why` or `warnings` explains it.
     pub stall: Option<StallStatus>,
     /// The node's problems, and what it has accepted and refused. `null` or missing for versions before 0.3.0.
     pub service: Option<ServiceStatus>,
@@ -143,7 +142,7 @@ pub struct NodeStatus {
 pub struct NodeStart {
     /// Time in milliseconds since the Unix epoch.
     pub at: u64,
-    /// Milliseconds before the response, for a reader whose clock differs.
+    /// Age in milliseconds, for callers whose clock differs.
     pub ago: u64,
 }
 
@@ -152,7 +151,7 @@ pub struct NodeStart {
 pub struct LastBackupStatus {
     /// Time in milliseconds since the Unix epoch.
     pub at: u64,
-    /// Milliseconds before the response, for a reader whose clock differs.
+    /// Age in milliseconds, for callers whose clock differs.
     pub ago: u64,
 }
 
@@ -166,7 +165,7 @@ impl NodeStatus {
         self.ready == Some(true) || self.service.as_ref().is_some_and(|service| service.withdrawn)
     }
 
-    /// The reason why the node leaves new clients to the others, if it does.
+    /// Why the node has withdrawn, i.e. leaves new clients to other nodes.
     pub fn withdrawal_reason(&self) -> Option<&String> {
         self.why.iter().flatten().find(|why| why.starts_with(WITHDRAWAL_TEXT))
     }
@@ -176,7 +175,7 @@ impl NodeStatus {
         self.ready.is_none() && self.live == Some(false)
     }
 
-    /// Fingerprint of the node's rules, if it reports one.
+    /// Fingerprint of the node's rules (the keys and settings that admit clients), if reported.
     pub fn rules(&self) -> Option<&str> {
         self.service.as_ref().map(|service| service.rules.as_str())
     }
@@ -190,7 +189,7 @@ pub struct StallStatus {
     pub cause: Cow<'static, str>,
     /// Names of the nodes at the other end of the link.
     pub peers: Vec<String>,
-    /// Age of the oldest entry that waits at this stage, in milliseconds.
+    /// Age of the oldest entry waiting at this stage, in milliseconds.
     pub ms: u64,
 }
 
@@ -198,7 +197,7 @@ pub struct StallStatus {
 #[serde(default)]
 #[schemars(!default, rename = "Nodes")]
 pub struct NodeList {
-    /// Number of voters with which the cluster was formed. Learners are promoted automatically up to this number.
+    /// Number of voters the cluster was formed with. Learners are promoted automatically up to this number.
     pub expected: Option<u64>,
     pub voters: usize,
     pub nodes: Vec<ListedNode>,
@@ -214,13 +213,13 @@ pub struct ListedNode {
     pub peer: String,
     pub role: Cow<'static, str>,
     pub leader: bool,
-    /// True if the leader has had recent contact with the node. `null` if there is no leader, as are `silent_ms` and
-    /// `lag`.
+    /// True if the leader has had recent contact with the node. Like `silent_ms` and `lag`, this is `null` if there is
+    /// no leader.
     pub up: Option<bool>,
     /// True while the node is being taken out of service.
     pub draining: bool,
     pub silent_ms: Option<u64>,
     pub lag: Option<u64>,
-    /// Reason why the node is still a learner.
+    /// Why the node is still a learner.
     pub note: Option<String>,
 }

@@ -2,7 +2,7 @@
 
 use super::status_types::NodeStatus;
 
-/// Gives each voter that is down the command that replaces it, as long as learners are left.
+/// Adds a warning with the replacement command to each voter that is down, as long as a learner is available.
 pub fn add_voter_warnings(nodes: &mut [NodeStatus]) {
     // A cluster without a leader refuses the command.
     if !nodes.iter().any(|node| node.leader) {

@@ -1,4 +1,4 @@
-//! The metrics of a node's workers. Their names are no labels, because each deploy would add series.
+//! Metrics for a node's workers. Worker names are not used as labels, because every deploy would add new series.
 
 use prometheus::{IntCounterVec, IntGaugeVec, Opts};
 
@@ -7,7 +7,7 @@ use crate::{
     workers::status::{WorkerPhase, WorkerTotals, WorkersStatus},
 };
 
-/// Encodes the status in the text format of Prometheus.
+/// Encodes the status in the Prometheus text format.
 pub fn encode_worker_metrics(status: &WorkersStatus) -> String {
     let factory = MetricFactory::default();
     let WorkerTotals { events, moved, unmovable, worker_lost, timed_out, backlog_full } = status.totals;

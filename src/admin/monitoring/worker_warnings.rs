@@ -1,4 +1,4 @@
-//! Warnings about workers, from the reports of all nodes.
+//! Warns about nodes that have no ready worker, or lack a worker that other nodes have.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ fn missing_worker_warning(node: &NodeStatus, active: &BTreeMap<WorkerId, String>
     };
     let mut missing = active.iter().filter(|(id, _)| workers.connected.iter().all(|worker| worker.id != **id));
     let (_, name) = missing.next()?;
-    // A worker chooses its own name, and `Debug` escapes quotes and invisible characters in it.
+    // Workers choose their own names, so `Debug` is used to escape quotes and invisible characters.
     let subject = match missing.count() {
         0 => format!("the worker {name:?} is"),
         more => format!("the worker {name:?} and {more} more are"),

@@ -1,7 +1,7 @@
-//! Management of the cluster's nodes: list, promote, replace and remove them.
+//! Routes that list, promote, replace and remove the cluster's nodes.
 //!
-//! Requests identify a node by its name, or by its id if two nodes have the same name, as after a lost disk. Any node
-//! accepts them. The leader decides and makes the change; if it refuses, the response has status 409 and the reason.
+//! Requests identify a node by name, or by id if two nodes share a name (e.g. after a lost disk). Any node accepts
+//! them, but the leader decides and makes the change. If it refuses, the response is a 409 with the reason.
 
 use std::{sync::Arc, time::Duration};
 
@@ -45,7 +45,7 @@ pub struct NodeDetails {
     row: ListedNode,
 }
 
-/// `GET /v1/nodes/{name}`: one node of the list, by its name or id.
+/// `GET /v1/nodes/{name}`: returns one node, by name or id.
 pub async fn get_node(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,
@@ -61,7 +61,7 @@ pub async fn get_node(
     Ok(read.read_state(|_| NodeDetails { row }))
 }
 
-/// All members by name, and the number of voters among them.
+/// Returns all members, sorted by name, and the number of voters.
 async fn list_node_rows(node: &Node) -> (Vec<ListedNode>, usize) {
     let (members, leader) = members_and_leader(node).await;
     let has_leader = leader.is_some();
@@ -92,8 +92,8 @@ fn is_member_up(member: &Member) -> bool {
     u128::from(member.silent_ms) < NODE_UP_TIMEOUT.as_millis()
 }
 
-/// Returns the members as the leader sees them, and the leader's id. Returns them as this node knows them if no leader
-/// has a quorum.
+/// Returns the leader's view of the members, and the leader's id. Falls back to this node's view if no leader has a
+/// quorum.
 async fn members_and_leader(node: &Node) -> (Vec<Member>, Option<NodeId>) {
     let from_leader = node.store.members().await;
     let status = node.store.status();
@@ -107,8 +107,8 @@ async fn members_and_leader(node: &Node) -> (Vec<Member>, Option<NodeId>) {
     (local_view.collect(), None)
 }
 
-/// Returns the members as the leader sees them, for a request that changes them. Waits for an election if there is no
-/// leader. That wait and the change together stay below the CLI's timeout.
+/// Returns the leader's view of the members, waiting for an election if necessary. This wait plus the membership change
+/// that follows stay below the CLI's timeout.
 async fn fetch_members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFailure> {
     let deadline = Instant::now() + READY_WITHOUT_LEADER_TIMEOUT;
     loop {
@@ -120,7 +120,7 @@ async fn fetch_members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFail
     }
 }
 
-/// Request to promote a node to voter. The node replaces the voter `replace`, if that is given.
+/// Promotes a node to voter, optionally in place of the voter `replace`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Wanted", extend("oneOf" = [{ "required": ["name"] }, { "required": ["id"] }]))]
@@ -143,13 +143,13 @@ fn default_role() -> String {
     "voter".to_owned()
 }
 
-/// The node that a request has changed.
+/// The node that the request changed.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Changed")]
 pub struct NodeChangeResponse {
     id: String,
     name: String,
-    /// Role of the node from now on. Left out if it was removed.
+    /// The node's new role. Omitted if it was removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     role: Option<&'static str>,
 }
@@ -160,8 +160,8 @@ impl NodeChangeResponse {
     }
 }
 
-/// `POST /v1/nodes`, with `{ name | id, role?: "voter", replace?: name or id }`: promotes a node to voter. Nodes join
-/// by themselves, as learners.
+/// `POST /v1/nodes`, with `{ name | id, role?: "voter", replace?: name or id }`: promotes a learner to voter. Nodes
+/// join automatically, as learners.
 pub async fn promote_node(
     State(node): State<Arc<Node>>,
     JsonBody(request): JsonBody<PromoteRequest>,
@@ -214,7 +214,7 @@ pub async fn remove_node(
     Ok(MutationResponse::new(NodeChangeResponse::of(member, None)))
 }
 
-/// The forgotten nodes, as the learners that they were.
+/// Lists the forgotten nodes as the learners they used to be.
 fn forgotten_members(node: &Node) -> Vec<Member> {
     let as_member = |forgotten: state::Node| {
         let peer = Peer { name: forgotten.info.name, addr: forgotten.info.peer };
@@ -230,7 +230,7 @@ async fn change_cluster_membership(node: &Node, change: &MembershipChange) -> Re
     })
 }
 
-/// Finds the learner that has the same name as the node that it replaces. An earlier one with that name may be dead.
+/// Finds the learner that shares its name with the node it replaces. An earlier learner of that name may be dead.
 fn find_replacing_learner<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, AdminFailure> {
     let mut alive = members.iter().filter(|member| member.peer.name == name && !member.voter && is_member_up(member));
     if let (Some(only), None) = (alive.next(), alive.next()) {
@@ -246,7 +246,7 @@ fn find_replacing_learner<'a>(members: &'a [Member], name: &str) -> Result<&'a M
     }
 }
 
-/// Finds a member by its id or name. If several have the name, exactly one of them must be `likely`.
+/// Finds a member by id or name. If several share the name, `is_preferred` must select exactly one.
 fn find_cluster_member<'a>(
     members: &'a [Member],
     text: &str,

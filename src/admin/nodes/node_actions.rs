@@ -1,4 +1,4 @@
-//! Operators' actions on nodes: drain, undrain, upgrade in place, preflight, and leadership transfer.
+//! Routes that act on a node: drain, undrain, upgrade in place, preflight and leadership transfer.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -75,7 +75,7 @@ pub async fn check_node_settings(
     let id = node_id_by_name(&node, &name)?;
     let plan = match send_node_action(&node, id, PeerRequest::Plan { in_place }).await? {
         PeerResponse::Plan(plan) => plan.parse(),
-        // An earlier version only checks its settings, and a still earlier one is restarted without a check.
+        // Older versions only check their settings, and even older ones are restarted without any check.
         _ => send_node_action(&node, id, PeerRequest::Check).await.map(|_| None)?,
     };
     Ok(MutationResponse::new(PreflightResponse { plan }))
@@ -100,7 +100,7 @@ pub struct PreflightResponse {
     plan: Option<FullNodePlan>,
 }
 
-/// Response when a node's process is about to be replaced.
+/// Returned just before a node's process is replaced.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "UpgradeBegun")]
 pub struct NodeUpgradeResponse {
@@ -110,7 +110,7 @@ pub struct NodeUpgradeResponse {
     admin: Option<SocketAddr>,
 }
 
-/// Body of a request to transfer leadership. The most caught-up voter becomes leader if `node` is missing.
+/// A request to transfer leadership. Without `node`, the most caught-up voter becomes leader.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Leader")]
@@ -155,7 +155,7 @@ async fn request_node_action(
     }
 }
 
-/// Sends a request to a node. A refusal and a missing response are errors.
+/// Sends a request to a node, and turns a refusal or a missing response into an error.
 async fn send_node_action(node: &Arc<Node>, id: NodeId, request: PeerRequest) -> Result<PeerResponse, AdminFailure> {
     let timeout = peer_requests::node_action_timeout(&request);
     match peer_requests::send_request_to_node(node, id, request, timeout).await {

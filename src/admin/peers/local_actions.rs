@@ -1,4 +1,4 @@
-//! The actions that a node performs on itself for an operator, whichever node has received the operator's request.
+//! Actions that a node performs on itself for an operator, regardless of which node received the admin request.
 
 use std::{
     collections::BTreeMap,
@@ -18,14 +18,14 @@ use crate::{
     peer::{JsonText, PeerResponse},
 };
 
-/// Timeout for committing a change of the drain token. After it the request gets its response, the work continues, and
-/// `/v1/cluster` shows the result.
+/// How long to wait for a change of the drain token (the cluster-wide lock on draining) to commit. After that the
+/// caller gets a response, the work continues, and `/v1/cluster` shows the result.
 const DRAIN_TOKEN_COMMIT_TIMEOUT: Duration = Duration::from_millis(1400);
-/// Timeout for a restarted node to release its drain token. The node does that soon after it is ready.
+/// How long to wait for a restarted node to release its drain token, which it does soon after becoming ready.
 const DRAIN_TOKEN_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 const DRAIN_TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Starts the drain of this node, if that is safe.
+/// Starts draining this node, if that is safe.
 pub async fn drain_self(node: &Arc<Node>, force: bool) -> PeerResponse {
     let me = node.store.node();
     let others = node.store.status().voters.into_iter().filter(|id| *id != me);
@@ -80,7 +80,8 @@ pub async fn plan_own_deploy(node: &Node, in_place: bool) -> PeerResponse {
     }
 }
 
-/// Ends this node's drain, or else overrides its withdrawal. The end of a routine drain must not do both.
+/// Cancels this node's drain or, if it is not draining, overrides its withdrawal. Ending a routine drain must not do
+/// both.
 pub async fn undrain_self(node: &Arc<Node>) -> PeerResponse {
     if !node.health.is_draining() {
         node.override_withdrawal();
@@ -89,9 +90,8 @@ pub async fn undrain_self(node: &Arc<Node>) -> PeerResponse {
     run_drain_task(node, async move { drain.undrain().await }).await
 }
 
-/// Runs the work as a task of the drain, and waits for it up to [`DRAIN_TOKEN_COMMIT_TIMEOUT`]. The task continues after
-/// that, because it must not be cancelled half-way: a token taken for a drain that never starts would block every other
-/// drain.
+/// Spawns `work` as a drain task and waits up to [`DRAIN_TOKEN_COMMIT_TIMEOUT`] for it. The task is never cancelled
+/// halfway, because a token taken for a drain that never starts would block all other drains.
 async fn run_drain_task(
     node: &Node,
     work: impl Future<Output = Result<(), crate::node::drain::DrainRefused>> + Send + 'static,

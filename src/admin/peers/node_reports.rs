@@ -1,4 +1,4 @@
-//! The report in which a node describes itself, and the collection of these reports from other nodes.
+//! Builds this node's status report, and collects the reports of other nodes.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
@@ -23,7 +23,7 @@ use crate::{
     workers::status::WorkersStatus,
 };
 
-/// A node's report of the state that only it knows.
+/// The facts that only the reporting node knows.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeStatusReport {
     pub committed: u64,
@@ -37,14 +37,14 @@ pub struct NodeStatusReport {
     /// Uptime in seconds.
     pub uptime: u64,
     pub draining: bool,
-    /// True also for a node that has withdrawn, because its vote still counts when another node wants to drain.
+    /// Also true for a withdrawn node, because its vote still counts when another node wants to drain.
     pub ready: bool,
-    /// Reasons why the node is not ready, or has withdrawn.
+    /// Why the node is not ready, or has withdrawn.
     pub why: Vec<String>,
-    /// Reason why the node is still a learner. Empty for a voter.
+    /// Why the node is still a learner. Empty for a voter.
     #[serde(default)]
     pub note: String,
-    /// `None` from a node whose version does not report them.
+    /// `None` if the node's version does not report them.
     #[serde(default)]
     pub vitals: Option<NodeVitals>,
     /// Problems that do not stop the node from working.
@@ -53,24 +53,24 @@ pub struct NodeStatusReport {
     /// Outcome of the upgrade in place that started the node's process.
     #[serde(default)]
     pub upgraded: Option<UpgradeClientImpact>,
-    /// Position up to which deleted data has left the node.
+    /// The node has erased deleted data up to this position.
     #[serde(default)]
     pub compacted: u64,
-    /// Reason why its last compaction failed.
+    /// Why the last compaction failed.
     #[serde(default)]
     pub compaction_failure: Option<String>,
     /// `None` from a node without `workers.namespaces`.
     #[serde(default)]
     pub workers: Option<WorkersStatus>,
-    /// `None` from a node whose version does not report it.
+    /// `None` if the node's version does not report it.
     #[serde(default)]
     pub service: Option<ServiceStatus>,
     #[serde(default)]
     pub last_backup: Option<Stamp>,
-    /// `None` from a node whose version does not report it.
+    /// `None` if the node's version does not report it.
     #[serde(default)]
     baseline: Option<Baseline>,
-    /// A marker of the last release without a `baseline`, whose fingerprint of the rules is comparable with ours.
+    /// Identifies the last release without `baseline`, whose rules fingerprint is still comparable with ours.
     #[serde(default, skip_serializing)]
     restrictions: Option<IgnoredAny>,
     /// The voters that did not respond to this node's last probe.
@@ -78,19 +78,19 @@ pub struct NodeStatusReport {
     pub unreachable: Vec<NodeId>,
 }
 
-/// Numbers that show whether a node is in trouble.
+/// Key indicators of a node's health.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Vitals")]
 pub struct NodeVitals {
-    /// Percentage of the disk with the data directory that is in use.
+    /// Usage of the disk that holds the data directory, in percent.
     disk: Option<u8>,
-    /// Slowest commit and slowest sync to disk of the last 15 to 30 seconds, in milliseconds.
+    /// Slowest commit and slowest disk sync in the last 15 to 30 seconds, in milliseconds.
     commit_ms: u64,
     sync_ms: u64,
-    /// Sessions that could not be continued, and connections cut because their client was slow, since the node's start.
+    /// Sessions that could not be recovered, and connections cut because the client was slow, since the node started.
     replays_refused: u64,
     slow_clients: u64,
-    /// Sockets of workers without recovery that deploys have closed since the node's start.
+    /// Worker sockets without recovery that deploys have closed since the node started.
     #[serde(default)]
     moved_without_recovery: u64,
     /// Resident memory in bytes. `null` if the system or the node's version does not report it.
@@ -215,7 +215,8 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .collect()
 }
 
-/// Warns of a member whose `join` names no other node. It would not find its cluster without its data directory.
+/// Warns if a member's `join` names no other node, because it could not find its cluster after losing its data
+/// directory.
 fn missing_join_warning(join: &[String], status: &StoreStatus) -> Option<String> {
     let is_own = |addr: &String| status.peers.iter().any(|(id, peer)| *id == status.node && peer.addr == *addr);
     (status.peers.len() > 1 && join.iter().all(is_own)).then(|| {
@@ -232,13 +233,12 @@ fn compaction_failure(node: &Node) -> Option<String> {
     node.store.compaction_status().borrow().failure.clone()
 }
 
-/// Responds with this node's report.
 pub(super) async fn report_self(node: &Node) -> PeerResponse {
     PeerResponse::About(JsonText::of(&NodeStatusReport::of(node).await))
 }
 
-/// Requests the reports of these nodes concurrently. Nodes that do not respond are left out. This node learns of
-/// a later backup from the reports.
+/// Fetches these nodes' reports concurrently, omitting nodes that do not respond. Also updates this node's last backup
+/// time if a report has a later one.
 pub async fn fetch_node_reports(
     node: &Node,
     ids: impl IntoIterator<Item = NodeId>,

@@ -1,6 +1,6 @@
-//! Requests between nodes on behalf of their operators.
+//! Sends and handles the requests that nodes exchange on behalf of operators.
 //!
-//! A request to this node itself is handled without the network. A late response and an unreadable one count as no response.
+//! A request to this node bypasses the network. A late or unreadable response counts as no response.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,10 +16,9 @@ use crate::{
 
 /// Timeout for starting or ending a drain. It covers the node's requests to other nodes and its write to the log.
 const NODE_ACTION_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Timeout for a node to check its new program and settings.
+/// Timeout for a node to check its new binary and settings.
 const SETTINGS_CHECK_TIMEOUT: Duration = Duration::from_secs(9);
 
-/// Timeout of a request with which an operator acts on a node.
 pub fn node_action_timeout(request: &PeerRequest) -> Duration {
     match request {
         PeerRequest::Upgrade => UPGRADE_START_TIMEOUT,
@@ -28,7 +27,7 @@ pub fn node_action_timeout(request: &PeerRequest) -> Duration {
     }
 }
 
-/// Responds to the request of another node.
+/// Handles a request from another node.
 pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
     if let Some(response) = extension::respond(&request, |request| handle_extension_request(&node, request)) {
         return response;
@@ -71,8 +70,8 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
     }
 }
 
-/// Clients that an upgrade in place has not resumed yet miss the event. The response has no count then, so that the sender
-/// reports this node as unreachable.
+/// Emits to this node's sockets. Clients that an upgrade in place has not yet resumed miss the event, so in that case
+/// the response omits the count and the sender reports this node as unreachable.
 fn emit_locally(node: &Node, emit: EmitRequest) -> PeerResponse {
     let is_incomplete = node.upgrade.is_resuming_clients();
     let sockets = emit.send_locally(&node.chat);

@@ -1,6 +1,6 @@
-//! Makes the end of a user's access take effect on all nodes before the request returns.
+//! Ensures that revoking a user's access has taken effect on all nodes before the request returns.
 //!
-//! Emits and relayed events bypass the log. So a node that lags would deliver those that follow a removal to the removed user.
+//! Emits and relayed events bypass the log, so a lagging node could otherwise deliver later ones to the removed user.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
     peer::{self, PeerRequest, PeerResponse},
 };
 
-/// Timeout of the wait for another node. The removal is committed by then, so the request succeeds without that node.
+/// How long to wait for another node. The removal is already committed, so the request succeeds either way.
 const PLAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes a command to the log, and [waits for the other nodes](wait_for_other_nodes).
@@ -23,7 +23,7 @@ pub async fn propose_removal(node: &Node, command: Command) -> Result<(), AdminF
     Ok(())
 }
 
-/// Waits until each live node has played this position, or the timeout has passed.
+/// Waits, up to the timeout, until every live node has played this position, i.e. applied it to its sockets.
 pub async fn wait_for_other_nodes(node: &Node, position: Position) {
     let request = PeerRequest::AwaitPlay(position);
     let others = node.sessions.hub.others().into_iter();

@@ -1,4 +1,4 @@
-//! Collects the sockets of workers from all nodes. The log does not have them, so each node responds from its router.
+//! Queries worker sockets across the cluster. They are not in the log, so each node responds from its worker router.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -13,12 +13,12 @@ use crate::{
     workers::operator_request::{OperatorRequest, Page, SocketFilter, SocketReport},
 };
 
-/// Timeout of each request. The commands and the dashboard wait for twice as long.
+/// Timeout of each request. The CLI and the dashboard wait twice as long.
 const ROUTER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Rows of a page if the whole list is needed. Each page costs a node one scan of its sockets.
+/// Page size when the whole list is needed. Each page costs a node one scan of its sockets.
 pub const BULK_PAGE_ROWS: usize = 2500;
 
-/// The routers of the cluster's nodes, for one request of an operator. A node that fails to respond is not asked again.
+/// The routers to query for one admin request. A node that fails to respond is not asked again.
 pub struct Routers {
     node: Arc<Node>,
     responsive: Vec<(NodeId, String)>,
@@ -31,7 +31,7 @@ impl Routers {
         node.workers.serves(ns.as_str()).then(|| Self::all(node))
     }
 
-    /// All nodes. Those that the log counts as down are unreachable from the start, unless they have shut down.
+    /// All nodes. Those marked as down in the log start out as unreachable, unless they shut down cleanly.
     pub fn all(node: &Arc<Node>) -> Self {
         let this_id = node.store.node();
         let members = internal::member_nodes(&node.store).into_iter();
@@ -46,7 +46,7 @@ impl Routers {
         }
     }
 
-    /// Leaves out all nodes but the one with this name.
+    /// Keeps only the node with this name.
     pub fn retain_node(&mut self, name: &str) {
         self.responsive.retain(|(_, node_name)| node_name == name);
         self.unreachable.retain(|node_name| node_name == name);
@@ -80,7 +80,7 @@ impl Routers {
         responses
     }
 
-    /// A page of numbers of sockets, summed over the nodes.
+    /// Returns a page of socket counts, summed over all nodes.
     pub async fn counts<K: Ord + Clone + DeserializeOwned>(
         &mut self,
         request: &OperatorRequest,
@@ -89,7 +89,7 @@ impl Routers {
         Page::merge(self.request(request).await, limit, |sum, more| *sum += more)
     }
 
-    /// A page of sockets by sid. A client that has just recovered may be on two nodes, and its newer socket counts.
+    /// Returns a page of sockets by sid. A client that has just recovered may be on two nodes; its newer socket wins.
     pub async fn sockets(
         &mut self,
         filter: SocketFilter,
@@ -106,7 +106,8 @@ impl Routers {
     }
 }
 
-/// This node's response. `None` for a change while an upgrade in place is resuming clients, which would miss it.
+/// Returns this node's response, or `None` for a mutation while an upgrade in place is resuming clients, since they
+/// would miss it.
 pub(super) fn respond_locally(node: &Node, request: &OperatorRequest) -> Option<JsonText> {
     let is_change = matches!(request, OperatorRequest::Emit(_) | OperatorRequest::Disconnect { .. });
     if is_change && node.upgrade.is_resuming_clients() {

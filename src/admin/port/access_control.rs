@@ -24,7 +24,7 @@ use crate::{
     node::Node,
 };
 
-/// Middleware that checks every request before its handler runs, also a request whose path matches no route.
+/// Middleware that checks every request before its handler runs, even if the path matches no route.
 pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     let needed = routes::required_role(request.method(), path);
@@ -76,13 +76,12 @@ fn identify_admin_caller(node: &Node, request: &Request, is_dashboard: bool) -> 
     Ok(operator.map_or(AdminCaller::Unauthenticated, AdminCaller::Operator))
 }
 
-/// The token of `Authorization: Bearer TOKEN`.
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// A request that changes something, as the audit log records it.
+/// A mutating request, as recorded in the audit log.
 struct AuditedRequest {
     method: Method,
     path: String,

@@ -1,12 +1,11 @@
-//! Connection limit of the admin port. At the limit, the connection that has been idle for longest is evicted, so
-//! nobody can lock operators out by opening connections.
+//! Limits the admin port's connections. At the limit, the longest-idle connection is evicted, so nobody can lock
+//! operators out by opening connections.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-/// Largest number of open connections. One more evicts the connection that has been idle for longest.
 const ADMIN_CONNECTIONS_MAX: usize = 256;
 
 /// All open connections. Cheap to clone.
@@ -15,7 +14,7 @@ pub struct AdminConnections(Arc<Mutex<AdminConnectionTable>>);
 
 #[derive(Debug, Default)]
 struct AdminConnectionTable {
-    /// Counter that orders connections and requests.
+    /// Logical clock that orders connections and requests.
     sequence: u64,
     open: Vec<AdminConnectionEntry>,
 }
@@ -28,12 +27,12 @@ struct AdminConnectionEntry {
     evicted: CancellationToken,
 }
 
-/// Registration of an open connection, which is removed on drop.
+/// Keeps a connection registered until dropped.
 #[derive(Debug)]
 pub struct AdminConnectionGuard {
     connections: AdminConnections,
     id: u64,
-    /// Cancelled when the connection is evicted: it has to close as soon as its current response is sent.
+    /// Cancelled on eviction. The connection must then close as soon as its current response is sent.
     pub evicted: CancellationToken,
 }
 
@@ -66,7 +65,6 @@ impl AdminConnectionTable {
 }
 
 impl AdminConnectionGuard {
-    /// Records a request on this connection.
     pub fn record_request(&self) {
         let mut table = self.connections.0.lock();
         let now = table.next_activity_sequence();

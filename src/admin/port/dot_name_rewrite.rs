@@ -1,5 +1,5 @@
-//! Path rewriting for names that a path cannot contain. HTTP clients remove the segments `.` and `..` from a path, also
-//! when they are encoded. Such a name is given as `?name=`, and the path has `-` instead: `/v1/rooms/-?name=..`.
+//! Lets a request name a room or user called `.` or `..`. HTTP clients remove these segments from a path, even when
+//! encoded, so the caller writes `-` in the path and passes the name in the query: `/v1/rooms/-?name=..`.
 
 use axum::extract::{Query, Request};
 use http::{Uri, uri::PathAndQuery};
@@ -12,7 +12,7 @@ pub async fn fill_path_name_from_query(mut request: Request) -> Request {
     request
 }
 
-/// Returns the URI with the name substituted, or `None` if the request stays as it is.
+/// Returns the rewritten URI, or `None` if it needs no change.
 fn uri_with_name_from_query(uri: &Uri) -> Option<Uri> {
     let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri).ok()?;
     let (_, name) = pairs.into_iter().find(|(key, _)| key == "name")?;

@@ -29,9 +29,9 @@ use super::{
 };
 use crate::{node::Node, tls::PortTls};
 
-/// Timeout from the start of a connection, or the end of a response, to the end of the next request's header.
+/// How long a caller has to send a request's headers, counted from the connect or from the previous response.
 const ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time that responses in flight get to finish when the node shuts down.
+/// How long in-flight responses may take to finish when the node shuts down.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -41,7 +41,7 @@ pub async fn serve(listener: TcpListener, tls: Option<PortTls>, node: Arc<Node>,
     let connections = AdminConnections::default();
     let tasks = TaskTracker::new();
     while let Some((tcp, from)) = token.run_until_cancelled(accept_admin_connection(&listener)).await {
-        // The link of a worker carries small messages, which must not wait for each other. An error only costs latency.
+        // Worker links carry small messages, which must not be delayed. A failure only costs latency.
         _ = tcp.set_nodelay(true);
         // Each request carries its caller's address, for the audit log.
         let routes = routes.clone().layer(Extension(ConnectInfo(from)));

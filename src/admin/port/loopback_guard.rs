@@ -1,10 +1,9 @@
-//! Guard for requests that need no token: they must come from a tool on this machine, and not from a web page of
-//! another site.
+//! Guards an admin port without tokens: requests must come from a tool on this machine, not from another site's page.
 //!
-//! The port listens only on loopback if there are no tokens (the configuration is checked for that). A browser on this
-//! machine could still send requests of a foreign page there. So the `Host` must be a loopback name, because an
-//! attacker can point any other name at 127.0.0.1 (DNS rebinding). Requests whose headers name another origin or site
-//! are refused too (CSRF), unless a node of the same cluster served the page.
+//! Without tokens, the configuration may only listen on loopback, but a foreign page in a local browser could still
+//! reach the port. The `Host` must therefore be a loopback name, because an attacker can point any other name at
+//! 127.0.0.1 (DNS rebinding). Requests whose headers name another origin or site are also refused (CSRF), unless a node
+//! of this cluster served the page.
 
 use http::{HeaderMap, Uri, header};
 
@@ -28,8 +27,7 @@ pub fn refuse_cross_site_request(uri: &Uri, headers: &HeaderMap, is_dashboard: b
     Ok(())
 }
 
-/// True if the page was served by this port: its origin then equals the `Host`. Pages from other ports of this machine
-/// are foreign too.
+/// True if this port served the page, i.e. its origin equals the `Host`. Other ports of this machine count as foreign.
 fn is_same_origin(origin: &str, hosts: &[&str]) -> bool {
     origin_authority(origin).is_some_and(|authority| hosts.iter().all(|host| host.eq_ignore_ascii_case(authority)))
 }

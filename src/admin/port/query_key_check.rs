@@ -1,5 +1,5 @@
-//! Guard for the keys of a query. A misspelt key is refused: if it were ignored, the caller would get the result of a
-//! different query and not notice.
+//! Refuses unknown query keys. If a misspelled key were ignored, the caller would silently get the result of a
+//! different query.
 
 use axum::{
     extract::{MatchedPath, Query, Request},
@@ -9,7 +9,7 @@ use axum::{
 
 use crate::admin::{common::request_response::AdminFailure, routes};
 
-/// Refuses a key that the route does not know. The error lists the known ones.
+/// Middleware that checks the query against the route's allowed keys, and lists them in the error.
 pub async fn refuse_unknown_query_keys(
     path: MatchedPath,
     request: Request,

@@ -1,4 +1,4 @@
-//! Guard for the [requirement](crate::admin::common::requirement) of a route.
+//! Refuses a request if the node does not meet the route's [requirement](crate::admin::common::requirement).
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,12 +14,12 @@ use crate::{
     node::Node,
 };
 
-/// Age of a process up to which a request waits for its requirement, because most starts take only a moment. It is below
-/// the timeout of commands.
+/// Until the process is this old, a request waits for its requirement, because most starts take only a moment. This is
+/// shorter than the CLI's timeout.
 const STARTUP_GRACE: Duration = Duration::from_secs(2);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Middleware that responds with status 503 instead of the handler, if the node lacks what the route needs.
+/// Middleware that responds with 503 if the requirement is not met.
 pub async fn enforce_requirement(
     State(node): State<Arc<Node>>,
     path: MatchedPath,

@@ -1,4 +1,4 @@
-//! The router: the handlers of all routes, behind the guards that a request must pass.
+//! Builds the admin router from the route table, and wraps it in the guards that every request must pass.
 
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
-//! The response to a URL that no route matches.
+//! Responds to an unknown URL with a 404 that suggests the closest route.
 
 use http::Uri;
 use strsim::normalized_levenshtein;
 
 use crate::admin::{common::request_response::AdminFailure, routes::ROUTES};
 
-/// Words that people try, and the path segments that they mean.
+/// Words that people commonly try, each with the path segment they mean.
 const SYNONYMS: [(&str, &str); 11] = [
     ("status", "cluster"),
     ("info", "cluster"),
@@ -30,7 +30,7 @@ pub(super) async fn respond_to_unknown_route(uri: Uri) -> AdminFailure {
     ))
 }
 
-/// The route whose segments are most like the first ones of `path`.
+/// Returns the route whose segments best match the leading segments of `path`.
 fn nearest_route(path: &str) -> Option<&'static str> {
     let path = path.to_lowercase();
     let score = |route| {

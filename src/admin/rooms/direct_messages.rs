@@ -1,4 +1,4 @@
-//! `POST /v1/direct`: a message to the conversation of two users.
+//! `POST /v1/direct`: posts a message to the direct conversation between two users.
 
 use std::sync::Arc;
 
@@ -32,14 +32,14 @@ pub struct PostDirectRequest {
     /// The two users.
     #[schemars(length(equal = 2))]
     between: Vec<UncheckedName>,
-    /// Sender: one of the two. If it is missing, the message comes from the server.
+    /// The sender, who must be one of the two. If omitted, the message comes from the server.
     user: Option<UncheckedName>,
     /// Any JSON, delivered unchanged.
     text: Box<RawValue>,
-    /// Object with other members of the message.
+    /// Additional fields of the message, as an object.
     #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     fields: Option<Box<RawValue>>,
-    /// Idempotency key, unique for the sender.
+    /// Idempotency key, unique per sender.
     #[schemars(length(min = 1, max = moim_raft::command::MID_CHARS_MAX))]
     mid: Option<String>,
 }
@@ -54,11 +54,11 @@ pub struct PostDirectResponse {
     id: String,
     /// Time in milliseconds since the Unix epoch.
     at: Stamp,
-    /// The conversation's room; `null` if it was deleted since.
+    /// The conversation's room, or `null` if it has since been deleted.
     room: Option<Room>,
 }
 
-/// `POST /v1/direct?ns=`: begins the conversation if there is none.
+/// `POST /v1/direct?ns=`: creates the conversation if necessary.
 pub async fn post_direct_message(
     State(node): State<Arc<Node>>,
     params: QueryParams,
@@ -68,6 +68,7 @@ pub async fn post_direct_message(
     let parse = |UncheckedName(name): &UncheckedName| parse_canonical_user_in(&node, &ns, name);
     let sender = body.user.as_ref().map(parse).transpose()?;
     let between = body.between.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    // Orders the pair so that the sender, if any, comes first.
     let (user, to) = match &between[..] {
         [user, to] | [to, user] if user != to && sender.as_ref().is_none_or(|sender| sender == user) => (user, to),
         _ => {

@@ -1,4 +1,4 @@
-//! `POST /v1/import`: validates a batch of messages of another system, and writes it to the log as one command.
+//! `POST /v1/import`: validates a batch of messages from another system, and writes it to the log as one command.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,10 +34,10 @@ use crate::{
     socketio::invalid_name_message,
 };
 
-/// Timeout for the leader to adopt the higher limits of a voter that has just started.
+/// How long to wait for the leader to adopt the higher limits of a voter that has just started.
 const RAISED_LIMITS_TIMEOUT: Duration = Duration::from_secs(2);
 const LIMITS_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Longest delay of one request while the disk is behind. It slows an import down without failing it.
+/// Maximum delay per request while the disk is behind. This slows an import down without failing it.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl BodyWithExample for ImportRequest {
@@ -60,7 +60,8 @@ pub async fn import_messages(
     if let resume @ Some(_) = backfill_ids(&node, &checked, resume).await? {
         return Ok(MutationResponse::new(ImportCounts { resume, ..ImportCounts::default() }));
     }
-    // A cluster with older nodes refuses ids, so that they are never ignored.
+    // Explicit ids always use the newer command, so that a cluster with older nodes refuses them rather than ignore
+    // them.
     let command = if node.store.cluster_supports(level::IMPORT_IDS) || checked.iter().any(has_given_ids) {
         Command::ImportWithIds(checked)
     } else {
@@ -89,7 +90,7 @@ pub async fn import_messages(
     Ok(MutationResponse::new(counts).with_audit_detail(format!("messages: {imported}")))
 }
 
-/// Proposes a command of an import, with backpressure from the disk.
+/// Proposes an import command, with backpressure from the disk.
 pub(super) async fn propose_bulk_write(node: &Node, command: Command) -> Result<Reply, AdminFailure> {
     _ = timeout(BACKPRESSURE_TIMEOUT, node.store.wait_for_bulk_write_capacity()).await;
     Ok(propose_and_await_play(node, command).await?.reply)
@@ -164,7 +165,7 @@ fn describe_refusal(refusal: ImportRefusal, ImportRoom { room, total, .. }: &Imp
     }
 }
 
-/// Names the message that an error is about.
+/// Prefixes an error with the location of the message that caused it.
 fn with_location(failure: AdminFailure, room: &ImportRoom, index: usize) -> AdminFailure {
     let location = match room.messages.get(index).and_then(|message| message.line) {
         Some(line) => format!("line {line}"),

@@ -1,6 +1,7 @@
-//! Finds the ids of imported messages in their fields, and backfills them in rooms that an older version has imported.
+//! Finds the source system's id in an imported message's fields, so that a repeated import can recognize the message.
+//! Also backfills these ids in rooms that an older version imported.
 //!
-//! If an edit or a deletion has already removed the field, only the time, user and text identify the message.
+//! If an edit or deletion has already removed the field, only the time, user and text identify the message.
 
 use moim_raft::{
     command::{Command, ImportId, ImportIdBackfill, Position, RoomImport, RoomImportWithIds, SourceId},
@@ -14,15 +15,14 @@ use super::{
 };
 use crate::{admin::common::request_response::AdminFailure, json::RawJsonObject, node::Node};
 
-/// Names under which `moim import` stores a line's id. The first is for a line with both `id` and `original_id`.
+/// Fields where `moim import` stores a line's id. The first is used if the line has both `id` and `original_id`.
 const ID_FIELDS: [&str; 3] = ["original_original_id", "original_id", "_id"];
-/// Usual names of ids in other systems, which a later export may turn into its `id`.
+/// Common id fields of other systems, which a later export may turn into its `id`.
 const CANDIDATE_FIELDS: [&str; 5] = ["message_id", "messageid", "msg_id", "uuid", "ts"];
-/// Number of steps after which a request with a cursor is interrupted. Even with backpressure, they take less than the timeout
-/// of `moim import`.
+/// A request with a cursor returns after this many steps, which stay below the timeout of `moim import` even with
+/// backpressure.
 const STEPS_PER_REQUEST: usize = 3;
 
-/// The id in a message's stored fields.
 pub fn id_in_fields(fields: &str) -> Option<ImportId> {
     find_id(fields, &ID_FIELDS, None).map(ImportId::InFields).or_else(|| candidate_in_fields(fields))
 }
@@ -31,7 +31,7 @@ pub fn candidate_in_fields(fields: &str) -> Option<ImportId> {
     find_id(fields, &CANDIDATE_FIELDS, None).map(ImportId::Candidate)
 }
 
-/// The id that a message would have without the given one.
+/// Returns an id in the fields that differs from `given`: the one the message would otherwise have.
 pub fn alias_in_fields(fields: &str, given: SourceId) -> Option<SourceId> {
     find_id(fields, &ID_FIELDS, Some(given))
 }
@@ -51,7 +51,8 @@ pub fn has_given_ids(room: &RoomImportWithIds) -> bool {
     room.ids.iter().any(|id| matches!(id, Some(ImportId::Given { .. })))
 }
 
-/// Backfills each room that gets messages with ids. A caller that has a cursor gets the next one if work remains.
+/// Backfills each room that receives messages with ids. If the caller passed a cursor and work remains, returns the
+/// next cursor.
 pub async fn backfill_ids(
     node: &Node,
     rooms: &[RoomImportWithIds],
@@ -74,7 +75,7 @@ pub async fn backfill_ids(
     Ok(None)
 }
 
-/// Reads as many messages as one import may have, and advances `after`. `None` if the backfill is complete.
+/// Reads up to one import's worth of messages, and advances `after`. Returns `None` once the backfill is complete.
 fn next_step(
     state: &State,
     RoomImport { ns, room, .. }: &RoomImport,

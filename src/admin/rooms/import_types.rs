@@ -1,4 +1,4 @@
-//! Request and response of `POST /v1/import`, which `moim import` shares with the node.
+//! Request and response types of `POST /v1/import`, shared by the node and `moim import`.
 
 use moim_raft::{
     command::{Room, Stamp},
@@ -11,29 +11,29 @@ use serde_json::value::RawValue;
 pub use crate::chat::wire::payload::is_reserved_field;
 use crate::json::{RawJsonObject, minify_json, name_from_json};
 
-/// Largest number of messages in a request. They are applied in one step, for which clients wait.
+/// Maximum messages per request. They are applied in one step, and clients wait meanwhile.
 pub const IMPORT_MESSAGES_MAX: usize = 1000;
-/// Names of the objects in which MongoDB's Extended JSON wraps an id or a number.
+/// Keys that MongoDB's Extended JSON uses to wrap an id or a number.
 pub const EXTENDED_JSON_SCALARS: [&str; 6] =
     ["$oid", "$uuid", "$numberLong", "$numberInt", "$numberDouble", "$numberDecimal"];
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportRequest {
-    /// Rooms with together at most 1000 messages and 1 MiB.
+    /// The rooms to import: at most 1000 messages and 1 MiB in total.
     pub rooms: Vec<ImportRoom>,
-    /// True to check only the names and the sizes of the messages, and import nothing.
+    /// True to check only names and message sizes, without importing anything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// True if a message without `id` has none. Otherwise, its field `original_id` or `_id` is recorded as its id.
+    /// If true, a message without `id` gets no id. Otherwise its `original_id` or `_id` field is recorded as its id.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub explicit_ids: bool,
-    /// `{ "after": 0 }` allows a response with `resume`. To continue, send the same rooms with the `resume` of that response.
+    /// Pass `{ "after": 0 }` to allow a response with `resume`. To continue, resend the same rooms with that `resume`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resume: Option<BackfillCursor>,
 }
 
-/// Progress of the search for ids in the messages that an older version has imported.
+/// Progress of the search for ids in messages that an older version imported.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackfillCursor {
@@ -47,19 +47,20 @@ pub struct BackfillCursor {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportRoom {
-    /// Namespace; `/` if it is missing.
+    /// The namespace. Defaults to `/`.
     pub ns: Option<String>,
     pub room: String,
-    /// Number of the room's messages in all requests of this import. A room that cannot hold them takes none.
+    /// The room's total number of messages across all requests of this import. A room that cannot hold them all accepts
+    /// none.
     pub total: Option<u64>,
-    /// Messages in the order in which they are appended: oldest first.
+    /// Messages to append, oldest first.
     pub messages: Vec<ImportMessage>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportMessage {
-    /// String or number that identifies the message within its room. Without it, the time, the user and the text do.
+    /// String or number that identifies the message within its room. Without it, the time, user and text do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<Box<RawValue>>,
     /// Author, who need not be a member; `null` for the server.
@@ -68,36 +69,36 @@ pub struct ImportMessage {
     pub text: Box<RawValue>,
     /// Time in milliseconds since the Unix epoch.
     pub at: Stamp,
-    /// Object with other members of the message.
+    /// Additional fields of the message, as an object.
     #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     pub fields: Option<Box<RawValue>>,
-    /// Number of earlier messages with the same room, time, user and text. Without it or an `id`, they count as one.
+    /// Number of earlier messages with the same room, time, user and text. Without this or an `id`, they count as one.
     #[serde(default)]
     pub repeat: u64,
-    /// Line of the message in its file, which an error names.
+    /// The message's line in its file, for error messages.
     pub line: Option<u64>,
 }
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct ImportCounts {
     pub imported: u64,
-    /// Number of messages that were imported before.
+    /// Number of messages that had already been imported.
     pub skipped: u64,
     /// Number of imported messages that come after a newer one in their room.
     pub out_of_order: u64,
-    /// Ids of the skipped messages that were imported with another time, user or text. Left out if there are none.
+    /// Ids of skipped messages that were imported with a different time, user or text. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<String>,
-    /// Number of imported messages whose time, user and text the room had under another id. Left out if there are none.
+    /// Number of imported messages whose time, user and text already existed under another id. Omitted if zero.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub possible_duplicates: Option<u64>,
-    /// Only if the request has `resume`: nothing was imported yet, and the request must be sent again with this cursor.
+    /// Set only if the request had `resume`. Nothing was imported yet: resend the request with this cursor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resume: Option<BackfillCursor>,
 }
 
-/// Reads the JSON of a message's id as plain text: `7`, `"7"` and MongoDB's `{"$oid":"7"}` are the same id. `None` for a value
-/// that different messages may have: `null`, a blank string, or a rounded number such as `1.2e18`.
+/// Converts a message's JSON id to plain text, so that `7`, `"7"` and MongoDB's `{"$oid":"7"}` are the same id. Returns
+/// `None` for values that several messages may share: `null`, a blank string, or a rounded number like `1.2e18`.
 pub fn parse_source_id(json: &str) -> Option<String> {
     let wrapper = RawJsonObject::read(json).filter(|object| object.members().count() == 1);
     let json =
@@ -110,10 +111,10 @@ pub fn parse_source_id(json: &str) -> Option<String> {
     (!id.trim().is_empty()).then_some(id)
 }
 
-/// Refuses a room that takes no imports.
+/// Checks that a room can be imported into.
 ///
 /// # Errors
-/// The reason, for the operator.
+/// Returns the reason, for the operator.
 pub fn check_imported_room(room: &Room) -> Result<(), &'static str> {
     if Conversation::has_room_name_prefix(room) {
         Err("names that begin with \"moim:\" are reserved; choose another room")

@@ -1,4 +1,4 @@
-//! `POST /v1/rooms/{room}/messages/{id}`: a backend's edit of any message.
+//! `POST /v1/rooms/{room}/messages/{id}`: lets a backend edit any message.
 
 use std::sync::Arc;
 
@@ -24,12 +24,12 @@ use crate::{
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Edit")]
 pub struct EditMessageRequest {
-    /// The whole new text: any JSON.
+    /// The complete new text: any JSON.
     text: Box<RawValue>,
-    /// Object with all other members that the message is to have. Its former members are removed.
+    /// The message's additional fields, as an object. They replace all previous ones.
     #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     fields: Option<Box<RawValue>>,
-    /// A number that rises with each edit of this message. It keeps a delayed request from undoing a later one.
+    /// A number that increases with each edit of this message, so that a delayed request cannot undo a later one.
     #[schemars(range(max = i64::MAX))]
     revision: Option<u64>,
 }

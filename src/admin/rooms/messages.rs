@@ -1,4 +1,4 @@
-//! Messages of a room: reading, posting and deleting them through the admin port.
+//! Routes that read, post and delete a room's messages.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -37,12 +37,12 @@ pub struct HistoryResponse {
     messages: Vec<HistoryEntry>,
     /// True if there are more entries in the direction of the request.
     more: bool,
-    /// Value for the next request: its `after` if this request had `after`, otherwise its `before`.
+    /// Cursor for the next request: pass it as `after` if this request had `after`, otherwise as `before`.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
 
-/// An entry of a room: a message, a join or leave, or the record that a message was deleted.
+/// An entry in a room's history: a message, a join, a leave or a deletion.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Entry")]
 pub struct HistoryEntry {
@@ -55,18 +55,18 @@ pub struct HistoryEntry {
     what: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<Box<RawValue>>,
-    /// Object with the other members that the sender wrote beside the text. Left out if there are none.
+    /// Additional fields that the sender included with the text. Omitted if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     fields: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     mid: Option<String>,
-    /// Id of the message that was deleted.
+    /// Id of the deleted message.
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<String>,
     /// Time of the last edit.
     #[serde(skip_serializing_if = "Option::is_none")]
     edited: Option<Stamp>,
-    /// Number of users for each emoji. Left out if there are no reactions.
+    /// Number of users per emoji. Omitted if there are no reactions.
     #[serde(skip_serializing_if = "Option::is_none")]
     reactions: Option<BTreeMap<String, u64>>,
 }
@@ -159,13 +159,12 @@ pub async fn get_message(
 pub struct PostMessageRequest {
     /// Any JSON, delivered unchanged.
     text: Box<RawValue>,
-    /// Sender, who need not be a member. If it is missing, the message comes from the server, and its `user` is `null`.
+    /// The sender, who need not be a member. If omitted, the message comes from the server and its `user` is `null`.
     user: Option<UncheckedName>,
-    /// Object with other members of the message, which are delivered beside its text.
+    /// Additional fields, as an object. They are delivered with the text.
     #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     fields: Option<Box<RawValue>>,
-    /// Idempotency key of up to 64 characters, unique for the sender. A retry with the same `mid` makes no second
-    /// message.
+    /// Idempotency key of up to 64 characters, unique per sender. A retry with the same `mid` creates no duplicate.
     #[schemars(length(min = 1, max = moim_raft::command::MID_CHARS_MAX))]
     mid: Option<String>,
 }
@@ -182,7 +181,7 @@ pub struct PostMessageResponse {
     at: Stamp,
 }
 
-/// `POST /v1/rooms/{room}/messages?ns=`: a message like those of clients. The room need not exist yet.
+/// `POST /v1/rooms/{room}/messages?ns=`: posts an ordinary message. The room need not exist yet.
 pub async fn post_message(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
@@ -210,8 +209,7 @@ impl From<ChatRefusal> for AdminFailure {
     }
 }
 
-/// `DELETE /v1/rooms/{room}/messages/{id}?ns=`: clients that show the message are notified, also those that are
-/// disconnected now.
+/// `DELETE /v1/rooms/{room}/messages/{id}?ns=`: notifies clients that show the message, even disconnected ones.
 pub async fn delete_message(
     State(node): State<Arc<Node>>,
     PathNameExtractor((name, id)): PathNameExtractor<(String, String)>,
@@ -220,7 +218,7 @@ pub async fn delete_message(
     let ns = params.served_namespace(&node)?;
     let id = parse_message_id(&id)?;
     let room = parse_canonical_room(&node, &ns, &name)?;
-    // The same id may be that of a join, which this command would delete too.
+    // Check that the id belongs to a message, because `DeleteEntries` would also delete a join.
     await_fresh_state(&node).await?;
     if node.store.read(|state| state.message(&ns, &room, id)).is_some() {
         let command = Command::DeleteEntries { ns: ns.clone(), room: room.clone(), entries: vec![id] };

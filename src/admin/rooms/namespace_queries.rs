@@ -1,4 +1,4 @@
-//! `GET /v1/namespaces`: the namespaces of the chat and of workers, with their counts.
+//! `GET /v1/namespaces`: lists the chat and worker namespaces with their counts.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -23,7 +23,7 @@ pub struct NamespaceList {
     namespaces: Vec<NamespaceRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<Namespace>,
-    /// Nodes whose workers' sockets are missing. Left out in a cluster without workers.
+    /// Nodes whose worker sockets are missing from the counts. Omitted in a cluster without workers.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreachable: Option<Vec<String>>,
 }
@@ -34,21 +34,21 @@ struct NamespaceRow {
     rooms: usize,
     /// Users that have a session.
     users: usize,
-    /// All sessions: attached ones, and those that are waiting for their client to return.
+    /// All sessions, whether attached or waiting for their client to return.
     sids: usize,
     /// Attached sessions.
     sockets: usize,
 }
 
-/// What the routers have of a namespace.
+/// A worker namespace's room and socket counts, as reported by the nodes' worker routers.
 #[derive(Default)]
 struct WorkerCounts {
     rooms: usize,
     sockets: usize,
 }
 
-/// `GET /v1/namespaces?limit=&after=`. Without a `limit`, it lists all. Counting is done in batches, so some counts may be
-/// slightly newer than `applied`.
+/// `GET /v1/namespaces?limit=&after=`: lists all namespaces unless there is a `limit`. Counting happens in batches, so
+/// some counts may be slightly newer than `applied`.
 pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<NamespaceList> {
     let limit = if read.params.get("limit").is_some() { read.params.page_limit()? } else { usize::MAX };
     let mut after = read.params.parse_name("after", |text| Namespace::new(text))?;
@@ -99,7 +99,8 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
     Ok(lost_sessions.map(|_| NamespaceList { namespaces, next, unreachable }))
 }
 
-/// Counts the first `limit` namespaces behind `first_after`, and finds out whether there is another.
+/// Counts rooms and sockets in the first `limit` namespaces after `first_after`. Reads further, so that the caller can
+/// tell whether there is a next page.
 async fn count_worker_namespaces(
     routers: &mut Routers,
     first_after: Option<&Namespace>,

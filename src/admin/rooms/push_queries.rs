@@ -1,4 +1,4 @@
-//! Queries for push notifications: who was offline at a message, and what a user has left unread.
+//! Queries for push notifications: who was offline when a message was sent, and what a user has not read.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use crate::{
     chat::wire::server_events::{BackendMetadata, encode_message},
 };
 
-/// Number of members that one page scans.
+/// Maximum number of members scanned for one page.
 const SCANNED_MEMBERS_MAX: usize = 50_000;
 /// A page of unread messages ends early at this size, or after this many of the user's own messages.
 const UNREAD_PAGE_BYTES_MAX: usize = 8 << 20;
@@ -67,14 +67,14 @@ pub async fn list_offline_recipients(
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "UnreadMessages")]
 pub struct UnreadMessages {
-    /// Oldest first, each like the data of the event `message`.
+    /// Oldest first, each in the format of the `message` event.
     #[schemars(with = "Vec<serde_json::Map<String, serde_json::Value>>")]
     messages: Vec<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
 
-/// `GET /v1/users/{user}/unread?ns=&after=&before=&limit=`: merges the user's rooms, and reads one message at a time.
+/// `GET /v1/users/{user}/unread?ns=&after=&before=&limit=`: merges the user's rooms by position, one message at a time.
 pub async fn list_unread_messages(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,
@@ -131,7 +131,7 @@ fn message_of_other_user(
     Some(encode_message(Some(ns), for_backend, room, &message, &Reactions::default()))
 }
 
-/// Waits until this node has the event at a position, which the caller may have got from a node that is ahead.
+/// Waits until this node has applied `position`, which the caller may have learned from a node that is ahead.
 async fn catch_up_with(
     AdminReadRequest { node, .. }: &AdminReadRequest,
     position: Position,

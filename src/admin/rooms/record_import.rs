@@ -1,4 +1,4 @@
-//! `POST /v1/import/records`: validates lines of an export, and writes them to the log as one command.
+//! `POST /v1/import/records`: validates lines from `moim export`, and writes them to the log as one command.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -77,7 +77,7 @@ pub async fn import_records(
     Ok(MutationResponse::new(RecordImportResponse { result, ..Default::default() }).with_audit_detail(detail))
 }
 
-/// `lines` are those of the import's records.
+/// Writes the import to the log. `lines` are the source lines of its records, for error messages.
 async fn commit(
     node: &Node,
     header: &ExportHeader,
@@ -108,7 +108,8 @@ async fn commit(
     Ok(result)
 }
 
-/// The rooms that conflict with those of the records, each once. `all` adds the other rooms with their names.
+/// Returns the distinct rooms that conflict with those in `records`. With `all`, also returns any room of the same
+/// name.
 fn existing_rooms(node: &Node, records: &[ExportRecord], all: bool) -> Vec<ExistingRoom> {
     let mut existing = BTreeSet::new();
     for record in records {
@@ -158,7 +159,7 @@ fn check_needs(node: &Node, needs: &ImportNeeds) -> Result<(), AdminFailure> {
     }
 }
 
-/// Names each setting that is too low, with its present and its needed value.
+/// Describes each setting that is too low, with its current and required values.
 fn lacking_settings(needs: &ImportNeeds, limits: &Limits, text_bytes_max: usize, now: Stamp) -> Vec<String> {
     let age = needs.oldest.map_or(0, |oldest| now.saturating_sub(oldest));
     let describe = |name: &str, unit: Limit, current: u64, needed: u64, round_up_to: u64| {

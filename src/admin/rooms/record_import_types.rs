@@ -1,4 +1,4 @@
-//! Request and response of `POST /v1/import/records`, which `moim import` shares with the node.
+//! Request and response types of `POST /v1/import/records`, shared by the node and `moim import`.
 
 use moim_raft::command::{Namespace, Room, Stamp, User};
 use schemars::JsonSchema;
@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use crate::admin::export_format::ExportCounts;
 
-/// End of the error for a room that cannot be resumed. `moim import` matches these words, so they must not change.
+/// Suffix of the error for a room whose import cannot be resumed. `moim import` matches on it, so it must not change.
 pub(crate) const ROOM_DELETED_MESSAGE: &str = "was deleted during its import";
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -15,21 +15,21 @@ pub(crate) const ROOM_DELETED_MESSAGE: &str = "was deleted during its import";
 pub struct RecordImportRequest {
     /// The first line of the export.
     pub header: Box<RawValue>,
-    /// Consecutive lines, at most 1000 and 1 MiB. If they begin inside a room, that room's line is repeated before them.
+    /// Consecutive lines: at most 1000 and 1 MiB. If they start in the middle of a room, repeat that room's line first.
     #[serde(default)]
     pub records: Vec<NumberedRecord>,
-    /// True if the first room has begun in the previous request. It is refused if it was deleted since.
+    /// True if the first room continues from the previous request. It is refused if it has since been deleted.
     #[serde(default)]
     pub resumes: bool,
-    /// True if the last room has further lines in the next request.
+    /// True if the last room continues in the next request.
     #[serde(default)]
     pub continues: bool,
-    /// True to skip the rooms that exist with another history. Otherwise such a room is refused.
+    /// True to skip rooms that already exist with a different history. Otherwise they are refused.
     #[serde(default)]
     pub skip_existing: bool,
-    /// Imports nothing: checks the lines and these needs of the whole export, and lists the rooms in `existing`.
+    /// Makes this a dry run, which checks the lines and the whole export's needs, and lists rooms in `existing`.
     pub check: Option<ImportNeeds>,
-    /// True if a check also lists the existing rooms that would take their lines.
+    /// If true, a check also lists the existing rooms that would accept their lines.
     #[serde(default)]
     pub all_existing: bool,
 }
@@ -37,10 +37,10 @@ pub struct RecordImportRequest {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NumberedRecord {
-    /// Number of the line in its file, which an error names.
+    /// The line's number in its file, for error messages.
     pub line: u64,
     pub record: Box<RawValue>,
-    /// Digest of all lines of a room, given with its first line. A room takes further lines only under the same digest.
+    /// Digest of all of a room's lines, sent with its first line. A room accepts more lines only with the same digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub digest: Option<u64>,
 }
@@ -62,9 +62,9 @@ pub struct ImportNeeds {
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct RecordImportResult {
-    /// Numbers of the records that the cluster did not have.
+    /// Counts of the records that were new to the cluster.
     pub imported: ExportCounts,
-    /// After a check: the rooms that exist with another history.
+    /// After a check: the rooms that already exist with a different history.
     pub existing: Vec<ExistingRoom>,
 }
 

@@ -1,4 +1,4 @@
-//! `POST /v1/rooms/{room}/data`: the value that a room stores for its members.
+//! `POST /v1/rooms/{room}/data`: sets the JSON value that a room stores for its members.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Queries for rooms and their users. In a namespace of workers, the routers' rooms are merged with any that the chat has left.
+//! Queries for rooms and their users. In a worker namespace, the rooms that the worker routers report are merged with
+//! any that remain from the chat.
 
 use moim_raft::{
     NodeId, Store,
@@ -22,8 +23,7 @@ use crate::{
     workers::operator_request::{OperatorRequest, Page, SocketFilter, SocketReport},
 };
 
-/// Counts in batches, so that apply can continue between them. Each batch returns the name after which the next one
-/// begins.
+/// Counts in batches, so that commands can be applied in between. Each batch returns its count and the next cursor.
 pub(super) async fn count_in_batches(
     store: &Store,
     mut count_batch: impl FnMut(&State, Option<&str>) -> (usize, Option<String>),
@@ -45,7 +45,7 @@ pub struct RoomList {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Room>")]
     next: Option<String>,
-    /// Nodes whose sockets are missing. Only in a namespace of workers.
+    /// Nodes whose sockets are missing. Only in a worker namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreachable: Option<Vec<String>>,
 }
@@ -67,16 +67,16 @@ struct RoomSummary {
     online: usize,
     /// Number of entries in its history.
     entries: u64,
-    /// The users of a direct conversation. Left out for any other room.
+    /// The users of a direct conversation. Omitted for other rooms.
     #[serde(skip_serializing_if = "Option::is_none")]
     direct: Option<Vec<User>>,
-    /// The data that the room stores for its members. Left out if there is none.
+    /// The data that the room stores for its members. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Box<RawValue>>,
 }
 
 impl RoomSummary {
-    /// A room of workers, which has only sockets.
+    /// A worker room, which has only sockets.
     fn of_workers(room: &str) -> Self {
         Self { room: room.to_owned(), ..Self::default() }
     }
@@ -94,11 +94,12 @@ impl RoomSummary {
     }
 }
 
-/// Counts the sessions of a room's members. It reads the members or the users that have a session, whichever are fewer.
+/// Counts the sessions of a room's members, by scanning either the members or the users with a session, whichever are
+/// fewer.
 #[derive(Default)]
 struct MemberSessionCounter {
     cache: SessionCounts,
-    /// Number of users that have a session. They are counted for the first large room.
+    /// Number of users with a session, counted lazily for the first large room.
     users: Option<usize>,
 }
 
@@ -176,7 +177,7 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
     Ok(page.map(|_| RoomList { rooms, next, unreachable: Some(routers.unreachable()) }))
 }
 
-/// The start of a worker's room that the chat would accept as a name.
+/// Returns the longest prefix of a worker room's name that is also a valid chat room name.
 fn longest_room_prefix(name: &str) -> Option<Room> {
     let ends = name.char_indices().map(|(index, char)| index + char.len_utf8());
     ends.map_while(|end| Room::new(&name[..end])).last()
@@ -189,14 +190,14 @@ pub struct RoomDetailsResponse {
     summary: RoomSummary,
     ns: Namespace,
     users: Vec<MemberPresence>,
-    /// Sessions of these users. The first page also has the sessions that entered the room individually.
+    /// These users' sessions. The first page also lists the sessions that entered the room individually.
     sids: Vec<SessionLocation>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<User>,
-    /// Number of sockets on all pages. Only in a namespace of workers.
+    /// Total number of sockets across all pages. Only in a worker namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     sockets: Option<usize>,
-    /// Nodes whose sockets are missing. Only in a namespace of workers.
+    /// Nodes whose sockets are missing. Only in a worker namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreachable: Option<Vec<String>>,
 }
@@ -213,10 +214,10 @@ struct MemberPresence {
 #[schemars(rename = "Place")]
 pub struct SessionLocation {
     pub sid: Sid,
-    /// The sid again, for a socket of a worker.
+    /// For a worker's socket, this repeats the sid.
     user: User,
     node: String,
-    /// The worker that serves the socket. Left out for the chat, and while the socket has no worker.
+    /// The worker that serves the socket. Omitted for the chat, and while the socket has no worker.
     #[serde(skip_serializing_if = "Option::is_none")]
     worker: Option<String>,
     /// True while the session has a connection, false while it waits for its client to return.
@@ -244,7 +245,7 @@ fn node_name(state: &State, id: NodeId) -> String {
     state.node(id).map_or_else(|| id.to_string(), |node| node.info.name)
 }
 
-/// `GET /v1/rooms/{room}?ns=&limit=&after=`: a room, with its users in pages. A page reads only its own users.
+/// `GET /v1/rooms/{room}?ns=&limit=&after=`: a room with one page of its users. Only that page is read.
 pub async fn get_room(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,

@@ -1,5 +1,5 @@
-//! `GET /v1/backup`: everything that outlives sessions, as one file. The file is streamed, so the node's memory does
-//! not grow with it. The receiver confirms with `POST /v1/backup/done` that it has stored the file.
+//! `GET /v1/backup`: streams everything that outlives sessions as one file, without buffering it in memory. The caller
+//! confirms with `POST /v1/backup/done` once it has stored the file.
 
 use std::{io, sync::Arc};
 
@@ -23,7 +23,6 @@ use crate::{
 
 const BACKUP_MEDIA_TYPE: &str = "application/octet-stream";
 
-/// Response with the backup file.
 pub struct BackupResponse(Response);
 
 impl IntoResponse for BackupResponse {
@@ -46,7 +45,7 @@ pub async fn download_backup(
     let backup = if params.is_flag_set("stale")? {
         node.store.stale_backup(crate::VERSION).await
     } else {
-        // A node that has yielded its address is its own quorum, but its data is not the cluster's.
+        // A node that has yielded its address to another cluster is its own quorum, but its data is not the cluster's.
         Requirement::Membership.check(&node)?;
         node.store.backup(crate::VERSION).await
     };

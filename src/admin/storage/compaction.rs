@@ -1,4 +1,4 @@
-//! `/v1/compact`: makes every node remove deleted data from its files, and reports how far each one is.
+//! `/v1/compact`: makes every node remove deleted data from its files, and reports each node's progress.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,18 +20,18 @@ use crate::{
     node::Node,
 };
 
-/// Timeout of the wait for the nodes. They continue after it.
+/// How long the request waits for the nodes. They keep compacting afterwards.
 const COMPACTION_RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Number of requests after which a node counts as away. A node that compacts may miss the short timeout of one.
+/// A node counts as away after this many unanswered requests. One that is compacting may miss a single short timeout.
 const REPORT_ATTEMPTS: usize = 4;
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Compaction")]
 pub struct CompactionReport {
-    /// Position of the last request for a compaction; 0 if there was none.
+    /// Position of the last compaction request, or 0 if there was none.
     position: u64,
-    /// True if everything that was deleted before that request has left all nodes, except what `warning` names.
+    /// True if all data deleted before that request is gone from all nodes, except as noted in `warning`.
     done: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<&'static str>,
@@ -45,7 +45,7 @@ pub struct CompactionReport {
 struct NodeCompaction {
     name: String,
     state: CompactionState,
-    /// Reason of the failure.
+    /// Why the last attempt failed.
     why: Option<String>,
 }
 
@@ -54,9 +54,9 @@ struct NodeCompaction {
 enum CompactionState {
     Done,
     Running,
-    /// The last attempt has failed, and the node retries.
+    /// The last attempt failed, and the node will retry.
     Failed,
-    /// The node does not respond, and compacts when it is back.
+    /// The node is not responding, and will compact when it returns.
     Away,
 }
 

@@ -1,4 +1,4 @@
-//! `/v1/retention/apply`: ends the grace period of lower history limits.
+//! `/v1/retention/apply`: applies lowered history limits (a pending *fall*) without waiting for `history.grace`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,13 +21,13 @@ use crate::{
     node::Node,
 };
 
-/// Timeout for the leader to act on the settings of a node that has just started.
+/// How long to wait for the leader to act on the settings of a node that has just started.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 const AGREEMENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Serialize, JsonSchema)]
 pub struct AppliedFall {
-    /// The limits that have fallen. Empty if none was waiting.
+    /// The limits that were lowered. Empty if none was pending.
     limits: LimitFalls,
 }
 
@@ -37,7 +37,7 @@ pub async fn apply_pending_fall(State(node): State<Arc<Node>>) -> Result<Mutatio
     let seen = wait_for_agreement(&node.store).await.ok_or_else(unsettled)?;
     let limits = LimitFalls::pending(&seen).unwrap_or_default();
     let next = seen.after_fall();
-    // Even without a fall, the command proves that this node's state was current.
+    // Even if nothing is pending, the command proves that this node's state was current.
     propose_and_await_play(&node, Command::ScheduleLimits { seen: seen.into(), next: next.clone().into() }).await?;
     if node.store.read(internal::limit_schedule) != next {
         return Err(unsettled());
@@ -46,8 +46,8 @@ pub async fn apply_pending_fall(State(node): State<Arc<Node>>) -> Result<Mutatio
     Ok(MutationResponse::new(AppliedFall { limits }).with_audit_detail(detail))
 }
 
-/// Returns the schedule once it reflects the settings of all voters. Otherwise a request right after a reload could
-/// miss the new value, or apply the typo that the reload has corrected.
+/// Returns the schedule once it reflects every voter's settings. Without this wait, a request right after a reload
+/// could miss the new value, or apply the typo that the reload corrected.
 async fn wait_for_agreement(store: &Store) -> Option<LimitSchedule> {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
     loop {

@@ -16,7 +16,7 @@ use crate::{
 pub struct TakeSnapshotResponse {
     /// Last log index that the snapshot includes.
     index: u64,
-    /// Size of its file.
+    /// Size of the snapshot file.
     bytes: u64,
 }
 

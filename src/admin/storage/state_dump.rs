@@ -1,7 +1,8 @@
-//! State dump: the maps of a namespace, and the state hash, which is equal on all nodes.
+//! `/v1/state`: dumps a namespace's sessions, rooms and members, and serves the state hash, which is equal on all
+//! nodes.
 //!
-//! A small namespace is read at once. A larger one is read in batches while the response is streamed, so apply waits
-//! for one batch at most, and no more than one room's sessions are in memory. A namespace of workers is always
+//! A small namespace is read in one go. A larger one is read in batches while the response is streamed, so applying
+//! commands waits for at most one batch, and at most one room's sessions are in memory. A worker namespace is always
 //! streamed, because its sockets come from all nodes.
 
 mod worker_maps;
@@ -41,17 +42,15 @@ use crate::admin::{
     peers::worker_sockets::Routers,
 };
 
-/// Largest number of users, rooms and memberships of a namespace that is read at once.
+/// A namespace with at most this many users, rooms and memberships is read in one go.
 const DUMP_SINGLE_READ_ROWS_MAX: usize = 1000;
-/// Shortest pause between two reads.
 const DUMP_READ_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Time for which a dump of workers' sockets waits for a permit. Small ones need one too, and must not refuse each other.
+/// How long a worker namespace's dump waits for a permit. Even small ones need one, and must not refuse each other.
 const WORKER_DUMP_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits the number of concurrent large dumps. Each may hold a large room's sessions in memory, 24 bytes per session.
 #[expect(clippy::disallowed_methods, reason = "only operators dump the state")]
 static STATE_DUMP_PERMITS: Semaphore = Semaphore::const_new(2);
 
-/// Response with the maps of a namespace as JSON.
 pub struct StateDumpResponse(Response);
 
 impl IntoResponse for StateDumpResponse {
@@ -100,20 +99,20 @@ pub async fn dump_state(read: AdminReadRequest) -> Result<StateDumpResponse, Adm
     Ok(StateDumpResponse(([(CONTENT_TYPE, "application/json")], body).into_response()))
 }
 
-/// Socket.IO's two maps and the members of rooms, for one namespace. They are read while they are serialized.
+/// Socket.IO's two maps and the room members for one namespace. They are read lazily, during serialization.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Maps")]
 struct NamespaceDump<'a> {
-    /// Rooms of every session, also of sessions in no room.
+    /// The rooms of every session, including sessions in no room.
     #[schemars(with = "BTreeMap<Sid, Vec<Room>>")]
     sids: RoomsBySidSerializer<'a>,
-    /// Sessions of every room that has a receiver.
+    /// The sessions of every room that has a recipient.
     #[schemars(with = "BTreeMap<Room, Vec<Sid>>")]
     rooms: SidsByRoomSerializer<'a>,
-    /// Members of every room that has one.
+    /// The members of every room that has any.
     #[schemars(with = "BTreeMap<Room, Vec<User>>")]
     members: MembersByRoomSerializer<'a>,
-    /// Node and worker of every socket. Only in a namespace of workers, as is `unreachable`.
+    /// The node and worker of every socket. Like `unreachable`, only in a worker namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<BTreeMap<Sid, SocketLocation>>")]
     sockets: Option<LocationsSerializer<'a>>,
@@ -121,7 +120,7 @@ struct NamespaceDump<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Vec<String>>")]
     unreachable: Option<UnreachableSerializer<'a>>,
-    /// Index of the log up to which the maps were read, if the state changed meanwhile.
+    /// Log index of the last read, if the state changed during the dump.
     #[serde(skip_serializing_if = "LastReadIndex::is_unchanged")]
     #[schemars(with = "u64")]
     until: LastReadIndex<'a>,
@@ -186,12 +185,11 @@ impl LastReadIndex<'_> {
     }
 }
 
-/// Source of the rows that a [`NamespaceDumpReader`] reads.
 enum DumpRowSource<'a> {
     /// The state, locked for the whole dump, and the batch size.
     Locked(&'a State, usize),
-    /// The store, read in batches of [`STATE_SCAN_BATCH_ROWS`] names. Apply continues between them, and has the state for half of
-    /// the time.
+    /// The store, read in batches of [`STATE_SCAN_BATCH_ROWS`] names. Pauses leave half of the time for applying
+    /// commands.
     Shared(&'a Store),
 }
 
@@ -199,13 +197,13 @@ enum DumpRowSource<'a> {
 struct NamespaceDumpReader<'a> {
     ns: &'a Namespace,
     source: DumpRowSource<'a>,
-    /// Replaces the source for all maps but that of members.
+    /// If set, replaces `source` for every map except `members`.
     workers: Option<WorkerMaps>,
-    /// Index of the log at the first and at the last read.
+    /// Log index at the first and the last read.
     first_index: u64,
     last_index: Cell<u64>,
     reads: Cell<usize>,
-    /// Time of the reads since the last pause.
+    /// Time spent reading since the last pause.
     read_time: Cell<Duration>,
 }
 
@@ -233,7 +231,7 @@ impl<'a> NamespaceDumpReader<'a> {
         }
     }
 
-    /// Reads one batch after another. `read` gets the name to continue after, and how many names it may scan.
+    /// Iterates over a list, batch by batch. `read` receives the cursor and how many names it may scan.
     fn read_batches<T, Name>(
         &self,
         read: impl Fn(&State, Option<&Name>, usize) -> ListPage<T, Name>,
@@ -248,8 +246,8 @@ impl<'a> NamespaceDumpReader<'a> {
                         self.last_index.set(applied);
                         state.kv().without_caching(|| read(state, after, STATE_SCAN_BATCH_ROWS))
                     });
-                    // The pause lets apply lock the state. Otherwise this thread would usually lock it again first.
-                    // Short reads share one pause, because the system cannot sleep for less than its timer resolution.
+                    // Pause so that commands can be applied; otherwise this thread would usually win the lock again.
+                    // Short reads share one pause, because a sleep cannot be shorter than the timer resolution.
                     let read_time = self.read_time.get() + begun.elapsed();
                     let is_due = read_time >= DUMP_READ_PAUSE_MIN;
                     self.read_time.set(if is_due { Duration::ZERO } else { read_time });
@@ -289,7 +287,7 @@ pub struct StateHashResponse {
     hash: String,
 }
 
-/// `GET /v1/state/hash?index=`: the state hash at an index. If it is not known, the 404 says for which indexes it is.
+/// `GET /v1/state/hash?index=`: the state hash at an index. If it is unknown, the 404 names the range that is known.
 pub async fn get_state_hash(read: AdminReadRequest) -> Result<AdminReadResponse<StateHashResponse>, AdminFailure> {
     let index = read.params.parse_value("index", "a number", |text| text.parse().ok())?;
     let AdminReadResponse { applied, consistency, data } = read.read_state(|state| state.hash());

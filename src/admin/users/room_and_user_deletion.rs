@@ -1,6 +1,6 @@
-//! Deletion of whole rooms and users. Each takes several commands, so that apply never waits for long.
+//! Deletes whole rooms and users. A deletion is split into several commands, so that none blocks the others for long.
 //!
-//! A request that was interrupted can be retried: it deletes what is left.
+//! An interrupted request can be retried: it deletes whatever is left.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,9 +28,9 @@ use crate::{
     node::Node,
 };
 
-/// Number of room entries that one read scans, because apply waits meanwhile.
+/// Maximum room entries scanned in one read, because a read blocks the applying of commands.
 const DELETION_SCAN_ENTRIES: usize = 500;
-/// Note on copies of the deleted texts that are removed later, or never.
+/// Tells the caller about copies of the deleted texts that are removed later, or never.
 const DELETED_TEXT_COPIES_NOTE: &str = "The texts remain in each node's log and snapshots until the next compaction, which \
                        begins within an hour, or now with POST /v1/compact. Backups keep them.";
 
@@ -42,7 +42,7 @@ pub struct DeleteRoomResponse {
     note: &'static str,
 }
 
-/// `DELETE /v1/rooms/{room}?ns=`: the room with its history and memberships.
+/// `DELETE /v1/rooms/{room}?ns=`: deletes the room with its history and memberships.
 pub async fn delete_room(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
@@ -63,12 +63,13 @@ pub struct DeleteUserResponse {
     sessions: usize,
     /// Number of rooms that the user was a member of.
     rooms: usize,
-    /// Number of messages that were deleted.
+    /// Number of deleted messages.
     messages: usize,
     note: &'static str,
 }
 
-/// `DELETE /v1/users/{user}`: the user's sessions, memberships, messages and reactions in all namespaces. A ban stays.
+/// `DELETE /v1/users/{user}`: deletes the user's sessions, memberships, messages and reactions in all namespaces, but
+/// not a ban.
 pub async fn delete_user(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
@@ -79,7 +80,7 @@ pub async fn delete_user(
         .store
         .read(|state| state.namespaces_of_user(&user).iter().map(|ns| state.rooms_of_user(ns, &user).len()).sum());
     repeat_command_until_done(&node, Command::DeleteUser { user: user.clone() }).await?;
-    // This node has played the end of the user's sessions, so nothing can be added unless the user connects again.
+    // The user's sessions have now ended on this node, so nothing can be added unless the user connects again.
     let mut messages = 0;
     let entries = scan_rooms_and_delete(
         &node,
@@ -103,7 +104,6 @@ pub async fn delete_user(
     Ok(MutationResponse::new(DeleteUserResponse { sessions, rooms, messages, note: DELETED_TEXT_COPIES_NOTE }))
 }
 
-/// Repeats a command until nothing is left for it to do.
 async fn repeat_command_until_done(node: &Node, command: Command) -> Result<(), AdminFailure> {
     loop {
         let applied = propose_and_await_play(node, command.clone()).await?;
@@ -115,8 +115,8 @@ async fn repeat_command_until_done(node: &Node, command: Command) -> Result<(), 
     }
 }
 
-/// Scans all rooms in batches, and executes one command per batch and room for the positions found. Returns their
-/// number.
+/// Scans all rooms in batches, and deletes what `find` returns with one command per batch and room. Returns how many
+/// positions were found.
 async fn scan_rooms_and_delete(
     node: &Node,
     mut find: impl FnMut(
@@ -139,7 +139,7 @@ async fn scan_rooms_and_delete(
             by_room.into_iter().map(|(room, positions)| propose_and_await_play(node, delete(room, positions)));
         for outcome in join_all(commands).await {
             match outcome {
-                // The entries may have been trimmed meanwhile.
+                // A 404 is fine: the entries may have been trimmed in the meantime.
                 Err(failure) if failure.status != StatusCode::NOT_FOUND => return Err(failure),
                 _ => {}
             }

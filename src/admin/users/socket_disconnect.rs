@@ -1,4 +1,4 @@
-//! `POST /v1/sids/{sid}/disconnect`: disconnects one socket of a worker, or cuts the connection of any session.
+//! `POST /v1/sids/{sid}/disconnect`: disconnects a worker's socket, or cuts the connection of any session.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ use crate::{
     workers::operator_request::OperatorRequest,
 };
 
-/// With `{ reconnect? }`: ends the socket as `socket.disconnect()` does, or only cuts its connection if `reconnect` is true.
+/// By default, disconnects the socket for good, like `socket.disconnect()`; only worker sockets allow this. With
+/// `reconnect: true`, only cuts the connection, so that the client reconnects.
 pub async fn disconnect_socket(
     State(node): State<Arc<Node>>,
     PathNameExtractor(text): PathNameExtractor,
@@ -45,10 +46,8 @@ pub async fn disconnect_socket(
     Ok(MutationResponse::new(EmptyResponseData {}).with_audit_detail(format!("reconnect: {reconnect}")))
 }
 
-/// Asks every node to disconnect this socket. Returns the number of sockets that were found.
-///
-/// # Errors
-/// If none was found, but a node has not responded.
+/// Asks every node to disconnect this socket, and returns how many were found. Fails if none was found and a node did
+/// not respond.
 pub(super) async fn disconnect_worker_socket(
     node: &Arc<Node>,
     sid: Sid,

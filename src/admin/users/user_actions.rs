@@ -1,4 +1,4 @@
-//! Operators' changes to a user: connections, bans and room memberships. Each change is a command in the log, so it
+//! Routes that disconnect or ban a user, or change their room memberships. Each change is a command in the log, so it
 //! applies on all nodes and survives a restart.
 
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::{
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Disconnect")]
 pub struct DisconnectUserRequest {
-    /// If true, the clients reconnect by themselves and resume their sessions.
+    /// If true, the clients reconnect automatically and resume their sessions.
     #[serde(default)]
     pub(super) reconnect: bool,
 }
@@ -59,13 +59,13 @@ pub async fn disconnect_user(
     let user = parse_canonical_user(&node, &name)?;
     let epochs = sessions_of_user(&node, &user).await?;
     let mut sessions = epochs.len();
-    // The user of a worker's socket is its sid. The log has a session for it only with recovery.
+    // A worker socket's user is its sid, and the log has a session for it only if recovery is on.
     if sessions == 0
         && node.workers.is_enabled()
         && let Some(sid) = Sid::parse(&name)
     {
         sessions = match disconnect_worker_socket(&node, sid, body.reconnect).await {
-            // The name of a user of the chat may look like a sid.
+            // A chat user's name may happen to look like a sid.
             Err(_) if node.config.has_chat() => 0,
             disconnected => disconnected?,
         };
@@ -80,11 +80,11 @@ pub async fn disconnect_user(
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Ban")]
 pub struct BanRequest {
-    /// Length of the ban, such as `10m` or `7d`. The ban has no end if this is missing.
+    /// Duration of the ban, such as `10m` or `7d`. If omitted, the ban is permanent.
     #[serde(rename = "for")]
     #[schemars(pattern(r"^( *[0-9]+ *(ms|s|sec|m|min|h|d|w|((milli)?second|minute|hour|day|week)s?))+ *$"))]
     time: Option<String>,
-    /// Text for the user.
+    /// Explanation for the user.
     #[serde(default)]
     #[schemars(length(max = BAN_REASON_BYTES_MAX))]
     reason: String,
@@ -99,14 +99,14 @@ impl BodyWithExample for BanRequest {
 pub struct BanResponse {
     /// Number of sessions that the user had.
     sessions: usize,
-    /// End of the ban in milliseconds since the Unix epoch. `null` if it has no end.
+    /// When the ban expires, in milliseconds since the Unix epoch. `null` if it is permanent.
     until: Option<Stamp>,
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<&'static str>,
 }
 
-/// `POST /v1/users/{user}/ban`, with `{ for?, reason? }`: bans the user from all namespaces until the time is over or
-/// `unban` is called.
+/// `POST /v1/users/{user}/ban`, with `{ for?, reason? }`: bans the user from all namespaces until the ban expires or is
+/// lifted.
 pub async fn ban_user(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
@@ -159,12 +159,12 @@ impl BodyWithExample for RoomMembershipRequest {
 #[schemars(rename = "Joined")]
 pub struct AddUserToRoomResponse {
     room: Room,
-    /// Number of the room's members.
+    /// Number of members in the room.
     count: u64,
 }
 
-/// `POST /v1/users/{user}/join?ns=`, with `{ room }`: makes the user a member of the room. The user may be offline, and
-/// their sessions need no right for the room.
+/// `POST /v1/users/{user}/join?ns=`, with `{ room }`: makes the user a member of the room, even if they are offline or
+/// their sessions have no rights to it.
 pub async fn add_user_to_room(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
@@ -184,7 +184,7 @@ pub struct RemoveUserFromRoomResponse {
     room: Room,
 }
 
-/// `POST /v1/users/{user}/leave?ns=`, with `{ room }`: takes the user out of the room, with all their sessions.
+/// `POST /v1/users/{user}/leave?ns=`, with `{ room }`: removes the user and all their sessions from the room.
 pub async fn remove_user_from_room(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
@@ -216,20 +216,20 @@ struct BanRow {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Banned")]
 pub struct BanDetails {
-    /// End of the ban in milliseconds since the Unix epoch. `null` if it has no end.
+    /// When the ban expires, in milliseconds since the Unix epoch. `null` if it is permanent.
     until: Option<Stamp>,
     reason: String,
 }
 
 impl BanDetails {
-    /// Returns `None` for a ban that has expired at `now`. The state notices the expiry only with the next command,
-    /// which may take long in a quiet cluster.
+    /// Returns `None` if the ban has expired by `now`. The state only notices the expiry with the next command, which
+    /// may be a long time coming in a quiet cluster.
     pub fn active_at(now: Stamp, ban: moim_raft::state::Ban, state: &moim_raft::state::State) -> Option<Self> {
         state.is_ban_active(&ban, now).then_some(Self { until: ban.until, reason: ban.reason })
     }
 }
 
-/// `GET /v1/bans?limit=&after=`: the bans that are in force now, ordered by user.
+/// `GET /v1/bans?limit=&after=`: the active bans, ordered by user.
 pub async fn list_bans(read: AdminReadRequest) -> AdminReadResult<BanList> {
     let limit = read.params.page_limit()?;
     let after = read.params.parse_name("after", |text| User::new(text))?;
@@ -255,7 +255,7 @@ fn parse_membership_request(
     Ok((ns, user, room))
 }
 
-/// Returns the user's sessions in all namespaces, at least as new as this request.
+/// Returns the user's sessions in all namespaces, from a state at least as new as this request.
 pub(super) async fn sessions_of_user(node: &Node, user: &User) -> Result<Vec<SessionEpoch>, AdminFailure> {
     await_fresh_state(node).await?;
     Ok(node.store.read(|state| {

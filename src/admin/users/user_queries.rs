@@ -1,4 +1,4 @@
-//! Queries for one user's rooms and blocks. A user of whom nothing is stored has empty lists.
+//! Queries for one user's rooms and blocks. An unknown user has empty lists.
 
 use moim_raft::command::{Room, User};
 use schemars::JsonSchema;
@@ -21,18 +21,19 @@ pub struct UserRoomList {
 #[derive(Serialize, JsonSchema)]
 struct UserRoom {
     room: Room,
-    /// The users of a direct conversation. Left out for any other room.
+    /// The users of a direct conversation. Omitted for other rooms.
     #[serde(skip_serializing_if = "Option::is_none")]
     direct: Option<Vec<User>>,
     /// Id of the newest message.
     last: Option<String>,
-    /// Id of the message up to which the user has read.
+    /// Id of the last message that the user has read.
     read: Option<String>,
     /// Number of unread messages, up to 100.
     unread: usize,
 }
 
-/// `GET /v1/users/{user}/rooms?ns=&limit=&after=`: by name. Apply continues between two rooms.
+/// `GET /v1/users/{user}/rooms?ns=&limit=&after=`: sorted by name. Each room is a separate read, so that commands can
+/// be applied in between.
 pub async fn list_rooms_of_user(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,

@@ -1,4 +1,5 @@
-//! The gate's objections about clients: restarted nodes refuse them or are not reached, or moved ones do not return.
+//! The deploy gate's objections about clients: restarted nodes refuse them or cannot be reached, or moved clients do
+//! not return.
 
 use std::time::Duration;
 
@@ -16,17 +17,17 @@ use crate::{
     },
 };
 
-/// Time in which refused users reach an old node, which may acquit the node that has refused them.
+/// How long refused users have to retry on an old node. If it refuses them too, the new node is acquitted.
 const VERDICT_GRACE: Duration = Duration::from_secs(20);
-/// Time for which a deploy waits for the first clients and events that nodes with new rules judge.
+/// How long a deploy waits for the first clients and events to try a node's new rules (its keys and settings).
 const FIRST_TRAFFIC_GRACE: Duration = Duration::from_secs(3);
-/// Number of accepted clients, and of events, after which new rules count as tried.
+/// New rules count as tried once they have accepted this many clients, and this many events.
 const TRIAL_SAMPLE_MIN: u64 = 50;
-/// Time in which a balancer or a worker finds a restarted node, and in which a stock client retries twice.
+/// Enough time for a balancer or worker to find a restarted node, and for a stock client to retry twice.
 const RECONNECT_GRACE: Duration = Duration::from_secs(10);
-/// Number of moved clients of which at least one must return. Fewer may all be bots and closed tabs.
+/// Once this many clients have moved, at least one must return. Fewer could all be bots and closed tabs.
 const RETURN_SAMPLE_MIN: u64 = 20;
-/// The same, if the nodes have changed and the clients of earlier steps did return.
+/// Replaces [`RETURN_SAMPLE_MIN`] if the nodes have changed and the clients of earlier steps did return.
 const RETURN_SAMPLE_AFTER_CHANGE_MIN: u64 = 5;
 
 pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
@@ -45,13 +46,13 @@ pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
     objections
 }
 
-/// The objections to the upgrade of one node: before it, the verdicts of the others, and after it, its own.
+/// Objections to upgrading one node: the other nodes' verdicts before the upgrade, and its own afterwards.
 pub fn find_for_node(history: &History, now: &Cluster, id: &str, step: Step) -> Vec<Objection> {
     let Some(node) = now.node_by_id(id) else { return Vec::new() };
     if step.phase != Phase::BeforeUpgrade {
         return verdict(now, node).into_iter().chain(unreached(history, now, node)).collect();
     }
-    // The upgrade of a node that does not serve is the remedy.
+    // Never object to upgrading a node that is not serving, because the upgrade is the remedy.
     let others = now.nodes.iter().filter(|other| other.id != id && node.is_serving());
     others.filter_map(|other| verdict(now, other)).chain(last_admitting_node(now, step)).collect()
 }
@@ -64,19 +65,19 @@ fn doubt(key: String, why: String, grace: Duration) -> Objection {
     Objection { key, why, grace, kind: ObjectionKind::Doubt }
 }
 
-/// Objects to a node's own verdict.
+/// Objects if a node's verdict on itself is that it fails users.
 fn verdict(now: &Cluster, node: &Member) -> Option<Objection> {
     let why = match node.problem(problem_kind::REFUSALS) {
         Some(verdict) => &verdict.why,
         None if node.problems.is_empty() => node.withdrawal.as_ref()?,
         None => return None,
     };
-    // The grace period needs a serving node, because only such a node can admit the refused users or acquit this one.
+    // Waiting helps only if some node is serving, because only it can admit the refused users or acquit this node.
     let grace = if now.nodes.iter().any(Member::is_serving) { VERDICT_GRACE } else { Duration::ZERO };
     Some(refusal(format!("{}/verdict", node.id), format!("on {}, {why}", node.name), grace))
 }
 
-/// Objects if the clients of the last step are refused. No node can reach a verdict then, because no old node is left.
+/// Objects if the last step's clients are refused. No node can reach a verdict then, because no old node is left.
 fn refused_sessions(history: &History, restarted: &[&Member], step: Step) -> Option<Objection> {
     let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).collect();
     let old: Vec<_> = history.old_processes().map(|node| node.service.as_ref()).collect();
@@ -87,7 +88,7 @@ fn refused_sessions(history: &History, restarted: &[&Member], step: Step) -> Opt
     Some(refusal("sessions".to_owned(), format!("on the restarted nodes, {proven}"), Duration::ZERO))
 }
 
-/// Objects to a restarted node that nobody has reached on its client port, while the others are reached.
+/// Objects if nobody has reached a restarted node's client port, although the other nodes are reached.
 fn unreached(history: &History, now: &Cluster, node: &Member) -> Option<Objection> {
     let service = node.service.as_ref()?;
     let before = history.at_beginning(node)?;
@@ -122,7 +123,7 @@ fn lost_workers(history: &History, node: &Member) -> Option<Objection> {
         .then(|| refusal(format!("{}/workers", node.id), why, RECONNECT_GRACE))
 }
 
-/// Doubts new rules that have judged few clients or events, although the old nodes had more.
+/// Raises a doubt if the new rules have judged few clients or events, although the old nodes had more.
 fn untried_rules(history: &History, restarted: &[&Member], step: Step) -> Option<Objection> {
     if !matches!(step.phase, Phase::BeforeStop | Phase::BeforeUpgrade) {
         return None;

@@ -1,4 +1,4 @@
-//! The cluster as the gate sees it.
+//! The cluster status, reduced to what the deploy gate needs.
 
 use crate::observe::service::{ServiceProblem, ServiceStatus};
 
@@ -7,7 +7,7 @@ pub struct Cluster {
     pub nodes: Vec<Member>,
 }
 
-/// One node. The facts that only the node itself knows are missing if it does not respond.
+/// A node. Facts that only the node itself knows are missing if it does not respond.
 #[derive(Clone)]
 pub struct Member {
     pub id: String,
@@ -19,17 +19,17 @@ pub struct Member {
     pub incarnation: Option<u64>,
     pub uptime_seconds: Option<u64>,
     pub condition: Condition,
-    /// `None` if its version reports nothing.
+    /// `None` if the node's version does not report it.
     pub service: Option<ServiceStatus>,
-    /// The problems of `service`, or those that an earlier version names in its warnings.
+    /// The problems in `service` or, for an earlier version, those named in its warnings.
     pub problems: Vec<ServiceProblem>,
-    /// The reason why it has withdrawn. An earlier version passes on nothing else.
+    /// Why the node has withdrawn, i.e. leaves new clients to others. An earlier version passes on nothing else.
     pub withdrawal: Option<String>,
     pub has_worker: bool,
     pub has_clients_waiting_for_worker: bool,
 }
 
-/// A node's ability to take over the work of another one. The texts are its own reasons.
+/// Whether a node can take over another node's work. The strings are the reasons that it reports.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Condition {
     /// The node is ready, or has only withdrawn.
@@ -60,12 +60,12 @@ impl Member {
         !self.is_voter && self.condition == Condition::Down
     }
 
-    /// True if the node would serve a client that another one has refused.
+    /// True if the node would serve a client that another node has refused.
     pub fn is_serving(&self) -> bool {
         self.is_operational() && self.service.as_ref().is_none_or(ServiceStatus::can_admit)
     }
 
-    /// Fingerprint of the node's rules, if it reports one.
+    /// Fingerprint of the node's rules (the keys and settings that admit clients), if reported.
     pub fn rules(&self) -> Option<&str> {
         self.service.as_ref().map(|service| service.rules.as_str())
     }

@@ -1,4 +1,4 @@
-//! The history of a deploy: its beginning, the old processes, and the nodes that were restarted.
+//! What the deploy gate remembers: the initial cluster state, the old processes, and which nodes were restarted.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use super::{
 };
 
 pub struct History {
-    /// The cluster at the beginning.
+    /// The cluster before the deploy.
     pub before: Option<Cluster>,
-    /// The last report of each process that ran at the beginning, by the node's id.
+    /// The last report of each process that was running before the deploy, by node id.
     old_processes: BTreeMap<String, Member>,
-    /// The incarnation with which each restarted node came back.
+    /// Each restarted node's incarnation (its start count) when it came back.
     restarted: BTreeMap<String, Option<u64>>,
 }
 
@@ -38,7 +38,7 @@ impl History {
         }
     }
 
-    /// Forgets a node that takes no further part in the deploy. If it returns, it counts as a new one.
+    /// Forgets a node that takes no further part in the deploy. If it returns, it counts as new.
     pub fn forget(&mut self, id: &str) {
         self.old_processes.remove(id);
         if let Some(before) = &mut self.before {
@@ -80,7 +80,7 @@ impl History {
         self.is_restarted(node) || step.node == Some(&node.id)
     }
 
-    /// The incarnation that a node has unless it has started again without the deploy.
+    /// The incarnation that a node should have, unless it restarted outside the deploy.
     pub fn expected_incarnation(&self, node: &Member) -> Option<u64> {
         self.restarted.get(&node.id).copied().unwrap_or_else(|| self.at_beginning(node)?.incarnation)
     }

@@ -1,4 +1,4 @@
-//! The gate's objections about the nodes themselves: the quorum, readiness, unplanned restarts and new problems.
+//! The deploy gate's objections about the nodes themselves: quorum, readiness, unplanned restarts and new problems.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use super::{
 };
 use crate::observe::service::{ServiceProblem, problem_kind};
 
-/// Grace period of a state that an election or a busy machine causes too: no leader, no response, not ready, behind.
+/// For states that an election or a busy machine can also cause: no leader, no response, not ready, or behind.
 const TRANSIENT_GRACE: Duration = Duration::from_secs(10);
-/// Grace period of a node that the cluster has declared down. The responding node may not know of its return yet.
+/// For a node that was declared down. The node that reported this may not know of its return yet.
 const DOWN_GRACE: Duration = Duration::from_millis(500);
-/// Time for which a deploy waits for a learner that does not respond, before it continues without it.
+/// How long a deploy waits for an unresponsive learner before continuing without it.
 const SILENT_LEARNER_GRACE: Duration = Duration::from_secs(1);
-/// Grace period of a problem that the next request may end.
+/// For a problem that the next request may clear.
 const PROBLEM_GRACE: Duration = Duration::from_secs(2);
-/// Grace period of a problem that only the node's own retry ends. It covers the first fetch of keys.
+/// For a problem that only the node's own retry can clear. This covers the first fetch of keys.
 const RETRIED_PROBLEM_GRACE: Duration = Duration::from_secs(6);
 
 pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
@@ -70,7 +70,7 @@ fn unavailability(history: &History, now: &Cluster, node: &Member, step: Step) -
         Condition::Draining(why) => format!("{name}: {why}; \"moim undrain {name}\" puts it back into service"),
         Condition::Unready(why) => format!("{name}: {why}"),
         Condition::Stalled(cause) => format!("{name} is stalled ({cause})"),
-        // The returning clients of a drain are a burst of commands.
+        // Lag is expected during a drain, because the returning clients cause a burst of commands.
         Condition::Behind if step.phase != Phase::Draining => format!("{name} is behind"),
         Condition::Behind | Condition::Operational => return None,
     };
@@ -99,23 +99,25 @@ fn would_lose_quorum(now: &Cluster, stopped: &Member) -> bool {
     stopped.is_voter && left.count() < majority(voters().count())
 }
 
-/// True unless the problem was there before the deploy.
+/// True unless the problem predates the deploy.
 fn is_new(history: &History, now: &Cluster, node: &Member, problem: &ServiceProblem) -> bool {
     let kind = problem.kind.as_str();
-    // A broken link may end the quorum however old it is. Refusals are an objection about clients.
+    // A broken link can cost the quorum however old it is. Refusals are left to `client_objections`.
     if [problem_kind::LINK, problem_kind::REFUSALS].contains(&kind) {
         return kind == problem_kind::LINK;
     }
-    // A webhook loses nothing while it fails, and its warning is also that of mixed versions.
+    // A failing webhook loses nothing, and mixed versions cause the same warning.
     if kind == problem_kind::WEBHOOK && (history.before.is_none() || node.service.is_none()) {
         return false;
     }
     let Some(before) = history.at_beginning(node) else { return true };
-    // An earlier version does not report missing keys. If the node has others, its refusals show whether they are needed.
+    // An earlier version does not report missing keys. If the node has other keys, its refusals show whether these are
+    // needed.
     if kind == problem_kind::KEYS && before.service.is_none() && !problem.admits_nobody {
         return false;
     }
-    // A node notices that the application fails only when it has a request for it.
+    // A node notices an application failure only when it sends a request, so nodes with the same rules count as
+    // witnesses.
     let is_shared = [problem_kind::HOOK, problem_kind::BACKEND, problem_kind::WEBHOOK].contains(&kind);
     let mut witnesses = history.nodes_at_beginning().iter().filter(|other| {
         if is_shared {

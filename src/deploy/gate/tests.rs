@@ -2,11 +2,12 @@
 //!
 //! | command | effect |
 //! | --- | --- |
-//! | `cluster NAME…` | makes healthy voters; the first one leads |
-//! | `begin [allow_refusals] [no_history]` | begins a deploy in the present state |
+//! | `cluster NAME…` | creates healthy voters; the first one leads |
+//! | `begin [allow_refusals] [no_history]` | begins a deploy from the current state |
 //! | `begin_upgrade NAME [allow_refusals]` | the same for `moim upgrade` |
 //! | `restart NAME [PATH=VALUE…]` | the deploy restarts a node, which comes back with these fields |
-//! | `crash NAME` | a node starts again by itself; `assume_planned` counts that as a step of somebody else's deploy |
+//! | `crash NAME` | a node restarts unexpectedly |
+//! | `assume_planned` | counts such restarts as steps of someone else's deploy |
 //! | `set NAME PATH=VALUE…` | sets fields of a node's status; `*` names all nodes |
 //! | `problem NAME KIND [admits_nobody]` | gives a node a problem |
 //! | `after SECONDS` | lets time pass |

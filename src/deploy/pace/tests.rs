@@ -1,13 +1,13 @@
-//! Runs the golden scripts in `tests/scripts/pace`. They simulate a drain whose clients all return to one peer. Times are seconds.
+//! Runs the golden scripts in `tests/scripts/pace`, which simulate a drain whose clients all return to one peer. Times
+//! are in seconds.
 //!
-//! | command | effect |
-//! | --- | --- |
-//! | `drain CLIENTS [window=10] [delay=0.55]` | begins a drain. A client returns after `delay`, or never if that is `inf` |
-//! | `peer [capacity=inf] [latency=0] [others=0] [noise=0] [silent]` | the peer finishes so many connects a second, each after `latency` at the earliest. `others` are further connects in progress, and every third second there are `noise` more |
-//! | `deadline SECONDS` | all clients must be closed in this time from now |
-//! | `stall SECONDS` | the draining node takes no step in this time |
-//! | `busy N` | the draining node takes only every Nth step |
-//! | `run SECONDS` | prints the closes of each second, and the end of the drain |
+//! - `drain CLIENTS [window=10] [delay=0.55]` starts a drain. Clients return after `delay`, or never if it is `inf`.
+//! - `peer [capacity=inf] [latency=0] [others=0] [noise=0] [silent]`: the peer finishes `capacity` connects per second,
+//!   each taking at least `latency`. It has `others` unrelated connects in progress, plus `noise` every third second.
+//! - `deadline SECONDS`: all clients must be closed this long from now.
+//! - `stall SECONDS`: the draining node takes no step for this long.
+//! - `busy N`: the draining node takes only every Nth step.
+//! - `run SECONDS` prints each second's closes, and the end of the drain.
 
 use std::{collections::VecDeque, error::Error};
 
@@ -37,7 +37,7 @@ struct PaceRunner {
     remaining: usize,
     delay: f64,
     step_stride: u32,
-    /// Times at which the closed clients reach the peer, until it has admitted them.
+    /// Arrival times of the closed clients that the peer has not admitted yet.
     arrivals: VecDeque<f64>,
     /// Connects that the peer has the capacity to finish.
     peer_credit: f64,
@@ -59,7 +59,7 @@ impl PaceRunner {
         self.peer.others + noise + self.arrivals.partition_point(|arrival| *arrival <= now)
     }
 
-    /// Runs for a second. Returns the number of closes, with `*` if the deadline has forced one.
+    /// Runs for a second. Returns the number of closes, with `*` if the deadline forced any.
     fn run_second(&mut self, pace: &mut Pace) -> String {
         let before = self.remaining;
         let mut mark = "";

@@ -1,13 +1,14 @@
-//! Runs the golden scripts in `tests/scripts/verdict`, and a seeded test with strangers. The node `new` judges itself beside `a` and `b`.
+//! Runs the golden scripts in `tests/scripts/verdict`, and a seeded test with unknown clients ("strangers"). The node
+//! `new` judges itself against the old nodes `a` and `b`.
 //!
 //! | command | effect |
 //! | --- | --- |
-//! | `deploy [unchanged]` | starts the nodes; `new` has other rules unless it is unchanged |
-//! | `admit USER…`, `refuse CAUSE USER… [kind=N]` | `new` admits or refuses known users; `*N` stands for N further ones |
+//! | `deploy [unchanged]` | starts the nodes; `new` has different rules unless it is unchanged |
+//! | `admit USER…`, `refuse CAUSE USER… [kind=N]` | `new` admits or refuses known users; `*N` stands for N users |
 //! | `store USER…`, `reject CODE USER…` | `new` stores or refuses their messages; the code `backend` is a failure |
 //! | `strangers CAUSE N` | `new` refuses clients that name no user |
-//! | `handshakes N` | `new` turns away handshakes at the usual path |
-//! | `set NODE PATH=VALUE…` | sets fields of a node's report or baseline, or a flag of `OwnNode` or `OtherNode`; `old` names `a` and `b` |
+//! | `handshakes N` | `new` refuses handshakes at the usual path |
+//! | `set NODE PATH=VALUE…` | sets a node's report, baseline or `OwnNode`/`OtherNode` flags; `old` is `a` and `b` |
 //! | `after SECONDS` | lets time pass; after a minute, no outcome is recent |
 //! | `reload` | upgrades `new` in place |
 //! | `ask` | prints the verdict of `new` |
@@ -42,7 +43,7 @@ struct VerdictRunner {
     last: Option<DeployVerdict>,
 }
 
-/// The state of `new` that ends with its process.
+/// The state of `new` that is lost when its process is replaced.
 #[derive(Default)]
 struct Process {
     judge: Judge,
@@ -196,8 +197,9 @@ fn verdict_matches_the_golden_scripts() {
     run_golden_scripts("verdict", VerdictRunner::default);
 }
 
-/// A healthy deploy, in which the balancer sends the changed node any number of strangers, and perhaps no user at all. One
-/// outdated bot has a signed token, visitors bring those of another application, and the tokens of some users have expired.
+/// In a healthy deploy, the balancer may send the changed node any number of strangers, and perhaps no user at all.
+/// Here one outdated bot has a signed token, visitors bring another application's tokens, and some users' tokens have
+/// expired.
 #[test]
 fn strangers_never_cause_a_verdict() {
     const STRANGER_CAUSES: [&str; 9] =
@@ -235,7 +237,7 @@ fn strangers_never_cause_a_verdict() {
             }
             assert_eq!(runner.ask(), None, "seed {seed}, second {second}");
         }
-        // The same node does not overlook real victims.
+        // The same node still notices when real users are refused.
         users(&["*41"])[20..].iter().for_each(|user| runner.refuse(ClientCause::Issuer, user, None));
         assert!(matches!(runner.ask(), Some(DeployVerdict::RefusesUsers(_))), "seed {seed}");
     }

@@ -1,16 +1,16 @@
-//! The decision whether a node is ready, admits new clients, and keeps those that it has. Pure.
+//! A pure function that decides whether a node is ready, admits new clients, and keeps its existing ones.
 //!
 //! Invariants:
 //! - A node that cannot keep its guarantees (not in a cluster, without a quorum, behind, draining) is not ready, and
 //!   gives the reason.
 //! - A node that is not ready admits no new clients, because it could not serve them. A drain is the exception:
 //!   balancers send clients until they notice it, and the node can still serve them.
-//! - A node that cannot serve for a lasting reason also releases its clients, unless the other nodes are no better.
+//! - A node that cannot serve for a lasting reason also releases its clients, unless the other nodes are no better off.
 //! - A node that admits nobody [withdraws](crate::observe::service): it is not ready for balancers, but keeps its clients and its vote.
-//! - A rolling replacement of machines reads "ready" as "the next one may be stopped". So a new node is not ready
-//!   until the cluster can afford that. This check ends once the node has been ready.
-//! - A node that was cut off is not ready before it has everything that was committed meanwhile. The others may have
-//!   declared it down, and then it has to start again.
+//! - A rolling replacement of machines takes "ready" to mean that the next one may be stopped, so a new node is not
+//!   ready until the cluster can afford that. This check stops once the node has been ready.
+//! - A node that was cut off is not ready until it has everything that was committed meanwhile. Its peers may have
+//!   declared it down, in which case it has to start again.
 
 use std::time::Duration;
 
@@ -24,39 +24,39 @@ use moim_raft::{
     },
 };
 
-/// Everything that the decision depends on, at one moment.
+/// A snapshot of everything that the decision depends on.
 pub struct Sample {
     pub status: StoreStatus,
     pub progress: Progress,
     pub has_yielded_address: bool,
     pub uptime: Duration,
-    /// The setting `node.isolation`.
+    /// The `node.isolation` setting.
     pub isolation: Duration,
     pub is_serving: bool,
     pub is_stopping: bool,
     pub is_draining: bool,
     pub drain_refuses_clients: bool,
     pub is_catching_up: bool,
-    /// Reason why the cluster cannot afford to lose a voter yet, until this node has been ready once.
+    /// Why the cluster cannot afford to lose a voter yet. Only set until this node has been ready once.
     pub no_vote: Option<String>,
-    /// Reason why the node has withdrawn.
+    /// Why the node has withdrawn.
     pub withdrawal: Option<String>,
-    /// Reason why the node has no capacity for another connection.
+    /// Why the node has no capacity for another connection.
     pub full: Option<String>,
 }
 
 pub struct HealthDecision {
     pub service: ClientService,
-    /// All reasons why the node is not ready, the most important one first.
+    /// All reasons why the node is not ready, most important first.
     pub reasons: Vec<Reason>,
 }
 
-/// The service that a node gives to clients. Each variant offers less than the one before it.
+/// How a node serves clients. Each variant offers less than the one before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientService {
     /// The node admits new clients. It is also ready if the decision has no reasons.
     Admit,
-    /// The node refuses new clients, and keeps those that it has.
+    /// The node refuses new clients, but keeps its existing ones.
     Refuse(Cause),
     /// The node also disconnects its clients, which recover on other nodes.
     Release { cause: Cause, why: &'static str },
@@ -67,7 +67,7 @@ pub struct Reason {
     pub why: String,
 }
 
-/// The kind of a reason why a node is not ready. `src/docs/operate/troubleshooting.md` explains each one.
+/// Why a node is not ready. `src/docs/operate/troubleshooting.md` explains each cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     Stopping,
@@ -109,7 +109,7 @@ impl Cause {
         }
     }
 
-    /// True if the node is healthy all the same, and only balancers have to avoid it.
+    /// True if the node is still healthy, and only load balancers must avoid it.
     pub fn is_only_for_balancers(self) -> bool {
         matches!(self, Self::CannotAdmit | Self::Full)
     }
@@ -138,7 +138,8 @@ impl Sample {
             add(Cause::Draining, "this node is being taken out of service".to_owned());
         }
         let is_stalled = progress.service != ServiceLevel::Serve || progress.cut_off_for >= self.isolation;
-        // A stalled disk is the cause of the reasons that follow. For a link, `isolated` and `stuck` say more.
+        // List a stalled disk first, because it causes the reasons that follow. For a stalled link, `isolated` and
+        // `stuck` say more.
         let is_disk_stalled =
             is_stalled && progress.stall.as_ref().is_some_and(|stall| stall.cause == StallCause::Disk);
         let stall_text = || progress.stall.as_ref().map_or(RECOVERING_TEXT.to_owned(), ToString::to_string);
@@ -197,7 +198,7 @@ impl Sample {
     }
 
     fn release_reason(&self) -> Option<&'static str> {
-        // A node that has had no contact yet is isolated since its start.
+        // A node that has had no contact yet counts as isolated since it started.
         let silent = self.status.silent_for.unwrap_or(self.uptime);
         if self.has_yielded_address {
             Some("another cluster has a member at this node's address")
@@ -214,12 +215,12 @@ impl Sample {
         }
     }
 
-    /// Age of this node's batch that does not get into the log, unless commits are slow on every node.
+    /// How long this node's batch has been failing to reach the log, unless commits are slow on every node.
     fn stuck_for(&self) -> Option<Duration> {
         if self.progress.is_cluster_slow { None } else { self.status.stuck_for }
     }
 
-    /// Index at which this node's state was found to differ from that of the majority.
+    /// The index where this node's state was found to differ from the majority's.
     fn diverged_at(&self) -> Option<u64> {
         let divergence = self.status.diverged.as_ref()?;
         divergence.wrong.contains(&self.status.node).then_some(divergence.index)

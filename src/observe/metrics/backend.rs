@@ -1,4 +1,4 @@
-//! Metrics of the requests to the application's backend, and of the webhook's backlog.
+//! Metrics for requests to the application's backend, and for the webhook backlog.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntGauge};
 
 use super::{DURATION_BUCKETS, MetricFactory};
 
-/// Labels, in the order of the two enums.
+/// Labels, in the order of the variants of the two enums below.
 const KIND_LABELS: [&str; 3] = ["check", "forward", "webhook"];
 const OUTCOME_LABELS: [&str; 3] = ["ok", "refused", "failed"];
 
@@ -64,7 +64,7 @@ impl BackendMetrics {
         self.event_failures.set(failures.into());
     }
 
-    /// Records the backlog, and the number of events that were dropped since the last call.
+    /// `dropped` is the number of events dropped since the last call.
     pub fn record_backlog(&self, outbox: &Outbox, age: Duration, dropped: u64) {
         let set = |gauge: &IntGauge, value: u64| gauge.set(value.try_into().unwrap_or(i64::MAX));
         set(&self.backlog_events, outbox.events);

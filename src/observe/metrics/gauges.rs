@@ -1,4 +1,4 @@
-//! Gauges, which are set at each scrape, and counters whose values are kept elsewhere.
+//! Metrics that are set on each scrape: gauges, and counters whose values are kept elsewhere.
 
 use std::time::UNIX_EPOCH;
 
@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub(super) const STARTS_METRIC: &str = "moim_starts_total";
-/// Transports of clients, in the order of [`TransportCounts`].
+/// Client transports, in the order of [`TransportCounts`].
 const TRANSPORT_LABELS: [&str; 2] = ["websocket", "polling"];
 /// Ports that may have a certificate.
 const TLS_PORT_LABELS: [&str; 3] = ["client", "admin", "peer"];
@@ -29,12 +29,12 @@ pub struct GaugeValues {
     pub status: StoreStatus,
     pub stall: Option<Stall>,
     pub sockets: usize,
-    /// True while the node may get clients.
+    /// True while the node should receive clients.
     pub ready: bool,
     pub bus_dropped: u64,
     pub clients: TransportCounts,
     pub store_gauges: StoreGauges,
-    /// Number of times that the node was started, or 0 while that is unknown.
+    /// How often the node has started, or 0 while that is unknown.
     pub starts: u64,
     /// Time of the last backup, in milliseconds since the Unix epoch.
     pub last_backup_at: Option<u64>,
@@ -42,7 +42,7 @@ pub struct GaugeValues {
     pub problems: Vec<ServiceProblem>,
 }
 
-/// The certificate of a port that has one.
+/// The validity of one port's certificate.
 #[derive(Clone, Debug)]
 pub struct PortCertificateExpiry {
     /// One of `TLS_PORT_LABELS`.
@@ -51,7 +51,7 @@ pub struct PortCertificateExpiry {
 }
 
 impl PortCertificateExpiry {
-    /// The warning for a certificate that has expired or is about to, with its port.
+    /// Returns a warning that names the port, if its certificate has expired or is about to.
     pub fn warning(&self) -> Option<String> {
         self.expiry.warning().map(|warning| format!("{} port: {warning}", self.port))
     }
@@ -97,7 +97,7 @@ impl Gauges {
             "When the certificate expires, or 0 without one, by port.",
         );
         let certificates: IntGaugeVec = factory.register(IntGaugeVec::new(certificates, &["port"]));
-        // Each label value is used once here, because a value that was never used is missing from the output.
+        // Touch each label value, because unused ones are missing from the output.
         for transport in TRANSPORT_LABELS {
             opened.with_label_values(&[transport]);
         }
@@ -172,7 +172,7 @@ impl Gauges {
         for kind in problem_kind::ALL.into_iter().chain([problem_kind::REFUSALS]) {
             set(&self.problems.with_label_values(&[kind]), problems.iter().any(|problem| problem.kind == kind).into());
         }
-        // The reset removes the series of peers whose link works again.
+        // Reset first, to remove the series of peers whose link works again.
         self.stall.reset();
         for cause in StallCause::ALL {
             self.stall.with_label_values(&[cause.as_str(), ""]);

@@ -1,16 +1,16 @@
-//! Compares the returning clients of changed nodes with those of the old nodes, from outside.
+//! Detects changed nodes that refuse returning clients, by comparing their reports with those of the old nodes.
 //!
-//! A node's own verdict needs an old node beside it. This comparison remains once a deploy has replaced the last one.
+//! A node's own verdict needs a running old node. This comparison still works once a deploy has replaced the last one.
 
 use std::fmt;
 
 use super::ServiceStatus;
 use crate::limits::outcomes::{CauseClass, ClientCause};
 
-/// Number of refused sessions that is no chance.
+/// This many refused sessions rule out chance.
 const REFUSED_SESSIONS_MIN: u64 = 2;
 
-/// The finding that a changed node refuses most of its returning clients.
+/// A finding that a changed node refuses most of its returning clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewRefusal {
     pub subject: Subject,
@@ -30,7 +30,7 @@ pub enum Evidence {
     TooFew,
 }
 
-/// The things that are refused. Only sessions are compared.
+/// What is refused. Only sessions are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     Sessions,
@@ -39,7 +39,7 @@ pub enum Subject {
 }
 
 impl NewRefusal {
-    /// True if a stranger can have caused these refusals. A stranger has no session.
+    /// True if an unknown client, which has no session, could have caused these refusals.
     pub fn may_be_of_stranger(&self) -> bool {
         self.subject != Subject::Sessions
     }
@@ -52,8 +52,8 @@ impl fmt::Display for NewRefusal {
     }
 }
 
-/// Compares the nodes `new` with the nodes `old`. All of `new` have the same rules and program. An old node is `None` if its
-/// version reports nothing. The proven findings come first.
+/// Compares the `new` nodes, which all have the same rules and binary, with the `old` ones. An old node is `None` if
+/// its version reports nothing. Proven findings come first.
 pub fn find_new_refusals(new: &[&ServiceStatus], old: &[Option<&ServiceStatus>]) -> Vec<NewRefusal> {
     let Some(first) = new.first() else { return Vec::new() };
     let old: Vec<_> = old.iter().filter(|old| old.is_none_or(|old| !old.is_same_deploy(first))).collect();
@@ -61,7 +61,7 @@ pub fn find_new_refusals(new: &[&ServiceStatus], old: &[Option<&ServiceStatus>])
         return Vec::new();
     }
     let excused: u64 = old.into_iter().flatten().flat_map(|old| lasting_refusals(old)).map(|(_, count)| count).sum();
-    // Each node is compared alone, because a refused client tries all of them.
+    // Compare each node separately, because a refused client tries all of them.
     let compare = |node: &&ServiceStatus| {
         let (cause, _) = lasting_refusals(node).max_by_key(|(_, count)| *count)?;
         let refused = lasting_refusals(node).map(|(_, count)| count).sum::<u64>().saturating_sub(excused);
@@ -75,7 +75,7 @@ pub fn find_new_refusals(new: &[&ServiceStatus], old: &[Option<&ServiceStatus>])
     findings
 }
 
-/// The refused sessions by cause, without expired tokens, bans and failing dependencies.
+/// Refused sessions by cause, excluding expired tokens, bans and failing dependencies.
 fn lasting_refusals(node: &ServiceStatus) -> impl Iterator<Item = (&str, u64)> {
     let refusals = node.recent.sessions.refused.iter().map(|(cause, count)| (cause.as_str(), *count));
     refusals.filter(|(cause, _)| {

@@ -27,7 +27,7 @@ fn nth_sid(nth: u64) -> Sid {
     Sid::from_random(std::array::from_fn(|digit| (nth >> (6 * digit).min(63)) as u8 & 63))
 }
 
-/// Opens the session of one user, and joins a room.
+/// Returns the commands that open the `nth` user's session and join a room.
 fn open_session_and_join(nth: u64, room: &str) -> [Command; 2] {
     let mut pid = [0; 32];
     pid[..8].copy_from_slice(&nth.to_be_bytes());
@@ -72,7 +72,7 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
     }
 }
 
-/// Measures memory and latency while the state of very many sessions is read. It runs for minutes; see
+/// Measures memory and latency while dumping a very large number of sessions. It runs for minutes; see
 /// `src/docs/reference/benchmarks.md#admin-http`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
@@ -154,7 +154,6 @@ async fn sample_ack_latency(store: &Store, done: Arc<AtomicBool>, duration: Dura
     acks
 }
 
-/// Memory of this process in bytes.
 fn resident_bytes() -> usize {
     let pages = std::fs::read_to_string("/proc/self/statm").expect("Linux");
     pages.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number") * 4096
@@ -183,7 +182,7 @@ async fn open_store(directory: &std::path::Path) -> (Store, Feeds) {
     Store::open(config, port).await.expect("an empty directory")
 }
 
-/// Completes the tickets of proposals, as the player does.
+/// Resolves the proposals' tickets, as the server's player would.
 async fn ack_proposals(mut feeds: Feeds) {
     while let Some(play) = feeds.plays.recv().await {
         if let Play::Commands(commands) = play {

@@ -1,5 +1,5 @@
-//! The maps of a namespace of workers. They are fetched from the nodes one page at a time, while they are serialized on
-//! a blocking thread.
+//! The state dump's maps for a worker namespace. They are fetched from the nodes page by page, while a blocking thread
+//! serializes them.
 
 use std::{
     cell::RefCell,
@@ -30,7 +30,7 @@ pub struct SocketLocation {
 }
 
 pub struct LocationsSerializer<'a>(pub &'a WorkerMaps);
-/// Must come last, because any page may add a node.
+/// Must be serialized last, because fetching any page may find another node unreachable.
 pub struct UnreachableSerializer<'a>(pub &'a WorkerMaps);
 
 impl WorkerMaps {
@@ -65,7 +65,7 @@ impl WorkerMaps {
         })
     }
 
-    /// All rows of a list. `fetch` gets the key to continue after.
+    /// Iterates over all rows of a paginated list. `fetch` receives the cursor.
     fn rows<K: Clone, V>(
         &self,
         fetch: impl AsyncFn(&mut Routers, Option<K>) -> Page<K, V>,

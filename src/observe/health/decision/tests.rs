@@ -52,7 +52,7 @@ fn healthy() -> Sample {
     }
 }
 
-/// A healthy node that gets these conditions, separated by commas.
+/// Applies these comma-separated conditions to a healthy node.
 fn sample_with(conditions: &str) -> Sample {
     let mut sample = healthy();
     let divergence = |wrong| Some(Divergence { index: 7, hashes: [].into(), wrong: [wrong].into() });
@@ -103,7 +103,7 @@ fn sample_with(conditions: &str) -> Sample {
     sample
 }
 
-/// Conditions, the service that follows, and the words of `/readyz`.
+/// Each case lists the conditions, the resulting service, and the words of `/readyz`.
 const CASES: &[(&str, &str, &str)] = &[
     ("election", "ready", ""),
     ("another diverged", "ready", ""),
