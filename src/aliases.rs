@@ -480,6 +480,10 @@ impl ChatRefusal {
 impl Rights {
     #[doc(hidden)]
     pub fn may_send(&self, event: &str, room: &str) -> bool {
-        EventKind::named(event).unwrap_or(EventKind::Relayed).spec().action.is_none_or(|it| self.allows(it, room))
+        EventKind::named(event)
+            .unwrap_or(EventKind::Relayed)
+            .spec()
+            .action
+            .is_none_or(|action| self.allows(action, room))
     }
 }

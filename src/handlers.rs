@@ -109,8 +109,8 @@ impl Handlers {
     /// A function that is generic over socketioxide's own `SocketRef<A>` fits only [`on`](Self::on).
     pub fn on_connect<F, Fut>(mut self, ns: &str, handler: F) -> Self
     where
-        // The compiler shows the next line, with its comment, when a function does not fit.
-        F: Fn(SocketRef) -> Fut + Send + Sync + 'static, // `Handlers::on` takes functions over socketioxide's `SocketRef<A>`
+        // The compiler prints the next line, including its comment, when a function does not match.
+        F: Fn(SocketRef) -> Fut + Send + Sync + 'static, // for socketioxide's `SocketRef<A>`, use `Handlers::on`
         Fut: Future<Output = ()> + Send + 'static,
     {
         self.namespace_handlers_mut(ns)
@@ -188,9 +188,9 @@ impl Handlers {
     /// Gives all handlers a value, which they take as [`State<T>`](State). There is one value of each type. Each handler
     /// gets a copy, so share what changes in an `Arc`.
     pub fn state<T: Clone + Send + Sync + 'static>(mut self, value: T) -> Self {
-        let mut one = AppStateMap::default();
-        one.set::<State<T>, T>(value);
-        self.duplicate_state = self.app.states.append(one).or(self.duplicate_state);
+        let mut added = AppStateMap::default();
+        added.set::<State<T>, T>(value);
+        self.duplicate_state = self.app.states.append(added).or(self.duplicate_state);
         self
     }
 
@@ -223,8 +223,10 @@ impl Handlers {
         }
         self.duplicate_state = self.app.states.append(app.states).or(self.duplicate_state).or(duplicate_state);
         self.server_side.append(server_side);
-        // A server exposes the newest cluster, because clones of one builder share the first.
-        self.merged.extend(merged.into_iter().chain([std::mem::replace(&mut self.cluster, cluster)]));
+        // Expose the newest `Cluster` handle, because clones of one builder share the first.
+        let previous = std::mem::replace(&mut self.cluster, cluster);
+        self.merged.extend(merged);
+        self.merged.push(previous);
         self.extractor_types.extend(extractor_types);
         self
     }
@@ -293,16 +295,14 @@ impl Handlers {
     /// # Errors
     /// Names a state that a handler takes and that was not given.
     pub(crate) fn check_state_extractors(&self) -> Result<(), String> {
-        match self
-            .extractor_types
-            .iter()
-            .find_map(|(ns, types)| Some((ns, find_unset_state_extractor(&self.app.states, types)?)))
-        {
-            Some((ns, missing)) => Err(format!(
-                "a handler of {ns} takes {missing}, which does not exist: give the handlers its value with state(value), and take it as \
-                 moim::State"
-            )),
-            None => Ok(()),
+        for (ns, types) in &self.extractor_types {
+            if let Some(missing) = find_unset_state_extractor(&self.app.states, types) {
+                return Err(format!(
+                    "a handler of {ns} takes {missing}, which does not exist: give the handlers its value with \
+                     state(value), and take it as moim::State"
+                ));
+            }
         }
+        Ok(())
     }
 }

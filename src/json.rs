@@ -38,7 +38,7 @@ impl<'a> RawJsonObject<'a> {
     /// JSON of the member `name`, which must be a name without escapes. If several members have this name, the last one
     /// counts, as in `JSON.parse`.
     pub fn get(&self, name: &str) -> Option<&'a str> {
-        self.0.iter().rev().find(|(known, _)| known == name).map(|(_, json)| *json)
+        self.0.iter().rev().find(|(key, _)| key == name).map(|(_, json)| *json)
     }
 
     /// JSON of the member `name`, as from `get`, but a member that is `null` counts as missing.
@@ -110,22 +110,25 @@ pub fn name_from_json(json: &str) -> Result<String, &'static str> {
 /// those escapes that JSON needs. Numbers stay as they are. A lone surrogate stays an escape, because UTF-8 text cannot
 /// hold it.
 pub fn minify_json(json: &str) -> String {
-    let mut short = String::with_capacity(json.len());
+    let mut minified = String::with_capacity(json.len());
     let mut rest = json;
     while let Some(quote) = rest.find('"') {
-        short.extend(rest[..quote].split_ascii_whitespace());
-        rest = push_minified_string(&rest[quote + 1..], &mut short);
+        minified.extend(rest[..quote].split_ascii_whitespace());
+        rest = push_minified_string(&rest[quote + 1..], &mut minified);
     }
-    short.extend(rest.split_ascii_whitespace());
-    short
+    minified.extend(rest.split_ascii_whitespace());
+    minified
 }
 
 /// True if arrays and objects are nested deeper than [`JSON_DEPTH_MAX`].
 pub fn is_nested_too_deep(json: &str) -> bool {
     let opens = json.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
+    if opens <= JSON_DEPTH_MAX {
+        return false;
+    }
     let mut depth = 0_usize;
     let mut deepest = 0;
-    let mut rest = if opens > JSON_DEPTH_MAX { json } else { "" };
+    let mut rest = json;
     while let Some(at) = rest.find(['[', '{', ']', '}', '"']) {
         match rest.as_bytes()[at] {
             b'[' | b'{' => depth += 1,
@@ -150,10 +153,10 @@ fn is_surrogate(unit: u16) -> bool {
     (0xd800..=0xdfff).contains(&unit)
 }
 
-/// Replaces the escapes of these UTF-16 code units with U+FFFD, in JSON that is minified.
-fn replace_code_units(short: &str, is_replaced: impl Fn(u16) -> bool) -> String {
-    let mut readable = String::with_capacity(short.len());
-    let mut rest = short;
+/// In minified JSON, replaces the escapes of the matching UTF-16 code units with U+FFFD.
+fn replace_code_units(minified: &str, is_replaced: impl Fn(u16) -> bool) -> String {
+    let mut readable = String::with_capacity(minified.len());
+    let mut rest = minified;
     while let Some(at) = rest.find('\\') {
         readable.push_str(&rest[..at]);
         let is_match = parse_unicode_escape(&rest[at..]).is_some_and(&is_replaced);
@@ -206,12 +209,12 @@ pub(crate) fn replace_rejected_values(json: &str) -> Cow<'_, str> {
     })
 }
 
-/// Renames the members that [`portable_json`] lists, in JSON that is minified.
-fn rename_prototype_members(short: &str) -> Cow<'_, str> {
-    // This stack has an entry for each open object: true if the object is the value of a member `constructor`.
+/// Renames the members that [`portable_json`] lists, in minified JSON.
+fn rename_prototype_members(minified: &str) -> Cow<'_, str> {
+    // One entry per open object: true if it is the value of a `constructor` member.
     let mut in_constructor = Vec::new();
     let mut opens_constructor = false;
-    replace_tokens(short, |token, after| {
+    replace_tokens(minified, |token, after| {
         match token {
             "{" => in_constructor.push(opens_constructor),
             "}" => _ = in_constructor.pop(),
@@ -219,7 +222,7 @@ fn rename_prototype_members(short: &str) -> Cow<'_, str> {
         }
         opens_constructor = token == r#""constructor""# && after.starts_with(":{");
         let is_rejected =
-            token == r#""__proto__""# || token == r#""prototype""# && in_constructor.last() == Some(&true);
+            token == r#""__proto__""# || (token == r#""prototype""# && in_constructor.last() == Some(&true));
         (is_rejected && after.starts_with(':')).then(|| format!("\"{}_\"", strip_quotes(token)))
     })
 }
@@ -262,7 +265,8 @@ fn token_length(json: &str) -> usize {
 fn is_short_number(number: &str) -> bool {
     let (digits, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let exponent = exponent.trim_start_matches(['+', '-']).parse::<usize>();
-    number.len() <= NUMBER_DIGITS_MAX && exponent.is_ok_and(|it| digits.len().saturating_add(it) <= NUMBER_DIGITS_MAX)
+    number.len() <= NUMBER_DIGITS_MAX
+        && exponent.is_ok_and(|exponent| digits.len().saturating_add(exponent) <= NUMBER_DIGITS_MAX)
 }
 
 /// The replacement for a JSON string, if some parser rejects it. `is_name` is true for the name of a member.
@@ -271,8 +275,8 @@ fn replace_rejected_string(string: &str, is_name: bool) -> Option<String> {
     if !is_long_name(string) && !string.contains(r"\u") {
         return None;
     }
-    let short = minify_json(string);
-    let mut readable = replace_code_units(&short, is_surrogate);
+    let minified = minify_json(string);
+    let mut readable = replace_code_units(&minified, is_surrogate);
     if is_name && let Some(rest) = readable.strip_prefix(r#""\u0000"#) {
         readable = format!("\"\u{fffd}{rest}");
     }
@@ -281,30 +285,30 @@ fn replace_rejected_string(string: &str, is_name: bool) -> Option<String> {
         let kept = &readable[..readable.floor_char_boundary(1 + MEMBER_NAME_BYTES_MAX)];
         readable.replace_range(kept.find('\\').unwrap_or(kept.len()).., "…\"");
     }
-    (readable != short).then_some(readable)
+    (readable != minified).then_some(readable)
 }
 
 /// Appends a string whose opening quote has just been read. Returns the text after its closing quote.
-fn push_minified_string<'a>(mut rest: &'a str, short: &mut String) -> &'a str {
-    short.push('"');
+fn push_minified_string<'a>(mut rest: &'a str, minified: &mut String) -> &'a str {
+    minified.push('"');
     while let Some(special) = rest.find(['"', '\\']) {
-        short.push_str(&rest[..special]);
+        minified.push_str(&rest[..special]);
         rest = &rest[special..];
         if let Some(after) = rest.strip_prefix('"') {
-            short.push('"');
+            minified.push('"');
             return after;
         }
-        rest = push_minified_escape(rest, short);
+        rest = push_minified_escape(rest, minified);
     }
     // Valid JSON never gets here, because it closes its strings.
     rest
 }
 
 /// Appends the character that an escape stands for. Returns the text after the escape.
-fn push_minified_escape<'a>(escape: &'a str, short: &mut String) -> &'a str {
+fn push_minified_escape<'a>(escape: &'a str, minified: &mut String) -> &'a str {
     let Some(first) = parse_unicode_escape(escape) else {
         let (simple, after) = escape.split_at(2);
-        short.push_str(if simple == r"\/" { "/" } else { simple });
+        minified.push_str(if simple == r"\/" { "/" } else { simple });
         return after;
     };
     let after = &escape[6..];
@@ -312,12 +316,12 @@ fn push_minified_escape<'a>(escape: &'a str, short: &mut String) -> &'a str {
     let pair =
         second.and_then(|second| char::decode_utf16([first, second]).next()?.ok()).filter(|char| *char > '\u{ffff}');
     if let Some(char) = pair {
-        short.push(char);
+        minified.push(char);
         return &after[6..];
     }
     match char::from_u32(first.into()) {
-        Some(char) => short.push_str(strip_quotes(&serde_json::json!(char).to_string())),
-        None => short.push_str(&escape[..6].to_ascii_lowercase()),
+        Some(char) => minified.push_str(strip_quotes(&serde_json::json!(char).to_string())),
+        None => minified.push_str(&escape[..6].to_ascii_lowercase()),
     }
     after
 }
@@ -379,7 +383,7 @@ mod tests {
 
     #[test]
     fn minify_matches_json_stringify() {
-        for (json, short) in [
+        for (json, minified) in [
             (r#""\ubc18\uc751""#, r#""반응""#),
             (r#""\ud83d\ude00 \u0041\/""#, r#""😀 A/""#),
             (r#""\uD83D" "#, r#""\ud83d""#),
@@ -389,8 +393,8 @@ mod tests {
             (r#"["\\", "\"", " "]"#, r#"["\\","\""," "]"#),
             ("true", "true"),
         ] {
-            assert_eq!(minify_json(json), short, "{json}");
-            assert_eq!(minify_json(short), short, "{json}, again");
+            assert_eq!(minify_json(json), minified, "{json}");
+            assert_eq!(minify_json(minified), minified, "{json}, again");
         }
     }
 

@@ -131,12 +131,12 @@ impl Server {
     ) -> Result<(), Error> {
         let handlers = self.handlers.clone();
         let upgrade = self.upgrade.clone();
-        let ran = async {
+        let run = async {
             log::init_default_subscriber(&self.config.log, std::io::stderr).map_err(Error::Settings)?;
             self.run_node(client?, app).await
         };
-        ran.await.inspect_err(|error| {
-            // The log has it too, because a task that runs the server may drop the error.
+        run.await.inspect_err(|error| {
+            // Log it too, because a task that runs the server may drop the error.
             tracing::error!("this node has stopped: {error}");
             upgrade.roll_back(&error.to_string());
             handlers.report_node_failure(Some(error.to_string()));
@@ -154,7 +154,7 @@ impl Server {
             }
         };
         let ports = NodeListeners { client, admin, peer };
-        let start = NodeLauncher {
+        let launcher = NodeLauncher {
             config,
             defaults,
             handlers,
@@ -164,7 +164,7 @@ impl Server {
             program,
             from_predecessor: upgrade.inheritance.clone(),
         };
-        match start.run(shutdown, hurry).await {
+        match launcher.run(shutdown, hurry).await {
             Ok(Ended::Upgrade(pending)) => {
                 Err(Error::Failed(format!("the new binary could not be started: {}", pending.exec_successor())))
             }

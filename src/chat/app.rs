@@ -101,10 +101,10 @@ impl AppHandlers {
             .by_namespace
             .iter()
             .filter(|(name, _)| is_namespace_pattern(name) && namespace_matches_pattern(name, ns));
-        let named = self.by_namespace.get(ns).filter(|_| !is_namespace_pattern(ns));
-        patterns.map(|(_, handlers)| handlers).chain(named).cloned().reduce(|mut all, more| {
-            Arc::make_mut(&mut all).append(Arc::unwrap_or_clone(more));
-            all
+        let exact = if is_namespace_pattern(ns) { None } else { self.by_namespace.get(ns) };
+        patterns.map(|(_, handlers)| handlers).chain(exact).cloned().reduce(|mut merged, next| {
+            Arc::make_mut(&mut merged).append(Arc::unwrap_or_clone(next));
+            merged
         })
     }
 

@@ -198,9 +198,9 @@ impl UserBudget {
 
     /// Reads the state, and charges the bytes.
     pub fn read_state<T>(&self, store: &Store, read: impl FnOnce(&State) -> T) -> T {
-        let (found, bytes) = store.read(|state| state.metered(read));
+        let (result, bytes) = store.read(|state| state.metered(read));
         self.charge_read(bytes, Instant::now());
-        found
+        result
     }
 
     pub fn read_total(&self) -> u64 {

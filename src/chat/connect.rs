@@ -197,8 +197,10 @@ impl Chat {
             return Writer::NewGuest;
         }
         self.sessions.evidence.lock().connects.record_served(&seat.user);
+        if is_returning {
+            return Writer::Returning;
+        }
         match self.auth.mode {
-            _ if is_returning => Writer::Returning,
             AuthMode::Open => Writer::Unverified,
             AuthMode::Tokens(_) | AuthMode::Hook(_) => Writer::Authenticated,
         }

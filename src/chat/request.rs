@@ -85,11 +85,12 @@ impl EventWorker {
         }
         let canonical_room = |room| chat.canonical_room(&ns, room);
         let payload = EventPayload::new(&name, payload, &chat.settings.relay, &canonical_room);
-        let original = original.and_then(|json| {
-            self.mid_hashes(&EventPayload::new(&name, event_name_and_payload(json).1, &[], &canonical_room))
+        let original_hashes = original.and_then(|json| {
+            let (_, original_payload) = event_name_and_payload(json);
+            self.mid_hashes(&EventPayload::new(&name, original_payload, &[], &canonical_room))
         });
         match self.check_event(&payload, is_binary).await {
-            Ok(kind) => self.dispatch_by_kind(kind, &payload, original, ack).await,
+            Ok(kind) => self.dispatch_by_kind(kind, &payload, original_hashes, ack).await,
             Err(refused) => self.send_ack(&name, ack, Err(refused)).await,
         }
     }
@@ -109,13 +110,22 @@ impl EventWorker {
             return Err(ChatRefusal::no_handler(name));
         }
         let kind = kind.ok_or_else(|| ChatRefusal::unknown_event(name))?;
-        match kind.spec().ability {
-            Some(ability) if !settings.can.contains(&ability) => Err(ChatRefusal::ability_disabled(ability)),
-            _ if payload.is_too_deep() => Err(payload.bad_request(json::JSON_TOO_DEEP_MESSAGE)),
-            _ if is_binary => Err(payload.bad_request(BINARY_DATA_MESSAGE)),
-            _ if !self.chat.store.cluster_supports(kind.spec().level) => Err(UNSUPPORTED_BY_CLUSTER),
-            _ => self.check_right(kind, payload).await.map(|()| kind),
+        if let Some(ability) = kind.spec().ability
+            && !settings.can.contains(&ability)
+        {
+            return Err(ChatRefusal::ability_disabled(ability));
         }
+        if payload.is_too_deep() {
+            return Err(payload.bad_request(json::JSON_TOO_DEEP_MESSAGE));
+        }
+        if is_binary {
+            return Err(payload.bad_request(BINARY_DATA_MESSAGE));
+        }
+        if !self.chat.store.cluster_supports(kind.spec().level) {
+            return Err(UNSUPPORTED_BY_CLUSTER);
+        }
+        self.check_right(kind, payload).await?;
+        Ok(kind)
     }
 
     /// False if the application has disabled the chat in this namespace.
@@ -129,7 +139,7 @@ impl EventWorker {
     }
 
     /// Proposes a command to the log, if the user's budget allows it. Its ack is written when the command is played.
-    async fn propose(&self, command: Command, subject: AckEchoedFields, event: String, ack: AckHandle) {
+    async fn propose(&self, command: Command, echoed: AckEchoedFields, event: String, ack: AckHandle) {
         let slot = self.seat.begin_command().await;
         let growth = || self.read_state(|state| state.expected_growth(&command));
         let Ok(reservation) = self.budget.reserve(command.size(), growth).await else {
@@ -148,7 +158,7 @@ impl EventWorker {
                 Ok(applied) => {
                     chat.metrics.record_if_new_message(applied, arrived_at);
                     message_trace::trace_message_acked(applied, sid.as_str(), arrived_at);
-                    subject.ack_body(&chat.store, &budget, &ns, &applied.reply)
+                    echoed.ack_body(&chat.store, &budget, &ns, &applied.reply)
                 }
                 Err(_) => Err(STORE_UNAVAILABLE),
             };

@@ -40,7 +40,10 @@ async fn run_bot(chat: Namespace) {
         for question in &messages {
             let mid = format!("answer to {}", question["id"].as_str().unwrap_or_default());
             let is_answered = messages.iter().any(|message| message["mid"] == *mid);
-            let Some(text) = answer_question(question, &chat).filter(|_| !is_answered) else { continue };
+            if is_answered {
+                continue;
+            }
+            let Some(text) = answer_question(question, &chat) else { continue };
             if chat.publish(ROOM, &json!({ "text": text, "mid": mid })).await.is_err() {
                 // The next poll retries this question first, so answers keep the order of their questions.
                 break;
@@ -50,7 +53,8 @@ async fn run_bot(chat: Namespace) {
 }
 
 fn answer_question(question: &Value, chat: &Namespace) -> Option<String> {
-    match question["text"].as_str()?.split_once(' ').unwrap_or((question["text"].as_str()?, "")) {
+    let text = question["text"].as_str()?;
+    match text.split_once(' ').unwrap_or((text, "")) {
         ("!help", _) => Some("Ask !who, or !add with numbers.".to_owned()),
         ("!who", _) => {
             let here = chat.members(ROOM).into_iter().filter(|member| member.online).map(|member| member.user);

@@ -22,10 +22,10 @@ use crate::{
 /// Sockets on all nodes that an event goes to. The functions are those of socketioxide's
 /// [`BroadcastOperators`](operators::BroadcastOperators).
 #[derive(Clone)]
-pub struct BroadcastOperators(
-    pub(super) operators::BroadcastOperators<PeerAdapter>,
-    pub(super) Option<SelectionContext>,
-);
+pub struct BroadcastOperators {
+    pub(super) inner: operators::BroadcastOperators<PeerAdapter>,
+    pub(super) context: Option<SelectionContext>,
+}
 
 /// The node of a selection.
 #[derive(Clone)]
@@ -38,12 +38,11 @@ pub(super) struct SelectionContext {
 /// Options for sending an event to one socket. The functions are those of socketioxide's
 /// [`ConfOperators`](operators::ConfOperators).
 #[derive(Clone)]
-pub struct ConfOperators<'a>(
-    pub(super) operators::ConfOperators<'a, PeerAdapter>,
-    pub(super) Option<&'a SocketRef>,
-    /// Timeout of an ack.
-    pub(super) Duration,
-);
+pub struct ConfOperators<'a> {
+    pub(super) inner: operators::ConfOperators<'a, PeerAdapter>,
+    pub(super) socket: Option<&'a SocketRef>,
+    pub(super) ack_timeout: Duration,
+}
 
 /// Defines the methods that select sockets. Each delegates to socketioxide.
 macro_rules! selector_methods {
@@ -51,37 +50,37 @@ macro_rules! selector_methods {
         /// Selects the sockets in any of these rooms, except the sender.
         pub fn to(self, rooms: impl RoomParam) -> BroadcastOperators {
             let context = self.context();
-            BroadcastOperators(self.0.to(rooms), context)
+            BroadcastOperators { inner: self.inner.to(rooms), context }
         }
 
         /// Selects the sockets in any of these rooms, with the sender.
         pub fn within(self, rooms: impl RoomParam) -> BroadcastOperators {
             let context = self.context();
-            BroadcastOperators(self.0.within(rooms), context)
+            BroadcastOperators { inner: self.inner.within(rooms), context }
         }
 
         /// Leaves out the sockets in any of these rooms.
         pub fn except(self, rooms: impl RoomParam) -> BroadcastOperators {
             let context = self.context();
-            BroadcastOperators(self.0.except(rooms), context)
+            BroadcastOperators { inner: self.inner.except(rooms), context }
         }
 
         /// Leaves out the sockets of other nodes.
         pub fn local(self) -> BroadcastOperators {
             let context = self.context();
-            BroadcastOperators(self.0.local(), context)
+            BroadcastOperators { inner: self.inner.local(), context }
         }
 
         /// Selects all sockets of the namespace, except the sender.
         pub fn broadcast(self) -> BroadcastOperators {
             let context = self.context();
-            BroadcastOperators(self.0.broadcast(), context)
+            BroadcastOperators { inner: self.inner.broadcast(), context }
         }
 
         /// Allows the event to be dropped for a socket that is busy.
         #[must_use]
         pub fn volatile(mut self) -> Self {
-            self.0 = self.0.volatile();
+            self.inner = self.inner.volatile();
             self
         }
     };
@@ -93,16 +92,16 @@ impl BroadcastOperators {
     /// Sets the timeout of acks.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
-        Self(self.0.timeout(timeout), self.1)
+        Self { inner: self.inner.timeout(timeout), context: self.context }
     }
 
     fn context(&self) -> Option<SelectionContext> {
-        self.1.clone()
+        self.context.clone()
     }
 
     /// Name of the namespace.
     pub fn ns_path(&self) -> &str {
-        self.0.ns_path()
+        self.inner.ns_path()
     }
 
     /// Emits an event. A tuple is several arguments, and `[(); 0]` is none.
@@ -115,7 +114,7 @@ impl BroadcastOperators {
         event: impl AsRef<str>,
         data: &T,
     ) -> impl Future<Output = Result<(), BroadcastError>> + Send {
-        self.0.emit(event, data)
+        self.inner.emit(event, data)
     }
 
     /// Emits an event, and returns the acks as they come, each with the socket's id.
@@ -127,12 +126,12 @@ impl BroadcastOperators {
         event: impl AsRef<str>,
         data: &T,
     ) -> impl Future<Output = Result<AckStream<V, PeerAdapter>, EmitWithAckError>> + Send {
-        self.0.emit_with_ack(event, data)
+        self.inner.emit_with_ack(event, data)
     }
 
     /// The sockets that are on this node.
     pub fn sockets(self) -> Vec<SocketRef> {
-        self.0.sockets().into_iter().map(SocketRef::from).collect()
+        self.inner.sockets().into_iter().map(SocketRef::from).collect()
     }
 
     /// The socket that has this `id`, if it is on this node.
@@ -145,7 +144,7 @@ impl BroadcastOperators {
     /// # Errors
     /// If the request cannot be sent to the other nodes.
     pub async fn fetch_sockets(self) -> Result<Vec<RemoteSocket<PeerAdapter>>, PeerSendError> {
-        self.0.fetch_sockets().await
+        self.inner.fetch_sockets().await
     }
 
     /// The sockets on all nodes, each with its user, address, rooms and data.
@@ -154,9 +153,10 @@ impl BroadcastOperators {
     /// If the request cannot be sent to the other nodes.
     pub async fn fetch_sockets_with_data(self) -> Result<Vec<FetchedSocket>, PeerSendError> {
         let ns = self.ns_path().to_owned();
-        let SelectionContext { hub, _lease } =
-            self.1.ok_or_else(|| PeerSendError("select the sockets with moim's SocketRef or SocketIo".to_owned()))?;
-        FetchedSocket::fetch_details(&hub, &ns, self.0.fetch_sockets().await?).await
+        let SelectionContext { hub, _lease } = self
+            .context
+            .ok_or_else(|| PeerSendError("select the sockets with moim's SocketRef or SocketIo".to_owned()))?;
+        FetchedSocket::fetch_details(&hub, &ns, self.inner.fetch_sockets().await?).await
     }
 
     /// The rooms of these sockets.
@@ -164,7 +164,7 @@ impl BroadcastOperators {
     /// # Errors
     /// If the request cannot be sent to the other nodes.
     pub async fn rooms(self) -> Result<Vec<Room>, PeerSendError> {
-        self.0.rooms().await
+        self.inner.rooms().await
     }
 
     /// Puts the sockets into these rooms.
@@ -172,7 +172,7 @@ impl BroadcastOperators {
     /// # Errors
     /// If the other nodes cannot be notified.
     pub fn join(self, rooms: impl RoomParam) -> impl Future<Output = Result<(), PeerSendError>> + Send {
-        self.0.join(rooms)
+        self.inner.join(rooms)
     }
 
     /// Takes the sockets out of these rooms.
@@ -180,7 +180,7 @@ impl BroadcastOperators {
     /// # Errors
     /// If the other nodes cannot be notified.
     pub fn leave(self, rooms: impl RoomParam) -> impl Future<Output = Result<(), PeerSendError>> + Send {
-        self.0.leave(rooms)
+        self.inner.leave(rooms)
     }
 
     /// Disconnects the sockets from the namespace. Stock clients do not come back by themselves.
@@ -188,7 +188,7 @@ impl BroadcastOperators {
     /// # Errors
     /// If the other nodes or a socket of this node cannot be notified.
     pub async fn disconnect(self) -> Result<(), BroadcastError> {
-        self.0.disconnect().await
+        self.inner.disconnect().await
     }
 }
 
@@ -198,11 +198,11 @@ impl ConfOperators<'_> {
     /// Sets the timeout of the ack.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
-        Self(self.0.timeout(timeout), self.1, timeout)
+        Self { inner: self.inner.timeout(timeout), socket: self.socket, ack_timeout: timeout }
     }
 
     fn context(&self) -> Option<SelectionContext> {
-        self.1?.selection_context()
+        self.socket?.selection_context()
     }
 
     /// Emits an event to the socket. A tuple is several arguments, and `[(); 0]` is none.
@@ -210,7 +210,7 @@ impl ConfOperators<'_> {
     /// # Errors
     /// If the data cannot be encoded, the client's queue is full, or the client has gone.
     pub fn emit<T: ?Sized + Serialize>(self, event: impl AsRef<str>, data: &T) -> Result<(), SendError> {
-        self.0.emit(event, data)
+        self.inner.emit(event, data)
     }
 
     /// Emits an event to the socket, and returns its ack.
@@ -222,27 +222,28 @@ impl ConfOperators<'_> {
         event: impl AsRef<str>,
         data: &T,
     ) -> Result<AckStream<V>, SendError> {
-        if let Some(transport) =
-            self.1.filter(|socket| socket.connected()).and_then(|socket| service::transport_of_socket(socket))
+        if let Some(socket) = self.socket
+            && socket.connected()
+            && let Some(transport) = service::transport_of_socket(socket)
         {
-            transport.app_work().expect_ack(self.2);
+            transport.app_work().expect_ack(self.ack_timeout);
         }
-        self.0.emit_with_ack(event, data)
+        self.inner.emit_with_ack(event, data)
     }
 
     /// Puts the socket into these rooms.
     pub fn join(self, rooms: impl RoomParam) {
-        match self.1 {
+        match self.socket {
             Some(socket) => socket.join(rooms),
-            None => self.0.join(rooms),
+            None => self.inner.join(rooms),
         }
     }
 
     /// Takes the socket out of these rooms.
     pub async fn leave(self, rooms: impl RoomParam) {
-        match self.1 {
+        match self.socket {
             Some(socket) => socket.leave(rooms),
-            None => self.0.leave(rooms).await,
+            None => self.inner.leave(rooms).await,
         }
     }
 }
@@ -255,25 +256,25 @@ impl fmt::Debug for BroadcastOperators {
 
 impl fmt::Debug for ConfOperators<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.inner.fmt(f)
     }
 }
 
 impl From<operators::BroadcastOperators<PeerAdapter>> for BroadcastOperators {
     fn from(operators: operators::BroadcastOperators<PeerAdapter>) -> Self {
-        Self(operators, None)
+        Self { inner: operators, context: None }
     }
 }
 
 /// Conversion for functions that take socketioxide's own type.
 impl From<BroadcastOperators> for operators::BroadcastOperators<PeerAdapter> {
     fn from(operators: BroadcastOperators) -> Self {
-        operators.0
+        operators.inner
     }
 }
 
 impl<'a> From<operators::ConfOperators<'a, PeerAdapter>> for ConfOperators<'a> {
     fn from(operators: operators::ConfOperators<'a, PeerAdapter>) -> Self {
-        Self(operators, None, DEFAULT_CLIENT_ACK_TIMEOUT)
+        Self { inner: operators, socket: None, ack_timeout: DEFAULT_CLIENT_ACK_TIMEOUT }
     }
 }

@@ -160,8 +160,8 @@ impl Cluster {
 
     /// The node, once it has started in its cluster.
     pub(crate) async fn wait_for_chat(&self) -> Result<Chat, CallError> {
-        let late = |_| CallError::transient("this node is not running, or has not joined its cluster yet");
-        timeout(NODE_START_TIMEOUT, self.wait_for_node()).await.map_err(late)?
+        let not_running = |_| CallError::transient("this node is not running, or has not joined its cluster yet");
+        timeout(NODE_START_TIMEOUT, self.wait_for_node()).await.map_err(not_running)?
     }
 
     /// Waits until the node takes part in its cluster, or has failed.

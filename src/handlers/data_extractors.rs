@@ -41,7 +41,7 @@ macro_rules! extractor {
             type Error = $error;
 
             fn from_connect_parts(socket: &Arc<Socket<A>>, auth: &Option<Value>) -> Result<Self, $error> {
-                extract::$name::from_connect_parts(socket, auth).map(|read| Self(read.0))
+                extract::$name::from_connect_parts(socket, auth).map(|extracted| Self(extracted.0))
             }
         }
 

@@ -236,19 +236,19 @@ impl Namespace {
 
     /// Reads users in batches, until `next` returns fewer than [`STATE_READ_BATCH_ROWS`].
     fn collect_members(&self, next: impl Fn(&State, &command::Namespace, Option<&User>) -> Vec<User>) -> Vec<Member> {
-        let mut all = Vec::new();
+        let mut members = Vec::new();
         let mut last = None;
         loop {
-            let found = self.read_state(|state, ns| {
+            let batch = self.read_state(|state, ns| {
                 let users = next(state, ns, last.as_ref());
                 users.into_iter().map(|user| (state.is_online(ns, &user), user)).collect::<Vec<_>>()
             });
-            let found = found.unwrap_or_default();
-            let is_over = found.len() < STATE_READ_BATCH_ROWS;
-            last = found.last().map(|(_, user)| user.clone());
-            all.extend(found.into_iter().map(|(online, user)| Member { user: user.as_str().to_owned(), online }));
-            if is_over {
-                return all;
+            let batch = batch.unwrap_or_default();
+            let is_last_batch = batch.len() < STATE_READ_BATCH_ROWS;
+            last = batch.last().map(|(_, user)| user.clone());
+            members.extend(batch.into_iter().map(|(online, user)| Member { user: user.as_str().to_owned(), online }));
+            if is_last_batch {
+                return members;
             }
         }
     }
@@ -285,8 +285,8 @@ impl Namespace {
 
     /// Waits for the node that runs a call, and checks that it serves this namespace. Returns both.
     async fn wait_for_serving_node(&self) -> Result<(Chat, command::Namespace), CallError> {
-        let wrong = || CallError::refused("bad_request", invalid_name_message("a namespace", &self.name));
-        let ns = command::Namespace::new(&self.name).ok_or_else(wrong)?;
+        let bad_request = || CallError::refused("bad_request", invalid_name_message("a namespace", &self.name));
+        let ns = command::Namespace::new(&self.name).ok_or_else(bad_request)?;
         let chat = self.cluster.wait_for_chat().await?;
         if chat.hub.serves(ns.as_str()) {
             return Ok((chat, ns));
@@ -306,14 +306,16 @@ fn parse_room(room: &str) -> Result<Room, CallError> {
 
 /// Encodes the arguments of an event as JSON. socketioxide's encoder turns a tuple into several arguments.
 fn encode_event_arguments(event: &str, data: &(impl Serialize + ?Sized)) -> Result<Vec<Box<RawValue>>, CallError> {
-    let wrong = |why: &dyn std::fmt::Display| CallError::refused("bad_request", why);
-    match CommonParser.encode_value(data, Some(event)).map_err(|why| wrong(&why))? {
+    let bad_request = |why: &dyn std::fmt::Display| CallError::refused("bad_request", why);
+    match CommonParser.encode_value(data, Some(event)).map_err(|why| bad_request(&why))? {
         Value::Str(json, None) => {
-            let mut args: Vec<Box<RawValue>> = serde_json::from_str(&json).map_err(|why| wrong(&why))?;
+            let mut args: Vec<Box<RawValue>> = serde_json::from_str(&json).map_err(|why| bad_request(&why))?;
             args.remove(0);
             Ok(args)
         }
-        _ => Err(wrong(&"binary data cannot be sent to a user or a room of the chat; emit it with a socket or io")),
+        _ => {
+            Err(bad_request(&"binary data cannot be sent to a user or a room of the chat; emit it with a socket or io"))
+        }
     }
 }
 

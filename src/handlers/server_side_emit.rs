@@ -62,23 +62,27 @@ impl<A: DeserializeOwned> Answers<A> {
         let request = PeerRequest::ServerSide { event: event.to_owned(), data };
         let responses = chat.hub.ask_within(TargetNodes::Everywhere, request, SERVER_SIDE_EMIT_TIMEOUT).await;
         let mut responses: BTreeMap<NodeId, PeerResponse> = responses.into_iter().collect();
-        let mut all = Self { answers: Vec::new(), missing: Vec::new() };
+        let mut answers = Vec::new();
+        let mut missing = Vec::new();
         for node in nodes {
             let name = node.info.name;
             match responses.remove(&node.id) {
                 Some(PeerResponse::Unknown) => {}
-                Some(PeerResponse::ServerSide(Some(json))) => match serde_json::from_str(&json) {
-                    Ok(response) => all.answers.push((name, response)),
+                Some(PeerResponse::ServerSide(Some(json))) => match serde_json::from_str::<A>(&json) {
+                    Ok(response) => answers.push((name, response)),
                     Err(why) => {
-                        tracing::warn!(event, node = name, %why, "another node's response does not have the type that the caller expects");
-                        all.missing.push(name);
+                        tracing::warn!(
+                            event, node = name, %why,
+                            "another node's response does not have the type that the caller expects"
+                        );
+                        missing.push(name);
                     }
                 },
-                _ => all.missing.push(name),
+                _ => missing.push(name),
             }
         }
-        all.answers.sort_by(|(one, _), (other, _)| one.cmp(other));
-        all.missing.sort_unstable();
-        Ok(all)
+        answers.sort_by(|(a, _), (b, _)| a.cmp(b));
+        missing.sort_unstable();
+        Ok(Self { answers, missing })
     }
 }

@@ -86,7 +86,8 @@ impl SocketRef {
     }
 
     fn has_right_in_room(&self, room: &str, action: Action) -> bool {
-        let (Some(handlers), Some(name)) = (&self.handlers, command::Room::new(room)) else { return false };
+        let Some(handlers) = &self.handlers else { return false };
+        let Some(name) = command::Room::new(room) else { return false };
         let name = handlers.chat.canonical_room(&handlers.seat.ns, name);
         let facts = handlers.chat.access_facts(&handlers.seat, &name);
         facts.is_some_and(|facts| facts.allows(Action::Enter) && facts.has_right(action))
@@ -131,11 +132,13 @@ impl SocketRef {
 
     fn join_or_leave_rooms(&self, rooms: Vec<Room>, joins: bool) {
         let saved = SocketStateSaver::of(self);
-        match joins {
-            // socketioxide would keep the rooms of a socket that has ended for ever.
-            _ if saved.is_some() && !self.connected() => {}
-            true => self.socket.join(rooms.clone()),
-            false => self.socket.leave(rooms.clone()),
+        // Skip a closed socket, because socketioxide would keep its rooms forever.
+        if saved.is_none() || self.connected() {
+            if joins {
+                self.socket.join(rooms.clone());
+            } else {
+                self.socket.leave(rooms.clone());
+            }
         }
         if let Some(saved) = saved {
             saved.save_room_change(&rooms, joins);
@@ -156,8 +159,8 @@ impl SocketRef {
 
     /// The rooms that this socket is in. A disconnect handler gets those that it was in.
     pub fn rooms(&self) -> Vec<Room> {
-        let left = self.handlers.as_ref().and_then(|handlers| handlers.final_rooms(self));
-        left.unwrap_or_else(|| self.socket.rooms())
+        let final_rooms = self.handlers.as_ref().and_then(|handlers| handlers.final_rooms(self));
+        final_rooms.unwrap_or_else(|| self.socket.rooms())
     }
 
     /// Selects the other sockets in any of these rooms, on all nodes.
@@ -167,7 +170,7 @@ impl SocketRef {
 
     /// Selects the sockets in any of these rooms, with this one, on all nodes.
     pub fn within(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        BroadcastOperators(self.socket.within(rooms), self.selection_context())
+        BroadcastOperators { inner: self.socket.within(rooms), context: self.selection_context() }
     }
 
     /// Selects the other sockets of the namespace that are in none of these rooms, on all nodes.
@@ -177,7 +180,7 @@ impl SocketRef {
 
     /// Selects sockets of this node alone.
     pub fn local(&self) -> BroadcastOperators {
-        BroadcastOperators(self.socket.local(), self.selection_context())
+        BroadcastOperators { inner: self.socket.local(), context: self.selection_context() }
     }
 
     /// Selects the other sockets of the namespace, on all nodes.
@@ -187,7 +190,8 @@ impl SocketRef {
 
     /// Leaves this socket's client out of a selection. It may have a new socket already if this one has ended.
     fn except_self(&self, selected: operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
-        BroadcastOperators(if self.connected() { selected } else { selected.except(self.id) }, self.selection_context())
+        let inner = if self.connected() { selected } else { selected.except(self.id) };
+        BroadcastOperators { inner, context: self.selection_context() }
     }
 
     pub(super) fn selection_context(&self) -> Option<SelectionContext> {
@@ -196,12 +200,12 @@ impl SocketRef {
 
     /// Sets the ack timeout of the next `emit_with_ack`.
     pub fn timeout(&self, timeout: Duration) -> ConfOperators<'_> {
-        ConfOperators(self.socket.timeout(timeout), Some(self), timeout)
+        ConfOperators { inner: self.socket.timeout(timeout), socket: Some(self), ack_timeout: timeout }
     }
 
     /// Allows the next event to be dropped if the client is busy.
     pub fn volatile(&self) -> ConfOperators<'_> {
-        ConfOperators(self.socket.volatile(), Some(self), DEFAULT_CLIENT_ACK_TIMEOUT)
+        ConfOperators { inner: self.socket.volatile(), socket: Some(self), ack_timeout: DEFAULT_CLIENT_ACK_TIMEOUT }
     }
 
     /// Disconnects the client from this namespace. A stock client does not come back by itself.

@@ -41,7 +41,7 @@ impl SocketIo {
         let lease = self.lease(selected.ns_path());
         let context =
             self.cluster.chat_if_started().map(|chat| SelectionContext { hub: chat.hub.clone(), _lease: lease });
-        BroadcastOperators(selected, context)
+        BroadcastOperators { inner: selected, context }
     }
 
     fn lease(&self, ns: &str) -> Option<NamespaceLease> {
@@ -51,7 +51,7 @@ impl SocketIo {
     /// Selects all sockets of a namespace. `None` if this node does not serve it.
     pub fn of(&self, ns: impl AsRef<str>) -> Option<BroadcastOperators> {
         let _lease = self.lease(ns.as_ref());
-        self.io.of(ns).map(|all| self.wrap_broadcast_operators(all))
+        self.io.of(ns).map(|selected| self.wrap_broadcast_operators(selected))
     }
 
     /// Disconnects this node's sockets of a namespace, and deletes it. One of a pattern returns with its next client.
@@ -63,7 +63,7 @@ impl SocketIo {
 
     /// All namespaces of this node.
     pub fn nsps(&self) -> Vec<BroadcastOperators> {
-        self.io.nsps().into_iter().map(|all| self.wrap_broadcast_operators(all)).collect()
+        self.io.nsps().into_iter().map(|selected| self.wrap_broadcast_operators(selected)).collect()
     }
 
     /// Selects the sockets of `/` in any of these rooms.

@@ -22,9 +22,12 @@ pub struct State<T>(pub T);
 /// The first of these types that is a [`State`] without a value, or socketioxide's own `State`, which has none here. The types
 /// are known by their names alone, because extractors are of any type.
 pub fn find_unset_state_extractor<'a>(states: &AppStateMap, types: &[&'a str]) -> Option<&'a str> {
-    let any = type_name::<State<()>>().trim_end_matches("()>");
-    let is_foreign = |name: &str| name.starts_with("socketioxide::extract::state::State<");
-    types.iter().copied().find(|name| is_foreign(name) || name.starts_with(any) && !states.has(name))
+    let state_prefix = type_name::<State<()>>().trim_end_matches("()>");
+    let is_socketioxide_state = |name: &str| name.starts_with("socketioxide::extract::state::State<");
+    types
+        .iter()
+        .copied()
+        .find(|name| is_socketioxide_state(name) || (name.starts_with(state_prefix) && !states.has(name)))
 }
 
 /// Error of a [`State`] extractor whose type has no value.
@@ -70,11 +73,11 @@ mod tests {
     fn state_without_a_value_is_reported_as_missing() {
         let mut states = AppStateMap::default();
         states.set::<State<u64>, u64>(7);
-        let known = type_name::<State<u64>>();
-        assert_eq!(find_unset_state_extractor(&states, &["u8", known]), None);
+        let provided = type_name::<State<u64>>();
+        assert_eq!(find_unset_state_extractor(&states, &["u8", provided]), None);
         // socketioxide's own extractor compiles here, but never finds a value.
         for missing in [type_name::<State<u8>>(), "socketioxide::extract::state::State<u64>"] {
-            assert_eq!(super::find_unset_state_extractor(&states, &[known, missing]), Some(missing));
+            assert_eq!(find_unset_state_extractor(&states, &[provided, missing]), Some(missing));
         }
     }
 }

@@ -48,9 +48,11 @@ client_events! {
         r#"{ room: "lobby", id: "000000000mk", emoji: "👍" }"#),
     Read => optional_event_spec("read", Some(Action::Read), Ability::Read, level::READ_MARKS,
         r#"{ room: "lobby", id: "000000000mk" }"#),
-    Block => optional_event_spec("block", Some(Action::Contact), Ability::Direct, level::DIRECT_MESSAGES, r#"{ user: "mallory" }"#),
+    Block => optional_event_spec("block", Some(Action::Contact), Ability::Direct, level::DIRECT_MESSAGES,
+        r#"{ user: "mallory" }"#),
     Blocks => optional_event_spec("blocks", None, Ability::Direct, level::DIRECT_MESSAGES, ""),
-    Receipts => optional_event_spec("receipts", Some(Action::Read), Ability::Receipts, level::RECEIPTS, r#"{ room: "lobby" }"#),
+    Receipts => optional_event_spec("receipts", Some(Action::Read), Ability::Receipts, level::RECEIPTS,
+        r#"{ room: "lobby" }"#),
     Reactions => optional_event_spec("reactions", Some(Action::Read), Ability::Receipts, level::RECEIPTS,
         r#"{ room: "lobby", id: "000000000mk" }"#),
 
@@ -111,7 +113,8 @@ impl EventKind {
     /// The kind of a client's event. `is_direct` says that its payload has `to` and no `room`, and `relay` is that setting.
     pub fn classify(name: &str, is_direct: bool, relay: &[String]) -> Option<Self> {
         let kind = Self::lookup(name, is_direct).or_else(|| Self::named(name));
-        let is_relayed = kind.is_none_or(|kind| kind.spec().yields_to_relay) && relay.iter().any(|it| it == name);
+        let is_relayed =
+            kind.is_none_or(|kind| kind.spec().yields_to_relay) && relay.iter().any(|relayed| relayed == name);
         if is_relayed { Some(Self::Relayed) } else { kind }
     }
 
@@ -183,8 +186,7 @@ impl FromStr for Ability {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|ability| ability.as_str().eq_ignore_ascii_case(text));
-        found.ok_or_else(|| {
+        Self::ALL.into_iter().find(|ability| ability.as_str().eq_ignore_ascii_case(text)).ok_or_else(|| {
             let all = Self::ALL.map(Self::as_str).join(", ");
             format!("\"{text}\" is not a client ability; choose from {all}, or use just all or none")
         })
@@ -209,9 +211,9 @@ mod tests {
         let relay = ["cursor", "edit", "block", "moim:token"].map(str::to_owned);
         let kinds = relay.each_ref().map(|name| EventKind::classify(name, false, &relay).unwrap());
         assert_eq!(kinds, [EventKind::Relayed, EventKind::Relayed, EventKind::Relayed, EventKind::Token]);
-        let left: Vec<_> =
+        let unusable: Vec<_> =
             Ability::ALL.into_iter().filter(|ability| !ability.has_usable_event(&relay, |_| true)).collect();
-        assert_eq!(left, [Ability::Edit]);
+        assert_eq!(unusable, [Ability::Edit]);
     }
 
     #[test]

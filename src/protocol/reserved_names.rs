@@ -25,5 +25,5 @@ pub(crate) fn is_reserved_for_workers(name: &str) -> bool {
 /// that gives the name a meaning.
 pub fn is_reserved_event_name(name: &str) -> bool {
     let is_request = EventKind::named(name).is_some_and(|kind| !kind.spec().yields_to_relay);
-    is_server_only_event(name) || is_request && !name.starts_with("moim:")
+    is_server_only_event(name) || (is_request && !name.starts_with("moim:"))
 }

@@ -73,7 +73,7 @@ impl Node {
             let played = player::play(plays, self.chat.seats.clone(), &self.observers, last).await;
             self.upgrade.set_player_stopped_at(played);
         };
-        let volatile = async {
+        let notices = async {
             while let Some(bytes) = bus.recv().await {
                 self.handle_peer_notice(&bytes);
             }
@@ -96,7 +96,7 @@ impl Node {
             keys.map(drop).boxed(),
             timeline.boxed(),
         ]);
-        tokio::join!(play, volatile, periodic.collect::<()>());
+        tokio::join!(play, notices, periodic.collect::<()>());
         Error::fatal("the store has closed its feed")
     }
 
@@ -151,10 +151,12 @@ impl Node {
                 seat.evict();
             }
             self.chat.end_orphaned_sessions();
-            let before = std::mem::replace(&mut level, self.store.proposal_level());
-            self.chat.save_sockets(level > before);
+            let previous_level = std::mem::replace(&mut level, self.store.proposal_level());
+            self.chat.save_sockets(level > previous_level);
             let release = self.health.release_reason();
-            if let Some(why) = release.filter(|_| !has_released) {
+            if let Some(why) = release
+                && !has_released
+            {
                 tracing::warn!("{why}. All its clients are disconnected, and recover on other nodes");
                 self.disconnect_clients();
             }
@@ -175,10 +177,11 @@ impl Node {
 
     /// Releases this node's drain token, once the node is ready again after a restart.
     fn release_drain_token(&self) {
-        let me = self.store.node();
-        let held = self.store.read(|state| state.drain_token()).filter(|held| held.node == me);
-        let Some(held) = held.filter(|held| held.incarnation < self.store.incarnation()) else { return };
-        // The next node must not be replaced while tunnels to it are parked, or while clients move.
+        let Some(held) = self.store.read(|state| state.drain_token()) else { return };
+        if held.node != self.store.node() || held.incarnation >= self.store.incarnation() {
+            return;
+        }
+        // The next node must not be replaced while tunnels to it are parked or clients are moving.
         let is_upgrading = self.upgrade.is_resuming_clients() || self.upgrade.has_leaving_clients();
         if self.health.not_ready_reasons().is_empty() && !is_upgrading {
             // Fencing: the command names the token that was read, because an operator may have requested another drain

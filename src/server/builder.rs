@@ -149,9 +149,11 @@ impl Builder {
         if let Some(client) = &client {
             config.client = client.local_addr()?;
         }
-        // A node on port 0 is not upgraded in place: the successor would get another port, which nobody knows.
-        let program = upgrade.program.clone().filter(|_| config.admin.port() != 0 && config.peer.port() != 0);
-        (config.admin, config.peer) = (admin.local_addr()?, peer.local_addr()?);
+        // A node on port 0 cannot be upgraded in place, because the new process would get a different, unknown port.
+        let has_fixed_ports = config.admin.port() != 0 && config.peer.port() != 0;
+        let program = if has_fixed_ports { upgrade.program.clone() } else { None };
+        config.admin = admin.local_addr()?;
+        config.peer = peer.local_addr()?;
         if let Some(inheritance) = &upgrade.inheritance {
             inheritance.close_listener();
         }

@@ -103,8 +103,10 @@ pub async fn run_with_explicit_defaults(
     in_place: Option<InPlaceUpgradeContext>,
 ) -> Result<Ended> {
     let loaded = LoadedSettings::new(&config, &handlers).map_err(Error::refused)?;
-    let (program, inheritance) = in_place.map(|InPlaceUpgradeContext { program, legacy }| (program, legacy)).unzip();
-    let from_predecessor = inheritance.flatten();
+    let (program, from_predecessor) = match in_place {
+        Some(InPlaceUpgradeContext { program, legacy }) => (Some(program), legacy),
+        None => (None, None),
+    };
     let ports = NodeListeners::open(
         &config,
         from_predecessor.as_ref().and_then(|inheritance| inheritance.client_listener_at(config.client)),
@@ -157,7 +159,9 @@ impl RunningNode {
         let panic_cause =
             |panic| node.store.wait_for_fatal_error().now_or_never().unwrap_or_else(|| Error::fatal(panic));
         let outcome = tokio::select! {
-            paused = upgrade::await_upgrade_and_pause(&node, upgrade_requests, listener) => Ok(Ended::Upgrade(paused.detach_clients(&service).await)),
+            paused = upgrade::await_upgrade_and_pause(&node, upgrade_requests, listener) => {
+                Ok(Ended::Upgrade(paused.detach_clients(&service).await))
+            }
             error = node.store.wait_for_fatal_error() => store_error_to_exit(error),
             why = node.upgrade.wait_for_rollback_reason() => Err(Error::fatal(why)),
             error = &mut serving => Err(error.unwrap_or_else(panic_cause)),
@@ -178,13 +182,13 @@ impl RunningNode {
         };
         drop(service);
         node.health.set_stopping();
-        // systemd kills a process that reports `Stopping`, even if another program continues in it.
-        let is_last = match &outcome {
+        // systemd kills a process that reports `Stopping`, even if it then execs another binary.
+        let is_final_exit = match &outcome {
             Ok(Ended::Upgrade(_)) => false,
             Ok(Ended::Exit(ExitReason::Shutdown)) => true,
             _ => !inheritance.is_some_and(|inheritance| inheritance.can_roll_back()),
         };
-        if is_last {
+        if is_final_exit {
             notify_systemd(NotifyState::Stopping);
         }
         node.sessions.told_to_stop.cancel();
@@ -219,9 +223,9 @@ async fn drain_with_deadline(node: &Node) -> JobGuard {
         if node.drain.is_app_work_running() {
             tracing::warn!(
                 "this app's handlers or requests are still running at drain.deadline. The node stops without them"
-            )
+            );
         } else {
-            tracing::warn!("moving the clients took longer than drain.deadline. The remaining ones are disconnected")
+            tracing::warn!("moving the clients took longer than drain.deadline. The remaining ones are disconnected");
         }
     }
     let left = node.config.drain.deadline.saturating_sub(began.elapsed());

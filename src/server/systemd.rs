@@ -36,10 +36,10 @@ pub async fn extend_systemd_timeout_while<T: Send + 'static>(
 
 /// Sends heartbeats to systemd's watchdog, if the unit has `WatchdogSec`. Never returns.
 pub async fn feed_systemd_watchdog() {
-    let Some(within) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
-    let mut due = interval(within / 3);
+    let Some(watchdog_timeout) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
+    let mut ticker = interval(watchdog_timeout / 3);
     loop {
-        due.tick().await;
+        ticker.tick().await;
         notify_systemd(NotifyState::Watchdog);
     }
 }

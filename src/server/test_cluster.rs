@@ -61,9 +61,12 @@ impl TestCluster {
         mut register: impl FnMut(Builder) -> Builder,
     ) -> Result<Self, Error> {
         log::init_default_subscriber(&config.log, TestWriter::new()).map_err(Error::Settings)?;
-        let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        (config.client, config.admin, config.peer) = (any, any, any);
-        (config.drain.delay, config.drain.window) = (Duration::ZERO, Duration::ZERO);
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        config.client = any_port;
+        config.admin = any_port;
+        config.peer = any_port;
+        config.drain.delay = Duration::ZERO;
+        config.drain.window = Duration::ZERO;
         config.auth.get_or_insert(Auth::Open);
         let built = (1..=count).map(|nth| {
             let directory = tempfile::tempdir()?;
@@ -77,13 +80,13 @@ impl TestCluster {
         let started =
             timeout(TEST_CLUSTER_START_TIMEOUT, try_join_all(nodes.iter().map(|node| node.cluster.try_started())))
                 .await;
-        let late = |_| {
+        let timed_out = |_| {
             Error::Unavailable(format!(
                 "the nodes have not formed a cluster within {} s; see their log",
                 TEST_CLUSTER_START_TIMEOUT.as_secs()
             ))
         };
-        started.map_err(late)?.map_err(|why| Error::Failed(why.message))?;
+        started.map_err(timed_out)?.map_err(|why| Error::Failed(why.message))?;
         Ok(Self { nodes })
     }
 
@@ -120,7 +123,8 @@ impl TestCluster {
 
 impl TestNode {
     fn run(mut server: Server, directory: TempDir, peers: &[String]) -> Self {
-        (server.config.join, server.config.expect) = (peers.to_vec(), Some(peers.len()));
+        server.config.join = peers.to_vec();
+        server.config.expect = Some(peers.len());
         let addresses = server.addresses();
         let cluster = server.cluster();
         let stop = CancellationToken::new();

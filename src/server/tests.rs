@@ -1,4 +1,6 @@
-// Its WebSocket client comes with this feature.
+//! Tests that need access to a node's internals.
+
+// These tests use the WebSocket client that this feature enables.
 #[cfg(feature = "cli")]
 mod user_budget;
 
@@ -19,18 +21,18 @@ use crate::{
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_never_takes_its_seat_is_cut() {
     let directory = tempfile::tempdir().expect("a directory");
-    let any = ([127, 0, 0, 1], 0).into();
+    let any_port = ([127, 0, 0, 1], 0).into();
     let data = directory.path().join("data");
-    let config = Config { name: "node1".to_owned(), data, peer: any, expect: Some(1), ..Config::default() };
+    let config = Config { name: "node1".to_owned(), data, peer: any_port, expect: Some(1), ..Config::default() };
     let port = ports::bind_configured_port("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
-    let config_of_store = wiring::store_config(
+    let store_config = wiring::store_config(
         &config,
         &Default::default(),
         config.peer_address(),
         Secret::default(),
         Default::default(),
     );
-    let (store, feeds) = Store::open(config_of_store, port).await.expect("an empty directory");
+    let (store, feeds) = Store::open(store_config, port).await.expect("an empty directory");
     let config = config.into();
     let handlers = Handlers::default();
     let node = Node::new(wiring::NodeParts {
@@ -51,7 +53,7 @@ async fn client_that_never_takes_its_seat_is_cut() {
         let user = User::new("late").expect("a name");
         let open = Command::Open { sid: sid.clone(), ns, user, guest: false, pid: [7; 32] };
         let Reply::Seated { generation, .. } = node.store.propose_and_wait(open).await.expect("a quorum").reply else {
-            panic!()
+            panic!("the session was not opened")
         };
         let seat = node.chat.seats.get(&SessionEpoch { sid, generation }).expect("the player made it");
         let transport = node.sessions.transports.open_for_test();
@@ -60,8 +62,10 @@ async fn client_that_never_takes_its_seat_is_cut() {
     };
     tokio::select! {
         () = scenario => {}
-        _ = player::play(feeds.plays, node.chat.seats.clone(), &node.observers, std::future::pending()) => panic!("the store has closed"),
+        _ = player::play(feeds.plays, node.chat.seats.clone(), &node.observers, std::future::pending()) => {
+            panic!("the store has closed")
+        }
         () = node.run_maintenance() => {}
     }
-    node.store.close().await.expect("nothing is wrong");
+    node.store.close().await.expect("the store closes cleanly");
 }

@@ -38,13 +38,13 @@ impl BackpressureBudget {
         if half_full.is_empty() {
             return;
         }
-        let all = async {
+        let all_caught_up = async {
             for seat in half_full {
                 seat.wait_for_capacity().await;
             }
         };
-        // Clients that remain after the timeout count as not reading.
-        _ = timeout(self.next_timeout(Instant::now()), all).await;
+        // Clients that have not caught up by the timeout are treated as not reading.
+        _ = timeout(self.next_timeout(Instant::now()), all_caught_up).await;
         self.charge_wait(Instant::now());
     }
 

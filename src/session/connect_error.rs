@@ -22,7 +22,7 @@ impl fmt::Display for ConnectRefusal {
         f.write_str(match self {
             Self::Unauthorized(_) => "unauthorized",
             Self::Banned(_) => "banned",
-            Self::NotAdmitted(word, _) => word,
+            Self::NotAdmitted(message, _) => message,
             Self::InvalidNamespace => "Invalid namespace",
             Self::Cut => "unavailable",
         })

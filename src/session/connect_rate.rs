@@ -31,11 +31,11 @@ pub struct ConnectLimiter {
 }
 
 impl ConnectLimiter {
-    /// Counts a client, and returns its delay. `None` if that is longer than `CONNECT_DELAY_MAX`.
-    fn next_delay(&self, returns: bool, per_second: usize, now: Instant) -> Option<Duration> {
+    /// Counts a client and returns its delay, or `None` if that exceeds `CONNECT_DELAY_MAX`.
+    fn next_delay(&self, is_returning: bool, per_second: usize, now: Instant) -> Option<Duration> {
         let rate = RateLimit { per_second: per_second as u64, burst: per_second as u64 };
         let behind_all = self.all.spend_and_get_delay(1, rate, CONNECT_DELAY_MAX, now);
-        if returns { self.returning.spend_and_get_delay(1, rate, CONNECT_DELAY_MAX, now) } else { behind_all }
+        if is_returning { self.returning.spend_and_get_delay(1, rate, CONNECT_DELAY_MAX, now) } else { behind_all }
     }
 }
 
@@ -77,9 +77,9 @@ impl Sessions {
     }
 
     async fn wait_for_limiter(&self, limiter: &ConnectLimiter, pid: Option<PidHash>) -> Result<(), ConnectRefusal> {
-        let returns = pid.is_some_and(|pid| self.store.read(|state| state.session_of_pid(&pid).is_some()));
+        let is_returning = pid.is_some_and(|pid| self.store.read(|state| state.session_of_pid(&pid).is_some()));
         let per_second = self.limits.handshakes;
-        let wait = limiter.next_delay(returns, per_second, Instant::now());
+        let wait = limiter.next_delay(is_returning, per_second, Instant::now());
         if wait == Some(Duration::ZERO) {
             return Ok(());
         }
@@ -105,12 +105,16 @@ mod tests {
     fn returning_clients_have_priority() {
         let limiter = ConnectLimiter::default();
         let now = Instant::now();
-        let next = |returns| limiter.next_delay(returns, 100, now).map(|wait| wait.as_millis());
-        assert!((0..100).all(|_| next(false) == Some(0)), "a second's worth at once");
-        assert_eq!([next(false), next(true), next(false)], [Some(10), Some(0), Some(30)]);
-        assert!((0..99).all(|_| next(true) == Some(0)));
-        assert_eq!([next(true), next(false)], [Some(10), Some(1040)]);
-        (0..1000).for_each(|_| _ = next(false));
-        assert_eq!([next(false), next(true)], [None, Some(20)]);
+        let delay_ms = |is_returning| limiter.next_delay(is_returning, 100, now).map(|wait| wait.as_millis());
+        let new = || delay_ms(false);
+        let returning = || delay_ms(true);
+        assert!((0..100).all(|_| new() == Some(0)), "a second's worth at once");
+        assert_eq!([new(), returning(), new()], [Some(10), Some(0), Some(30)]);
+        assert!((0..99).all(|_| returning() == Some(0)));
+        assert_eq!([returning(), new()], [Some(10), Some(1040)]);
+        for _ in 0..1000 {
+            new();
+        }
+        assert_eq!([new(), returning()], [None, Some(20)]);
     }
 }

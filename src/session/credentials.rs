@@ -29,7 +29,7 @@ fn subject_of(token: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn of(auth: &str, cookie: &'static str) -> Fingerprint {
+    fn fingerprint_of(auth: &str, cookie: &'static str) -> Fingerprint {
         let headers = HeaderMap::from_iter([(http::header::COOKIE, cookie.parse().unwrap())]);
         fingerprint(Some(&RawValue::from_string(auth.to_owned()).unwrap()), &headers)
     }
@@ -39,9 +39,9 @@ mod tests {
         let token = |user: &str, exp: u32| {
             format!(r#"{{"token":"e30.{}.c2ln"}}"#, BASE64.encode(format!(r#"{{"sub":"{user}","exp":{exp}}}"#)))
         };
-        assert_eq!(of(&token("ada", 1), ""), of(&token("ada", 2), ""));
-        assert_ne!(of(&token("ada", 1), ""), of(&token("bob", 1), ""));
-        assert_ne!(of("{}", "login=1"), of("{}", "login=2"));
-        assert_ne!(of(r#"{"token":"a"}"#, ""), of(r#"{"token":"b"}"#, ""));
+        assert_eq!(fingerprint_of(&token("ada", 1), ""), fingerprint_of(&token("ada", 2), ""));
+        assert_ne!(fingerprint_of(&token("ada", 1), ""), fingerprint_of(&token("bob", 1), ""));
+        assert_ne!(fingerprint_of("{}", "login=1"), fingerprint_of("{}", "login=2"));
+        assert_ne!(fingerprint_of(r#"{"token":"a"}"#, ""), fingerprint_of(r#"{"token":"b"}"#, ""));
     }
 }

@@ -173,7 +173,7 @@ impl InheritedSeats {
     pub(super) fn take(socket: &SocketRef) -> Option<PendingInheritedSeat> {
         let Self(seats) = socket.req_parts().extensions.get()?;
         let mut seats = seats.lock();
-        let nth = seats.iter().position(|seat| seat.record.ns() == socket.ns())?;
-        Some(seats.swap_remove(nth))
+        let index = seats.iter().position(|seat| seat.record.ns() == socket.ns())?;
+        Some(seats.swap_remove(index))
     }
 }

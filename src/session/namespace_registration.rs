@@ -64,16 +64,16 @@ pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &Sock
     let admitting = owner.clone();
     let attaching = owner.clone();
     let transports = sessions.transports.clone();
-    let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
+    let middleware = move |socket: SocketRef, TryData(auth): TryData<Box<RawValue>>| {
         let owner = admitting.clone();
         let transports = transports.clone();
-        if auth.0.is_err()
+        if auth.is_err()
             && let Some(transport) = service::transport_of_socket(&socket)
         {
             transport.report_malformed_packet(MalformedPacket::Auth);
         }
         async move {
-            let connect = pin!(run_connect_middleware(&owner, socket, auth.0.ok()));
+            let connect = pin!(run_connect_middleware(&owner, socket, auth.ok()));
             transports.track_connect(connect).await
         }
     };

@@ -54,10 +54,10 @@ impl RefusalDelay {
 
     /// Records a refusal, and returns the time since the client's first one. `None` if this is the first.
     fn record(&self, key: PidHash) -> Option<Duration> {
-        let mut all = self.first_refusals.lock();
-        let earlier = all.get(&key).map(Instant::elapsed);
-        all.entry(key).or_insert_with(Instant::now);
-        earlier
+        let mut first_refusals = self.first_refusals.lock();
+        let since_first = first_refusals.get(&key).map(Instant::elapsed);
+        first_refusals.entry(key).or_insert_with(Instant::now);
+        since_first
     }
 }
 
@@ -67,12 +67,13 @@ impl Sessions {
         self.metrics.outcomes.count_refused_client(cause);
         let RefusedClient { pid, signed_user, token_kind, credentials } = client;
         let session = pid.and_then(|pid| self.store.read(|state| state.session_of_pid(&pid)));
-        let known_credentials = || {
-            let Fingerprint(number) = credentials.filter(|it| self.evidence.lock().knows_credentials(*it))?;
+        let user_of_known_credentials = || {
+            let Fingerprint(number) =
+                credentials.filter(|fingerprint| self.evidence.lock().knows_credentials(*fingerprint))?;
             User::new(format!("client {number:016x}"))
         };
         let session_pid = session.as_ref().map(|session| session.pid);
-        let Some(user) = session.map(|session| session.user).or(signed_user).or_else(known_credentials) else {
+        let Some(user) = session.map(|session| session.user).or(signed_user).or_else(user_of_known_credentials) else {
             return refusal;
         };
         let refused_for = self.refusal_delay.record(session_pid.unwrap_or_else(|| pid_hashes::of_chat(user.as_str())));

@@ -117,7 +117,10 @@ impl Sessions {
             match self.store.propose_and_wait(command).await.map_err(|_| NO_QUORUM)?.reply {
                 Reply::Seated { generation, .. } => {
                     let seat = owner.take_seat(&SessionEpoch { sid: session.sid.clone(), generation })?;
-                    let offset = request.offset.map_or(Some(Position(0)), |offset| self.encoder.position(offset));
+                    let offset = match request.offset {
+                        Some(offset) => self.encoder.position(offset),
+                        None => Some(Position(0)),
+                    };
                     let Some(mut attached) = self.collect_missed_events(&owner, &seat, &session, offset).await? else {
                         return Ok(ResumeOutcome::ReplayIncomplete(seat.holder.clone()));
                     };
@@ -128,7 +131,10 @@ impl Sessions {
                 Reply::Refused(Refusal::Moved) => {}
                 Reply::Refused(Refusal::Contested) => {
                     self.metrics.count_refused_replay("contested");
-                    tracing::info!(ns = %session.ns, sid = %session.sid, "two connections keep taking over the same session. This one gets a new session");
+                    tracing::info!(
+                        ns = %session.ns, sid = %session.sid,
+                        "two connections keep taking over the same session. This one gets a new session"
+                    );
                     return Ok(ResumeOutcome::NotResumed);
                 }
                 _ => return Ok(ResumeOutcome::NotResumed),
@@ -198,7 +204,8 @@ impl Sessions {
         if request.transport.is_closed() {
             return Err(CLIENT_GONE);
         }
-        let find = || self.store.read(|state| state.session_of_pid(&request.pid)).filter(|it| it.ns == *request.ns);
+        let find =
+            || self.store.read(|state| state.session_of_pid(&request.pid)).filter(|session| session.ns == *request.ns);
         let mut session = find();
         if session.is_none() {
             // This node's state may be behind the log.
@@ -239,6 +246,9 @@ impl Sessions {
 
     fn record_refused_replay(&self, seat: &Seat, why: &str) {
         self.metrics.count_refused_replay(why);
-        tracing::info!(ns = %seat.ns, sid = %seat.holder.sid, why, "the messages that a client missed cannot be replayed. It gets a new session");
+        tracing::info!(
+            ns = %seat.ns, sid = %seat.holder.sid, why,
+            "the messages that a client missed cannot be replayed. It gets a new session"
+        );
     }
 }

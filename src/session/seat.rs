@@ -240,7 +240,8 @@ impl Seat {
 
     /// Sets the expiry of the client's identity, and the key that has signed its token.
     pub fn set_token_expiry_and_key(&self, expires: Option<Duration>, key: Option<ShortKeyFingerprint>) {
-        (*self.expires.lock(), *self.signing_key.lock()) = (expires, key);
+        *self.expires.lock() = expires;
+        *self.signing_key.lock() = key;
     }
 
     pub(crate) fn user_info(&self) -> Option<String> {
@@ -271,10 +272,10 @@ impl Seat {
         self.wait_while_stage(|stage| matches!(stage, SeatStage::Waiting { .. })).await;
     }
 
-    async fn wait_while_stage(&self, holds: fn(&SeatStage) -> bool) {
+    async fn wait_while_stage(&self, condition: fn(&SeatStage) -> bool) {
         loop {
             let notified = self.stage_changed.notified();
-            if !holds(&self.stage.lock()) {
+            if !condition(&self.stage.lock()) {
                 return;
             }
             notified.await;

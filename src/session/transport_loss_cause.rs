@@ -23,16 +23,16 @@ impl Sessions {
     /// `arrived_at` is the time at which the client connected.
     pub(super) fn transport_loss(&self, seat: &Seat, before: &Session, arrived_at: Instant) -> TransportLoss {
         let recorded = seat.gap.and_then(|gap| seat.made.checked_sub(gap));
-        let (over, draining) = self.store.read(|state| {
-            let draining = state.drain_token().is_some_and(|held| held.node == before.node);
-            (!state.is_live(before.node, before.incarnation), draining)
+        let (is_incarnation_over, is_draining) = self.store.read(|state| {
+            let is_draining = state.drain_token().is_some_and(|held| held.node == before.node);
+            (!state.is_live(before.node, before.incarnation), is_draining)
         });
-        let died = self.dead_node_last_activity(before, over);
+        let died = self.dead_node_last_activity(before, is_incarnation_over);
         match (recorded, died) {
-            // The node recorded the loss, or its process has not ended. So it was alive when the transport was lost.
-            (Some(since), _) if before.lost_at.is_some() || !over => TransportLoss {
+            // The node recorded the loss or is still running, so it was alive when the transport was lost.
+            (Some(since), _) if before.lost_at.is_some() || !is_incarnation_over => TransportLoss {
                 since,
-                cause: if draining { ReconnectGapCause::Drain } else { ReconnectGapCause::Lost },
+                cause: if is_draining { ReconnectGapCause::Drain } else { ReconnectGapCause::Lost },
             },
             (Some(since), died) => {
                 TransportLoss { since: died.map_or(since, |died| died.min(since)), cause: ReconnectGapCause::Killed }
@@ -42,16 +42,19 @@ impl Sessions {
         }
     }
 
-    /// Time of the last activity of a session's node, if that is another node and seems to be dead.
-    fn dead_node_last_activity(&self, session: &Session, over: bool) -> Option<Instant> {
+    /// When the session's node was last active, if it is another node and seems to be dead.
+    fn dead_node_last_activity(&self, session: &Session, is_incarnation_over: bool) -> Option<Instant> {
+        if session.node == self.store.node() {
+            return None;
+        }
         let liveness = self.store.peer_liveness(session.node);
         let ago = match (liveness.heard, liveness.gone) {
-            // The node is back: the connection that ended belonged to its old process.
-            (Some(heard), Some(gone)) if over && heard < gone => gone,
+            // The node has restarted, so the closed connection belonged to its old process.
+            (Some(heard), Some(gone)) if is_incarnation_over && heard < gone => gone,
             (Some(_), Some(gone)) if liveness.is_gone() => gone,
-            (Some(heard), _) if over || heard >= DEAD_NODE_TIMEOUT => heard,
+            (Some(heard), _) if is_incarnation_over || heard >= DEAD_NODE_TIMEOUT => heard,
             _ => return None,
         };
-        Instant::now().checked_sub(ago).filter(|_| session.node != self.store.node())
+        Instant::now().checked_sub(ago)
     }
 }

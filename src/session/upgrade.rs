@@ -179,13 +179,13 @@ impl ClientKeptInUpgrade {
     /// Waits until everything that was written has left this process, and detaches the connection.
     async fn flush_and_detach(&self, connection: &Connection) -> Option<DetachedConnection> {
         self.client.wait_until_written().await.ok()?;
-        let mut moved = None;
-        let has_moved = || {
-            moved = connection.detach_from_process();
-            moved.is_some()
+        let mut detached = None;
+        let try_detach = || {
+            detached = connection.detach_from_process();
+            detached.is_some()
         };
-        self.transport().wait_until(has_moved).await;
-        moved
+        self.transport().wait_until(try_detach).await;
+        detached
     }
 }
 

@@ -141,16 +141,16 @@ impl CoreAdapter<Emitter> for PeerAdapter {
             }),
         };
         let local = self.emit_with_ack_local(packet, opts, timeout);
-        let mut all = SelectAll::new();
-        all.push(local);
+        let mut acks = SelectAll::new();
+        acks.push(local);
         if let Some(gather) = gather {
             for (node, response) in self.hub.request_from_nodes(targets, gather).await {
                 if let PeerResponse::Gathering { id, sids } = response {
-                    all.push(broadcast_acks::remote_ack_stream(self.hub.clone(), node, id, sids));
+                    acks.push(broadcast_acks::remote_ack_stream(self.hub.clone(), node, id, sids));
                 }
             }
         }
-        Ok(all)
+        Ok(acks)
     }
 
     async fn add_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), PeerSendError> {
@@ -180,9 +180,9 @@ impl CoreAdapter<Emitter> for PeerAdapter {
     async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let targets = self.target_nodes(&opts);
         let request = PeerRequest::Disconnect { ns: self.ns(), to: self.selection_for_peers(&opts) };
-        let done = self.disconnect_local(opts);
+        let result = self.disconnect_local(opts);
         self.hub.request_from_nodes(targets, request).await;
-        done.map_err(BroadcastError::Socket)
+        result.map_err(BroadcastError::Socket)
     }
 
     async fn rooms(&self, opts: BroadcastOptions) -> Result<Vec<Room>, PeerSendError> {
@@ -190,8 +190,8 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let request = PeerRequest::Rooms { ns: self.ns(), to: self.selection_for_peers(&opts) };
         let mut rooms = self.local.rooms(self.local_broadcast_options(opts));
         for (_, response) in self.hub.request_from_nodes(targets, request).await {
-            if let PeerResponse::Rooms(theirs) = response {
-                rooms.extend(theirs.into_iter().map(Room::Owned));
+            if let PeerResponse::Rooms(remote_rooms) = response {
+                rooms.extend(remote_rooms.into_iter().map(Room::Owned));
             }
         }
         Ok(rooms.into_iter().collect())
@@ -205,13 +205,14 @@ impl CoreAdapter<Emitter> for PeerAdapter {
             server_id: selection::node_id_to_server_uid(node),
             ns: self.local.path().clone(),
         };
-        let mut found: Vec<_> = self.local_sids(opts).into_iter().map(|sid| data(self.hub.local_node(), sid)).collect();
+        let mut sockets: Vec<_> =
+            self.local_sids(opts).into_iter().map(|sid| data(self.hub.local_node(), sid)).collect();
         for (node, response) in self.hub.request_from_nodes(targets, request).await {
             if let PeerResponse::Sockets(sids) = response {
-                found.extend(sids.iter().filter_map(|sid| sid.parse().ok()).map(|sid| data(node, sid)));
+                sockets.extend(sids.iter().filter_map(|sid| sid.parse().ok()).map(|sid| data(node, sid)));
             }
         }
-        Ok(found)
+        Ok(sockets)
     }
 
     fn get_local(&self) -> &CoreLocalAdapter<Emitter> {
@@ -285,17 +286,21 @@ impl PeerAdapter {
         let opts = self.local_broadcast_options(opts);
         let moved = self.saved_socket_states(self.local.sockets(opts.clone()));
         if joins {
-            self.local.add_sockets(opts, rooms.clone())
+            self.local.add_sockets(opts, rooms.clone());
         } else {
-            self.local.del_sockets(opts, rooms.clone())
+            self.local.del_sockets(opts, rooms.clone());
         }
-        moved.iter().for_each(|saved| saved.save_room_change(&rooms, joins));
+        for saved in moved {
+            saved.save_room_change(&rooms, joins);
+        }
     }
 
     /// Disconnects the selected sockets of this node; see [`corrected_disconnect_reason`](super::socket_disconnect::corrected_disconnect_reason).
     fn disconnect_local(&self, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
         let opts = self.local_broadcast_options(opts);
-        self.saved_socket_states(self.local.sockets(opts.clone())).iter().for_each(|saved| saved.mark_disconnected());
+        for saved in self.saved_socket_states(self.local.sockets(opts.clone())) {
+            saved.mark_disconnected();
+        }
         self.local.disconnect_socket(opts)
     }
 

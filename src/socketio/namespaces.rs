@@ -16,9 +16,9 @@ pub struct ServedNamespaces {
 impl ServedNamespaces {
     /// # Errors
     /// If an entry is neither a valid name nor a valid pattern, or two patterns match the same namespaces.
-    pub fn new<'a>(all: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
+    pub fn new<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
         let mut served = Self::default();
-        for name in all {
+        for name in names {
             if !name.starts_with('/') {
                 return Err(format!("{name:?} must begin with \"/\""));
             }
@@ -39,8 +39,10 @@ impl ServedNamespaces {
 
     /// The pattern that matches this namespace. `None` if it is served under its own name, or not at all.
     pub fn matching_pattern(&self, ns: &str) -> Option<&str> {
-        let found = self.patterns.at(ns).ok().filter(|_| !self.names.contains(ns))?;
-        Some(found.value)
+        if self.names.contains(ns) {
+            return None;
+        }
+        Some(self.patterns.at(ns).ok()?.value)
     }
 }
 
@@ -56,12 +58,12 @@ pub fn is_namespace_pattern(name: &str) -> bool {
 
 /// Describes the rule for names of rooms, users and namespaces, and how `name` breaks it.
 pub fn invalid_name_message(what: &str, name: &str) -> String {
-    let wrong = match name.len() {
+    let problem = match name.len() {
         0 => "is empty".to_owned(),
         bytes if bytes > NAME_BYTES_MAX => format!("has {bytes}"),
         _ => "has a control character".to_owned(),
     };
-    format!("{what} is 1 to {NAME_BYTES_MAX} bytes of UTF-8 without control characters; this one {wrong}")
+    format!("{what} is 1 to {NAME_BYTES_MAX} bytes of UTF-8 without control characters; this one {problem}")
 }
 
 #[cfg(test)]
@@ -89,8 +91,8 @@ mod tests {
     #[test]
     fn invalid_names_and_conflicting_patterns_are_refused() {
         let long = format!("/{}", "x".repeat(128));
-        for wrong in [&["chat"][..], &["/t/{"], &["/t/{}"], &["/t/{a}", "/t/{b}"], &[&long]] {
-            assert!(ServedNamespaces::new(wrong.iter().copied()).is_err(), "{wrong:?}");
+        for invalid in [&["chat"][..], &["/t/{"], &["/t/{}"], &["/t/{a}", "/t/{b}"], &[&long]] {
+            assert!(ServedNamespaces::new(invalid.iter().copied()).is_err(), "{invalid:?}");
         }
     }
 }

@@ -29,7 +29,10 @@ impl ServerSideEmitHandlers {
                 async move { serde_json::to_string(&response.await).ok() }.boxed()
             }
             Err(why) => {
-                tracing::warn!(event = name, %why, "another node sent an event with data that its handler does not accept");
+                tracing::warn!(
+                    event = name, %why,
+                    "another node sent an event with data that its handler does not accept"
+                );
                 std::future::ready(None).boxed()
             }
         });

@@ -37,11 +37,11 @@ pub const DEFAULT_SEND_QUEUE_BYTES: usize = 1024 * 1024;
 /// An event as text, `["name",arg,…]`, and its attachments, encoded once for all its sockets. socketioxide copies it for each of them,
 /// after the packet's type and namespace.
 #[derive(Clone, Debug)]
-pub struct EncodedEvent(
-    Str,
-    /// Attachments of a handler's broadcast, even if there are none. `None` for all other events.
-    Option<Arc<VecDeque<Bytes>>>,
-);
+pub struct EncodedEvent {
+    json: Str,
+    /// `Some` for a handler's broadcast, even if it has no attachments. `None` for all other events.
+    attachments: Option<Arc<VecDeque<Bytes>>>,
+}
 
 impl EncodedEvent {
     /// An event `name` with `args`, each one JSON value.
@@ -49,14 +49,17 @@ impl EncodedEvent {
         let mut json = serde_json::to_string(name).expect("a string is always JSON");
         json.insert(0, '[');
         json.reserve_exact(1 + args.iter().map(|arg| 1 + arg.get().len()).sum::<usize>());
-        args.iter().for_each(|arg| json.extend([",", arg.get()]));
+        for arg in args {
+            json.extend([",", arg.get()]);
+        }
         json.push(']');
-        Self(json.into(), None)
+        Self { json: json.into(), attachments: None }
     }
 
     /// An event with one argument, followed by the client's new offset.
     pub fn with_offset(name: &str, body: &RawValue, offset: &str) -> Self {
-        Self(recovery_offset::append_offset_argument(format_args!("[\"{name}\",{body}"), offset).into(), None)
+        let json = recovery_offset::append_offset_argument(format_args!("[\"{name}\",{body}"), offset);
+        Self { json: json.into(), attachments: None }
     }
 
     /// A handler's broadcast, which is encoded already. An offset becomes its last argument.
@@ -65,7 +68,7 @@ impl EncodedEvent {
             Some((start, offset)) => recovery_offset::append_offset_argument(start, offset),
             None => json.to_owned(),
         };
-        Self(json.into(), Some(Arc::new(attachments.iter().cloned().collect())))
+        Self { json: json.into(), attachments: Some(Arc::new(attachments.iter().cloned().collect())) }
     }
 
     /// An event with one JSON text as its argument.
@@ -78,17 +81,18 @@ impl EncodedEvent {
 
     /// The event with a `null` as its last argument, if it ends in a string: see `workarounds::recovery_offset`.
     pub fn with_trailing_null(&self) -> Option<Self> {
-        recovery_offset::append_null_argument(&self.0).map(|json| Self(json.into(), self.1.clone()))
+        let json = recovery_offset::append_null_argument(&self.json)?;
+        Some(Self { json: json.into(), attachments: self.attachments.clone() })
     }
 
     #[cfg(test)]
     pub(crate) fn json(&self) -> &str {
-        &self.0
+        &self.json
     }
 
     /// Size of the event on a WebSocket in this namespace.
     pub fn wire_bytes(&self, ns: &str) -> usize {
-        predict_event_wire_size(ns, &self.0, self.1.as_deref())
+        predict_event_wire_size(ns, &self.json, self.attachments.as_deref())
     }
 }
 
@@ -184,12 +188,11 @@ impl SocketSink {
             PacketType::Event(None) => 0,
         };
         let bytes = event.wire_bytes(self.socket.ns()) + id_digits;
-        self.enqueue(bytes, extra + if event.1.is_some() { large_broadcast_allowance(bytes) } else { 0 }, || {
-            self.adapter.send_packet_to_local_socket(
-                &self.socket,
-                kind,
-                Value::Str(event.0.clone(), event.1.as_deref().filter(|all| !all.is_empty()).cloned()),
-            )
+        let is_broadcast = event.attachments.is_some();
+        let allowance = if is_broadcast { large_broadcast_allowance(bytes) } else { 0 };
+        self.enqueue(bytes, extra + allowance, || {
+            let attachments = event.attachments.as_deref().filter(|attachments| !attachments.is_empty()).cloned();
+            self.adapter.send_packet_to_local_socket(&self.socket, kind, Value::Str(event.json.clone(), attachments))
         })
     }
 
@@ -200,8 +203,8 @@ impl SocketSink {
     pub fn send_events(&self, events: &[EncodedEvent], last: &mut BurstCache) -> Result<(), SocketSinkError> {
         if events.len() > 1
             && let Some(bursts) = self.transport.burst_queue()
-            && events.iter().all(|event| event.1.is_none())
-            && let Some(burst) = last.get_or_frame(self.socket.ns(), events.iter().map(|event| &event.0))
+            && events.iter().all(|event| event.attachments.is_none())
+            && let Some(burst) = last.get_or_frame(self.socket.ns(), events.iter().map(|event| &event.json))
             && burst.frames.len() <= self.limit
         {
             let send = |placeholder: String| {
@@ -248,7 +251,7 @@ impl SocketSink {
     pub fn send_volatile(&self, event: &EncodedEvent) {
         let error = self.error.lock();
         if error.is_none() {
-            self.adapter.send_volatile(&self.socket, event.0.clone());
+            self.adapter.send_volatile(&self.socket, event.json.clone());
         }
     }
 

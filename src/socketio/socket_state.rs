@@ -120,18 +120,21 @@ impl SocketStateSaver {
     pub fn save_changes(&self, rooms: impl FnOnce() -> Option<Vec<Room>>) {
         let mut state = self.state.lock();
         let Some(rooms) = rooms() else { return };
-        let now: HashSet<&str> = rooms.iter().map(|room| &**room).collect();
-        let left: Vec<String> = state.rooms.iter().filter(|room| !now.contains(room.as_str())).cloned().collect();
+        let current: HashSet<&str> = rooms.iter().map(|room| &**room).collect();
+        let left: Vec<String> = state.rooms.iter().filter(|room| !current.contains(room.as_str())).cloned().collect();
         self.save_rooms(&mut state, left.iter().map(String::as_str), false);
-        self.save_rooms(&mut state, now.into_iter(), true);
+        self.save_rooms(&mut state, current.into_iter(), true);
         self.save_data(&mut state);
     }
 
     /// Calls [`save_changes`](Self::save_changes) for a socket that is connected.
     pub fn save_changes_of<A: Adapter>(socket: &Socket<A>) {
         if let Some(saved) = Self::of(socket) {
-            // The rooms are read first, because socketioxide marks a socket as ended before it removes its rooms.
-            saved.save_changes(|| Some(socket.rooms()).filter(|_| socket.connected()));
+            // Read the rooms first, because socketioxide marks a socket as closed before it removes its rooms.
+            saved.save_changes(|| {
+                let rooms = socket.rooms();
+                socket.connected().then_some(rooms)
+            });
         }
     }
 
@@ -174,29 +177,34 @@ impl SocketStateSaver {
         if !self.can_save(state) {
             return;
         }
-        let is_new = |room: &&str| {
+        let mut changed = Vec::new();
+        for room in rooms {
             if has_joined {
                 // Each socket is in the room of its id anyway.
-                *room != self.epoch.sid.as_str() && !state.rooms.contains(*room) && state.rooms.insert((*room).into())
-            } else {
-                state.rooms.remove(*room)
+                if room == self.epoch.sid.as_str() || state.rooms.contains(room) {
+                    continue;
+                }
+                state.rooms.insert(room.to_owned());
+            } else if !state.rooms.remove(room) {
+                continue;
             }
-        };
-        let rooms: Vec<String> = rooms.filter(is_new).map(str::to_owned).collect();
-        if rooms.is_empty() {
+            changed.push(room.to_owned());
+        }
+        if changed.is_empty() {
             return;
         }
-        let change = if has_joined { SocketChange::Join(rooms) } else { SocketChange::Leave(rooms) };
+        let change = if has_joined { SocketChange::Join(changed) } else { SocketChange::Leave(changed) };
         if has_joined {
-            state.rooms_bytes += change.bytes()
+            state.rooms_bytes += change.bytes();
         } else {
-            state.rooms_bytes -= change.bytes()
+            state.rooms_bytes -= change.bytes();
         }
         self.propose(state, change);
     }
 
     fn save_data(&self, state: &mut SavedSocketState) {
-        if self.can_save(state) && std::mem::take(&mut state.has_new_data) {
+        if self.can_save(state) && state.has_new_data {
+            state.has_new_data = false;
             self.propose(state, SocketChange::Data(state.data.json()));
         }
     }
@@ -205,7 +213,8 @@ impl SocketStateSaver {
         static STATE_OVERFLOW_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
         let overflows = state.rooms_bytes.max(change.bytes()) > SOCKET_STATE_BYTES_MAX;
         if overflows {
-            (change, state.is_frozen) = (SocketChange::Overflow, true);
+            change = SocketChange::Overflow;
+            state.is_frozen = true;
             if STATE_OVERFLOW_LOG_THROTTLE.is_due(self.user.as_str()) {
                 tracing::warn!(
                     user = %self.user,

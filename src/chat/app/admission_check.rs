@@ -106,8 +106,8 @@ pub enum Refusal {
 }
 
 impl From<&str> for Refusal {
-    fn from(word: &str) -> Self {
-        Self::Final(word.to_owned())
+    fn from(message: &str) -> Self {
+        Self::Final(message.to_owned())
     }
 }
 

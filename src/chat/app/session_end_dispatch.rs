@@ -138,15 +138,20 @@ impl SessionEndWorker {
     async fn claim_ends(&mut self) {
         let mut page = self.read_next_ends();
         let free_slots = SESSION_END_CALLS_MAX.saturating_sub(self.claimed.len());
-        let free = page.iter().filter(|(end, is_taken)| !is_taken && self.handlers_for_end(end).is_some());
-        let free: Vec<Sid> = free.take(free_slots).map(|(end, _)| end.sid.clone()).collect();
+        let claimable: Vec<Sid> = page
+            .iter()
+            .filter(|(end, is_claimed)| !is_claimed && self.handlers_for_end(end).is_some())
+            .take(free_slots)
+            .map(|(end, _)| end.sid.clone())
+            .collect();
         // If the proposal fails, a later poll finds the same ends.
-        if !free.is_empty() && self.chat.store.propose_and_wait(Command::TakeEnds(free)).await.is_ok() {
+        if !claimable.is_empty() && self.chat.store.propose_and_wait(Command::TakeEnds(claimable)).await.is_ok() {
             page = self.read_next_ends();
         }
-        self.cursor = page.last().filter(|_| page.len() == SESSION_END_CALLS_MAX).map(|(end, _)| end.sid.clone());
-        let me = Some((self.chat.store.node(), self.chat.store.incarnation()));
-        for (end, _) in page.into_iter().filter(|(end, _)| end.taken == me) {
+        let is_full_page = page.len() == SESSION_END_CALLS_MAX;
+        self.cursor = if is_full_page { page.last().map(|(end, _)| end.sid.clone()) } else { None };
+        let this_incarnation = Some((self.chat.store.node(), self.chat.store.incarnation()));
+        for (end, _) in page.into_iter().filter(|(end, _)| end.taken == this_incarnation) {
             let Some(handlers) = self.handlers_for_end(&end) else { continue };
             if self.claimed.insert(end.sid.clone()) {
                 self.calls.spawn(call_session_end_handlers(handlers, end, self.chat.hub.work().begin()));
@@ -158,7 +163,11 @@ impl SessionEndWorker {
     fn read_next_ends(&self) -> Vec<(EndedSession, bool)> {
         self.chat.store.read(|state| {
             let ends = state.unhandled_session_ends(self.cursor.as_ref()).take(SESSION_END_CALLS_MAX);
-            ends.map(|end| (state.is_session_end_claimed(&end), end)).map(|(is_taken, end)| (end, is_taken)).collect()
+            ends.map(|end| {
+                let is_claimed = state.is_session_end_claimed(&end);
+                (end, is_claimed)
+            })
+            .collect()
         })
     }
 
@@ -175,7 +184,9 @@ impl SessionEndWorker {
             return;
         }
         if self.chat.store.propose_and_wait(Command::ForgetEnds(self.handled.clone())).await.is_ok() {
-            self.handled.drain(..).for_each(|sid| _ = self.claimed.remove(&sid));
+            for sid in self.handled.drain(..) {
+                self.claimed.remove(&sid);
+            }
         }
     }
 }

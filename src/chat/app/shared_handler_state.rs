@@ -13,7 +13,13 @@ pub struct AppStateMap(HashMap<TypeId, (&'static str, Arc<dyn Any + Send + Sync>
 impl AppStateMap {
     /// Adds other values. Returns the name of an argument whose value was replaced, if there is one.
     pub fn append(&mut self, others: Self) -> Option<&'static str> {
-        others.0.into_iter().fold(None, |twice, (id, value)| self.0.insert(id, value).map(|(name, _)| name).or(twice))
+        let mut replaced = None;
+        for (id, entry) in others.0 {
+            if let Some((argument, _)) = self.0.insert(id, entry) {
+                replaced = Some(argument);
+            }
+        }
+        replaced
     }
 
     /// Sets the value of a type. `A` is the type of the argument.
@@ -22,11 +28,12 @@ impl AppStateMap {
     }
 
     pub fn get<T: Clone + 'static>(&self) -> Option<T> {
-        self.0.get(&TypeId::of::<T>())?.1.downcast_ref().cloned()
+        let (_, value) = self.0.get(&TypeId::of::<T>())?;
+        value.downcast_ref().cloned()
     }
 
     /// True if there is a value for an argument of this type.
     pub fn has(&self, argument: &str) -> bool {
-        self.0.values().any(|(known, _)| *known == argument)
+        self.0.values().any(|(name, _)| *name == argument)
     }
 }

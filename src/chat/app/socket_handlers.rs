@@ -108,20 +108,20 @@ impl ConnectPhase {
         chat.hub.ended_before(&seat.holder, last_node).await;
         let auth = socket.extensions.get::<HandshakeAuth>().and_then(|auth| auth.0);
         let auth = &auth.map(|json| Value::Str(json.get().to_owned().into(), None));
-        let mut all = pin!(try_join_all(ns_handlers.connect.iter().map(|handler| async move {
+        let mut connect_handlers = pin!(try_join_all(ns_handlers.connect.iter().map(|handler| async move {
             handler(socket, auth)?.await;
             Ok::<_, String>(())
         })));
         let handled = poll_fn(|cx| {
             self.handlers.registered.lock().connect = ConnectHandlerProgress::Running;
-            let polled = all.as_mut().poll(cx);
+            let polled = connect_handlers.as_mut().poll(cx);
             SocketStateSaver::save_changes_of(socket);
             self.handlers
                 .update_and_fire_disconnect(|registered| registered.connect = ConnectHandlerProgress::Suspended);
             polled
         });
-        if let Err(wrong) = handled.await {
-            let ChatRefusal { code, message, .. } = ChatRefusal::bad_auth(wrong);
+        if let Err(error) = handled.await {
+            let ChatRefusal { code, message, .. } = ChatRefusal::bad_auth(error);
             tracing::warn!(ns = socket.ns(), user = %seat.user, "a client was disconnected: {message}");
             // An error means that the client has gone already.
             _ = socket.emit(ERROR_EVENT, &json!({ "code": code, "message": message }));
@@ -166,7 +166,10 @@ impl SocketHandlers {
     /// Begins the phase of the connect handlers. `None` if the socket has ended already.
     pub fn begin_connect_phase(self: Arc<Self>) -> Option<ConnectPhase> {
         let mut registered = self.registered.lock();
-        registered.connect = if registered.is_closed { return None } else { ConnectHandlerProgress::Suspended };
+        if registered.is_closed {
+            return None;
+        }
+        registered.connect = ConnectHandlerProgress::Suspended;
         drop(registered);
         Some(ConnectPhase { _jobs: self.begin_job(), handlers: self })
     }
@@ -258,15 +261,15 @@ impl SocketHandlers {
         let mut registered = self.registered.lock();
         change(&mut registered);
         self.handlers_changed.notify_waiters();
-        let Some((socket, reason)) =
-            registered.end.clone().filter(|_| registered.connect != ConnectHandlerProgress::Running)
-        else {
+        if registered.connect == ConnectHandlerProgress::Running {
             return;
-        };
+        }
+        let Some((socket, reason)) = registered.end.clone() else { return };
         let mut due = std::mem::take(&mut registered.disconnecting);
         due.append(&mut registered.disconnect);
         let lifetime = registered.lifetime.clone();
-        let _others = (registered.connect != ConnectHandlerProgress::Suspended).then(|| registered.take_all());
+        let _remaining_handlers =
+            (registered.connect != ConnectHandlerProgress::Suspended).then(|| registered.take_all());
         drop(registered);
         if let Some(saved) = SocketStateSaver::of(&socket) {
             saved.stop_saving();
@@ -274,7 +277,7 @@ impl SocketHandlers {
         for handler in due {
             match handler(&socket, reason) {
                 Ok(run) => start_handler_eagerly(run, (lifetime.clone(), self.chat.hub.work().begin())),
-                Err(wrong) => tracing::error!(ns = socket.ns(), "a disconnect handler was not called: {wrong}"),
+                Err(error) => tracing::error!(ns = socket.ns(), "a disconnect handler was not called: {error}"),
             }
         }
     }

@@ -90,7 +90,10 @@ impl UserBudgets {
     /// Makes a guest use the budget of its address, because it gets a new name with each session. A private address is exempt:
     /// it may be a balancer's.
     pub(crate) fn bind_guest(&self, guest: &User, address: IpAddr) -> Option<Arc<GuestLease>> {
-        let address = Some(address.to_canonical()).filter(|address| !is_private_address(*address))?;
+        let address = address.to_canonical();
+        if is_private_address(address) {
+            return None;
+        }
         let mut table = self.table.lock();
         let lease =
             Arc::new(GuestLease(self.of_owner(&mut table, BudgetOwner::GuestsOf(ip_to_quota_network(address)))));
@@ -146,12 +149,12 @@ mod tests {
     #[test]
     fn guests_of_one_public_address_have_one_budget() {
         let budgets = UserBudgets::with_limits(36_000, 0, LimitHits::default());
-        let are_together = |one: &str, other: &str| {
+        let share_budget = |one: &str, other: &str| {
             let _leases =
                 [(1, one), (2, other)].map(|(n, address)| budgets.bind_guest(&user(n), address.parse().unwrap()));
             Arc::ptr_eq(&budgets.of(&user(1)), &budgets.of(&user(2)))
         };
-        assert!(are_together("203.0.113.9", "::ffff:203.0.113.9") && are_together("2001:db8::1", "2001:db8::2"));
-        assert!(!are_together("203.0.113.9", "203.0.113.8") && !are_together("10.0.0.1", "10.0.0.1"));
+        assert!(share_budget("203.0.113.9", "::ffff:203.0.113.9") && share_budget("2001:db8::1", "2001:db8::2"));
+        assert!(!share_budget("203.0.113.9", "203.0.113.8") && !share_budget("10.0.0.1", "10.0.0.1"));
     }
 }

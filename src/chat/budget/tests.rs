@@ -1,3 +1,5 @@
+//! Tests how a user's budget admits, delays and refuses commands and reads.
+
 use std::pin::pin;
 
 use futures_util::FutureExt;

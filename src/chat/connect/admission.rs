@@ -33,7 +33,7 @@ impl Chat {
             return Ok(client);
         };
         let address = service::transport_of_socket(socket).ok_or(ConnectRefusal::Cut)?.client_address().ip();
-        let state = Arc::new(Mutex::new(AdmissionCheckResults::default()));
+        let results = Arc::new(Mutex::new(AdmissionCheckResults::default()));
         for admit in &handlers.admit {
             let handshake = Handshake {
                 user: client.user.as_str().to_owned(),
@@ -42,25 +42,26 @@ impl Chat {
                 address,
                 auth: auth.clone(),
                 socket: socket.clone(),
-                admission: state.clone(),
+                admission: results.clone(),
             };
             // A panic counts as a transient refusal. Otherwise the client would wait for its CONNECT reply forever.
             let outcome = AssertUnwindSafe(async { admit(handshake).await }).catch_unwind().await;
-            let mut state = state.lock();
-            let refusals = std::mem::take(&mut state.refusals);
+            let mut results = results.lock();
+            let refusals = std::mem::take(&mut results.refusals);
             match outcome.unwrap_or(Err(Refusal::ForNow)) {
                 Ok(()) => {}
-                Err(Refusal::Final(word)) => {
-                    let data = refusals.into_iter().rfind(|(made, _)| *made == word).map(|(_, data)| data);
-                    return Err(ConnectRefusal::NotAdmitted(word, data));
+                Err(Refusal::Final(message)) => {
+                    let data = refusals.into_iter().rfind(|(created, _)| *created == message).map(|(_, data)| data);
+                    return Err(ConnectRefusal::NotAdmitted(message, data));
                 }
                 Err(Refusal::ForNow) => return Err(ConnectRefusal::Cut),
             }
-            if let Some(user) = state.user.take() {
-                (client.user, client.guest) = (self.canonical_user_in(&client.ns, parse_user(&user)?), false);
+            if let Some(user) = results.user.take() {
+                client.user = self.canonical_user_in(&client.ns, parse_user(&user)?);
+                client.guest = false;
             }
         }
-        socket.extensions.insert(AdmittedData(std::mem::take(&mut state.lock().data)));
+        socket.extensions.insert(AdmittedData(std::mem::take(&mut results.lock().data)));
         Ok(client)
     }
 }

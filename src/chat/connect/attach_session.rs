@@ -141,17 +141,17 @@ impl Chat {
             guest: client.guest,
             pid: if client.recovery { pid_hashes::of_chat(&pid) } else { placeholder_pid_hash(&sid) },
         };
-        let _expected = self.seats.register_pending_attach(&sid, &client.rights);
-        // A new session has generation 1, so the commands that complete it can follow in the same batch. The log refuses them
-        // if it refuses the session.
+        let _pending_attach = self.seats.register_pending_attach(&sid, &client.rights);
+        // A new session has generation 1, so its follow-up commands can go in the same batch. If the session is
+        // refused, so are they.
         let epoch = SessionEpoch { sid: sid.clone(), generation: 1 };
-        let (opened, completed) =
+        let (opened, data_stored) =
             join(self.store.propose_and_wait(command), self.store_session_data(&epoch, &client.user, client)).await;
         let applied = opened.map_err(|_| NO_QUORUM)?;
         match applied.reply {
             Reply::Seated { generation, .. } => {
                 let seat = self.bind_seat(&SessionEpoch { sid, generation }, client, transport)?;
-                if let Err(failure) = completed {
+                if let Err(failure) = data_stored {
                     self.release_seat(&seat);
                     return Err(failure);
                 }
@@ -181,8 +181,8 @@ impl Chat {
     ) -> Result<(), AttachError> {
         self.store_backend_note(epoch, client.session_note.as_ref());
         let profile_stored = self.store_profile(epoch, &client.ns, user, client.info.as_deref(), client.guest);
-        let (awaited, ()) = join(self.track_session_end(client.ns.as_str(), epoch), profile_stored).await;
-        awaited.map_err(|_| AttachError::Cut(NO_QUORUM))
+        let (end_tracked, ()) = join(self.track_session_end(client.ns.as_str(), epoch), profile_stored).await;
+        end_tracked.map_err(|_| AttachError::Cut(NO_QUORUM))
     }
 
     /// Ends the session that the one of `seat` replaces. The seat must have been claimed: a session that ends before that is
@@ -208,22 +208,18 @@ impl Chat {
     /// Ends this user's oldest lost session whose client cannot recover, assuming that this client is the one that
     /// returns. The session is resumed first, so that a deploy counts its client as recovered and not as lost.
     async fn end_unrecoverable_session(&self, seat: &Seat) {
-        let lost = |state: &State| {
+        let oldest_lost = |state: &State| {
             let mut sessions = state.sessions_of(&seat.ns, &seat.user);
             sessions.retain(|session| session.pid == placeholder_pid_hash(&session.sid) && !state.is_attached(session));
             sessions.into_iter().min_by_key(|session| session.first)
         };
         for _ in 0..RESUME_ATTEMPTS_MAX {
-            let Some(Session { sid, ns, user, pid, generation, .. }) = self.store.read(lost) else {
+            let Some(Session { sid, ns, user, pid, generation, .. }) = self.store.read(oldest_lost) else {
                 return self.report_return(seat);
             };
             let read = SessionEpoch { sid: sid.clone(), generation };
-            match self
-                .store
-                .propose_and_wait(Command::Resume { read, ns, user, pid })
-                .await
-                .map(|applied| applied.reply)
-            {
+            let resumed = self.store.propose_and_wait(Command::Resume { read, ns, user, pid }).await;
+            match resumed.map(|applied| applied.reply) {
                 Ok(Reply::Seated { generation, .. }) => {
                     return self.sessions.end_session(SessionEpoch { sid, generation });
                 }

@@ -39,7 +39,7 @@ impl Chat {
             self.authenticate(socket, request).await.map_err(|denial| self.count_denial(connect, denial, pid))?;
         // Only authenticated clients count against the rate limit, so nobody else can delay them.
         self.sessions.throttle_connect(pid).await?;
-        let signed_user = client.expires.map(|_| client.user.clone());
+        let signed_user = client.expires.is_some().then(|| client.user.clone());
         let checked = self.run_admission_checks(socket, client, auth).await;
         checked.map_err(|refusal| self.count_denial(connect, Denial::from(refusal).with_signed_user(signed_user), pid))
     }
@@ -91,7 +91,9 @@ impl Chat {
     /// Stores the backend's note with a session. If there is none when the client reconnects, the backend is called
     /// again.
     pub(super) fn store_backend_note(&self, by: &SessionEpoch, note: Option<&Vec<u8>>) {
-        if let Some(note) = note.filter(|_| self.store.cluster_supports(level::SESSION_NOTES)) {
+        if let Some(note) = note
+            && self.store.cluster_supports(level::SESSION_NOTES)
+        {
             self.store.propose(Command::Note { by: by.clone(), note: note.clone() }, Ticket::fire_and_forget());
         }
     }

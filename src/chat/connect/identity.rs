@@ -176,11 +176,11 @@ impl<'a> ConnectRequest<'a> {
             }
         };
         if !rights.namespaces.matches(self.ns.as_str()) {
-            return Err(token_denial(TokenRefusal::Namespace).with_signed_user(expires.map(|_| user)));
+            return Err(token_denial(TokenRefusal::Namespace).with_signed_user(expires.is_some().then_some(user)));
         }
-        // A client that has received nothing yet leaves the offset out. A value that is not a string cannot be from
-        // this server: it becomes an empty offset, which no cluster knows.
-        let offset = self.auth_field("offset").map(|_| self.auth_string("offset").unwrap_or_default());
+        // A client that has not received anything yet omits the offset. A non-string cannot come from this server, so
+        // it becomes an empty offset, which no cluster recognizes.
+        let offset = self.auth_field("offset").is_some().then(|| self.auth_string("offset").unwrap_or_default());
         let pid = self.pid();
         let recovery = self.can_recover();
         Ok(IdentifiedClient {
@@ -255,7 +255,7 @@ mod tests {
 
     #[tokio::test]
     async fn missing_token_makes_a_guest_and_invalid_token_is_refused() {
-        let reads = async |guests: bool, auth: &str| {
+        let connects_as_guest = async |guests: bool, auth: &str| {
             let jwt = Jwt { guests, ..Config::default().jwt };
             let config = Config { auth: Some(Auth::Jwt), jwt, ..Config::default() };
             let authenticator = Authenticator::open(&config).unwrap();
@@ -268,19 +268,18 @@ mod tests {
             let client = connect.into_client(&authenticator, identity).map_err(|denial| denial.refusal)?;
             Ok(client.guest && client.user.as_str().starts_with("guest-"))
         };
-        for none in ["{}", r#"{"token":null}"#, r#"{"token":""}"#, r#"{"user":"ada"}"#] {
-            assert!(matches!(reads(true, none).await, Ok(true)), "{none}");
-            assert!(
-                matches!(reads(false, none).await, Err(ConnectRefusal::Unauthorized(why)) if why == "no token"),
-                "{none}"
-            );
+        for tokenless in ["{}", r#"{"token":null}"#, r#"{"token":""}"#, r#"{"user":"ada"}"#] {
+            assert!(matches!(connects_as_guest(true, tokenless).await, Ok(true)), "{tokenless}");
+            let refused = connects_as_guest(false, tokenless).await;
+            assert!(matches!(refused, Err(ConnectRefusal::Unauthorized(why)) if why == "no token"), "{tokenless}");
         }
         // A page that could not get a token may send the error instead.
-        assert!(matches!(reads(true, r#"{"token":{"error":"login"}}"#).await, Err(ConnectRefusal::Cut)));
-        for wrong in [r#"{"token":"ada"}"#, r#"{"token":7}"#] {
+        assert!(matches!(connects_as_guest(true, r#"{"token":{"error":"login"}}"#).await, Err(ConnectRefusal::Cut)));
+        for malformed in [r#"{"token":"ada"}"#, r#"{"token":7}"#] {
+            let refused = connects_as_guest(true, malformed).await;
             assert!(
-                matches!(reads(true, wrong).await, Err(ConnectRefusal::Unauthorized(why)) if why == "malformed token"),
-                "{wrong}"
+                matches!(refused, Err(ConnectRefusal::Unauthorized(why)) if why == "malformed token"),
+                "{malformed}"
             );
         }
     }

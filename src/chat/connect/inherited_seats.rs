@@ -30,11 +30,11 @@ impl Chat {
         played: Position,
     ) -> Result<(), TransientFailure> {
         let InheritedSeat { holder: epoch, ns, recovery, rights, expires, key, auth, info } = seat;
-        let before = self.sessions.inherited_session(&epoch, &connect.transport)?;
+        let previous = self.sessions.inherited_session(&epoch, &connect.transport)?;
         let client = IdentifiedClient {
             ns,
-            user: before.user.clone(),
-            guest: before.guest,
+            user: previous.user.clone(),
+            guest: previous.guest,
             rights: Arc::new(rights),
             expires,
             signing_key: key,
@@ -46,10 +46,10 @@ impl Chat {
             arrived_at: Instant::now(),
         };
         let client = match self.run_admission_checks(&connect.socket, client, auth).await {
-            Ok(client) if client.user == before.user => client,
+            Ok(client) if client.user == previous.user => client,
             _ => return Err(TransientFailure("the new binary does not admit it as the same user")),
         };
-        let attached = self.keep_session(&client, &before, played, &connect.transport).await?;
+        let attached = self.keep_session(&client, &previous, played, &connect.transport).await?;
         let session = SessionAwaitingSocket { attached, reply: ConnectReply::Suppressed, former: FormerSession::None };
         self.prepare_socket_for_seat(connect, &client, session)
     }

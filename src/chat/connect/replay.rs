@@ -46,13 +46,17 @@ impl Chat {
         }
         let last_notice = events.iter().map(|(at, _)| *at).max();
         events.extend(self.replay_gap_notices(seat, &client.rights, missed));
-        let own = notices.user_events.iter().filter(|event| seat.gets_user_event(&client.rights, &event.change));
-        let own: HashMap<Position, EventEncodings> =
-            own.map(|it| (it.position, self.encoder.encode_user_event(&seat.user, it))).collect();
-        let is_own = |entry: &RoomEntry| entry.what.is_member_event() && own.contains_key(&entry.position);
+        let user_events: HashMap<Position, EventEncodings> = notices
+            .user_events
+            .iter()
+            .filter(|event| seat.gets_user_event(&client.rights, &event.change))
+            .map(|event| (event.position, self.encoder.encode_user_event(&seat.user, event)))
+            .collect();
+        let has_user_event =
+            |entry: &RoomEntry| entry.what.is_member_event() && user_events.contains_key(&entry.position);
         let deletions = entries.iter().filter(|(_, entry)| matches!(entry.what, RoomEntryBody::Deleted { .. }));
         let last_deletions: HashMap<&Room, Position> = deletions.map(|(room, entry)| (room, entry.position)).collect();
-        for (room, entry) in entries.iter().filter(|(room, entry)| !is_own(entry) && may_read(room)) {
+        for (room, entry) in entries.iter().filter(|(room, entry)| !has_user_event(entry) && may_read(room)) {
             let event = match entry.what {
                 RoomEntryBody::Deleted { message } if last_deletions.get(room) == Some(&entry.position) => {
                     self.encode_with_summary(seat, SummaryEvent::deleted(room, message, entry.position))
@@ -61,7 +65,7 @@ impl Chat {
             };
             events.push((entry.position, event));
         }
-        events.extend(own);
+        events.extend(user_events);
         for (room, at, change) in changes.iter().filter(|(room, ..)| may_read(room)) {
             events.push((*at, self.encoder.encode_message_change(room, *at, change, true)));
         }
@@ -75,9 +79,11 @@ impl Chat {
             events.push((data.changed, self.encoder.encode_room_data(room, data.changed, data.json.as_deref())));
         }
         events.extend(broadcasts.iter().map(|(at, event)| (*at, self.encoder.encode_broadcast(*at, event))));
-        events.extend(
-            last_notice.max(*skipped).filter(|_| client.recovery).map(|at| (at, self.encoder.encode_offset_only(at))),
-        );
+        if client.recovery
+            && let Some(at) = last_notice.max(*skipped)
+        {
+            events.push((at, self.encoder.encode_offset_only(at)));
+        }
         events.sort_by_key(|(position, _)| *position);
         events.into_iter().map(|(_, event)| event).collect()
     }
@@ -101,8 +107,8 @@ impl Chat {
     /// A client that is cut off before the notice returns with an offset below the floor, and so gets it again. If the
     /// events are omitted for another reason, the floor is below the whole replay, and the notice comes first.
     fn replay_gap_notices(&self, seat: &Seat, rights: &Rights, missed: &Replay) -> Vec<(Position, EventEncodings)> {
-        let is_in = |room: &&Room| seat.rooms.binary_search(room).is_ok();
-        let members = missed.untold.iter().filter(is_in).filter_map(|room| {
+        let is_in_room = |room: &&Room| seat.rooms.binary_search(room).is_ok();
+        let members = missed.untold.iter().filter(is_in_room).filter_map(|room| {
             let (floor, record) = self.store.read(|state| {
                 // The count is the current one, and the client may have lost the room since the seam.
                 self.access_facts_in(state, seat, rights, room)?.check(Action::List).ok()?;
@@ -110,7 +116,7 @@ impl Chat {
             })?;
             Some((floor, server_events::member_count_event(room, record.map_or(0, |record| record.members))))
         });
-        let changes = missed.missed.iter().filter(is_in).map(|room| {
+        let changes = missed.missed.iter().filter(is_in_room).map(|room| {
             (self.store.read(|state| state.changes_floor(&seat.ns, room)), server_events::missed_changes_event(room))
         });
         members.chain(changes).map(|(floor, event)| (floor.unwrap_or_default(), event.into())).collect()

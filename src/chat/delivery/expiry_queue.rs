@@ -60,8 +60,8 @@ mod tests {
         for (name, floor) in [("b", 1), ("a", 2), ("b", 3), ("a", 1)] {
             queue.push(room(name), Position(floor));
         }
-        let all: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
-        assert_eq!(all, [(room("b"), Position(3)), (room("a"), Position(2))]);
+        let popped: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
+        assert_eq!(popped, [(room("b"), Position(3)), (room("a"), Position(2))]);
     }
 
     #[test]

@@ -69,14 +69,12 @@ pub struct Seats {
 impl Seats {
     /// Creates an empty table. `metrics` counts delivered messages, and seats that are evicted as slow consumers.
     pub fn new(node: NodeId, queue_bytes_max: usize, encoder: EventEncoder, metrics: &Metrics) -> Self {
-        let slow = metrics.slow_consumers_counter();
-        let delivered = metrics.delivered_messages_counter();
         Self {
             node,
             queue_bytes_max,
             encoder,
-            slow_consumers: slow,
-            delivered,
+            slow_consumers: metrics.slow_consumers_counter(),
+            delivered: metrics.delivered_messages_counter(),
             tables: Mutex::default(),
             clients: Clients::default(),
             typing: Mutex::default(),
@@ -96,8 +94,8 @@ impl Seats {
         Self { has_receipts, ..self }
     }
 
-    pub(crate) fn with_direct_messages(self, are_on: bool) -> Self {
-        Self { user_patterns: if are_on { UserPatternScope::Members } else { UserPatternScope::Everybody }, ..self }
+    pub(crate) fn with_direct_messages(self, is_enabled: bool) -> Self {
+        Self { user_patterns: if is_enabled { UserPatternScope::Members } else { UserPatternScope::Everybody }, ..self }
     }
 
     /// The seat of this session and generation, if it is on this node.
@@ -176,9 +174,9 @@ impl Seats {
     pub fn register_pending_attach(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> {
         let mut tables = self.tables.lock();
         let new = || PendingAttach { rights: rights.clone(), waiting: 0, disconnected: None };
-        let expected = tables.pending_attaches.entry(sid.clone()).or_insert_with(new);
-        expected.rights = rights.clone();
-        expected.waiting += 1;
+        let pending = tables.pending_attaches.entry(sid.clone()).or_insert_with(new);
+        pending.rights = rights.clone();
+        pending.waiting += 1;
         PendingAttachGuard { seats: self, sid: sid.clone() }
     }
 
@@ -227,10 +225,10 @@ impl Seats {
         let tables = self.tables.lock();
         let in_rooms = rooms.iter().filter_map(|room| tables.by_room.get(&(ns.clone(), room.clone())));
         let of_users = users.iter().filter_map(|user| tables.by_user.get(&(ns.clone(), user.clone()))).flatten();
-        let named = of_users.chain(sids).filter_map(|sid| Some(&tables.seats.get(sid)?.seat));
-        let all = in_rooms.flat_map(BTreeMap::values).chain(named).filter(|seat| seat.ns == *ns);
-        let once: BTreeMap<&Sid, &Arc<Seat>> = all.map(|seat| (&seat.holder.sid, seat)).collect();
-        once.into_values().cloned().collect()
+        let by_sid = of_users.chain(sids).filter_map(|sid| Some(&tables.seats.get(sid)?.seat));
+        let matching = in_rooms.flat_map(BTreeMap::values).chain(by_sid).filter(|seat| seat.ns == *ns);
+        let unique: BTreeMap<&Sid, &Arc<Seat>> = matching.map(|seat| (&seat.holder.sid, seat)).collect();
+        unique.into_values().cloned().collect()
     }
 
     fn in_room(&self, ns: &Namespace, room: &Room) -> Vec<Arc<Seat>> {
@@ -248,7 +246,10 @@ impl Seats {
     fn of_user(&self, ns: &Namespace, user: &User, condition: impl Fn(&SeatWithRooms) -> bool) -> Vec<Arc<Seat>> {
         let tables = self.tables.lock();
         let sids = tables.by_user.get(&(ns.clone(), user.clone())).into_iter().flatten();
-        sids.filter_map(|sid| tables.seats.get(sid)).filter(|it| condition(it)).map(|it| it.seat.clone()).collect()
+        sids.filter_map(|sid| tables.seats.get(sid))
+            .filter(|record| condition(record))
+            .map(|record| record.seat.clone())
+            .collect()
     }
 
     /// Evicts every seat, which also cuts its transport.
@@ -280,7 +281,7 @@ impl Seats {
 }
 
 fn is_abandoned(seat: &Seat) -> bool {
-    seat.is_transport_closed() || seat.is_unclaimed() && seat.made.elapsed() >= SEAT_CLAIM_TIMEOUT
+    seat.is_transport_closed() || (seat.is_unclaimed() && seat.made.elapsed() >= SEAT_CLAIM_TIMEOUT)
 }
 
 /// Keeps a pending attach registered until it is dropped: see [`Seats::register_pending_attach`].
@@ -292,9 +293,9 @@ pub struct PendingAttachGuard<'a> {
 impl Drop for PendingAttachGuard<'_> {
     fn drop(&mut self) {
         let mut tables = self.seats.tables.lock();
-        if let Some(expected) = tables.pending_attaches.get_mut(&self.sid) {
-            expected.waiting -= 1;
-            if expected.waiting == 0 {
+        if let Some(pending) = tables.pending_attaches.get_mut(&self.sid) {
+            pending.waiting -= 1;
+            if pending.waiting == 0 {
                 tables.pending_attaches.remove(&self.sid);
             }
         }

@@ -55,10 +55,16 @@ mod tests {
     }
 
     #[test]
-    fn flood_of_one_user_leaves_other_users_and_rooms_their_rate() {
+    fn flood_by_one_user_does_not_throttle_other_users_or_rooms() {
         let mut throttle = TypingThrottle::default();
         let now = Instant::now();
-        assert_eq!((0..100).filter(|_| admit(&mut throttle, "hall", "ada", now)).count(), 2);
+        let mut admitted = 0;
+        for _ in 0..100 {
+            if admit(&mut throttle, "hall", "ada", now) {
+                admitted += 1;
+            }
+        }
+        assert_eq!(admitted, 2);
         assert!(admit(&mut throttle, "hall", "bob", now));
         assert!(admit(&mut throttle, "lobby", "ada", now));
     }

@@ -37,12 +37,12 @@ impl UserPatternScope {
         if !self.needs_membership(rights, room) {
             return rights.in_room(room.as_str());
         }
-        let of_others = rights.without_user_patterns(room.as_str());
+        let non_member_rights = rights.without_user_patterns(room.as_str());
         let membership = membership();
-        // A token that may join by a pattern for reading must not get the right to write with that join.
-        let may_have_joined = of_others.listed != Right::None && !membership.is_granted;
+        // A token that can join through a read-only pattern must not gain write access by joining.
+        let may_have_joined = non_member_rights.listed != Right::None && !membership.is_granted;
         let is_in_room = membership.is_member || membership.has_entered;
-        if is_in_room && !may_have_joined { rights.in_room(room.as_str()) } else { of_others }
+        if is_in_room && !may_have_joined { rights.in_room(room.as_str()) } else { non_member_rights }
     }
 
     /// True if the token may give a member of the room more rights than anybody else.
@@ -105,7 +105,9 @@ impl Chat {
     /// The warnings for the status. Each lasts as long as its room has members.
     pub(crate) fn user_pattern_room_warnings(&self) -> Vec<String> {
         let mut used = self.user_pattern_warnings.used.lock();
-        used.retain(|(ns, room)| self.store.read(|state| state.room(ns, room)).is_some_and(|it| it.members > 0));
+        used.retain(|(ns, room)| {
+            self.store.read(|state| state.room(ns, room)).is_some_and(|record| record.members > 0)
+        });
         used.iter().map(|(ns, room)| member_warning(ns, room)).collect()
     }
 }

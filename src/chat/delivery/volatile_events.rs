@@ -66,6 +66,8 @@ fn typing_user(event: &VolatileRoomEvent) -> Option<User> {
     struct TypingBody {
         user: User,
     }
-    let body = (event.name == TYPING_EVENT).then_some(&event.body)?;
-    serde_json::from_str(body).ok().map(|TypingBody { user }| user)
+    if event.name != TYPING_EVENT {
+        return None;
+    }
+    serde_json::from_str(&event.body).ok().map(|TypingBody { user }| user)
 }

@@ -73,9 +73,10 @@ impl Chat {
         if timeout(CLUSTER_LEVEL_TIMEOUT, level_supported).await.is_err() {
             return Err(ExternalChangeError::NotKnown(self.nodes_without_level(level)));
         }
-        let late = "the log is not accepting writes; the change will be applied as soon as there is a quorum";
+        let timeout_message =
+            "the log is not accepting writes; the change will be applied as soon as there is a quorum";
         let applied = timeout(CHANGE_COMMIT_TIMEOUT, self.store.propose_and_wait(command)).await;
-        let applied = applied.map_err(|_| ExternalChangeError::Unavailable(late.to_owned()))?;
+        let applied = applied.map_err(|_| ExternalChangeError::Unavailable(timeout_message.to_owned()))?;
         let applied = applied.map_err(|e| ExternalChangeError::Unavailable(e.why().to_owned()))?;
         match &applied.reply {
             Reply::Refused(refusal) => Err(ExternalChangeError::Refused(*refusal)),

@@ -143,33 +143,30 @@ impl EmitRequest {
     }
 
     fn check_with(&self, is_reserved: fn(&str) -> bool) -> Result<(), ChatRefusal> {
-        match self.rooms.len() + self.users.len() + self.sids.len() {
-            0 if self.all => {}
-            0 => {
-                return Err(ChatRefusal::invalid_request(
-                    "specify rooms, users or sids to send it to, or set \"all\": true",
-                ));
-            }
-            _ if self.all => {
-                return Err(ChatRefusal::invalid_request("specify either \"all\": true, or rooms, users and sids"));
-            }
-            1..=EMIT_TARGETS_MAX => {}
-            _ => {
-                return Err(ChatRefusal::invalid_request(format!(
-                    "at most {EMIT_TARGETS_MAX} rooms, users and sids in one request"
-                )));
-            }
+        let targets = self.rooms.len() + self.users.len() + self.sids.len();
+        if targets == 0 && !self.all {
+            return Err(ChatRefusal::invalid_request(
+                "specify rooms, users or sids to send it to, or set \"all\": true",
+            ));
         }
-        if self.except.as_ref().is_some_and(|it| it.rooms.len() + it.users.len() + it.sids.len() > EMIT_TARGETS_MAX) {
+        if targets > 0 && self.all {
+            return Err(ChatRefusal::invalid_request("specify either \"all\": true, or rooms, users and sids"));
+        }
+        if targets > EMIT_TARGETS_MAX {
+            return Err(ChatRefusal::invalid_request(format!(
+                "at most {EMIT_TARGETS_MAX} rooms, users and sids in one request"
+            )));
+        }
+        if let Some(except) = &self.except
+            && except.rooms.len() + except.users.len() + except.sids.len() > EMIT_TARGETS_MAX
+        {
             return Err(ChatRefusal::invalid_request(format!(
                 "except can list at most {EMIT_TARGETS_MAX} rooms, users and sids"
             )));
         }
         match &*self.event {
             "" => Err(ChatRefusal::invalid_request("event is empty: give the name that clients listen to")),
-            taken if is_reserved(taken) => {
-                Err(ChatRefusal::invalid_request(format!("the event {taken:?} is reserved")))
-            }
+            name if is_reserved(name) => Err(ChatRefusal::invalid_request(format!("the event {name:?} is reserved"))),
             _ => Ok(()),
         }
     }
@@ -178,7 +175,7 @@ impl EmitRequest {
     pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ChatRefusal> {
         self.check()?;
         self.args = self.args.into_iter().map(|arg| readable_json(arg.get()).unwrap_or(arg)).collect();
-        let excepted = self.except.as_mut().map(|it| (&mut it.rooms, &mut it.users));
+        let excepted = self.except.as_mut().map(|except| (&mut except.rooms, &mut except.users));
         for (rooms, users) in excepted.into_iter().chain([(&mut self.rooms, &mut self.users)]) {
             rooms.iter_mut().for_each(|room| *room = chat.canonical_room(&self.ns, room.clone()));
             users.iter_mut().for_each(|user| *user = chat.canonical_user_in(&self.ns, user.clone()));
@@ -188,7 +185,7 @@ impl EmitRequest {
             self.args.push(server_events::to_raw_json(&()));
         }
         let live = chat.store.read(|state| state.nodes()).into_iter().filter(|node| node.live);
-        let sent = live.map(|node| {
+        let sends = live.map(|node| {
             let emit = self.clone();
             async move {
                 let sockets = if node.id == chat.store.node() {
@@ -201,8 +198,8 @@ impl EmitRequest {
         });
         let mut sockets = 0;
         let mut unreachable = Vec::new();
-        for sent in join_all(sent).await {
-            match sent {
+        for result in join_all(sends).await {
+            match result {
                 Ok(count) => sockets += count,
                 Err(name) => unreachable.push(name),
             }
@@ -236,7 +233,7 @@ impl EmitRequest {
         for seat in &seats {
             let event = seat.choose_event_encoding(&event);
             if self.volatile {
-                seat.write_volatile(event)
+                seat.write_volatile(event);
             } else {
                 // A seat that cannot accept the event closes itself. Its client reconnects and recovers, but misses
                 // this event.

@@ -103,7 +103,7 @@ mod tests {
         let Ok(Command::Post { text, fields, .. }) =
             sample_post_command(Some(r#"{ "type": "note", "n": [1.0] }"#), None, 100)
         else {
-            panic!("it is a message")
+            panic!("expected a Post command")
         };
         assert_eq!((&*text, &*fields), ("\"hello\"", r#""type":"note","n":[1.0]"#));
         let refused = |fields: &str| sample_post_command(Some(fields), None, 100).unwrap_err().message.into_owned();
@@ -127,9 +127,10 @@ mod tests {
         assert_eq!(parse("[1,2]"), Ok(("[1,2]".into(), String::new(), None)));
         let object = r#"{"room":"other","text":{"a":1},"type":"note","mid":"m","id":"x"}"#;
         assert_eq!(parse(object), Ok((r#"{"a":1}"#.into(), r#""type":"note""#.into(), Some("m".into()))));
-        for (json, wrong) in [(r#"{"type":"note"}"#, "text is missing"), (r#"{"text":1,"mid":7}"#, "mid is not")] {
+        for (json, error_prefix) in [(r#"{"type":"note"}"#, "text is missing"), (r#"{"text":1,"mid":7}"#, "mid is not")]
+        {
             let refused: ChatRefusal = parse(json).unwrap_err();
-            assert!(refused.code == "bad_request" && refused.message.starts_with(wrong), "{refused:?}");
+            assert!(refused.code == "bad_request" && refused.message.starts_with(error_prefix), "{refused:?}");
         }
     }
 

@@ -22,7 +22,7 @@ impl EventWorker {
         let action = match (kind.spec().action, payload.is_session_only()) {
             (None, _) => return Ok(()),
             (Some(Action::Contact), _) => {
-                return self.rights.allows(Action::Contact, "").then_some(()).ok_or(READ_ONLY_TOKEN);
+                return if self.rights.allows(Action::Contact, "") { Ok(()) } else { Err(READ_ONLY_TOKEN) };
             }
             (Some(Action::Join), Ok(true)) => Action::Enter,
             (Some(Action::Leave), Ok(true)) => Action::Exit,
@@ -41,11 +41,16 @@ impl EventWorker {
         }
         self.chat.warn_of_user_pattern_member(&self.seat, &self.rights, &room);
         let has_user_pattern = || self.rights.allows(action, room.as_str()) && !self.token_allows(action, &room);
-        let checked = self.check_facts(&room, |facts| match facts.has_right(action) {
-            true => Ok(()),
-            false if has_user_pattern() => Err(USER_PATTERN_OPENS_NO_ROOM),
-            false if is_read_only && facts.has_right(Action::Enter) => Err(READ_ONLY_TOKEN),
-            false => Err(FORBIDDEN_IN_ROOM),
+        let checked = self.check_facts(&room, |facts| {
+            if facts.has_right(action) {
+                Ok(())
+            } else if has_user_pattern() {
+                Err(USER_PATTERN_OPENS_NO_ROOM)
+            } else if is_read_only && facts.has_right(Action::Enter) {
+                Err(READ_ONLY_TOKEN)
+            } else {
+                Err(FORBIDDEN_IN_ROOM)
+            }
         });
         checked.await.inspect_err(|refused| {
             // Many apps join their rooms on each connect, and send nothing if that fails.

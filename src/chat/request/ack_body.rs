@@ -65,7 +65,7 @@ impl AckEchoedFields {
                 server_events::ok_ack(&budget.read_state(store, |state| JoinAck {
                     count,
                     room,
-                    users: count.map(|_| state.members(ns, room, None, JOIN_ACK_MEMBERS_MAX)),
+                    users: count.is_some().then(|| state.members(ns, room, None, JOIN_ACK_MEMBERS_MAX)),
                     data: server_events::room_data_json(state, ns, room),
                 }))
             }

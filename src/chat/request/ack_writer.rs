@@ -76,8 +76,8 @@ impl AckWriter {
         ack: &AckHandle,
         refused: &ChatRefusal<impl AsRef<str>>,
     ) -> Box<RawValue> {
-        let is_of_backend = refused.message == BACKEND_UNAVAILABLE.message;
-        let code = if is_of_backend { BACKEND_EVENT_CAUSE } else { refused.code.as_ref() };
+        let is_backend_failure = refused.message == BACKEND_UNAVAILABLE.message;
+        let code = if is_backend_failure { BACKEND_EVENT_CAUSE } else { refused.code.as_ref() };
         self.witness.sessions.metrics.outcomes.count_refused_event(code);
         if event == MESSAGE_EVENT {
             self.witness.record_refusal(&self.seat.user, refused.code.as_ref());

@@ -39,7 +39,7 @@ impl AppHandlerEvent {
     pub fn bytes(&self) -> usize {
         match &self.data {
             Value::Str(text, attachments) => {
-                text.len() + attachments.iter().flatten().map(|one| one.len()).sum::<usize>()
+                text.len() + attachments.iter().flatten().map(|attachment| attachment.len()).sum::<usize>()
             }
             Value::Bytes(bytes) => bytes.len(),
         }
@@ -108,7 +108,7 @@ fn start_app_event_handlers(
                     jobs.clone(),
                 );
             }
-            Err(wrong) => refusals.push(ChatRefusal::bad_arguments(name, wrong)),
+            Err(error) => refusals.push(ChatRefusal::bad_arguments(name, error)),
         }
     }
     // The reason is left out, because it may repeat what the client has sent.
@@ -119,17 +119,21 @@ fn start_app_event_handlers(
             "a handler was not called, because its parameters do not match the event's arguments"
         );
     }
-    if refusals.len() == handlers.len() { refusals.pop().map_or(Ok(()), Err) } else { Ok(()) }
+    let all_refused = refusals.len() == handlers.len();
+    if all_refused && let Some(refusal) = refusals.pop() {
+        return Err(refusal);
+    }
+    Ok(())
 }
 
 impl EventWorker {
     /// Dispatches an event to the application's handlers, or to the chat if there are none. Returns `Break` if the
     /// client's token expired while the event waited for its handler.
-    pub(crate) async fn dispatch_app_event(&mut self, mut call: AppHandlerEvent) -> ControlFlow<()> {
+    pub(crate) async fn dispatch_app_event(&mut self, mut app_event: AppHandlerEvent) -> ControlFlow<()> {
         let (Some(app), Some(transport)) = (self.app.clone(), self.seat.transport()) else {
             return ControlFlow::Continue(());
         };
-        let name = call.name();
+        let name = app_event.name();
         let handlers = tokio::select! {
             biased;
             () = self.wait_for_token_expiry() => return ControlFlow::Break(()),
@@ -137,25 +141,25 @@ impl EventWorker {
         };
         let mut original = None;
         if !app.of.middleware.is_empty() {
-            let event = middleware::Event { name: name.clone(), data: call.data.clone() };
-            match app.run_middleware(&call.socket, event).await {
-                Ok(changed) => original = changed.map(|data| std::mem::replace(&mut call.data, data)),
+            let event = middleware::Event { name: name.clone(), data: app_event.data.clone() };
+            match app.run_middleware(&app_event.socket, event).await {
+                Ok(changed) => original = changed.map(|data| std::mem::replace(&mut app_event.data, data)),
                 Err(why) => {
-                    self.send_ack(&name, call.ack_handle(), Err(ChatRefusal::by_app_middleware(why))).await;
+                    self.send_ack(&name, app_event.ack_handle(), Err(ChatRefusal::by_app_middleware(why))).await;
                     return ControlFlow::Continue(());
                 }
             }
         }
         if !handlers.is_empty() {
-            let ack = call.ack_handle();
-            if let Err(refused) = start_app_event_handlers(&name, &handlers, call) {
+            let ack = app_event.ack_handle();
+            if let Err(refused) = start_app_event_handlers(&name, &handlers, app_event) {
                 self.send_ack(&name, ack, Err(refused)).await;
             }
         } else if transport.admit_event() {
             let original = original.as_ref().and_then(Value::as_str).map(|json| &**json);
-            self.process_event(call.into_client_event(), original).await;
+            self.process_event(app_event.into_client_event(), original).await;
         } else {
-            self.acks.reject_rate_limited(&name, call.into_client_event().ack);
+            self.acks.reject_rate_limited(&name, app_event.into_client_event().ack);
         }
         ControlFlow::Continue(())
     }

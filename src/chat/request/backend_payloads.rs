@@ -42,7 +42,7 @@ impl<'a> HookRequest<'a> {
     /// If the session has ended or moved. So the queued events of a banned user do not reach the backend.
     pub fn new(worker: &'a EventWorker, state: &State, event: &'a str) -> Result<Self, ChatRefusal> {
         let EventWorker { seat, rights, hook_state, .. } = worker;
-        let session = state.session(&seat.holder.sid).filter(|it| it.generation == seat.holder.generation);
+        let session = state.session(&seat.holder.sid).filter(|session| session.generation == seat.holder.generation);
         Ok(Self {
             event,
             ns: &seat.ns,
@@ -65,10 +65,13 @@ impl<'a> HookRequest<'a> {
     pub fn check_json(&self, state: &State, command: &Command) -> String {
         let in_room = |room: &Room| {
             let conversation = state.conversation(self.ns, room);
-            vec![member("room", room), member("to", conversation.as_ref().and_then(|it| it.other_user(self.user)))]
+            vec![
+                member("room", room),
+                member("to", conversation.as_ref().and_then(|direct| direct.other_user(self.user))),
+            ]
         };
-        let content = |text: &str, fields, last| {
-            vec![("text", text.to_owned()), member("fields", custom_fields_json(fields)), last]
+        let content = |text: &str, fields, extra| {
+            vec![("text", text.to_owned()), member("fields", custom_fields_json(fields)), extra]
         };
         let id = |message: &Position| member("id", message.to_string());
         let members = match command {
@@ -93,7 +96,9 @@ impl<'a> HookRequest<'a> {
 
     fn json(&self, kind: &str, members: Members) -> String {
         let members = payload::join_json_members(members.iter().map(|(name, json)| (*name, json.as_str())));
-        format!("{{\"type\":{},{members},{}", json!(kind), &to_raw_json(self).get()[1..])
+        let common = to_raw_json(self);
+        let common_without_opening_brace = &common.get()[1..];
+        format!("{{\"type\":{},{members},{common_without_opening_brace}", json!(kind))
     }
 }
 
@@ -106,20 +111,25 @@ fn member(name: &'static str, value: impl Serialize) -> (&'static str, String) {
 /// # Errors
 /// Tells the operator what is wrong with the changes.
 pub(super) fn apply_changes(command: Command, changes: Changes, bytes_max: usize) -> Result<Command, String> {
+    if changes == Changes::default() {
+        return Ok(command);
+    }
     let mut command = match command {
-        _ if changes == Changes::default() => return Ok(command),
         Command::Publish { by, room, text, mid } if changes.fields.is_some() => {
             Command::PublishObject { by, room, text, fields: String::new(), mid }
         }
         command => command,
     };
-    let change_content = |text: &mut String, fields: &mut String| {
+    let change_content = |text: &mut String, fields: &mut String| -> Result<(), ChatRefusal> {
         let changed = IncomingMessage {
             text: changes.text.clone().unwrap_or_else(|| text.clone()),
             fields: changes.fields.as_deref().map_or_else(|| Ok(fields.clone()), payload::parse_custom_fields)?,
             mid: None,
         };
-        changed.check_size_and_depth(bytes_max).map(|changed| (*text, *fields) = (changed.text, changed.fields))
+        let checked = changed.check_size_and_depth(bytes_max)?;
+        *text = checked.text;
+        *fields = checked.fields;
+        Ok(())
     };
     let changed = match (&mut command, &changes) {
         (Command::Publish { text, .. }, Changes { emoji: None, .. }) => change_content(text, &mut String::new()),
@@ -138,5 +148,5 @@ pub(super) fn apply_changes(command: Command, changes: Changes, bytes_max: usize
             "only a message or an edit has text and fields, and only a reaction an emoji",
         )),
     };
-    changed.map(|()| command).map_err(|wrong| format!("the change in a response cannot be used: {}", wrong.message))
+    changed.map(|()| command).map_err(|refusal| format!("the change in a response cannot be used: {}", refusal.message))
 }

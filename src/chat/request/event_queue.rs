@@ -75,17 +75,22 @@ pub fn event_name_and_payload(json: &str) -> (String, Option<&str>) {
 
 /// A job in the queue. Its data is boxed, because the queue of an idle socket keeps the memory of one job.
 enum EventQueueItem {
-    Event(Box<(ClientEvent, Option<HookJob>)>),
+    Event(Box<QueuedEvent<ClientEvent>>),
     /// An event that may have an application handler.
-    AppEvent(Box<(AppHandlerEvent, Option<HookJob>)>),
-    /// The end of the session, because the client or a handler has called `disconnect()`.
+    AppEvent(Box<QueuedEvent<AppHandlerEvent>>),
+    /// Ends the session, because the client or a handler called `disconnect()`.
     Close,
     /// The end of a socket for which the application may have a disconnect handler. Always the last job.
     End(Box<SocketEnd>),
 }
 
-/// Registers the handlers of a socket. Call it in the middleware, so that they are there before the client can send
-/// anything after its CONNECT reply.
+struct QueuedEvent<E> {
+    event: E,
+    hook_job: Option<HookJob>,
+}
+
+/// Registers a socket's handlers. Call this in the middleware, so that they exist before the client receives its
+/// CONNECT reply and starts sending.
 pub fn register_socket_handlers(
     chat: &Chat,
     socket: &SocketRef,
@@ -155,15 +160,15 @@ async fn run_event_worker(
             None => return,
             Some(EventQueueItem::Close) => Box::pin(worker.end_session()).await,
             Some(EventQueueItem::Event(item)) => {
-                let size = item.0.size();
-                worker.hook_state.begin_event(item.1.as_ref());
-                Box::pin(worker.process_event(item.0, None)).await;
+                let size = item.event.size();
+                worker.hook_state.begin_event(item.hook_job.as_ref());
+                Box::pin(worker.process_event(item.event, None)).await;
                 finish_event(size);
             }
             Some(EventQueueItem::AppEvent(item)) => {
-                let size = item.0.bytes();
-                worker.hook_state.begin_event(item.1.as_ref());
-                let next = Box::pin(worker.dispatch_app_event(item.0)).await;
+                let size = item.event.bytes();
+                worker.hook_state.begin_event(item.hook_job.as_ref());
+                let next = Box::pin(worker.dispatch_app_event(item.event)).await;
                 finish_event(size);
                 if next.is_break() {
                     break;
@@ -214,7 +219,7 @@ impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
         if !self.reserve(event.size()) || !self.transport.admit_event() {
             return self.reject_event(event);
         }
-        self.push(EventQueueItem::Event(Box::new((event, job))));
+        self.push(EventQueueItem::Event(Box::new(QueuedEvent { event, hook_job: job })));
     }
 }
 
@@ -232,21 +237,23 @@ impl EventQueue {
 
     /// Queues an event that may have an application handler. `limits.events` does not apply to it, unless it turns out
     /// to be a chat event.
-    fn queue_app_event(&self, call: AppHandlerEvent) {
-        let size = call.bytes();
-        let job = HookJob::begin(&self.chat, &self.transport, || call.name());
+    fn queue_app_event(&self, event: AppHandlerEvent) {
+        let size = event.bytes();
+        let hook_job = HookJob::begin(&self.chat, &self.transport, || event.name());
         if self.reserve(size) {
-            return self.push(EventQueueItem::AppEvent(Box::new((call, job))));
+            return self.push(EventQueueItem::AppEvent(Box::new(QueuedEvent { event, hook_job })));
         }
-        let refused = call.into_client_event();
+        let refused = event.into_client_event();
         self.seat.end_event(size);
-        self.acks.reject_rate_limited(&event_name_and_payload(&refused.json).0, refused.ack);
+        let (name, _) = event_name_and_payload(&refused.json);
+        self.acks.reject_rate_limited(&name, refused.ack);
     }
 
     /// Refuses an event if the connection stays open for earlier ones. Otherwise the close tells the client.
     fn reject_late_event(&self, event: ClientEvent) {
         if !self.transport.app_work().hooks.is_idle() {
-            self.acks.reject(&event_name_and_payload(&event.json).0, event.ack, &CONNECTION_CLOSING);
+            let (name, _) = event_name_and_payload(&event.json);
+            self.acks.reject(&name, event.ack, &CONNECTION_CLOSING);
         }
     }
 

@@ -84,10 +84,10 @@ impl Query<'_> {
     }
 
     fn read<T>(&mut self, read: impl FnOnce(&State) -> T) -> T {
-        let worker @ EventWorker { chat, seat, .. } = self.worker;
+        let worker = self.worker;
         worker.read_state(|state| {
             if self.barrier.is_none() && self.paused.is_none() {
-                self.barrier = Some(chat.seats.read_barriers.add(state, seat));
+                self.barrier = Some(worker.chat.seats.read_barriers.add(state, &worker.seat));
             }
             read(state)
         })

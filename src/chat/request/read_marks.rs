@@ -67,7 +67,9 @@ impl PendingReadMarks {
             if store.propose_and_wait(Command::Read(batch.to_vec())).await.is_err() {
                 return self.wakeup.notify_one();
             }
-            batch.iter().for_each(|mark| self.remove_committed(mark));
+            for mark in batch {
+                self.remove_committed(mark);
+            }
         }
     }
 
@@ -112,7 +114,9 @@ mod tests {
         let room = Room::new("r").unwrap();
         let mark = |at| ReadMark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: Position(at) };
         let marks = PendingReadMarks::default();
-        [5, 9, 7].into_iter().for_each(|at| marks.add(mark(at)));
+        for at in [5, 9, 7] {
+            marks.add(mark(at));
+        }
         marks.remove_committed(&mark(5));
         assert_eq!(marks.all(), [mark(9)]);
         marks.remove_committed(&mark(9));

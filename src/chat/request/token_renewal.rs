@@ -25,11 +25,11 @@ impl Chat {
     pub async fn close_clients_on_key_removal(&self) {
         loop {
             self.auth.wait_for_key_removal().await;
-            let is_void = |seat: &Arc<Seat>| {
+            let is_revoked = |seat: &Arc<Seat>| {
                 self.auth.may_have_lost_key(seat.signing_key(), seat.expires(), Some(KeyRemoval::FromFile))
             };
-            let void = self.sessions.clients.all().into_iter().filter(|client| client.seats.iter().any(is_void));
-            let closing: Vec<_> = void.map(graceful_close::flush_and_close_transport).collect();
+            let revoked = self.sessions.clients.all().into_iter().filter(|client| client.seats.iter().any(is_revoked));
+            let closing: Vec<_> = revoked.map(graceful_close::flush_and_close_transport).collect();
             tracing::info!(clients = closing.len(), "a key was removed from jwt.keys: its clients have to reconnect");
             join_all(closing).await;
         }

@@ -32,18 +32,18 @@ impl ClusterEventEncoder {
 
     fn kind_json(&self, event: &ClusterEvent, kind: &Kind, metadata: BackendMetadata) -> String {
         let ClusterEvent { position, at, .. } = event;
-        let name = |node: &NodeId| self.0.get(node).cloned().unwrap_or_else(|| node.to_string());
+        let node_name = |node: &NodeId| self.0.get(node).cloned().unwrap_or_else(|| node.to_string());
         let message = |ns, room, entry, reactions: &Reactions| {
             server_events::encode_message(Some(ns), metadata, room, entry, reactions).to_string()
         };
-        let complete = |mut data: serde_json::Value| {
+        let finish = |mut data: serde_json::Value| {
             data["at"] = json!(at);
             if !metadata.is_empty() {
                 data["moim"] = json!(metadata);
             }
             data.to_string()
         };
-        complete(match kind {
+        finish(match kind {
             Kind::ByOperator(kind) => {
                 return self.kind_json(event, kind, BackendMetadata { by: Some("operator"), ..metadata });
             }
@@ -54,7 +54,7 @@ impl ClusterEventEncoder {
                 MessageChange::Edited { message: entry, reactions } => return message(ns, room, entry, reactions),
                 MessageChange::Reacted { .. } => {
                     // The two objects are joined as text, so that the emojis keep their order.
-                    let head = complete(json!({ "ns": ns }));
+                    let head = finish(json!({ "ns": ns }));
                     let (_, body) = server_events::message_change_event(room, change, false);
                     return format!("{},{}", &head[..head.len() - 1], &body.get()[1..]);
                 }
@@ -80,7 +80,7 @@ impl ClusterEventEncoder {
             Kind::RoomDeleted { ns, room } => json!({ "ns": ns, "room": room }),
             Kind::UserDeleted(user) => json!({ "user": user }),
             Kind::Attached { ns, user, sid, node, resumed, gap_ms } => {
-                let mut data = json!({ "ns": ns, "user": user, "sid": sid, "node": name(node) });
+                let mut data = json!({ "ns": ns, "user": user, "sid": sid, "node": node_name(node) });
                 if *resumed {
                     data["gap_ms"] = json!(gap_ms);
                 }
@@ -90,8 +90,8 @@ impl ClusterEventEncoder {
                 Some(by) => json!({ "ns": ns, "user": user, "sid": sid, "by": by }),
                 None => json!({ "ns": ns, "user": user, "sid": sid }),
             },
-            Kind::Up(node) | Kind::Down(node) | Kind::Draining(node, _) => json!({ "node": name(node) }),
-            Kind::Leader { term, node } => json!({ "node": node.as_ref().map(name), "term": term }),
+            Kind::Up(node) | Kind::Down(node) | Kind::Draining(node, _) => json!({ "node": node_name(node) }),
+            Kind::Leader { term, node } => json!({ "node": node.as_ref().map(node_name), "term": term }),
         })
     }
 }

@@ -12,15 +12,19 @@ use crate::json::{RawJsonObject, replace_rejected_values};
 /// Adds `fields`, which are JSON members without braces, to an object of the server. `is_reserved` gets each name in
 /// lower case.
 pub fn with_custom_fields(object: Box<RawValue>, fields: &str, is_reserved: impl Fn(&str) -> bool) -> Box<RawValue> {
-    let Some(base) = object.get().strip_suffix('}').filter(|_| !fields.is_empty()) else { return object };
+    if fields.is_empty() {
+        return object;
+    }
+    let Some(base) = object.get().strip_suffix('}') else { return object };
     let braced = format!("{{{fields}}}");
     let Some(fields) = RawJsonObject::read(&braced) else { return object };
     let kept = join_json_members(fields.members().filter(|(name, _)| !is_reserved(&folded_name(name))));
-    match replace_rejected_values(&kept) {
-        kept if kept.is_empty() => object,
-        kept if base == "{" => RawValue::from_string(format!("{{{kept}}}")).unwrap_or(object),
-        kept => RawValue::from_string(format!("{base},{kept}}}")).unwrap_or(object),
+    let kept = replace_rejected_values(&kept);
+    if kept.is_empty() {
+        return object;
     }
+    let comma = if base == "{" { "" } else { "," };
+    RawValue::from_string(format!("{base}{comma}{kept}}}")).unwrap_or(object)
 }
 
 /// A minified name as the most lenient decoder reads it. Go and Java fold case by Unicode's rules, so `ſ` is `s` and `ı` is
@@ -34,23 +38,23 @@ fn folded_name(name: &str) -> String {
 mod tests {
     use super::*;
 
-    fn written(fields: &str) -> String {
+    fn merge(fields: &str) -> String {
         let object = RawValue::from_string(r#"{"user":"eve"}"#.to_owned()).unwrap();
         with_custom_fields(object, fields, |name| ["user", "id"].contains(&name)).get().to_owned()
     }
 
     #[test]
-    fn name_that_a_decoder_may_take_for_the_servers_is_left_out() {
+    fn field_that_could_be_mistaken_for_a_server_field_is_dropped() {
         for name in
             ["user", "User", "USER", "uſer", r"\u0055ser", r"u\u017fer", "ıd", "İD", r"user\u0000x", r"id\ud800"]
         {
-            assert_eq!(written(&format!(r#""{name}":"admin""#)), r#"{"user":"eve"}"#, "{name}");
+            assert_eq!(merge(&format!(r#""{name}":"admin""#)), r#"{"user":"eve"}"#, "{name}");
         }
     }
 
     #[test]
     fn other_fields_keep_their_order_and_json() {
-        let found = written(r#""z":1.0,"ID":2,"_id":3,"userId":{"User": 4}"#);
-        assert_eq!(found, r#"{"user":"eve","z":1.0,"_id":3,"userId":{"User": 4}}"#);
+        let merged = merge(r#""z":1.0,"ID":2,"_id":3,"userId":{"User": 4}"#);
+        assert_eq!(merged, r#"{"user":"eve","z":1.0,"_id":3,"userId":{"User": 4}}"#);
     }
 }

@@ -59,5 +59,5 @@ pub fn deserialize_users<'de, D: Deserializer<'de>>(deserializer: D) -> Result<V
 
 /// The namespace of a request that names none.
 pub fn main_namespace() -> Namespace {
-    Namespace::new("/").expect("it is a name")
+    Namespace::new("/").expect("`/` is a valid namespace")
 }

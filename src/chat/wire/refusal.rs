@@ -123,24 +123,24 @@ const fn static_refusal(code: &'static str, message: &'static str, retry: bool) 
 }
 
 impl ChatRefusal {
-    /// Refuses a payload that is invalid for `event`. The message shows the example of its `kind`.
-    pub(crate) fn bad_payload(event: &str, kind: Option<EventKind>, wrong: impl Display) -> Self {
+    /// Refuses a payload that is invalid for `event`. The message includes a valid example for `kind`.
+    pub(crate) fn bad_payload(event: &str, kind: Option<EventKind>, problem: impl Display) -> Self {
         let payload = kind.unwrap_or(EventKind::Relayed).spec().example;
         let example =
             format!("socket.emit({}{}{payload})", quote_client_text(event), if payload.is_empty() { "" } else { ", " });
-        Self::new("bad_request", format!("{wrong}; this event is sent like this: {example}"))
+        Self::new("bad_request", format!("{problem}; this event is sent like this: {example}"))
     }
 
-    /// Refuses a request that did not come as an event.
-    pub fn invalid_request(wrong: impl Into<String>) -> Self {
-        Self::new("bad_request", wrong.into())
+    /// Refuses a request that is not a Socket.IO event.
+    pub fn invalid_request(problem: impl Into<String>) -> Self {
+        Self::new("bad_request", problem.into())
     }
 
     /// Refuses an event whose arguments the application's handler cannot deserialize.
-    pub fn bad_arguments(event: &str, wrong: impl Display) -> Self {
+    pub fn bad_arguments(event: &str, problem: impl Display) -> Self {
         Self::new(
             "bad_request",
-            format!("the server's handler of {} takes other arguments: {wrong}", quote_client_text(event)),
+            format!("the server's handler of {} takes other arguments: {problem}", quote_client_text(event)),
         )
     }
 
@@ -150,8 +150,8 @@ impl ChatRefusal {
     }
 
     /// Refuses a client whose `auth` the application's handler cannot deserialize.
-    pub fn bad_auth(wrong: impl Display) -> Self {
-        Self::new("bad_request", format!("the server's handler of connections takes another auth: {wrong}"))
+    pub fn bad_auth(problem: impl Display) -> Self {
+        Self::new("bad_request", format!("the server's handler of connections takes another auth: {problem}"))
     }
 
     /// Refuses an event in a namespace without the chat.
@@ -227,14 +227,14 @@ impl From<Refusal> for ChatRefusal {
 }
 
 /// Client text as a JSON string, truncated if it is long.
-pub fn quote_client_text(word: &str) -> String {
-    serde_json::json!(truncate_client_text(word)).to_string()
+pub fn quote_client_text(text: &str) -> String {
+    serde_json::json!(truncate_client_text(text)).to_string()
 }
 
 /// Truncates client text to `REFUSAL_QUOTE_CHARS_MAX` characters and an ellipsis.
-pub fn truncate_client_text(word: &str) -> String {
-    let mut short: String = word.chars().take(REFUSAL_QUOTE_CHARS_MAX).collect();
-    if short.len() < word.len() {
+pub fn truncate_client_text(text: &str) -> String {
+    let mut short: String = text.chars().take(REFUSAL_QUOTE_CHARS_MAX).collect();
+    if short.len() < text.len() {
         short.push('…');
     }
     short

@@ -107,7 +107,7 @@ pub fn ok_ack(fields: &impl Serialize) -> Box<RawValue> {
     let fields = to_raw_json(fields);
     let inner = fields.get().strip_prefix('{').expect("acks are objects");
     let comma = if inner == "}" { "" } else { "," };
-    RawValue::from_string(format!("{{\"ok\":true{comma}{inner}")).expect("an object with one field more is one")
+    RawValue::from_string(format!("{{\"ok\":true{comma}{inner}")).expect("adding a field keeps the JSON valid")
 }
 
 pub fn refusal_ack(refused: &ChatRefusal<impl AsRef<str>>) -> Box<RawValue> {
@@ -185,7 +185,7 @@ pub fn encode_message(
         moim: MessageMetadata::of(entry, reactions, for_backend),
     };
     with_custom_fields(to_raw_json(&message), fields, |name| {
-        RESERVED_MESSAGE_FIELDS.contains(&name) || ns.is_some() && name == "ns"
+        RESERVED_MESSAGE_FIELDS.contains(&name) || (ns.is_some() && name == "ns")
     })
 }
 
@@ -219,9 +219,9 @@ pub fn error(event: Option<&str>, refused: &ChatRefusal<impl AsRef<str>>) -> Enc
     )
 }
 
-/// Body of a relayed event. `others` are the members that the client sent, as JSON without braces.
-pub fn relayed_event_body(room: &Room, user: &User, others: &str) -> Box<RawValue> {
-    with_custom_fields(typing_body(room, user), others, |name| ["room", "user"].contains(&name))
+/// The body of a relayed event. `fields` are the members that the client sent, as JSON without braces.
+pub fn relayed_event_body(room: &Room, user: &User, fields: &str) -> Box<RawValue> {
+    with_custom_fields(typing_body(room, user), fields, |name| ["room", "user"].contains(&name))
 }
 
 pub fn typing_body(room: &Room, user: &User) -> Box<RawValue> {

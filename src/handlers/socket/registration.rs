@@ -32,7 +32,9 @@ impl SocketRef {
         let event = event.into();
         let handler = box_event_handler(handler);
         match &self.handlers {
-            Some(handlers) => handlers.register(|all| all.by_name.entry(event).or_default().push(handler)),
+            Some(handlers) => {
+                handlers.register(|registered| registered.by_name.entry(event).or_default().push(handler))
+            }
             None => self.socket.on(event, SessionlessHandler(handler)),
         }
     }
@@ -47,7 +49,7 @@ impl SocketRef {
         self.check_state_extractors::<H, T>();
         let handler = box_event_handler(handler);
         match &self.handlers {
-            Some(handlers) => handlers.register(|all| all.fallback.push(handler)),
+            Some(handlers) => handlers.register(|registered| registered.fallback.push(handler)),
             None => self.socket.on_fallback(SessionlessHandler(handler)),
         }
     }
@@ -73,9 +75,8 @@ impl SocketRef {
         H: DisconnectHandler<T>,
         T: 'static,
     {
-        self.add_disconnect_handler(Box::new(move |socket, reason| handler.read(socket, reason)), |all| {
-            &mut all.disconnect
-        });
+        let handler: OnDisconnect = Box::new(move |socket, reason| handler.read(socket, reason));
+        self.add_disconnect_handler(handler, |registered| &mut registered.disconnect);
     }
 
     /// The same as [`on_disconnect`](Self::on_disconnect), for a handler that begins before all of those.
@@ -84,9 +85,8 @@ impl SocketRef {
         H: DisconnectHandler<T>,
         T: 'static,
     {
-        self.add_disconnect_handler(Box::new(move |socket, reason| handler.read(socket, reason)), |all| {
-            &mut all.disconnecting
-        });
+        let handler: OnDisconnect = Box::new(move |socket, reason| handler.read(socket, reason));
+        self.add_disconnect_handler(handler, |registered| &mut registered.disconnecting);
     }
 
     fn add_disconnect_handler(
@@ -95,7 +95,7 @@ impl SocketRef {
         list: fn(&mut RegisteredHandlers) -> &mut Vec<OnDisconnect>,
     ) {
         match &self.handlers {
-            Some(handlers) => handlers.register(|all| list(all).push(handler)),
+            Some(handlers) => handlers.register(|registered| list(registered).push(handler)),
             None => self.socket.on_disconnect(SessionlessHandler(handler)),
         }
     }

@@ -52,10 +52,12 @@ impl Nodes {
         let mut config =
             Config { auth: Some(Auth::Jwt), user_info: Some("info".to_owned()), can, relay, ..Config::default() };
         config.jwt.keys = vec![keys.path().display().to_string()];
-        (config.limits.history_per_user, config.limits.text) = (BUDGET_BYTES, TEXT_BYTES);
+        config.limits.history_per_user = BUDGET_BYTES;
+        config.limits.text = TEXT_BYTES;
         config.history.size = HISTORY_SIZE as _;
-        // The clients send no pongs, not even to the first ping, and read only while they wait for an ack.
-        (config.ping.interval, config.ping.timeout) = (Duration::from_secs(86_400), Duration::from_secs(86_400));
+        // The clients never send pongs, and read only while waiting for an ack.
+        config.ping.interval = Duration::from_secs(86_400);
+        config.ping.timeout = Duration::from_secs(86_400);
         config.limits.queue_bytes = 64 << 20;
         let cluster = TestCluster::start_with(config, count, |server| server).await.unwrap();
         let chat = cluster.cluster(0).wait_for_chat().await.unwrap();
@@ -74,7 +76,8 @@ impl Nodes {
 
     async fn connect(&self, node: usize, user: &str) -> Tab {
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.cluster.addresses(node).client);
-        let mut tab = Tab(tokio_tungstenite::connect_async_with_config(url, None, true).await.unwrap().0);
+        let (websocket, _) = tokio_tungstenite::connect_async_with_config(url, None, true).await.unwrap();
+        let mut tab = Tab(websocket);
         tab.0.send(Message::text(format!("40{}", json!({ "token": token_of(user, "") })))).await.unwrap();
         tab.next_packet("42[\"ready\"").await;
         tab
@@ -194,7 +197,8 @@ impl Flooder {
         if payload.get("text").is_some() {
             payload["mid"] = json!(padded(n, MID_CHARS_MAX));
         } else {
-            (payload["details"], payload["nodes"]) = (json!(true), json!(true));
+            payload["details"] = json!(true);
+            payload["nodes"] = json!(true);
         }
         let name = if self.kind == EventKind::Relayed { RELAYED_EVENT } else { self.kind.spec().name };
         tab.emit(name, payload).await;
@@ -222,7 +226,8 @@ impl Flooder {
             write_and_read(bystander).await;
             is_served.set(true);
         };
-        tokio::join!(floods, served).0.concat()
+        let (acks_by_tab, ()) = tokio::join!(floods, served);
+        acks_by_tab.concat()
     }
 }
 
@@ -317,5 +322,5 @@ async fn a_connect_is_charged_for_the_rooms_of_its_user() {
     assert!(join_all(grants).await.iter().all(Result::is_ok));
     let budget = nodes.chat.budget_of(&user);
     nodes.connect(0, "eve").await;
-    assert!(budget.read_total() >= 200 << 10);
+    assert!(budget.read_total() >= 200 << 10, "each of the 100 rooms beyond the 32 free ones costs 2 KiB");
 }

@@ -29,7 +29,7 @@ impl<T> AckQueue<T> {
 
     /// Stores an ack in its slot. Returns all acks that are due now, in order.
     pub fn fill_slot(&mut self, number: u64, ack: T) -> Vec<T> {
-        let slot = number.checked_sub(self.first).and_then(|nth| self.slots.get_mut(nth as usize));
+        let slot = number.checked_sub(self.first).and_then(|index| self.slots.get_mut(index as usize));
         if let Some(slot) = slot {
             *slot = Some(ack);
         }

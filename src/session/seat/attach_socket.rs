@@ -68,7 +68,9 @@ impl Seat {
         ready: Option<&EncodedEvent>,
         replay: Vec<EventEncodings>,
     ) -> Result<(), SeatGone> {
-        ready.map_or(Ok(()), |ready| sink.send_event(ready)).map_err(|_| SeatGone)?;
+        if let Some(ready) = ready {
+            sink.send_event(ready).map_err(|_| SeatGone)?;
+        }
         for packet in replay.into_iter().map(SeatPacket::Event) {
             sink.transport().wait_until_drained(self.queue_limit_for_packet(&packet)).await;
             self.send_packet(sink, packet)?;
@@ -92,7 +94,7 @@ impl Seat {
                 let fits =
                     |packet: &mut SeatPacket| sink.transport().queued_bytes() <= self.queue_limit_for_packet(packet);
                 while let Some(packet) = queue.pop_front_if(fits) {
-                    *bytes -= self.packet_bytes(&packet).min(*bytes);
+                    *bytes = bytes.saturating_sub(self.packet_bytes(&packet));
                     if self.send_packet(&sink, packet).is_err() {
                         self.mark_gone(stage);
                         return Err(SeatGone);

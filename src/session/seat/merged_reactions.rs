@@ -29,9 +29,13 @@ impl Seat {
             && held.len() < MERGED_MESSAGES_MAX
         {
             let outcome = if held.is_empty() { SeatWriteOutcome::Held } else { SeatWriteOutcome::Unchanged };
-            let replaced =
-                held.iter().position(|(message, _)| *message == reaction.message).map(|nth| held.remove(nth));
-            let event = if replaced.is_some() { &reaction.merged } else { &reaction.single };
+            let event = match held.iter().position(|(message, _)| *message == reaction.message) {
+                Some(index) => {
+                    held.remove(index);
+                    &reaction.merged
+                }
+                None => &reaction.single,
+            };
             held.push((reaction.message, self.choose_event_encoding(event).clone()));
             return Ok(outcome);
         }

@@ -39,7 +39,7 @@ impl Seat {
 impl Drop for PausedSeat {
     fn drop(&mut self) {
         let seat = &self.0;
-        let mut stage = self.0.stage.lock();
+        let mut stage = seat.stage.lock();
         let SeatStage::Live(live) = &mut *stage else { return };
         let mut packets = live.deferred.take().unwrap_or_default().packets.into_iter();
         let held = seat.send_held(live, &mut BurstCache::default());

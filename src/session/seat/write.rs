@@ -17,6 +17,8 @@ use crate::{
 
 /// Maximum number of events that a seat holds before it writes them.
 const SEAT_BATCHED_EVENTS_MAX: usize = 256;
+/// An estimate of the bytes that an ack's packet adds to its body.
+const ACK_OVERHEAD_BYTES: usize = 32;
 
 impl Seat {
     /// Writes an event of the log.
@@ -46,12 +48,18 @@ impl Seat {
     /// Writes an event of the log, or holds it briefly for a batch. Writing twenty packets at once takes little longer
     /// than writing one.
     pub fn batch_event(&self, event: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
-        self.hold_event(self.choose_event_encoding(event)).map_or_else(|| self.write_event(event), Ok)
+        match self.hold_event(self.choose_event_encoding(event)) {
+            Some(outcome) => Ok(outcome),
+            None => self.write_event(event),
+        }
     }
 
     /// The same as [`Seat::write_unlogged`], but the event may be held briefly for a batch.
     pub fn batch_unlogged(&self, event: &EncodedEvent) -> Result<SeatWriteOutcome, SeatGone> {
-        self.hold_event(event).map_or_else(|| self.write_unlogged(event), Ok)
+        match self.hold_event(event) {
+            Some(outcome) => Ok(outcome),
+            None => self.write_unlogged(event),
+        }
     }
 
     /// Records that the seat needs a [`Seat::write_offset`]. Returns false if that was known.
@@ -83,11 +91,12 @@ impl Seat {
             return None;
         };
         let batched = live.batched_events.len();
-        (batched < SEAT_BATCHED_EVENTS_MAX).then(|| {
-            live.end_merging();
-            live.batched_events.push(event.clone());
-            if batched == 0 { SeatWriteOutcome::Held } else { SeatWriteOutcome::Unchanged }
-        })
+        if batched >= SEAT_BATCHED_EVENTS_MAX {
+            return None;
+        }
+        live.end_merging();
+        live.batched_events.push(event.clone());
+        Some(if batched == 0 { SeatWriteOutcome::Held } else { SeatWriteOutcome::Unchanged })
     }
 
     /// Writes the events that the seat holds.
@@ -121,7 +130,9 @@ impl Seat {
                 let held = self.send_held(live, &mut BurstCache::default());
                 let waiting = live.deferred.as_ref().map_or(0, |deferred| deferred.bytes);
                 held.and_then(|()| {
-                    live.sink.send_large_ack_ahead_of(waiting, ack, body).map_err(|lost| self.handle_write_error(lost))
+                    live.sink
+                        .send_large_ack_ahead_of(waiting, ack, body)
+                        .map_err(|error| self.handle_write_error(error))
                 })
             }
             _ => return Err(SeatGone),
@@ -172,12 +183,17 @@ impl Seat {
                 Ok(packet.map_or(SeatWriteOutcome::Unchanged, |packet| self.defer_packet(deferred, packet)))
             }
             SeatStage::Live(live) => {
-                let is_above = |live: &LiveSeatSocket| live.sink.transport().queued_bytes() > self.half_queue_bytes();
-                let was_above = is_above(live);
+                let is_half_full =
+                    |live: &LiveSeatSocket| live.sink.transport().queued_bytes() > self.half_queue_bytes();
+                let was_half_full = is_half_full(live);
                 let held = self.send_held(live, last);
                 let written = held.and_then(|()| packet.map_or(Ok(()), |packet| self.send_packet(&live.sink, packet)));
                 written.map(|()| {
-                    if is_above(live) && !was_above { SeatWriteOutcome::HalfFull } else { SeatWriteOutcome::Unchanged }
+                    if is_half_full(live) && !was_half_full {
+                        SeatWriteOutcome::HalfFull
+                    } else {
+                        SeatWriteOutcome::Unchanged
+                    }
                 })
             }
             SeatStage::Waiting { queue, bytes, .. } => {
@@ -202,7 +218,7 @@ impl Seat {
         live.batched_offset = None;
         live.sink
             .send_events(&std::mem::take(&mut live.batched_events), last)
-            .map_err(|lost| self.handle_write_error(lost))
+            .map_err(|error| self.handle_write_error(error))
     }
 
     pub(super) fn send_packet(&self, sink: &SocketSink, packet: SeatPacket) -> Result<(), SeatGone> {
@@ -225,12 +241,12 @@ impl Seat {
             SeatPacket::Ack(ack, body) => sink.send_ack(ack, &body),
             SeatPacket::Disconnect => sink.send_disconnect(),
         };
-        done.map_err(|lost| self.handle_write_error(lost))
+        done.map_err(|error| self.handle_write_error(error))
     }
 
-    /// Handles an error of the sink. A slow client is counted once, because its seat ends with the first error.
-    fn handle_write_error(&self, lost: SocketSinkError) -> SeatGone {
-        match lost {
+    /// Handles a sink error. A slow client is counted only once, because the first error ends its seat.
+    fn handle_write_error(&self, error: SocketSinkError) -> SeatGone {
+        match error {
             SocketSinkError::Full => self.cut_slow_client("its queue is full"),
             SocketSinkError::Closed => SeatGone,
         }
@@ -243,7 +259,10 @@ impl Seat {
         let sid = &self.holder.sid;
         let user = &self.user;
         let bound = self.bounds.queue_bytes_max;
-        tracing::info!(ns = %self.ns, %sid, %user, bound, "a client reads too slowly. It is disconnected, and reconnects: {why}");
+        tracing::info!(
+            ns = %self.ns, %sid, %user, bound,
+            "a client reads too slowly. It is disconnected, and reconnects: {why}"
+        );
         SeatGone
     }
 
@@ -251,7 +270,7 @@ impl Seat {
         match packet {
             SeatPacket::Event(event) => event.with_offset.wire_bytes(self.ns.as_str()),
             SeatPacket::Unlogged(event, _) | SeatPacket::Offset(event) => event.wire_bytes(self.ns.as_str()),
-            SeatPacket::Ack(_, body) => body.get().len() + 32,
+            SeatPacket::Ack(_, body) => body.get().len() + ACK_OVERHEAD_BYTES,
             SeatPacket::Disconnect => 0,
         }
     }

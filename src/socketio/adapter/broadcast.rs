@@ -35,7 +35,7 @@ impl PeerAdapter {
         let chat_room = self.find_mistargeted_chat_room(store, &opts);
         match self.stored_broadcast_command(store, &packet, &opts) {
             Some(command) => {
-                _ = store.propose_and_wait(command).await.map_err(|why| self.report_broadcast_failure(why.why()))?
+                store.propose_and_wait(command).await.map_err(|why| self.report_broadcast_failure(why.why()))?;
             }
             None => {
                 self.send_to_peers(store, &packet, &opts)
@@ -43,32 +43,33 @@ impl PeerAdapter {
                 self.broadcast_local(packet, opts)?;
             }
         }
-        chat_room.map_or(Ok(()), |room| {
-            Err(self.report_broadcast_failure(&format!(
-                "{room:?} is a chat room, and no handler has put a socket into a room of that name. \
-                 Namespace::send_to_room reaches its members"
-            )))
-        })
+        let Some(room) = chat_room else { return Ok(()) };
+        Err(self.report_broadcast_failure(&format!(
+            "{room:?} is a chat room, and no handler has put a socket into a room of that name. \
+             Namespace::send_to_room reaches its members"
+        )))
     }
 
     /// The command that stores a broadcast in the log. `None` if the broadcast is not stored.
     fn stored_broadcast_command(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
         let is_transient = opts.has_flag(BroadcastFlags::Volatile) || opts.has_flag(BroadcastFlags::Local);
-        let keep =
-            self.event_retention.filter(|_| !is_transient && store.cluster_supports(level::STORED_BROADCASTS))?;
+        let retention = self.event_retention?;
+        if is_transient || !store.cluster_supports(level::STORED_BROADCASTS) {
+            return None;
+        }
         let SocketSelection { mut rooms, mut except, all, one } = self.selection_for_peers(opts);
         rooms.extend(one);
-        match all {
-            true => except.extend(self.ids.public_sids(opts.sid).iter().map(ToString::to_string)),
-            false if rooms.is_empty() => return None,
-            false => {}
+        if all {
+            except.extend(self.ids.public_sids(opts.sid).iter().map(ToString::to_string));
+        } else if rooms.is_empty() {
+            return None;
         }
         let PeerEvent { json, attachments } = PeerEvent::from_packet(packet).ok()?;
         let broadcast = Box::new(Broadcast { rooms, except, json, attachments });
         Some(Command::Broadcast {
             ns: Namespace::new(self.local.path().as_str())?,
             broadcast,
-            keep_ms: keep.as_millis() as u64,
+            keep_ms: retention.as_millis() as u64,
         })
     }
 
@@ -95,8 +96,11 @@ impl PeerAdapter {
     /// Finds a chat room among the targets of a broadcast that reaches nobody. Chat rooms and socketioxide's rooms are
     /// kept apart, because clients join chat rooms by themselves, and could otherwise listen to any handler.
     fn find_mistargeted_chat_room(&self, store: &Store, opts: &BroadcastOptions) -> Option<String> {
-        // The replicated state has the rooms of sockets from this level on.
-        let ns = Namespace::new(self.local.path().as_str()).filter(|_| store.cluster_supports(level::SOCKET_STATE))?;
+        // Below this level, the replicated state does not know the sockets' rooms.
+        if !store.cluster_supports(level::SOCKET_STATE) {
+            return None;
+        }
+        let ns = Namespace::new(self.local.path().as_str())?;
         let is_chat_room = |state: &State, name: &str| {
             let record = command::Room::new(name).and_then(|room| state.room(&ns, &room));
             record.is_some_and(|record| record.members + record.entered > 0)

@@ -152,7 +152,10 @@ impl Hub {
             TargetNodes::On(node) => vec![node],
             TargetNodes::Everywhere => self.others(),
         };
-        let (Some(store), false) = (&self.0.store, nodes.is_empty()) else { return Vec::new() };
+        let Some(store) = &self.0.store else { return Vec::new() };
+        if nodes.is_empty() {
+            return Vec::new();
+        }
         let request = &request;
         let requests = nodes
             .into_iter()
@@ -165,18 +168,18 @@ impl Hub {
     /// # Errors
     /// If a node runs a version that does not know the request.
     pub async fn describe(&self, ns: &str, sids: Vec<String>) -> Result<Vec<SocketDescription>, PeerSendError> {
-        let mut all = self.adapter(ns).map(|adapter| adapter.describe_sockets(&sids)).unwrap_or_default();
-        let targets = if all.len() == sids.len() { TargetNodes::Here } else { TargetNodes::Everywhere };
+        let mut described = self.adapter(ns).map(|adapter| adapter.describe_sockets(&sids)).unwrap_or_default();
+        let targets = if described.len() == sids.len() { TargetNodes::Here } else { TargetNodes::Everywhere };
         for (_, response) in self.request_from_nodes(targets, PeerRequest::Describe { ns: ns.to_owned(), sids }).await {
             match response {
-                PeerResponse::Described(theirs) => all.extend(theirs),
+                PeerResponse::Described(remote) => described.extend(remote),
                 PeerResponse::Unknown => {
                     return Err(PeerSendError("one of them needs a newer version of moim for this".into()));
                 }
                 _ => {}
             }
         }
-        Ok(all)
+        Ok(described)
     }
 
     /// The other nodes that the log counts as live.
@@ -236,7 +239,7 @@ impl Hub {
     /// Removes the namespace, unless another adapter has replaced this one.
     pub(super) fn remove_adapter(&self, adapter: &PeerAdapter) {
         let mut namespaces = self.0.namespaces.lock();
-        if namespaces.get(adapter.local.path()).is_some_and(|known| std::ptr::eq(known.as_ptr(), adapter)) {
+        if namespaces.get(adapter.local.path()).is_some_and(|current| std::ptr::eq(current.as_ptr(), adapter)) {
             namespaces.remove(adapter.local.path());
         }
     }

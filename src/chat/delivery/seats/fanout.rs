@@ -54,14 +54,21 @@ impl FanoutWriter {
         }
     }
 
-    /// Writes a message of this size, or adds it to the batch. A burst fills only a small part of a seat's `queue`, so
-    /// that the player can wait for slow writers in between.
-    pub(super) fn write_message(&mut self, seats: Vec<Arc<Seat>>, event: &EventEncodings, bytes: usize, queue: usize) {
-        let bytes_max = FANOUT_BATCH_BYTES_MAX.min(queue / 8);
+    /// Writes a message of size `bytes`, or adds it to the batch. A burst fills only a small part of a seat's queue, so
+    /// that the player can wait for slow writers between bursts.
+    pub(super) fn write_message(
+        &mut self,
+        seats: Vec<Arc<Seat>>,
+        event: &EventEncodings,
+        bytes: usize,
+        queue_bytes_max: usize,
+    ) {
+        let bytes_max = FANOUT_BATCH_BYTES_MAX.min(queue_bytes_max / 8);
         if self.batched_bytes + bytes > bytes_max {
             self.flush_messages();
         }
-        if seats.len() < LARGE_ROOM_SEATS_MIN || bytes > bytes_max || !(self.may_gather || self.batched_bytes > 0) {
+        let is_batching = self.may_gather || self.batched_bytes > 0;
+        if seats.len() < LARGE_ROOM_SEATS_MIN || bytes > bytes_max || !is_batching {
             return self.write_to_seats(seats, |seat| seat.write_event(event));
         }
         self.batched_bytes += bytes;
@@ -76,9 +83,9 @@ impl FanoutWriter {
 
     /// Lets each seat merge a reaction with those that it holds, until [`FanoutWriter::flush_reactions`] at the latest.
     pub(super) fn merge_reaction(&mut self, seats: Vec<Arc<Seat>>, reaction: &MergeableReaction) {
-        let others = self.holding.len();
+        let already_holding = self.holding.len();
         self.write_to_seats(seats, |seat| seat.merge_reaction(reaction));
-        self.merging.extend(self.holding.drain(others..));
+        self.merging.extend(self.holding.drain(already_holding..));
     }
 
     pub(crate) fn holds_reactions(&self) -> bool {
@@ -118,8 +125,8 @@ impl FanoutWriter {
     /// Writes the events that the seats hold.
     pub fn flush(&mut self) {
         let holding = std::mem::take(&mut self.holding);
-        let mut last = BurstCache::default();
+        let mut last_burst = BurstCache::default();
         self.batched_bytes = 0;
-        self.write_to_seats(holding, |seat| seat.flush_sharing_burst(&mut last));
+        self.write_to_seats(holding, |seat| seat.flush_sharing_burst(&mut last_burst));
     }
 }

@@ -28,8 +28,10 @@ impl Seats {
         if !reactor_seats.is_empty() {
             fanout.write_non_message(reactor_seats, &encode(change, true));
         }
+        if others.is_empty() {
+            return;
+        }
         match change {
-            _ if others.is_empty() => {}
             MessageChange::Reacted { message, reactions, .. } if is_crowded => {
                 let merged = MessageChange::Reacted { message: *message, reactions: reactions.clone(), cause: None };
                 let single = encode(change, false);
@@ -50,11 +52,11 @@ impl Seats {
         remaining: &BTreeMap<User, Vec<String>>,
         fanout: &mut FanoutWriter,
     ) {
-        let mut by_mine: BTreeMap<Option<&Vec<String>>, Vec<Arc<Seat>>> = BTreeMap::new();
+        let mut by_own_emojis: BTreeMap<Option<&Vec<String>>, Vec<Arc<Seat>>> = BTreeMap::new();
         for seat in self.in_room(ns, room) {
-            by_mine.entry(remaining.get(&seat.user)).or_default().push(seat);
+            by_own_emojis.entry(remaining.get(&seat.user)).or_default().push(seat);
         }
-        for (mine, seats) in by_mine {
+        for (mine, seats) in by_own_emojis {
             let (MessageChange::Reacted { reactions, .. } | MessageChange::Edited { reactions, .. }) = &mut change;
             reactions.mine = mine.cloned();
             fanout.write_non_message(seats, &self.encoder.encode_message_change(room, at, &change, true));

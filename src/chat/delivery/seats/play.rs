@@ -29,7 +29,9 @@ impl Seats {
             Effect::Expired { ns, room, floor } => self.queue_expiry(ns, room, floor),
             Effect::Entry { ns, room, entry } => self.play_room_entry(&ns, &room, &entry, fanout),
             Effect::Presence { ns, user, rooms, online, seen } => {
-                rooms.iter().for_each(|room| self.play_presence(&ns, room, &user, online, seen, fanout));
+                for room in rooms.iter() {
+                    self.play_presence(&ns, room, &user, online, seen, fanout);
+                }
             }
             Effect::Changed { ns, room, position, change } => {
                 self.play_message_change(&ns, &room, position, &change, fanout)
@@ -87,18 +89,18 @@ impl Seats {
         // There is no pending attach if the session was not opened by a client of this node. Then the default rights
         // apply.
         let rights =
-            self.tables.lock().pending_attaches.get(&sid).map(|expected| expected.rights.clone()).unwrap_or_default();
+            self.tables.lock().pending_attaches.get(&sid).map(|pending| pending.rights.clone()).unwrap_or_default();
         let [member_of, entered, silenced, granted] =
             [rooms, entered, silenced, granted].map(HashSet::<Room>::from_iter);
         let rooms = SeatRooms { member_of, entered, silenced, granted, rights, user_patterns: self.user_patterns };
-        let mut all: Vec<Room> = rooms.received().cloned().collect();
-        all.sort_unstable();
+        let mut received: Vec<Room> = rooms.received().cloned().collect();
+        received.sort_unstable();
         let bounds = SeatBounds { queue_bytes_max: self.queue_bytes_max, slow: self.slow_consumers.clone() };
-        let mut seat = Seat::new(epoch, ns.clone(), user.clone(), seam, all.clone(), bounds);
+        let mut seat = Seat::new(epoch, ns.clone(), user.clone(), seam, received.clone(), bounds);
         seat.gap = gap_ms.map(Duration::from_millis);
         let seat = Arc::new(seat);
         let mut tables = self.tables.lock();
-        for room in all {
+        for room in received {
             tables.by_room.entry((ns.clone(), room)).or_default().insert(sid.clone(), seat.clone());
         }
         tables.socket_rooms.subscribe(ns.as_str(), sid.clone());
@@ -112,10 +114,10 @@ impl Seats {
             return;
         }
         let Some(record) = tables.remove(&epoch.sid) else { return };
-        if let Some(expected) =
-            tables.pending_attaches.get_mut(&epoch.sid).filter(|_| why == UnseatReason::Disconnected)
+        if why == UnseatReason::Disconnected
+            && let Some(pending) = tables.pending_attaches.get_mut(&epoch.sid)
         {
-            expected.disconnected = Some(record.seat.clone());
+            pending.disconnected = Some(record.seat.clone());
         }
         drop(tables);
         match why {
@@ -133,11 +135,11 @@ impl Seats {
         for sid in sids {
             let Some(record) = tables.seats.get_mut(&sid) else { continue };
             if joined {
-                record.rooms.member_of.insert(room.clone())
+                record.rooms.member_of.insert(room.clone());
             } else {
                 record.rooms.granted.remove(room);
-                record.rooms.member_of.remove(room)
-            };
+                record.rooms.member_of.remove(room);
+            }
             tables.update_room_index(&sid, ns, room);
         }
     }
@@ -190,10 +192,10 @@ impl Seats {
         let Some(record) = tables.seats.get_mut(sid) else { return };
         let set = set(record);
         if add {
-            set.insert(room.clone())
+            set.insert(room.clone());
         } else {
-            set.remove(room)
-        };
+            set.remove(room);
+        }
         tables.update_room_index(sid, ns, room);
     }
 

@@ -37,9 +37,11 @@ impl Seats {
     ) {
         let seats = self.in_room(ns, event.room);
         let has_later_deletion = || {
-            self.store.iter().any(|store| store.read(|state| state.has_deletion_after(ns, event.room, event.position)))
+            self.store
+                .as_ref()
+                .is_some_and(|store| store.read(|state| state.has_deletion_after(ns, event.room, event.position)))
         };
-        if event.position < command || seats.len() >= CROWDED_ROOM_SEATS_MIN && has_later_deletion() {
+        if event.position < command || (seats.len() >= CROWDED_ROOM_SEATS_MIN && has_later_deletion()) {
             fanout.write_non_message(seats, &self.encoder.encode_summary_event(event, None));
         } else {
             self.write_with_summaries(ns, event, seats, fanout);

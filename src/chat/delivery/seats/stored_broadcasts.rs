@@ -32,13 +32,13 @@ impl Seats {
         fanout: &mut FanoutWriter,
     ) {
         let tables = self.tables.lock();
-        let named = tables.sids_in_socket_rooms(ns, &broadcast.rooms);
+        let targets = tables.sids_in_socket_rooms(ns, &broadcast.rooms);
         let except = if broadcast.except.is_empty() {
             BTreeSet::new()
         } else {
             tables.sids_in_socket_rooms(ns, &broadcast.except)
         };
-        let records = named.iter().filter_map(|sid| tables.seats.get(sid));
+        let records = targets.iter().filter_map(|sid| tables.seats.get(sid));
         let seats = records.map(|record| &record.seat).filter(|seat| seat.ns == *ns).cloned();
         let (skipped, receivers): (Vec<Arc<Seat>>, _) = seats.partition(|seat| except.contains(&seat.holder.sid));
         drop(tables);

@@ -1,3 +1,5 @@
+//! Tests a race between attaching a seat and removing it.
+
 use moim_raft::command::{AttachedSession, Effect, Position, UnseatReason};
 
 use super::*;
@@ -26,11 +28,11 @@ fn disconnected_seat_stays_visible_to_a_pending_attach() {
         gap_ms: None,
         is_kept: false,
     };
-    let expected = seats.register_pending_attach(&epoch.sid, &Arc::default());
+    let pending_attach = seats.register_pending_attach(&epoch.sid, &Arc::default());
     seats.play(Position(1), Effect::Seated(attached), &mut fanout);
     seats.play(Position(2), disconnected, &mut fanout);
     assert!(seats.is_empty());
     assert!(seats.get(&epoch).is_some_and(|seat| seat.is_disconnected()));
-    drop(expected);
+    drop(pending_attach);
     assert!(seats.get(&epoch).is_none());
 }

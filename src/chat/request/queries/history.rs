@@ -198,13 +198,13 @@ impl UnencodedPage {
 
     /// Encodes the messages, and yields to other clients in between.
     async fn encode(mut self) -> HistoryPage {
-        let mut unyielded = 0;
+        let mut bytes_since_yield = 0;
         for (reactions, entry) in self.messages {
             let message = server_events::message_json_with_reactions(&self.room, &entry, &reactions);
-            unyielded += message.get().len() as u64;
+            bytes_since_yield += message.get().len() as u64;
             self.page.messages.push(message);
-            if unyielded >= YIELD_INTERVAL_BYTES {
-                unyielded = 0;
+            if bytes_since_yield >= YIELD_INTERVAL_BYTES {
+                bytes_since_yield = 0;
                 yield_now().await;
             }
         }

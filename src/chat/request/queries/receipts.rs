@@ -31,7 +31,10 @@ impl Query<'_> {
         let (_, id) = self.payload.room_and_message_id()?;
         let tallies =
             self.read_small_room(|state, room| state.emoji_tallies(ns, room, id))?.ok_or(MESSAGE_NOT_FOUND)?;
-        let reaction = |EmojiTally { emoji, count, users }| json!({ "emoji": emoji, "count": count, "users": users.names().collect::<Vec<_>>() });
+        let reaction = |EmojiTally { emoji, count, users }| {
+            let users: Vec<_> = users.names().collect();
+            json!({ "emoji": emoji, "count": count, "users": users })
+        };
         let reactions: Vec<Value> = tallies.into_iter().map(reaction).collect();
         Ok(server_events::ok_ack(&json!({ "id": id.to_string(), "reactions": reactions })))
     }

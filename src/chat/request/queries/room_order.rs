@@ -114,13 +114,12 @@ pub fn page_of_rooms<T>(
 
 fn newest_first<T>(mut rooms: Vec<(Activity, T)>) -> Vec<(Activity, T)> {
     rooms.sort_unstable_by_key(|(activity, _)| *activity);
-    let mut joins =
-        rooms.split_off(rooms.partition_point(|(activity, _)| matches!(activity, Activity::Message { .. })));
+    let first_join = rooms.partition_point(|(activity, _)| matches!(activity, Activity::Message { .. }));
+    let mut joins = rooms.split_off(first_join);
     let mut merged = Vec::with_capacity(rooms.len() + joins.len());
     for (message, room) in rooms.into_iter().rev() {
-        while let Some(newer) =
-            joins.pop_if(|(join, _)| join.position() > message.position() || join.time() > message.time())
-        {
+        let is_newer = |join: Activity| join.position() > message.position() || join.time() > message.time();
+        while let Some(newer) = joins.pop_if(|(join, _)| is_newer(*join)) {
             merged.push(newer);
         }
         merged.push((message, room));

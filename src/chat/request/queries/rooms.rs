@@ -90,16 +90,16 @@ struct ConversationPartner {
 impl Query<'_> {
     pub(super) async fn rooms(&mut self) -> QueryResult {
         let names = self.payload.room_names()?;
-        let is_named = |room: &Room| names.as_ref().is_none_or(|names| names.contains(room));
+        let is_requested = |room: &Room| names.as_ref().is_none_or(|names| names.contains(room));
         if self.payload.is_field_true("details") {
-            return self.room_details(is_named).await;
+            return self.room_details(is_requested).await;
         }
         let EventWorker { chat, seat, budget, .. } = self.worker;
         self.pause_seat().await;
         let mut rooms: Vec<Room> = chat.seats.rooms(&seat.holder).into_iter().collect();
         rooms.sort_unstable();
         budget.charge_read(rooms.len() as u64 * LISTED_ROOM_BYTES, Instant::now());
-        rooms.retain(is_named);
+        rooms.retain(is_requested);
         Ok(server_events::ok_ack(&json!({ "rooms": chat.non_direct_room_names(&seat.ns, &rooms) })))
     }
 
@@ -110,9 +110,8 @@ impl Query<'_> {
         self.reach_barrier().await;
     }
 
-    /// Lists the rooms, the one with the newest message first. A room without messages is sorted by the time of the
-    /// join.
-    async fn room_details(&mut self, is_named: impl Fn(&Room) -> bool) -> QueryResult {
+    /// Lists the rooms by their newest message, or by the time of the join if they have none.
+    async fn room_details(&mut self, is_requested: impl Fn(&Room) -> bool) -> QueryResult {
         let before = self.payload.cursor("before")?;
         let limit = self.payload.page_size_or(PAGE_SIZE_MAX)?;
         let worker @ EventWorker { chat, seat, .. } = self.worker;
@@ -120,7 +119,7 @@ impl Query<'_> {
         self.pause_seat().await;
         let mut rooms = chat.seats.readable_rooms(&seat.holder);
         let listed = rooms.len();
-        rooms.retain(is_named);
+        rooms.retain(is_requested);
         worker.budget.charge_read((listed - rooms.len()) as u64 * LISTED_ROOM_BYTES, Instant::now());
         let sort_key = |state: &State, room: &Room| Some((worker.room_activity(state, room)?, room.clone()));
         let unsorted = self.read_in_batches(&rooms, ROOM_SORT_BATCH, sort_key).await;
@@ -138,18 +137,18 @@ impl Query<'_> {
 
     async fn read_in_batches<T, U>(
         &mut self,
-        all: &[T],
+        items: &[T],
         batch_size: usize,
         read: impl Fn(&State, &T) -> Option<U>,
     ) -> Vec<U> {
-        let mut found = Vec::with_capacity(all.len());
-        for (nth, batch) in all.chunks(batch_size).enumerate() {
-            if nth > 0 {
+        let mut results = Vec::with_capacity(items.len());
+        for (index, batch) in items.chunks(batch_size).enumerate() {
+            if index > 0 {
                 yield_now().await;
             }
-            self.read(|state| found.extend(batch.iter().filter_map(|one| read(state, one))));
+            self.read(|state| results.extend(batch.iter().filter_map(|item| read(state, item))));
         }
-        found
+        results
     }
 }
 
@@ -168,7 +167,10 @@ impl EventWorker {
         let ns = &self.seat.ns;
         let user = &self.seat.user;
         let entered = || {
-            let session = state.session(&self.seat.holder.sid).filter(|_| state.conversation(ns, room).is_none())?;
+            let session = state.session(&self.seat.holder.sid)?;
+            if state.conversation(ns, room).is_some() {
+                return None;
+            }
             session.entered.into_iter().find(|(entered, _)| entered == room).map(|(_, position)| position)
         };
         state.joined_at(ns, user, room).or_else(entered)

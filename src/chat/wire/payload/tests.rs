@@ -1,3 +1,5 @@
+//! Tests the parsing of event payloads, and the refusals of invalid ones.
+
 use super::*;
 
 fn parse_test_message(json: &str, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
@@ -23,7 +25,7 @@ fn size_limit_counts_minified_text_and_fields() {
     let escaped = r#"{"room":"r","text":"\uac00\uac00","a":"\u0041"}"#;
     let short = parse_test_message(escaped, 15).unwrap();
     assert_eq!((short.text.as_str(), short.fields.as_str()), (r#""가가""#, r#""a":"A""#));
-    assert_eq!(parse_test_message(escaped, 100).unwrap().text, r#""\uac00\uac00""#, "as it came where it fits");
+    assert_eq!(parse_test_message(escaped, 100).unwrap().text, r#""\uac00\uac00""#, "text that fits is not minified");
     let (code, why) = refusal_code_and_text(parse_test_message(escaped, 14));
     assert_eq!(code, "too_large");
     assert!(why.contains("has 15 bytes") && why.contains("takes 14"), "{why}");
@@ -31,7 +33,7 @@ fn size_limit_counts_minified_text_and_fields() {
 
 #[test]
 fn refusal_names_the_invalid_field() {
-    for (json, wrong) in [
+    for (json, prefix) in [
         (r#""hello""#, "room and text are missing"),
         ("null", "room and text are missing"),
         (r#"{"text":1}"#, "room is missing"),
@@ -43,7 +45,7 @@ fn refusal_names_the_invalid_field() {
     ] {
         let (code, why) = refusal_code_and_text(parse_test_message(json, 100));
         assert_eq!(code, "bad_request");
-        assert!(why.starts_with(wrong) && why.contains(r#"{ room: "lobby", text: "hello" }"#), "{json}: {why}");
+        assert!(why.starts_with(prefix) && why.contains(r#"{ room: "lobby", text: "hello" }"#), "{json}: {why}");
     }
 }
 
@@ -60,8 +62,8 @@ fn pages_have_a_limit() {
     let limit = |json: &str| EventPayload::new("users", Some(json), &[], &|room| room).page_size().ok();
     let limits = [r#"{}"#, r#"{"limit":null}"#, r#"{"limit":7}"#, r#"{"limit":"7"}"#, r#"{"limit":5000}"#].map(limit);
     assert_eq!(limits, [Some(100), Some(100), Some(7), Some(7), Some(1000)]);
-    for wrong in ["0", "-1", "1.5", r#""many""#, "[]"] {
-        assert_eq!(limit(&format!(r#"{{"limit":{wrong}}}"#)), None, "{wrong}");
+    for invalid in ["0", "-1", "1.5", r#""many""#, "[]"] {
+        assert_eq!(limit(&format!(r#"{{"limit":{invalid}}}"#)), None, "{invalid}");
     }
 }
 

@@ -44,15 +44,12 @@ impl<'a> MessageMetadata<'a> {
     /// `None` if there is nothing to add.
     pub fn of(entry: &RoomEntry, reactions: &'a Reactions, for_backend: BackendMetadata<'a>) -> Option<Self> {
         let edited = entry.what.edited_at();
-        let any = Some(reactions).filter(|all| !all.counts.is_empty());
-        let reactions = any.map(|all| EmojiCounts(&all.counts));
-        let mine = any.and_then(|all| all.mine.as_deref());
-        (edited.is_some() || any.is_some() || !for_backend.is_empty()).then_some(Self {
-            edited,
-            reactions,
-            mine,
-            for_backend,
-        })
+        let has_reactions = !reactions.counts.is_empty();
+        if edited.is_none() && !has_reactions && for_backend.is_empty() {
+            return None;
+        }
+        let mine = if has_reactions { reactions.mine.as_deref() } else { None };
+        Some(Self { edited, reactions: has_reactions.then_some(EmojiCounts(&reactions.counts)), mine, for_backend })
     }
 }
 
@@ -101,14 +98,15 @@ pub fn message_change_event(
             ("moim:edited", message_json_with_reactions(room, message, reactions))
         }
         MessageChange::Reacted { message, reactions, cause } => {
-            let cause =
-                cause.as_ref().map(|it| UserReactionChange { user: &it.user, emoji: &it.emoji, removed: it.removed });
+            let cause = cause.as_ref().map(|cause| UserReactionChange {
+                user: &cause.user,
+                emoji: &cause.emoji,
+                removed: cause.removed,
+            });
             let id = message.to_string();
-            let mine = reactions.mine.as_deref().filter(|_| with_mine);
-            (
-                "moim:reacted",
-                to_raw_json(&ReactionEvent { room, id, reactions: EmojiCounts(&reactions.counts), mine, cause }),
-            )
+            let mine = if with_mine { reactions.mine.as_deref() } else { None };
+            let event = ReactionEvent { room, id, reactions: EmojiCounts(&reactions.counts), mine, cause };
+            ("moim:reacted", to_raw_json(&event))
         }
     }
 }
@@ -124,10 +122,10 @@ impl EventEncoder {
         &self,
         room: &Room,
         position: Position,
-        made: &MessageChange,
+        change: &MessageChange,
         with_mine: bool,
     ) -> EventEncodings {
-        let (name, body) = message_change_event(room, made, with_mine);
+        let (name, body) = message_change_event(room, change, with_mine);
         self.encode_logged(name, &body, position)
     }
 

@@ -51,7 +51,7 @@ impl Hub {
     }
 
     fn handle_adapter_request_sync(&self, request: PeerRequest) -> PeerResponse {
-        let texts = |sids: Vec<Sid>| sids.iter().map(Sid::to_string).collect();
+        let to_strings = |sids: Vec<Sid>| sids.iter().map(Sid::to_string).collect();
         let rooms = |names: Vec<String>| names.into_iter().map(Room::Owned).collect::<Vec<Room>>();
         match request {
             PeerRequest::Join { ns, to, rooms: names } => self.with_adapter(&ns, PeerResponse::Done, |adapter| {
@@ -73,7 +73,7 @@ impl Hub {
                 PeerResponse::Rooms(rooms.into_iter().map(Room::into_owned).collect())
             }),
             PeerRequest::Sockets { ns, to } => self.with_adapter(&ns, PeerResponse::Sockets(Vec::new()), |adapter| {
-                PeerResponse::Sockets(texts(adapter.local_sids(to.into_options())))
+                PeerResponse::Sockets(to_strings(adapter.local_sids(to.into_options())))
             }),
             PeerRequest::Gather { ns, to, event, timeout_ms } => {
                 self.with_adapter(&ns, PeerResponse::Done, |adapter| {
