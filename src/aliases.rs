@@ -1,7 +1,9 @@
-//! Names that released versions had for items that have been renamed or moved. Programs that use them still compile.
+//! The old names of released items that have since been renamed or moved, kept so that existing applications still
+//! compile.
 //!
-//! Each module here is re-exported, hidden, by the module of the same path: `auth_hook` by `auth::hook`, `root` by the crate`. Code of this
-//! package uses today's names. `scripts/api.sh` compares the crate with the last release.
+//! Each module here is re-exported, hidden from the docs, by the module that it is named after: `auth_hook` by
+//! `auth::hook`, and `root` by the crate. The `impl` blocks forward old method names. moim itself uses only the current
+//! names. `scripts/api.sh` compares the crate with the last release.
 
 use crate::{
     Ability, Event,

@@ -1,56 +1,61 @@
-//! The chat translates between Socket.IO events and replicated commands. `src/docs/reference/events.md` has its events.
+//! The chat translates between Socket.IO events and replicated commands. `src/docs/reference/events.md` lists the
+//! events.
 //!
-//! The chat uses the session layer (`src/session/`). Its directories are layers (`tests/program/layers.rs`). From the top:
+//! It builds on the session layer (`src/session/`). Its modules are layered (`tests/program/layers.rs`), from the top:
 //!
-//! | directory | purpose |
+//! | module | purpose |
 //! | --- | --- |
 //! | `owner` | the chat's part in a drain and in an upgrade in place |
-//! | `external` | changes and events of operators and applications |
-//! | `connect` | a CONNECT, until the client has its seat, its replay and its `ready` |
-//! | `request` | a client's events, from its socket to a command or a read, and their acks |
-//! | `app` | the application's handlers, as the chat calls them |
-//! | `delivery` | the way from the log to the sockets: player, seats, and the end of a seat |
+//! | `external` | changes and events that come from operators and applications |
+//! | `connect` | handles a CONNECT, until the client has its seat, its replay and its `ready` |
+//! | `request` | turns a client's events into commands or reads, and acknowledges them |
+//! | `app` | calls the application's handlers |
+//! | `delivery` | the player, which writes the log's effects to each socket's outgoing queue (its *seat*) |
 //! | `wire` | payloads, events and refusals as JSON |
-//! | `budget` | what the requests of one user may store and read |
+//! | `budget` | limits how much each user may store and read |
 //!
-//! | a client sends | the chat does |
+//! | a client sends | the chat |
 //! | --- | --- |
-//! | CONNECT | identifies the client, proposes `Open` or `Resume`, and gives the new seat its socket |
+//! | CONNECT | identifies the client, proposes `Open` or `Resume`, and attaches the socket to the new seat |
 //! | any event | queues it behind the client's earlier ones |
 //! | an event that the application handles | calls the application's handler |
-//! | an event that the backend checks or handles | sends it a request, and waits for the response |
-//! | `join`, `leave`, `message`, `edit`, `delete`, `react`, `block` | proposes a command, and writes the ack when the command is played |
-//! | `read` | writes the ack at once, and proposes the marks of all clients in one batch |
-//! | `rooms`, `users`, `history`, `blocks`, `receipts`, `reactions` | reads this node's state when the client's earlier commands have been played, and orders the ack with the events |
+//! | an event that the backend checks or handles | sends the backend a request, and waits for the response |
+//! | `join`, `leave`, `message`, `edit`, `delete`, `react`, `block` | proposes a command, and acks it when played |
+//! | `read` | acks immediately, and proposes the read marks of all clients in one batch |
+//! | `rooms`, `users`, `history`, `blocks`, `receipts`, `reactions` | reads this node's state |
 //! | `typing`, relayed events | sends them straight to the sockets of all nodes |
 //! | DISCONNECT | proposes `Close`, after everything that the client sent before |
 //! | nothing, because its transport is gone | proposes `Lost` |
 //!
+//! A read waits until the client's earlier commands have been played, and its ack is ordered with the events.
+//!
 //! ## Adding an event
 //!
-//! These are the steps for an event that changes the state and is sent to a room, such as `pin`. An event that only reads
-//! needs steps 5 and 6 alone. Steps 1, 2, 3 and 5 each begin with a declaration. The compiler or a test then asks for
-//! everything else in this table.
+//! Follow these steps for an event that changes the state and is sent to a room, such as `pin`. A read-only event needs
+//! only steps 5 and 6. Once you have added the declarations in steps 1, 2, 3 and 5, the compiler or a test demands the
+//! rest.
 //!
-//! | | file | add |
-//! | --- | --- | --- |
-//! | 1 | `raft/src/level.rs` | a row for the feature. If the highest level is released, use the next one |
-//! | 2 | `raft/src/command.rs` | a variant at the end of `Command`, and its row in `properties`: level, lane and size |
-//! | 3 | `raft/src/command/effect.rs` | a variant of `Effect`: what the player needs to know |
-//! | 4 | `raft/src/state/dispatch.rs` | the arm that applies the command. `command_cost.rs` beside it names the session that is charged |
-//! | 5 | `src/protocol/client_events.rs` | a row with the name, the action for the access rule (`raft/src/access.rs`), ability, level and example, and the `Ability` if it is new |
-//! | 6 | `src/chat/request/dispatch.rs` | the arm that reads the payload and makes the command |
-//! | 7 | `src/chat/delivery/seats/play.rs` | the arm that writes the effect to the seats. `wire/server_events.rs` has the encoders |
-//! | 8 | `raft/src/command/cluster_event.rs` | the arm that decides whether `/v1/events` and webhooks have the effect |
-//! | 9 | `raft/src/golden/chat_samples.rs` | a sample of the command. `MOIM_GOLDEN=write cargo test --lib golden` then writes its bytes |
-//! | 10 | `src/docs/reference/events.md` and `src/chat/moim.d.ts` | the event. A new ability also goes into the help of `can` in `src/config/keys.rs` |
+//! 1. `raft/src/level.rs`: add a row for the feature. If the highest level is already released, use the next one.
+//! 2. `raft/src/command.rs`: append a `Command` variant, and give its level, lane and size in `properties`.
+//! 3. `raft/src/command/effect.rs`: add an `Effect` variant that carries what the player needs.
+//! 4. `raft/src/state/dispatch.rs`: apply the command. In `command_cost.rs` next to it, name the session to charge.
+//! 5. `src/protocol/client_events.rs`: add a row with the name, access action (`raft/src/access.rs`), ability, level
+//!    and example. Add the `Ability` if it is new.
+//! 6. `src/chat/request/dispatch.rs`: parse the payload and build the command.
+//! 7. `src/chat/delivery/seats/play.rs`: write the effect to the seats, with an encoder from `wire/server_events.rs`.
+//! 8. `raft/src/command/cluster_event.rs`: decide whether `/v1/events` and webhooks report the effect.
+//! 9. `raft/src/golden/chat_samples.rs`: add a sample command. `MOIM_GOLDEN=write cargo test --lib golden` records it.
+//! 10. `src/docs/reference/events.md` and `src/chat/moim.d.ts`: document the event. List a new ability in the help for
+//!     `can` in `src/config/keys.rs`.
 //!
-//! No check asks for the following, because they depend on the feature:
+//! Nothing checks the remaining steps, because they depend on the feature:
 //!
-//! - A new table stands in `raft/src/keys.rs`, and its functions in a file of `raft/src/state/`. Its rows must be deleted with their
-//!   room, message or user: see `delete_room_records` and `operator_deletions.rs` in that directory. A backup has every new table, unless
-//!   a list in `raft/src/backup/rows_to_back_up.rs` says otherwise.
-//! - A client that was away gets the event only if the state keeps it for `raft/src/state/replay.rs`, and `connect/replay.rs` encodes it.
+//! - Declare a new table in `raft/src/keys.rs`, and put its functions in `raft/src/state/`. Delete its rows along with
+//!   their room, message or user: see `delete_room_records` and `operator_deletions.rs` in that directory. Backups
+//!   include every new table, unless `raft/src/backup/rows_to_back_up.rs` excludes it.
+//! - To export and import the new data, extend `src/admin/export_format` and `raft/src/state/record_import`.
+//! - To replay the event to returning clients, store it for `raft/src/state/replay.rs` and encode it in
+//!   `connect/replay.rs`.
 
 pub(crate) mod app;
 pub(crate) mod budget;
@@ -96,7 +101,7 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::chat::*;
 
-/// State that all handlers of the chat share. Cheap to clone.
+/// The state shared by all of the chat's handlers. Cheap to clone.
 #[doc(hidden)]
 #[derive(Clone)]
 pub struct Chat(pub Arc<ChatState>);
@@ -119,7 +124,7 @@ pub struct ChatState {
     pub(crate) text_type: TextType,
     pub(crate) user_pattern_warnings: delivery::user_patterns::UserPatternWarnings,
 
-    // The remaining fields are handles of the parts of `sessions`. They stay here because released versions have made them public.
+    // The remaining fields are handles to parts of `sessions`. They stay because they are public in released versions.
     pub store: Store,
     pub hub: Hub,
     pub metrics: Arc<Metrics>,
@@ -147,15 +152,15 @@ pub struct ChatSettings {
 }
 
 impl ChatSettings {
-    /// Names of the abilities that clients can use, for `ready`. An event is not usable if it is relayed, or unless its
-    /// level `is_supported`.
+    /// The names of the abilities that `ready` announces. Omits events that are relayed or whose level is not
+    /// supported.
     pub(crate) fn usable_abilities(&self, is_supported: impl Fn(Level) -> bool) -> Vec<&'static str> {
         Ability::usable_names(&self.can, &self.relay, is_supported)
     }
 }
 
 impl ChatState {
-    /// The cluster's time since the Unix epoch. A wall clock that is briefly wrong does not affect it.
+    /// The cluster's time since the Unix epoch, which is unaffected by a briefly wrong wall clock.
     pub fn cluster_time(&self) -> Duration {
         Duration::from_millis(self.store.time())
     }
@@ -169,8 +174,7 @@ impl ChatState {
         }
     }
 
-    /// Names of the rooms that are not direct conversations. Clients of earlier versions get these lists, and show each
-    /// name.
+    /// The names of `rooms` without the direct conversations, because older clients display every name in the list.
     fn non_direct_room_names<'a>(&self, ns: &Namespace, rooms: &'a [Room]) -> Vec<&'a str> {
         let is_direct = |room| {
             Conversation::has_room_name_prefix(room) && self.store.read(|state| state.conversation(ns, room)).is_some()
@@ -182,7 +186,7 @@ impl ChatState {
         self.growth.of(user)
     }
 
-    /// The user that a name refers to in a namespace.
+    /// Resolves a user name within a namespace.
     pub(crate) fn canonical_user_in(&self, ns: &Namespace, user: User) -> User {
         match user.normalized() {
             Some(_) => self.store.read(|state| state.canonical_user_in(ns, user)),
@@ -190,7 +194,7 @@ impl ChatState {
         }
     }
 
-    /// The user that a name refers to, for an operator's request about all namespaces.
+    /// Resolves a user name for an operator's request that spans all namespaces.
     pub fn canonical_user(&self, user: User) -> User {
         match user.normalized() {
             Some(_) => self.store.read(|state| state.canonical_user(user)),

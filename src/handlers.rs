@@ -1,8 +1,8 @@
-//! Application handlers, on the same connections, sessions and nodes as the chat.
+//! Application handlers, which run on the same connections, sessions and nodes as the chat.
 //!
-//! [`Handlers`] collects an application's handlers, and [`Builder`](crate::Builder) has the same methods for a server. Handlers take
-//! arguments such as [`SocketRef`], [`Data`], [`State`] and [`Namespace`]. All other code, such as a game loop or an HTTP route, reaches
-//! the clients through the [`Cluster`].
+//! [`Handlers`] collects an application's handlers, and [`Builder`](crate::Builder) offers the same methods. Handlers
+//! take arguments such as [`SocketRef`], [`Data`], [`State`] and [`Namespace`]. Other code, such as a game loop or an
+//! HTTP route, reaches the clients through the [`Cluster`].
 //!
 //! ```no_run
 //! use std::sync::{Arc, atomic::{AtomicU32, Ordering::Relaxed}};
@@ -71,28 +71,28 @@ use crate::{
 
 /// An application's handlers by namespace. Cheap to clone.
 ///
-/// A namespace that is named here is served, even if the configuration does not name it. A pattern such as
-/// `/t/{tenant}/game` matches many namespaces, and its handlers run before theirs. The leading slash may be left out.
+/// Any namespace named here is served, even if the configuration omits it. A pattern such as `/t/{tenant}/game` matches
+/// many namespaces, and its handlers run before theirs. The leading slash is optional.
 #[derive(Clone, Default)]
 pub struct Handlers {
     app: AppHandlers,
     server_side: ServerSideEmitHandlers,
     cluster: Cluster,
-    /// Clusters of the handlers that were merged into these. The program may have kept any of them.
+    /// The `Cluster` handles of merged handlers. The application may still hold any of them.
     merged: Vec<Cluster>,
-    /// Name of a state that was given twice.
+    /// The name of a state type that was provided twice.
     duplicate_state: Option<&'static str>,
-    /// Namespaces with the names of the types that their handlers take.
+    /// Each handler's namespace, and the type names of its arguments.
     extractor_types: Vec<(String, Vec<&'static str>)>,
 }
 
 impl Handlers {
     /// Runs `handler` for each connection to a namespace. It takes socketioxide's extractors: the socket, a
-    /// [`State<T>`](State), and with `Data<T>` the client's `auth`. The client gets `ready` when it has returned.
+    /// [`State<T>`](State), and `Data<T>` for the client's `auth`. The client receives `ready` once it returns.
     ///
-    /// A function that is generic over socketioxide's own `SocketRef<A>` can be used too. socketioxide itself then runs
-    /// the events that it registers, in any order. An event that comes before it is registered gets the error
-    /// `unknown_event`. The socket's `id` is not the one that clients know.
+    /// A function that is generic over socketioxide's `SocketRef<A>` also works, with caveats. socketioxide runs the
+    /// event handlers that it registers, in any order. An event that arrives before its handler is registered fails
+    /// with `unknown_event`. The socket's `id` is not the one that clients see.
     pub fn on<H, T>(mut self, ns: &str, handler: H) -> Self
     where
         H: ConnectHandler<T>,
@@ -105,8 +105,8 @@ impl Handlers {
         self
     }
 
-    /// Does the same as [`on`](Self::on), with a function that takes only the socket. The closure need not name its type.
-    /// A function that is generic over socketioxide's own `SocketRef<A>` fits only [`on`](Self::on).
+    /// Like [`on`](Self::on), for a function that takes only the socket, so that a closure needs no type annotation. A
+    /// function that is generic over socketioxide's `SocketRef<A>` must use [`on`](Self::on).
     pub fn on_connect<F, Fut>(mut self, ns: &str, handler: F) -> Self
     where
         // The compiler prints the next line, including its comment, when a function does not match.
@@ -119,8 +119,8 @@ impl Handlers {
         self
     }
 
-    /// Registers a handler of an event for each socket of a namespace. The first events reach it when the connect
-    /// handler has returned. A handler that the connect handler registers with `socket.on` replaces it for that socket.
+    /// Registers an event handler for every socket in a namespace. It starts receiving events once the connect handler
+    /// has returned. A handler registered there with `socket.on` overrides it for that socket.
     pub fn event<H, T>(mut self, ns: &str, event: &str, handler: H) -> Self
     where
         H: EventHandler<T>,
@@ -131,10 +131,9 @@ impl Handlers {
         self
     }
 
-    /// Calls `judge` for each event of a namespace before its handler gets it, the chat's events included. An error
-    /// refuses the event: the client's ack gets `{ ok: false, error: { code: "refused", message } }` with the error's
-    /// text. Several functions are called in the order in which they were registered. The client's next events wait
-    /// meanwhile.
+    /// Calls `judge` before each event in a namespace is handled, including chat events. An error refuses the event,
+    /// and its text becomes the `message` in the client's ack: `{ ok: false, error: { code: "refused", message } }`.
+    /// Middleware runs in registration order, and the client's next events wait for it.
     ///
     /// ```no_run
     /// use moim::{Event, Handlers, SocketRef};
@@ -158,8 +157,8 @@ impl Handlers {
         })
     }
 
-    /// The same as [`middleware`](Self::middleware), but `judge` can also change the event. A retry of a message with the same
-    /// `mid` is the same message, even if `judge` changes it differently.
+    /// Like [`middleware`](Self::middleware), but `judge` can also change the event. A retry with the same `mid` counts
+    /// as the same message, even if `judge` changes it differently.
     ///
     /// ```no_run
     /// use moim::{Event, Handlers, SocketRef, Verdict, serde_json::Value};
@@ -185,8 +184,8 @@ impl Handlers {
         self
     }
 
-    /// Gives all handlers a value, which they take as [`State<T>`](State). There is one value of each type. Each handler
-    /// gets a copy, so share what changes in an `Arc`.
+    /// Provides a value that handlers extract as [`State<T>`](State). There is one value per type. Each handler
+    /// receives a clone, so put mutable state in an `Arc`.
     pub fn state<T: Clone + Send + Sync + 'static>(mut self, value: T) -> Self {
         let mut added = AppStateMap::default();
         added.set::<State<T>, T>(value);
@@ -194,28 +193,28 @@ impl Handlers {
         self
     }
 
-    /// Switches the chat off in a namespace: its clients cannot send `join`, `message` and the like, and get no `ready`.
-    /// They still have sessions, with the same `id` after a reconnect.
+    /// Disables the chat in a namespace: its clients cannot send `join`, `message` and so on, and receive no `ready`.
+    /// They still have sessions, and keep their `id` across reconnects.
     pub fn without_chat(mut self, ns: &str) -> Self {
         self.namespace_handlers_mut(ns).without_chat = true;
         self
     }
 
-    /// Keeps the broadcasts of a namespace, so that a client that recovers gets those that it missed: see
-    /// [Recovery](self#recovery). Each broadcast is then written to the log, like a message of the chat.
+    /// Stores a namespace's broadcasts, so that a recovering client receives the ones it missed: see
+    /// [Recovery](self#recovery). Each broadcast is then written to the log, like a chat message.
     pub fn keep_events(mut self, ns: &str) -> Self {
         self.namespace_handlers_mut(ns).keeps_events = true;
         self
     }
 
-    /// Keeps the WebSockets of a namespace open through an [upgrade in place](self#restarts-and-upgrades). This includes
+    /// Keeps a namespace's WebSockets open through an [upgrade in place](self#restarts-and-upgrades). Implies
     /// [`keep_events`](Self::keep_events), because the clients do not notice the gap.
     pub fn keep_connections(mut self, ns: &str) -> Self {
         self.namespace_handlers_mut(ns).keeps_connections = true;
         self.keep_events(ns)
     }
 
-    /// Adds other handlers after these, such as those of another module.
+    /// Appends other handlers, such as those from another module.
     pub fn merge(mut self, others: Self) -> Self {
         let Self { app, server_side, cluster, merged, duplicate_state, extractor_types } = others;
         for (ns, handlers) in app.by_namespace {
@@ -231,9 +230,8 @@ impl Handlers {
         self
     }
 
-    /// Calls `decide` for each client that connects to a namespace, before it gets a session there, and again when it
-    /// returns. Several checks run in the order of their registration, until one refuses. A check can name the user and
-    /// attach what it has found: see [`Handshake`].
+    /// Calls `decide` whenever a client connects or reconnects to a namespace, before it is given a session. Checks run
+    /// in registration order until one refuses. A check can set the user and attach data: see [`Handshake`].
     ///
     /// ```no_run
     /// use moim::handlers::{Handlers, Handshake, Refusal};
@@ -252,8 +250,8 @@ impl Handlers {
         self
     }
 
-    /// Runs `handler` when a session of a namespace has ended permanently, on any one node of the cluster. A client
-    /// that reconnects in time resumes its session, so a restart of a node ends none.
+    /// Runs `handler` on one node of the cluster when a session in a namespace has ended permanently. A client that
+    /// reconnects in time resumes its session, so restarting a node does not end any.
     ///
     /// ```no_run
     /// use moim::handlers::{Handlers, SessionEnd};
@@ -263,16 +261,14 @@ impl Handlers {
     /// });
     /// ```
     ///
-    /// The handler runs once for each session, with one exception: if its node dies or is cut off meanwhile, or stops
-    /// and the handler takes longer than 5 seconds, another node calls it again from its beginning. The `id` is the
-    /// same then, so it can make the handler idempotent: a message that has the `id` as its `mid`, for example, is
-    /// stored once in any case.
+    /// The handler runs once per session, with one exception: if its node dies or is cut off while it runs, or stops
+    /// and the handler takes more than 5 seconds, another node runs it again from the start. Use the `id`, which stays
+    /// the same, to make it idempotent: a message with the `id` as its `mid`, for example, is stored only once.
     ///
-    /// No end is lost, not even when all nodes stop at once. Sessions whose clients do not come back then end `session.ttl`
-    /// after the cluster is up again. A handler that has panicked is not called again.
+    /// No end is lost, even if all nodes stop at once. Sessions whose clients do not return then end `session.ttl`
+    /// after the cluster is back up. A handler that panics is not retried.
     ///
-    /// The handler is called only for sessions whose client has connected to a node that had such a handler for the
-    /// namespace.
+    /// The handler is called only if the session's client connected to a node that had one for the namespace.
     pub fn on_session_end<F, Fut>(mut self, ns: &str, handler: F) -> Self
     where
         F: Fn(SessionEnd) -> Fut + Send + Sync + 'static,
@@ -287,13 +283,12 @@ impl Handlers {
         Arc::make_mut(self.app.by_namespace.entry(format!("{slash}{ns}")).or_default())
     }
 
-    /// The handlers as the chat calls them.
     pub(crate) fn app_handlers(&self) -> &AppHandlers {
         &self.app
     }
 
     /// # Errors
-    /// Names a state that a handler takes and that was not given.
+    /// If a handler takes a `State` that was not provided.
     pub(crate) fn check_state_extractors(&self) -> Result<(), String> {
         for (ns, types) in &self.extractor_types {
             if let Some(missing) = find_unset_state_extractor(&self.app.states, types) {

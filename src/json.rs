@@ -1,10 +1,10 @@
 //! Reads JSON from clients without changing it, and rewrites the values that other parsers reject.
 //!
-//! `serde_json::Value` is not suitable: it rounds large numbers, sorts the names of an object, and rejects a lone
-//! surrogate (half of an emoji, for example).
+//! `serde_json::Value` is unsuitable because it rounds large numbers, sorts object keys, and rejects lone surrogates
+//! (half of an emoji, for example).
 //!
-//! JSON is stored as it arrived, and is rewritten on output. This covers what earlier versions have stored, and keeps
-//! the hashes by which every version recognises a retried or imported message.
+//! JSON is stored as it arrived, and rewritten only on output. That also covers data stored by earlier versions, and
+//! preserves the hashes that every version uses to recognise a retried or imported message.
 
 use std::{borrow::Cow, fmt};
 
@@ -14,13 +14,13 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-/// Maximum nesting depth of arrays and objects. .NET reads 64 levels, and clients get a message nested in other values.
+/// Maximum nesting depth. .NET reads 64 levels, and clients receive a message nested inside other values.
 pub const JSON_DEPTH_MAX: usize = 50;
 pub const JSON_TOO_DEEP_MESSAGE: &str =
     "it has more than 50 arrays and objects inside each other, which some clients cannot read";
 /// Longest number that is sent unchanged. Jackson rejects more than 1,000 characters.
 const NUMBER_DIGITS_MAX: usize = 500;
-/// Longest name of a member that is sent unchanged. Jackson rejects more than 50,000 characters.
+/// Longest member name that is sent unchanged. Jackson rejects more than 50,000 characters.
 const MEMBER_NAME_BYTES_MAX: usize = 10_000;
 /// The largest integer that every JSON library reads exactly.
 pub(crate) const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
@@ -31,22 +31,21 @@ pub struct RawJsonObject<'a>(Vec<(Cow<'a, str>, &'a str)>);
 impl<'a> RawJsonObject<'a> {
     /// Reads a JSON object. Returns `None` for JSON of any other type.
     pub fn read(json: &'a str) -> Option<Self> {
-        // The check saves formatting an error for each payload that is only the name of a room.
+        // This check avoids formatting an error for every payload that is just a room name.
         if json.trim_start().starts_with('{') { serde_json::from_str(json).ok() } else { None }
     }
 
-    /// JSON of the member `name`, which must be a name without escapes. If several members have this name, the last one
-    /// counts, as in `JSON.parse`.
+    /// The JSON of the member `name`, which must not contain escapes. The last duplicate wins, as in `JSON.parse`.
     pub fn get(&self, name: &str) -> Option<&'a str> {
         self.0.iter().rev().find(|(key, _)| key == name).map(|(_, json)| *json)
     }
 
-    /// JSON of the member `name`, as from `get`, but a member that is `null` counts as missing.
+    /// Like `get`, but treats `null` as missing.
     pub fn get_non_null(&self, name: &str) -> Option<&'a str> {
         self.get(name).filter(|json| *json != "null")
     }
 
-    /// All members: each name in minified form without its quotes, with the JSON of its value.
+    /// All members, as the minified name without quotes and the value's JSON.
     pub fn members(&self) -> impl Iterator<Item = (&str, &'a str)> {
         self.0.iter().map(|(name, json)| (&**name, *json))
     }
@@ -81,16 +80,15 @@ impl<'de: 'a, 'a> Deserialize<'de> for RawJsonObject<'a> {
     }
 }
 
-/// A JSON string without its quotes.
 fn strip_quotes(string: &str) -> &str {
     &string[1..string.len() - 1]
 }
 
-/// Parses the name of a user, a room or the like. A safe integer counts as its digits, because ids from a database are
+/// Parses a name, such as a user's or a room's. A safe integer is read as its digits, because database ids are often
 /// numbers: `42` and `"42"` are the same name.
 ///
 /// # Errors
-/// Names the type of the JSON if it cannot be a name.
+/// A description of the value, if it cannot be a name.
 pub fn name_from_json(json: &str) -> Result<String, &'static str> {
     match json.as_bytes().first() {
         Some(b'"') => serde_json::from_str(json).map_err(|_| "a string with half of a character in it"),
@@ -106,9 +104,8 @@ pub fn name_from_json(json: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Converts valid JSON to the form that `JSON.stringify` writes: without white space between values, and with only
-/// those escapes that JSON needs. Numbers stay as they are. A lone surrogate stays an escape, because UTF-8 text cannot
-/// hold it.
+/// Converts valid JSON to the form that `JSON.stringify` writes: no whitespace between values, and only the required
+/// escapes. Numbers are unchanged. A lone surrogate stays escaped, because UTF-8 cannot represent it.
 pub fn minify_json(json: &str) -> String {
     let mut minified = String::with_capacity(json.len());
     let mut rest = json;
@@ -167,16 +164,16 @@ fn replace_code_units(minified: &str, is_replaced: impl Fn(u16) -> bool) -> Stri
     readable + rest
 }
 
-/// Converts JSON into a form that every parser reads, so that one odd message cannot spoil a page. All other bytes stay
-/// as they are. Returns `None` if the text is not JSON.
+/// Converts JSON to a form that every parser accepts, so that one odd message cannot break a whole page. All other
+/// bytes are unchanged. Returns `None` if the text is not JSON.
 ///
 /// | rejected | by | becomes |
 /// | --- | --- | --- |
 /// | a lone surrogate | PHP, jq, RapidJSON | U+FFFD |
 /// | a name that begins with U+0000 | PHP | U+FFFD |
 /// | a number beyond a double | Go, RapidJSON, serde_json | `null`, as in `JSON.stringify` |
-/// | a number of very many digits, or with a huge exponent | Jackson, PostgreSQL | the nearest double |
-/// | a very long name | Jackson | its beginning, and `…` |
+/// | a number with very many digits, or a huge exponent | Jackson, PostgreSQL | the nearest double |
+/// | a very long name | Jackson | a prefix, followed by `…` |
 pub(crate) fn readable_json(json: &str) -> Option<Box<RawValue>> {
     let valid: &RawValue = serde_json::from_str(json).ok()?;
     match replace_rejected_values(valid.get()) {
@@ -185,14 +182,14 @@ pub(crate) fn readable_json(json: &str) -> Option<Box<RawValue>> {
     }
 }
 
-/// Minifies JSON for a request to a backend, and replaces the values that parsers reject. Fastify and hapi also reject
-/// the name `__proto__`, and `prototype` in a `constructor`, so these get a `_` at their end.
+/// Minifies JSON for a backend request, and replaces the values that parsers reject. Fastify and hapi also reject the
+/// name `__proto__`, and `prototype` inside `constructor`, so a `_` is appended to those.
 pub fn portable_json(json: &str) -> String {
     rename_prototype_members(&replace_rejected_values(&minify_json(json))).into_owned()
 }
 
-/// The same as [`portable_json`], for JSON that a backend has to store before it gets more. Each U+0000 becomes U+FFFD, because
-/// PostgreSQL rejects it.
+/// Like [`portable_json`], for JSON that a backend must store before it is sent more. Also replaces U+0000 with U+FFFD,
+/// because PostgreSQL rejects it.
 pub fn storable_json(json: &str) -> String {
     portable_json(&replace_code_units(&minify_json(json), |unit| unit == 0))
 }
@@ -227,8 +224,8 @@ fn rename_prototype_members(minified: &str) -> Cow<'_, str> {
     })
 }
 
-/// Calls `replacement` with each string, number and brace of valid JSON, and with the text after it. The JSON is copied
-/// only if a token is replaced.
+/// Calls `replacement` with each string, number and brace in valid JSON, and the text that follows it. The JSON is
+/// copied only if a token is replaced.
 fn replace_tokens(json: &str, mut replacement: impl FnMut(&str, &str) -> Option<String>) -> Cow<'_, str> {
     let mut replaced = String::new();
     let mut copied = 0;
@@ -261,7 +258,7 @@ fn token_length(json: &str) -> usize {
     length.unwrap_or(json.len())
 }
 
-/// True if a number has few digits, also when it is written without its exponent.
+/// True if a number has few digits, even when its exponent is expanded.
 fn is_short_number(number: &str) -> bool {
     let (digits, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let exponent = exponent.trim_start_matches(['+', '-']).parse::<usize>();
@@ -269,7 +266,7 @@ fn is_short_number(number: &str) -> bool {
         && exponent.is_ok_and(|exponent| digits.len().saturating_add(exponent) <= NUMBER_DIGITS_MAX)
 }
 
-/// The replacement for a JSON string, if some parser rejects it. `is_name` is true for the name of a member.
+/// The replacement for a JSON string, if some parser rejects it. `is_name` is true for a member name.
 fn replace_rejected_string(string: &str, is_name: bool) -> Option<String> {
     let is_long_name = |string: &str| is_name && strip_quotes(string).len() > MEMBER_NAME_BYTES_MAX;
     if !is_long_name(string) && !string.contains(r"\u") {
@@ -281,7 +278,7 @@ fn replace_rejected_string(string: &str, is_name: bool) -> Option<String> {
         readable = format!("\"\u{fffd}{rest}");
     }
     if is_long_name(&readable) {
-        // The cut is before the first escape, so that it cannot split one.
+        // Cut before the first escape, so as not to split one.
         let kept = &readable[..readable.floor_char_boundary(1 + MEMBER_NAME_BYTES_MAX)];
         readable.replace_range(kept.find('\\').unwrap_or(kept.len()).., "…\"");
     }
@@ -326,7 +323,7 @@ fn push_minified_escape<'a>(escape: &'a str, minified: &mut String) -> &'a str {
     after
 }
 
-/// UTF-16 code unit of an escape that has six characters, such as `\u00e9`. `None` for any other text.
+/// The UTF-16 code unit of a six-character escape such as `\u00e9`, or `None` for any other text.
 fn parse_unicode_escape(escape: &str) -> Option<u16> {
     u16::from_str_radix(escape.strip_prefix(r"\u")?.get(..4)?, 16).ok()
 }

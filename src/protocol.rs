@@ -1,6 +1,6 @@
-//! The names in the chat's protocol: the events that clients send, and the names that nobody else may use.
+//! The names in the chat's protocol: the events that clients send, and the reserved event names.
 //!
-//! They stand below `config` and `auth`, which check settings and rights against them.
+//! This layer sits below `config` and `auth`, which validate settings and rights against it.
 
 mod client_events;
 pub(crate) mod reserved_names;

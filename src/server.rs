@@ -1,4 +1,4 @@
-//! A chat server with application handlers, as a value that the application builds and runs.
+//! [`Server`], which an application builds and runs to embed a moim node with its own handlers.
 
 mod app_config;
 mod background_tasks;
@@ -38,27 +38,27 @@ use crate::{
     observe::log,
 };
 
-/// A chat server that is about to run: its settings are checked, and its ports are open.
+/// A server that is ready to run: its settings are validated, and its ports are open.
 pub struct Server {
     config: FullConfig,
     defaults: ExplicitDefaults,
     handlers: Handlers,
     loaded: LoadedSettings,
-    /// The client port, if the system has chosen its number. `run` opens one with a fixed number, because `serve` needs none.
+    /// The client listener, if the OS chose its port. A fixed port is opened by `run`, because `serve` does not need
+    /// it.
     client: Option<std::net::TcpListener>,
     admin: std::net::TcpListener,
     peer: std::net::TcpListener,
     shutdown: Option<BoxFuture<'static, ()>>,
-    /// The program that may replace this process.
+    /// The binary that may replace this process in an upgrade in place.
     program: Option<UpgradableProgram>,
     upgrade: Arc<AppUpgradeState>,
 }
 
-/// Addresses of a server's ports.
+/// The addresses that a server listens on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// Address for clients of a server that [runs](Server::run). One that is [served](Server::serve) with other routes
-    /// has the address of their listener.
+    /// Address for clients with [`run`](Server::run). With [`serve`](Server::serve), clients use that listener instead.
     pub client: SocketAddr,
     /// Address for operators.
     pub admin: SocketAddr,
@@ -73,26 +73,26 @@ impl Server {
         FullConfig::from(config).into()
     }
 
-    /// The addresses of this server. A port that was set to 0 has its real number here.
+    /// This server's addresses. A port configured as 0 shows its actual number.
     pub fn addresses(&self) -> Addresses {
         let Config { client, admin, peer, .. } = self.config.base;
         Addresses { client, admin, peer }
     }
 
-    /// The rooms and users of the whole cluster, for a game loop or an HTTP route: see [`Handlers::cluster`].
+    /// A handle to the whole cluster, for a game loop or an HTTP route: see [`Handlers::cluster`].
     pub fn cluster(&self) -> Cluster {
         self.handlers.cluster()
     }
 
-    /// Shuts the server down when `shutdown` completes: its clients move to other nodes, and then it stops. Without
-    /// this call, Ctrl-C and SIGTERM shut it down.
+    /// Shuts the server down when `shutdown` completes: its clients move to other nodes, and then it stops. By default,
+    /// Ctrl-C and SIGTERM trigger the shutdown.
     #[must_use]
     pub fn with_graceful_shutdown(mut self, shutdown: impl Future<Output = ()> + Send + 'static) -> Self {
         self.shutdown = Some(Box::pin(shutdown));
         self
     }
 
-    /// Serves clients on the port of the setting `client`, until the server is shut down.
+    /// Serves clients on the port in the `client` setting, until the server is shut down.
     ///
     /// # Errors
     /// If the server cannot start, or cannot continue.
@@ -101,10 +101,10 @@ impl Server {
         self.run_and_handle_failure(client, None).await
     }
 
-    /// Serves clients and the routes of `app` on one port, until the server is shut down. Requests below `/socket.io/`,
-    /// `/livez` and `/readyz` are the server's, all others go to `app`.
+    /// Serves clients and `app`'s routes on one port, until the server is shut down. The server handles `/socket.io/`,
+    /// `/livez` and `/readyz`, and passes all other requests to `app`.
     ///
-    /// Use this instead of `axum::serve`: moim has to see each connection itself.
+    /// Use this instead of `axum::serve`, because moim must accept each connection itself.
     ///
     /// # Errors
     /// If the server cannot start, or cannot continue.
@@ -114,7 +114,7 @@ impl Server {
         self.run_and_handle_failure(Ok(listener), Some(app)).await
     }
 
-    /// The same as [`Server::run`], for a program that has no runtime of its own.
+    /// Like [`Server::run`], for an application without its own async runtime.
     ///
     /// # Errors
     /// If the server cannot start, or cannot continue.
@@ -122,8 +122,8 @@ impl Server {
         tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(self.run())
     }
 
-    /// Runs the node. If it fails, logs the error, rolls back an upgrade if possible, and notifies all that wait for
-    /// the node.
+    /// Runs the node. If it fails, logs the error, rolls back an upgrade if possible, and notifies anyone waiting for
+    /// it.
     async fn run_and_handle_failure(
         self,
         client: Result<std::net::TcpListener, Error>,
@@ -179,7 +179,7 @@ impl Server {
     }
 }
 
-/// Opens the port of the setting `name`. Applications get every port error as [`Error::Settings`].
+/// Opens the port in the setting called `name`. Every failure is reported as [`Error::Settings`].
 fn open_port(name: &str, address: SocketAddr) -> Result<std::net::TcpListener, Error> {
     ports::bind_configured_port(name, address)
         .map_err(|error| Error::Settings(app_config::rewrite_flags_as_fields(error.why())))

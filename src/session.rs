@@ -1,37 +1,39 @@
-//! The session layer: what all sockets share, whoever owns their namespace.
+//! The session layer: what all sockets have in common, whichever code owns their namespace.
 //!
-//! A namespace has one *owner*: the chat, the application's Rust handlers, or its workers. Rust handlers run inside the chat's
-//! event queue, so there are two implementations of an owner. This layer does six jobs for both:
+//! Each namespace has one *owner*: the chat, the application's Rust handlers, or its workers. Rust handlers run inside
+//! the chat's event queue, so those two share an implementation. This layer does six jobs for the owners:
 //!
 //! | job | module | the owner supplies |
 //! | --- | --- | --- |
-//! | connect and resume | `connect`, `resume` | [`Admission`](connect::Admission); its part of a replay ([`Recovery`](resume::Recovery)) |
-//! | the ordered queue of a socket | `seat` | the packets |
-//! | the index of socket rooms | `socket_rooms` | joins and leaves, when they take effect |
-//! | offsets | `offsets`, `seat::skipped_broadcasts` | |
-//! | a drain | `graceful_close` | the wait for a client's events ([`Owner`](owner::Owner)) |
-//! | an upgrade in place | `upgrade`, `inherited_seats` | the record of a seat ([`Owner`](owner::Owner)) |
+//! | connect and resume | `connect`, `resume` | [`Admission`](connect::Admission) and [`Recovery`](resume::Recovery) |
+//! | order a socket's output (its *seat*) | `seat` | the packets |
+//! | index socket rooms | `socket_rooms` | joins and leaves, as they take effect |
+//! | track recovery offsets | `offsets`, `seat::skipped_broadcasts` | |
+//! | drain | `graceful_close` | a way to wait for a client's events ([`Owner`](owner::Owner)) |
+//! | upgrade in place | `upgrade`, `inherited_seats` | a record of each seat ([`Owner`](owner::Owner)) |
 //!
 //! The other modules support these jobs:
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `clients` | the one list of clients and their seats |
-//! | `namespace_registration`, `connect_rate` | gives namespaces to their owners; the rate limit of CONNECTs |
-//! | `connect_error`, `refusals`, `credentials` | the refusals of CONNECTs; their delay during a deploy; recognises a client without a session |
-//! | `lost_sessions`, `transport_loss_cause` | reports the loss or the end of a session to the log; finds out when and why it was lost |
-//! | `effect_consumer`, `backpressure` | the player's interface to workers; its bounded wait for full seats |
-//! | `resume_barrier`, `random_ids`, `pid_hashes` | lets inherited sessions share their commits; sids and secrets |
+//! | `clients` | lists this node's clients and their seats |
+//! | `namespace_registration`, `connect_rate` | assigns namespaces to owners; rate-limits CONNECTs |
+//! | `connect_error`, `refusals` | refuses CONNECTs; delays refusals during a deploy |
+//! | `credentials` | recognises a returning client that has no session |
+//! | `lost_sessions`, `transport_loss_cause` | reports lost or closed sessions; determines when and why one was lost |
+//! | `effect_consumer`, `backpressure` | connects the player to workers; bounds its wait for full seats |
+//! | `resume_barrier`, `random_ids`, `pid_hashes` | batches the commits of inherited sessions; sids and secrets |
 //!
 //! ## Intended differences between the owners
 //!
-//! A worker's program is written for Socket.IO's own server, and must behave as it does there. The named item has the reason.
+//! A worker is written for Socket.IO's own server, and must behave as it would there. The item in the last column
+//! explains each difference.
 //!
 //! | | chat and Rust handlers | workers | in `src/workers/` |
 //! | --- | --- | --- | --- |
 //! | a session in the log | always | only with `connectionStateRecovery` | `session.rs` |
-//! | hash of the `pid` | plain | with a prefix | |
-//! | resume of a session that is not lost | at once | after one more commit | `wait_for_pending_close` |
+//! | hash of the `pid` (the session's secret) | plain | with a prefix | |
+//! | resuming a session that is not lost | immediately | after one more commit | `wait_for_pending_close` |
 //! | packets before the CONNECT reply | up to `limits.queue-bytes` | up to 32 MiB | `SEAT_POLICY` |
 //! | the replay is written | as fast as the client reads | at once | `attach_socket` |
 //! | `moim:offset` for an excluded socket | after each broadcast | after 256, and at a leave | `SEAT_POLICY` |
@@ -89,23 +91,22 @@ pub(crate) struct Sessions {
     pub hub: Hub,
     pub metrics: Arc<Metrics>,
     pub limits: SessionLimits,
-    /// All connections, also those that are in no namespace.
+    /// All connections, including those in no namespace.
     pub transports: Transports,
     pub clients: Clients,
-    /// Lost sessions that are not in the log yet.
+    /// Lost sessions that have not been committed yet.
     pub losses: PendingSessionLosses,
     pub encoder: EventEncoder,
-    /// Number of sockets that deploys have closed, and that the deploy record cannot count.
+    /// The number of sockets closed by deploys that the deploy record cannot count, because they had no session.
     pub moved_without_session: AtomicU64,
     pub evidence: Mutex<Evidence>,
     pub refusal_delay: RefusalDelay,
-    /// Rate limiter for CONNECTs.
     pub connect_limiter: Arc<ConnectLimiter>,
-    /// Rate limiter for CONNECTs to namespaces that this node does not serve.
+    /// Rate-limits CONNECTs to namespaces that this node does not serve.
     pub unserved: Arc<UnservedNamespaceLimiter>,
     /// Tasks that handle sockets and their requests.
     pub tasks: TaskTracker,
-    /// Cancelled when the node's shutdown is requested, before its drain.
+    /// Cancelled when a shutdown is requested, before the drain.
     pub told_to_stop: CancellationToken,
     /// Cancelled after the drain.
     pub stopping: CancellationToken,
@@ -115,7 +116,7 @@ pub(crate) struct Sessions {
 pub(crate) struct SessionLimits {
     pub queue_bytes_max: usize,
     pub replay: ReplayLimit,
-    /// Number of CONNECTs a second.
+    /// CONNECTs per second.
     pub handshakes: usize,
 }
 

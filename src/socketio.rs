@@ -1,17 +1,17 @@
-//! The Socket.IO layer between the chat and a client's connection: socketioxide, its adapter over the peer links, and
-//! the writer of one socket.
+//! The Socket.IO layer between the chat and a client's connection: socketioxide, an adapter that connects it to the
+//! other nodes, and the per-socket writer.
 //!
-//! The modules are layers. From the top:
+//! The modules are layered, from the top:
 //!
 //! | module | purpose |
 //! |---|---|
 //! | [`service`] | builds socketioxide with every limit set explicitly |
-//! | [`socket_sink`] | writes to one socket: encodes once, limits the bytes, and writes nothing after a lost packet |
-//! | [`adapter`] | makes a handler's `io` and `socket.to(…)` reach all nodes; the hub holds the adapters of all namespaces |
-//! | [`socket_disconnect`] | a socket's disconnect reason; orders the disconnect and connect handlers of one id |
-//! | `socket_state` | rooms and data of a socket, which are restored with its session |
-//! | `server_side_handlers` | the application's handlers of events from other nodes |
-//! | `queue_limit` | applies the byte limit of a socket's queue to broadcasts |
+//! | [`socket_sink`] | writes to one socket, within a byte limit and never after a lost packet |
+//! | [`adapter`] | makes a handler's `io` and `socket.to(…)` reach all nodes; its hub holds all adapters |
+//! | [`socket_disconnect`] | corrects disconnect reasons; orders the disconnect and connect handlers of one id |
+//! | `socket_state` | saves a socket's rooms and data, and restores them with its session |
+//! | `server_side_handlers` | the application's handlers for events from other nodes |
+//! | `queue_limit` | applies a socket's byte limit to broadcasts |
 //! | `namespaces` | the namespaces that a node serves, and the rule for names |
 
 pub mod adapter;

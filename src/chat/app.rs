@@ -1,11 +1,10 @@
-//! The application's handlers, as the chat calls them. [`handlers`](crate::handlers) has the functions with which an
-//! application registers them.
+//! Stores and calls the application's Rust handlers. Applications register them through [`handlers`](crate::handlers).
 //!
 //! | file | purpose |
 //! | --- | --- |
 //! | `socket_handlers` | the handlers of one socket |
-//! | `admission_check`, `middleware` | a client that connects, and an event, before they are admitted |
-//! | `session_end_dispatch` | calls the handler of a session that has ended permanently |
+//! | `admission_check`, `middleware` | checks on a connecting client and on an incoming event |
+//! | `session_end_dispatch` | calls handlers when a session has ended permanently |
 //! | `shared_handler_state` | values that all handlers share |
 
 pub mod admission_check;
@@ -42,10 +41,10 @@ pub struct AppHandlers {
     pub states: AppStateMap,
 }
 
-/// The handlers of one namespace, or of all that a pattern matches.
+/// The handlers of one namespace, or of every namespace that matches a pattern.
 #[derive(Clone, Default)]
 pub struct NamespaceHandlers {
-    /// Admission checks, all of which a connecting client has to pass.
+    /// A connecting client must pass all of these checks.
     pub admit: Vec<AdmissionCheck>,
     pub connect: Vec<OnConnect>,
     pub events: BTreeMap<String, Vec<OnEvent>>,
@@ -58,7 +57,8 @@ pub struct NamespaceHandlers {
     pub keeps_events: bool,
     /// True if WebSockets stay open through an upgrade in place.
     pub keeps_connections: bool,
-    /// True if a connect handler takes socketioxide's own socket. socketioxide itself calls the handlers that it registers.
+    /// True if a connect handler takes socketioxide's socket type. Handlers registered on that socket are called by
+    /// socketioxide, not by moim.
     pub is_generic: bool,
 }
 
@@ -95,7 +95,7 @@ impl AppHandlers {
         self.by_namespace.is_empty()
     }
 
-    /// The handlers of a namespace: those of each pattern that matches it, then those that were registered for its name.
+    /// The handlers of a namespace: first those of each matching pattern, then those registered under its exact name.
     pub fn for_namespace(&self, ns: &str) -> Option<Arc<NamespaceHandlers>> {
         let patterns = self
             .by_namespace
@@ -108,7 +108,7 @@ impl AppHandlers {
         })
     }
 
-    /// The namespaces that a node serves: those of its configuration, then the others that have handlers.
+    /// The namespaces that a node serves: the configured ones, then any others that have handlers.
     pub fn served_namespaces<'a>(&'a self, configured: &'a [String]) -> impl Iterator<Item = &'a str> {
         let others = self.by_namespace.keys().filter(|ns| !configured.contains(ns));
         configured.iter().chain(others).map(String::as_str)
@@ -118,11 +118,12 @@ impl AppHandlers {
 /// Runs a handler until it first yields. The remainder runs in a separate task, so that a slow handler does not delay
 /// the client's next events. Handlers therefore start in the order of their events, as in Socket.IO's own server.
 ///
-/// `guard` is dropped when the handler has returned. It holds the [jobs](crate::client::work) that a planned stop waits for.
+/// `guard` is dropped when the handler returns. It holds the [jobs](crate::client::work) that a graceful stop waits
+/// for.
 pub fn start_handler_eagerly(run: HandlerFuture, guard: impl Send + 'static) {
-    // A panic ends only this handler, as in a separate task. The panic hook has reported it.
+    // A panic aborts only this handler, as it would in a separate task. The panic hook has already reported it.
     let mut run = AssertUnwindSafe(run).catch_unwind();
-    // `unconstrained`, because after many events tokio would otherwise make a handler yield at an uncontended lock.
+    // Without `unconstrained`, tokio would make a handler yield at an uncontended lock after many events.
     if tokio::task::unconstrained(&mut run).now_or_never().is_none() {
         tokio::spawn(run.map(move |_| drop(guard)));
     }

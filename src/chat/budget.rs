@@ -1,18 +1,19 @@
-//! The budget of each user: what its requests may cost, on all of its connections together.
+//! Per-user budgets, which limit what a user's requests may cost across all of that user's connections.
 //!
-//! The store measures the [`Cost`] where rows are written and read, so no event has a rule of its own.
+//! The store measures the [`Cost`] as it writes and reads rows, so no event needs a special rule.
 //!
-//! | cost | charged | a user above its budget |
+//! | cost | charged | when the budget is exceeded |
 //! | --- | --- | --- |
-//! | net bytes stored | on every node, when it applies the command | is refused what adds to the state |
-//! | bytes written to the log | on the node that proposes the command | waits with its next command (backpressure) |
-//! | bytes read, or relayed to sockets | on each node that does the work | waits (backpressure) |
+//! | net bytes stored | on every node, when it applies the command | commands that grow the state are refused |
+//! | bytes written to the log | on the node that proposes the command | the next command waits (backpressure) |
+//! | bytes read, or relayed to sockets | on each node that does the work | the user waits (backpressure) |
 //!
 //! Invariants:
-//! - A command reserves its expected cost until it is applied. So a user exceeds its budget by about one command on one node, and
-//!   by the commands in flight on several. The reserved bytes are bounded, so other users never wait behind many commands.
-//! - A user has one query or replay at a time on a node, and the next one begins when that one is paid for.
-//! - Budgets are not replicated state. They outlive connections, but a node that starts has charged nobody.
+//! - A command reserves its expected cost until it is applied, so a user overshoots by about one command on a single
+//!   node, or by the commands in flight across several. Reservations are capped, so that other users never queue behind
+//!   many commands.
+//! - A user runs one query or replay at a time per node, and the next starts only when the last is paid for.
+//! - Budgets are not replicated. They outlive connections, but are reset when the node restarts.
 
 mod table;
 #[cfg(test)]
@@ -44,22 +45,22 @@ use crate::limits::{
 
 /// Bytes that a command reserves besides its own size, for the rows around its payload.
 const RESERVED_ROW_BYTES: u64 = 1536;
-/// Number of commands over which their reads are averaged.
+/// Window of the moving average of reads per command.
 const AVERAGED_COMMANDS: u64 = 16;
-/// Reserved bytes at which a user's next command waits.
+/// A user's next command waits once this many bytes are reserved.
 const RESERVED_BYTES_MAX: u64 = 1 << 20;
-/// Commands that replace something may overdraw the budget by one part in this many. So a full room still takes messages.
+/// Replacements may exceed the budget by 1/8, so that a full room still accepts messages.
 const OVERDRAFT_DIVISOR: u64 = 8;
 /// Bytes that each command may read without charge. `limits.events` bounds ordinary commands.
 const FREE_READ_BYTES_PER_COMMAND: u64 = 16 << 10;
-/// Delay of a user beyond which applied commands add no more. A node that catches up applies those of minutes at once.
+/// Caps the delay that applied commands impose on a user, because a node that is catching up applies minutes of them at
+/// once.
 const COMMAND_DELAY_MAX: Duration = Duration::from_secs(5);
-/// Largest number of concurrent requests to the application's backend for one user.
+/// Maximum concurrent backend requests per user.
 const BACKEND_REQUESTS_MAX: usize = 8;
-/// Bytes after which a task that reads or encodes yields to other tasks.
+/// A task that reads or encodes yields after this many bytes.
 pub(super) const YIELD_INTERVAL_BYTES: u64 = 256 << 10;
 
-/// The rates of each user.
 #[derive(Clone, Copy)]
 struct BudgetRates {
     stored: RateLimit,
@@ -75,7 +76,7 @@ pub(crate) struct UserBudget {
     logged: RateMeter,
     is_log_rate_suspended: watch::Receiver<bool>,
     read: RateMeter,
-    /// All bytes that were charged to `read`, and their number at the last yield.
+    /// The total bytes charged to `read`, now and at the last yield.
     read_total: AtomicU64,
     read_total_at_yield: AtomicU64,
     /// Moving average of the reads that were charged for a command.
@@ -90,7 +91,7 @@ pub(crate) struct UserBudget {
     pub backend_requests: Semaphore,
 }
 
-/// The user has stored as much as it may.
+/// The user's storage budget is used up.
 #[derive(Debug)]
 pub(crate) struct BudgetExhausted;
 
@@ -154,7 +155,7 @@ impl UserBudget {
             Ok(_) = suspended.wait_for(|is_suspended| *is_suspended) => {}
         }
         loop {
-            // A command is charged before its reservation ends. So in this order, it counts at least once.
+            // A command is charged before its reservation is released, so reading in this order never misses it.
             let reserved = self.reserved.load(SeqCst);
             let spent = self.stored.spent(self.rates.stored, Instant::now());
             match decide_admission(self.rates.stored.burst, spent, reserved, &growth) {
@@ -166,7 +167,7 @@ impl UserBudget {
         if !*suspended.borrow() {
             self.logged.spend(size as u64, self.rates.logged, Instant::now());
         }
-        // A small command may be expensive: a join rewrites the list of its user's rooms. Fewer of those are in flight.
+        // A small command can be expensive: a join rewrites the user's room list. Allow fewer of those in flight.
         let bytes = size as u64 + RESERVED_ROW_BYTES + self.average_command_read.load(SeqCst);
         self.reserved.fetch_add(bytes, SeqCst);
         Ok(Reservation { budget: self.clone(), bytes })
@@ -224,7 +225,7 @@ impl UserBudget {
         }
     }
 
-    /// Waits until the user may begin a read of unknown size. Keep the guard until the result is encoded.
+    /// Waits until the user may start a read of unknown size. Hold the guard until the result is encoded.
     pub async fn begin_read(&self) -> MutexGuard<'_, ()> {
         let reading = self.reading.lock().await;
         self.throttle().await;

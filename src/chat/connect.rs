@@ -1,26 +1,26 @@
-//! Handles a CONNECT to the chat or to Rust handlers, until the client's seat has its socket.
+//! Handles a CONNECT to the chat or to Rust handlers, up to attaching the socket to its seat (its outgoing queue).
 //!
 //! ```text
 //! middleware   authenticate the client ─▶ `Open` or `Resume`, applied and played here ─▶ a seat
-//!              ─▶ the replay, read and found complete ─▶ the CONNECT reply prepared, handlers registered
+//!              ─▶ the replay is read and checked ─▶ the CONNECT reply is prepared, handlers are registered
 //! handler      (socketioxide has written the reply) ─▶ the seat gets its socket: `ready`, replay, queued events, live
 //! ```
 //!
 //! Invariants:
 //! - `recovered` is decided before the reply is written, because it cannot be changed afterwards. If the replay is
 //!   incomplete, the client gets a new session.
-//! - A seat that gets no socket is released: a session that was just opened is closed, and a resumed one is reported as
-//!   lost again.
+//! - A seat that never receives a socket is released: a new session is closed, and a resumed one is reported lost
+//!   again.
 //!
 //! | file | purpose |
 //! | --- | --- |
 //! | `identity`, `authenticate` | reads the identity that the client claims, and verifies it |
-//! | `user_limit` | the limit on the connections of one user |
+//! | `user_limit` | limits the connections per user |
 //! | `admission` | runs the application's admission checks |
 //! | `denial` | counts a refusal |
 //! | `attach_session` | opens a session, or resumes the client's earlier one |
 //! | `replay` | encodes the events that a returning client missed |
-//! | `inherited_seats` | sessions that are inherited with their connection in an upgrade in place |
+//! | `inherited_seats` | continues sessions whose connections survive an upgrade in place |
 
 mod admission;
 mod attach_session;
@@ -75,17 +75,17 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::chat_connect::*;
 
-/// Timeout for a refused client to receive the reason, before its transport is closed.
+/// How long a refused client has to receive the reason before its transport is closed.
 const REFUSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Result of the middleware. The socket keeps it until the connect handler takes it. Extensions must be `Clone`.
+/// Carries the middleware's result to the connect handler, in the socket's extensions, which must be `Clone`.
 #[derive(Clone)]
 struct AdmissionOutcomeCell(Arc<Mutex<Option<AdmissionOutcome>>>);
 
-/// Next step for a client that has its CONNECT reply.
+/// What happens to a client after its CONNECT reply.
 enum AdmissionOutcome {
     Seat(SessionAwaitingSocket),
-    /// The client gets the reason, and its transport is closed. A stock client then reconnects by itself.
+    /// The client is told the reason, and its transport is closed. A stock client then reconnects automatically.
     Rejected(ChatRefusal),
 }
 
@@ -139,7 +139,7 @@ impl Admission for Chat {
 }
 
 impl Chat {
-    /// The abilities that clients can use. `None` while the cluster has nodes without abilities.
+    /// The abilities that clients can use, or `None` while some nodes predate abilities.
     pub(super) fn ability_names(&self) -> Option<Vec<&'static str>> {
         let is_supported = |level| self.store.cluster_supports(level);
         is_supported(level::ABILITIES).then(|| self.settings.usable_abilities(is_supported))
@@ -151,7 +151,7 @@ impl Chat {
         Ok(self.prepare_socket_for_seat(connect, client, session)?)
     }
 
-    /// Gives the socket its saved state, its CONNECT reply and its handlers.
+    /// Restores the socket's saved state, prepares its CONNECT reply and registers its handlers.
     fn prepare_socket_for_seat(
         &self,
         connect: &Connect,
@@ -182,7 +182,7 @@ impl Chat {
         Ok(())
     }
 
-    /// Adds an admitted client to the node's evidence, and decides how its messages count.
+    /// Records an admitted client as evidence for deploy verdicts, and classifies it as a [`Writer`].
     fn record_admission(&self, client: &IdentifiedClient, session: &SessionAwaitingSocket) -> Writer {
         let AttachedSeat { seat, transport_loss, .. } = &session.attached;
         if session.reply == ConnectReply::Suppressed {
@@ -246,8 +246,8 @@ impl Chat {
         if seat.is_transport_closed() {
             return self.release_seat(&seat);
         }
-        // The seat is claimed before the registered handler runs, because that handler may be slow, and a seat that
-        // nobody claims in time is released. The client has its reply already, and must get its `ready`.
+        // Claim the seat first, because the application's handler may be slow and an unclaimed seat times out. The
+        // client already has its reply, and must receive its `ready`.
         if seat.claim() == Err(SeatGone) {
             return self.end_unseated_socket(&seat, socket);
         }
@@ -298,7 +298,7 @@ impl Chat {
         })
     }
 
-    /// Gives up a claimed seat. Its client has to reconnect.
+    /// Releases a claimed seat, forcing its client to reconnect.
     fn evict_and_release(&self, seat: &Seat) {
         seat.evict();
         self.release_seat(seat);
@@ -307,24 +307,24 @@ impl Chat {
     async fn reject_and_close(&self, socket: SocketRef, refused: &ChatRefusal) {
         let Some(transport) = service::transport_of_socket(&socket) else { return };
         if let Some(sink) = self.sessions.open_sink(socket) {
-            // An error means that the transport has ended, so there is nobody to notify.
+            // An error means that the transport is closed, so there is nobody to notify.
             _ = sink.send_event(&server_events::error(None, refused));
             _ = timeout(REFUSAL_FLUSH_TIMEOUT, transport.wait_until_drained(0)).await;
         }
         transport.close_gracefully().await;
     }
 
-    /// Ends the socket of a client whose seat has ended meanwhile. If an operator has disconnected its user, it gets a
-    /// DISCONNECT packet, so that it does not reconnect.
+    /// Cleans up a socket whose seat is gone. If an operator disconnected the user, the client receives a DISCONNECT
+    /// packet so that it does not reconnect.
     fn end_unseated_socket(&self, seat: &Seat, socket: SocketRef) {
         if seat.is_disconnected() {
-            // An error means that the socket has ended already.
+            // An error means that the socket is already closed.
             _ = socket_disconnect::disconnect_permanently(socket);
         } else if service::transport_of_socket(&socket).is_none_or(|transport| transport.is_closed()) {
             self.release_seat(seat);
         }
-        // While the transport is open, the client has only left the namespace, and its disconnect handler ends the session. A
-        // loss that was reported here could come first, and would cut the transport with the client's other namespaces.
+        // If the transport is open, the client has only left the namespace, and its disconnect handler ends the
+        // session. Reporting a loss here could win that race, and would cut off the client's other namespaces too.
     }
 }
 

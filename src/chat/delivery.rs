@@ -1,15 +1,16 @@
-//! The path from the log to the sockets of this node, and the cleanup when a client is gone.
+//! Delivers the log's effects to this node's sockets, and cleans up after departed clients. A *seat* is the ordered
+//! queue in front of a socket.
 //!
 //! | file | purpose |
 //! | --- | --- |
 //! | `player` | plays the applied commands, in order |
-//! | `seats` | the seats of this node by session, user and room, and the effects that are played to them |
-//! | `access_facts` | the facts about a seat for the access rule |
-//! | `user_patterns` | the rule for ordinary rooms that a pattern such as `@support` covers |
+//! | `seats` | indexes this node's seats by session, user and room, and writes effects to them |
+//! | `access_facts` | collects a seat's inputs to the access rule |
+//! | `user_patterns` | access to ordinary rooms that match a user pattern such as `@support` |
 //! | `read_barriers` | orders the results of reads with a seat's events |
 //! | `volatile_events` | events that bypass the log |
-//! | `typing_throttle` | the rates of `typing` in crowded rooms |
-//! | `expiry_queue` | the rooms that wait for `moim:expired`, and the rate of that event |
+//! | `typing_throttle` | rate-limits `typing` in crowded rooms |
+//! | `expiry_queue` | queues and rate-limits `moim:expired` |
 //! | `seat_cleanup` | ends seats without a socket, and reports their sessions to the log |
 //! | `message_trace` | log lines that trace one message |
 

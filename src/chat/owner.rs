@@ -1,4 +1,4 @@
-//! The part that the chat and the application's handlers have in a drain and in an upgrade in place.
+//! Implements [`Owner`] for the chat and the Rust handlers: their part in a drain and in an upgrade in place.
 
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ use crate::{
     socketio::SocketRef,
 };
 
-/// Timeout for a moment at which a client has no event at the backend. A busy client may always have one.
+/// How long to wait until a client has no event pending at the backend. A busy client may always have one.
 const IDLE_HOOKS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Owner for ChatState {
-    /// The chat comes last among the owners, and takes each served namespace that is left.
+    /// The chat is asked last among the owners, and takes every remaining namespace.
     fn serves(&self, ns: &str) -> bool {
         self.hub.serves(ns)
     }

@@ -1,19 +1,19 @@
 //! Processes a client's events. Each one becomes a command for the log, a read of the state, or an event for other
 //! clients.
 //!
-//! A command is acknowledged when this node plays it. So its ack comes after all events that are before the command in the log.
+//! A command is acknowledged when this node plays it, so its ack follows all events that precede it in the log.
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `event_queue` | queues the events of one socket for its worker |
+//! | `event_queue` | queues a socket's events for the task that processes them |
 //! | `app_event` | dispatches an event to the application's handler, if there is one |
-//! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind), and against its user's budget |
+//! | this file | checks an event against its [`EventKind`] and the user's budget |
 //! | `access_checks` | checks an event against the access rule |
-//! | `dispatch` | the action for each kind of event |
-//! | `backend_hooks`, `backend_payloads` | has the application's backend check or handle an event; the JSON of these requests |
-//! | `queries`, `read_marks`, `token_renewal`, `store_profile` | the actions that are more than one command |
-//! | `ack_body`, `ack_writer` | the content of a command's ack; writes acks and `moim:error` events |
-//! | `write_witness` | records whether a user's messages are stored, for the check of a deploy |
+//! | `dispatch` | performs the action for each kind of event |
+//! | `backend_hooks`, `backend_payloads` | asks the application's backend to check or handle an event |
+//! | `queries`, `read_marks`, `token_renewal`, `store_profile` | actions that are more than a single command |
+//! | `ack_body`, `ack_writer` | builds and writes acks and `moim:error` events |
+//! | `write_witness` | records whether a user's messages are stored, for deploy checks |
 
 mod access_checks;
 mod ack_body;
@@ -66,13 +66,13 @@ pub(super) struct EventWorker {
     /// The application's handlers on this socket.
     pub app: Option<Arc<SocketHandlers>>,
     hook_state: HookState,
-    /// Time at which the processing of the current event began.
+    /// When processing of the current event began.
     event_began: Instant,
 }
 
 impl EventWorker {
-    /// Processes one event. Its command may still be in flight when this returns. `original` is the JSON that the client sent, if a
-    /// middleware has changed it.
+    /// Processes one event. Its command may still be in flight when this returns. If a middleware changed the event,
+    /// `original` is the JSON that the client sent.
     pub async fn process_event(&mut self, event: ClientEvent, original: Option<&str>) {
         self.budget.throttle().await;
         self.event_began = Instant::now();
@@ -95,7 +95,8 @@ impl EventWorker {
         }
     }
 
-    /// Ends the session after its read marks. Otherwise a backend would see `offline` first, and push what the user has read.
+    /// Flushes the user's read marks, then ends the session. Otherwise a backend would see `offline` first, and send
+    /// push notifications for messages that the user has read.
     async fn end_session(&self) {
         self.chat.marks.flush_user(&self.chat.store, &self.seat.ns, &self.seat.user).await;
         self.chat.sessions.end_session(self.seat.holder.clone());

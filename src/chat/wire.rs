@@ -1,12 +1,12 @@
-//! The wire format of the chat. This layer parses and encodes, and holds no client state.
+//! The chat's wire format. This layer only parses and encodes, and holds no client state.
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `payload`, `names` | reads the payload of a client's event; names of rooms and users in an operator's request |
-//! | `server_events` | encodes the events and acks that clients get |
-//! | `cluster_events` | encodes the events that backends get |
-//! | `custom_fields` | writes a client's fields beside the server's |
-//! | `refusal` | the refusals of an event |
+//! | `payload`, `names` | parses a client's payload, and the room and user names in an operator's request |
+//! | `server_events` | encodes events and acks for clients |
+//! | `cluster_events` | encodes events for backends |
+//! | `custom_fields` | merges a client's fields with the server's |
+//! | `refusal` | the error codes and messages for refused events |
 
 pub mod cluster_events;
 mod custom_fields;

@@ -1,7 +1,7 @@
-//! A bot that answers questions in the room `help` of an ordinary chat.
+//! A bot that answers questions in the `help` room of an ordinary chat.
 //!
-//! Start it with `MOIM_AUTH=open cargo run --example bot`, open http://127.0.0.1:3000, and ask `!who` in the room `help`. A
-//! stock client can ask too:
+//! Start it with `MOIM_AUTH=open cargo run --example bot`, open http://127.0.0.1:3000, and type `!who` in the `help`
+//! room. A stock client can ask too:
 //!
 //! ```js
 //! const ada = io("http://127.0.0.1:3000", { auth: { user: "ada" } });
@@ -16,7 +16,6 @@ use moim::{Builder, FullConfig, Handlers, Namespace};
 use serde_json::{Value, json};
 
 const ROOM: &str = "help";
-/// Interval at which the room is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tokio::main]
@@ -30,9 +29,8 @@ async fn main() -> Result<(), moim::Error> {
 
 /// Answers each question that has no answer yet.
 ///
-/// The bot has no memory of its own: an answer's `mid` names the question, and the room keeps both. So the bot can run on
-/// every node, and another node answers if one dies before it has. If two nodes answer at once, the room gets the first
-/// answer.
+/// The bot keeps no state: an answer's `mid` identifies the question, and the room stores both. It can therefore run on
+/// every node, and if one dies, another answers. If two nodes answer at once, the room keeps the first answer.
 async fn run_bot(chat: Namespace) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

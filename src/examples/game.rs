@@ -1,10 +1,10 @@
-//! A quiz on three nodes: the first player who answers a sum gets a point.
+//! A quiz on three nodes: the first player to solve a sum scores a point.
 //!
-//! The state of the game is the newest message in its room. So it is the same on all nodes, survives the death of any of
-//! them, and needs no database. A room keeps that message as long as it has a member.
+//! The game's state is the newest message in its room, so it is the same on all nodes, survives the loss of any of
+//! them, and needs no database. The room keeps that message as long as it has a member.
 //!
-//! Start a node with `MOIM_AUTH=open cargo run --example game`, then connect a stock client.
-//! Its option `retries` sends an answer again that a dying node has lost:
+//! Start a node with `MOIM_AUTH=open cargo run --example game`, then connect a stock client. The `retries` option
+//! resends an answer that was lost with a node:
 //!
 //! ```js
 //! const ada = io("http://127.0.0.1:3000/quiz", { auth: { user: "ada" }, retries: 20, ackTimeout: 1000 });
@@ -12,7 +12,8 @@
 //!   if (!winner) ada.emit("answer", { round, answer: a + b }, (error, won) => console.log(round, won));
 //! };
 //! ada.on("message", play);
-//! ada.emit("history", { room: "quiz" }, (error, { messages }) => messages.slice(-1).forEach(play)); // the present round
+//! // Play the current round.
+//! ada.emit("history", { room: "quiz" }, (error, { messages }) => messages.slice(-1).forEach(play));
 //! ```
 
 use std::{collections::BTreeMap, time::Duration};
@@ -48,7 +49,7 @@ async fn main() -> Result<(), moim::Error> {
     server.run().await
 }
 
-/// Makes each player a member of the room. Members get every message, after a reconnect also those that they missed.
+/// Adds each player to the room. Members receive every message, including any that they missed while disconnected.
 async fn on_connect(socket: SocketRef, quiz: Namespace) {
     if let Err(why) = quiz.join(socket.user(), ROOM).await {
         eprintln!("{} cannot play: {why}", socket.user());
@@ -58,13 +59,13 @@ async fn on_connect(socket: SocketRef, quiz: Namespace) {
 async fn on_answer(socket: SocketRef, quiz: Namespace, Data(answer): Data<Answer>, ack: AckSender) {
     // If the cluster is unavailable, the client gets no ack, and sends the event again.
     if let Ok(has_won) = claim_win(socket.user(), &quiz, answer).await {
-        // An error here means that the client has gone.
+        // An error means that the client is gone.
         ack.send(&has_won).ok();
     }
 }
 
-/// Publishes the winner of a round. Two players may be right at the same time, on two nodes. Their messages have the same
-/// `mid`, so the room gets the first one, and the other is refused.
+/// Publishes the winner of a round. Two players on different nodes may be right at the same time. Their messages have
+/// the same `mid`, so the room accepts the first and refuses the second.
 async fn claim_win(player: &str, quiz: &Namespace, Answer { round, answer }: Answer) -> Result<bool, CallError> {
     let Some(mut game) = load_game(quiz).filter(|game| game.round == round) else { return Ok(false) };
     if game.winner.is_some() || answer != game.sum.0 + game.sum.1 {
@@ -75,8 +76,8 @@ async fn claim_win(player: &str, quiz: &Namespace, Answer { round, answer }: Ans
     publish_game(quiz, &format!("end of {round}"), &game).await
 }
 
-/// Begins the next round when one is over. This runs on every node, so it does not matter which of them are there. All of
-/// them publish the same round with the same `mid`, and the room gets it once.
+/// Starts the next round when one is over. This runs on every node, so any of them may fail. They all publish the round
+/// with the same `mid`, so the room stores it once.
 async fn run_referee(quiz: Namespace) {
     quiz.cluster().started().await;
     loop {
@@ -97,7 +98,7 @@ fn load_game(quiz: &Namespace) -> Option<Game> {
     serde_json::from_value(message["text"].clone()).ok()
 }
 
-/// Returns false if another message has this `mid`. An error means that the cluster cannot take a message now.
+/// Returns false if another message already has this `mid`. An error means that the cluster is unavailable.
 async fn publish_game(quiz: &Namespace, mid: &str, game: &Game) -> Result<bool, CallError> {
     match quiz.publish(ROOM, &json!({ "text": game, "mid": mid })).await {
         Err(why) if why.retry => Err(why),

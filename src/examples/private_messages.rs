@@ -1,14 +1,16 @@
-//! Private messages: a list of users, and messages between two of them, which are kept while one is away.
+//! Private messaging: a list of users, and one-to-one messages that are stored while the recipient is offline.
 //!
-//! This is Socket.IO's own example "private messaging" without its stores and without Redis: sessions, users and messages
-//! are the chat's. Start it with `MOIM_AUTH=open cargo run --example private_messages`, then connect a stock client:
+//! This is Socket.IO's "private messaging" example without its stores or Redis, because the chat provides the sessions,
+//! users and messages. Start it with `MOIM_AUTH=open cargo run --example private_messages`, then connect a stock
+//! client:
 //!
 //! ```js
 //! const ada = io("http://127.0.0.1:3000", { auth: { user: "ada" } });
 //! ada.on("users", (users) => {});            // [{ user: "bob", online: true, messages: [] }]
 //! ada.on("joined", ({ user }) => {});        // a new user; `offline` and `online` tell who goes and comes back
 //! ada.on("message", ({ user, text }) => {}); // a private message, also one's own
-//! ada.emit("private message", { to: "bob", text: "hi", mid: crypto.randomUUID() }, console.log); // { ok: true, id: … }
+//! ada.emit("private message", { to: "bob", text: "hi", mid: crypto.randomUUID() }, console.log);
+//! // { ok: true, id: … }, console.log); // { ok: true, id: … }
 //! ```
 
 use moim::{
@@ -17,14 +19,14 @@ use moim::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Room that notifies all users when others come and go. Nobody writes there.
+/// The room that tells all users when others come and go. Nobody writes to it.
 const PRESENCE_ROOM: &str = "everybody";
 
 #[derive(Deserialize)]
 struct PrivateMessage {
     to: String,
     text: Value,
-    /// Id that the client has chosen. A message that is sent again with the same one appears only once.
+    /// An id chosen by the client. A message that is resent with the same id appears only once.
     mid: Option<String>,
 }
 
@@ -40,7 +42,7 @@ async fn main() -> Result<(), moim::Error> {
     server.run().await
 }
 
-/// Sends the list of users, with the messages that were exchanged with each.
+/// Sends the list of users, each with the messages exchanged so far.
 async fn on_connect(socket: SocketRef, chat: Namespace) {
     let me = socket.user();
     if let Err(why) = chat.join(me, PRESENCE_ROOM).await {
@@ -67,11 +69,11 @@ async fn on_private_message(socket: SocketRef, chat: Namespace, Data(private): D
         Ok(published) => ack.send(&published),
         Err(why) => ack.send(&why),
     };
-    // An error here means that the client has gone.
+    // An error means that the client is gone.
     sent.ok();
 }
 
-/// Publishes a message in the room of two users. All of their tabs get it, and a user who is away gets it later.
+/// Publishes a message in the two users' room. All of their tabs receive it, and an offline user receives it later.
 async fn send(
     from: &str,
     chat: &Namespace,
@@ -84,7 +86,7 @@ async fn send(
     chat.publish_as(from, &room, &json!({ "text": text, "mid": mid })).await
 }
 
-/// Name of the room of two users, the same for both.
+/// The name of the room that two users share, whichever order they are given in.
 fn room_name(one: &str, other: &str) -> String {
     let (first, second) = if one < other { (one, other) } else { (other, one) };
     json!([first, second]).to_string()

@@ -1,7 +1,7 @@
-//! A chat with custom rules: only editors write in the room `news`, and nobody writes rude words.
+//! A chat with custom rules: only editors may write in the `news` room, and nobody may use rude words.
 //!
-//! The rules hold for messages, direct messages and edits, and rude words are no reactions either. Everything else is moim's ordinary
-//! chat. Start it with `MOIM_AUTH=open cargo run --example rules`, then connect a stock client:
+//! The rules apply to messages, direct messages and edits, and rude reactions are refused too. Everything else is
+//! moim's ordinary chat. Start it with `MOIM_AUTH=open cargo run --example rules`, then connect a stock client:
 //!
 //! ```js
 //! const bob = io("http://127.0.0.1:3000", { auth: { user: "bob" } });
@@ -27,28 +27,28 @@ async fn main() -> Result<(), moim::Error> {
     server.run().await
 }
 
-/// Payload of a client's events `message` and `edit`.
+/// The payload of the `message` and `edit` events.
 #[derive(Deserialize)]
 struct Message {
-    /// A direct message has none.
+    /// `None` for a direct message.
     room: Option<String>,
     /// Any JSON.
     text: Value,
 }
 
-/// Payload of a client's event `react`.
+/// The payload of the `react` event.
 #[derive(Deserialize)]
 struct Reaction {
     emoji: String,
 }
 
-/// Checks each event before the chat gets it. An error refuses the event, and the client gets the reason.
+/// Checks each event before the chat sees it. An error refuses the event, and is sent to the client.
 async fn check_event(socket: SocketRef, event: Event) -> Result<(), &'static str> {
-    // A payload that cannot be read is refused. The chat may read it in another way, so it could get around the rules.
+    // Refuse payloads that do not parse: the chat might read them differently, which would bypass the rules.
     let text = match event.name.as_str() {
         "message" | "edit" => {
             let Ok(Message { room, text }) = event.data() else { return Err("a message has a room and a text") };
-            // The chat ignores blanks at the ends of a name.
+            // The chat trims whitespace from names.
             if room.is_some_and(|room| room.trim() == "news") && !EDITORS.contains(&socket.user()) {
                 return Err("only editors write here");
             }

@@ -1,5 +1,5 @@
-//! Selections of sockets, as application handlers see them. They wrap socketioxide's, but identify sockets by the ids
-//! that clients have.
+//! The builders behind `socket.to(..)` and `socket.timeout(..)`. They wrap socketioxide's operators, but identify
+//! sockets by the ids that clients see.
 
 use std::{fmt, time::Duration};
 
@@ -19,7 +19,7 @@ use crate::{
     workarounds::dynamic_namespaces::NamespaceLease,
 };
 
-/// Sockets on all nodes that an event goes to. The functions are those of socketioxide's
+/// A selection of sockets across all nodes. The methods mirror socketioxide's
 /// [`BroadcastOperators`](operators::BroadcastOperators).
 #[derive(Clone)]
 pub struct BroadcastOperators {
@@ -27,15 +27,15 @@ pub struct BroadcastOperators {
     pub(super) context: Option<SelectionContext>,
 }
 
-/// The node of a selection.
+/// Ties a selection to its node.
 #[derive(Clone)]
 pub(super) struct SelectionContext {
     pub hub: Hub,
-    /// Keeps a dynamic namespace, so that a stored selection also reaches the clients that connect later.
+    /// Keeps a dynamic namespace alive, so that a stored selection also reaches clients that connect later.
     pub _lease: Option<NamespaceLease>,
 }
 
-/// Options for sending an event to one socket. The functions are those of socketioxide's
+/// Options for sending an event to one socket. The methods mirror socketioxide's
 /// [`ConfOperators`](operators::ConfOperators).
 #[derive(Clone)]
 pub struct ConfOperators<'a> {
@@ -53,19 +53,19 @@ macro_rules! selector_methods {
             BroadcastOperators { inner: self.inner.to(rooms), context }
         }
 
-        /// Selects the sockets in any of these rooms, with the sender.
+        /// Selects the sockets in any of these rooms, including the sender.
         pub fn within(self, rooms: impl RoomParam) -> BroadcastOperators {
             let context = self.context();
             BroadcastOperators { inner: self.inner.within(rooms), context }
         }
 
-        /// Leaves out the sockets in any of these rooms.
+        /// Excludes the sockets in any of these rooms.
         pub fn except(self, rooms: impl RoomParam) -> BroadcastOperators {
             let context = self.context();
             BroadcastOperators { inner: self.inner.except(rooms), context }
         }
 
-        /// Leaves out the sockets of other nodes.
+        /// Excludes sockets on other nodes.
         pub fn local(self) -> BroadcastOperators {
             let context = self.context();
             BroadcastOperators { inner: self.inner.local(), context }
@@ -77,7 +77,7 @@ macro_rules! selector_methods {
             BroadcastOperators { inner: self.inner.broadcast(), context }
         }
 
-        /// Allows the event to be dropped for a socket that is busy.
+        /// Allows the event to be dropped for busy sockets.
         #[must_use]
         pub fn volatile(mut self) -> Self {
             self.inner = self.inner.volatile();
@@ -89,7 +89,7 @@ macro_rules! selector_methods {
 impl BroadcastOperators {
     selector_methods!();
 
-    /// Sets the timeout of acks.
+    /// Sets the ack timeout.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { inner: self.inner.timeout(timeout), context: self.context }
@@ -99,16 +99,16 @@ impl BroadcastOperators {
         self.context.clone()
     }
 
-    /// Name of the namespace.
+    /// The namespace's name.
     pub fn ns_path(&self) -> &str {
         self.inner.ns_path()
     }
 
-    /// Emits an event. A tuple is several arguments, and `[(); 0]` is none.
+    /// Emits an event. Use a tuple for several arguments, and `[(); 0]` for none.
     ///
     /// # Errors
-    /// Nobody gets the event if it cannot be encoded, cannot be sent to all nodes, or names only rooms of the chat. If single
-    /// sockets of this node cannot take it, all others get it nevertheless.
+    /// If the event cannot be encoded, cannot be sent to all nodes, or targets only chat rooms, nobody receives it. If
+    /// some local sockets cannot accept it, all others still receive it.
     pub fn emit<T: ?Sized + Serialize>(
         self,
         event: impl AsRef<str>,
@@ -117,7 +117,7 @@ impl BroadcastOperators {
         self.inner.emit(event, data)
     }
 
-    /// Emits an event, and returns the acks as they come, each with the socket's id.
+    /// Emits an event, and streams the acks as they arrive, each with its socket's id.
     ///
     /// # Errors
     /// If the data cannot be encoded.
@@ -129,17 +129,17 @@ impl BroadcastOperators {
         self.inner.emit_with_ack(event, data)
     }
 
-    /// The sockets that are on this node.
+    /// The selected sockets on this node.
     pub fn sockets(self) -> Vec<SocketRef> {
         self.inner.sockets().into_iter().map(SocketRef::from).collect()
     }
 
-    /// The socket that has this `id`, if it is on this node.
+    /// The socket with this `id`, if it is on this node.
     pub fn get_socket(&self, id: Sid) -> Option<SocketRef> {
         self.clone().within(id).sockets().into_iter().find(|socket| socket.id == id)
     }
 
-    /// The sockets on all nodes.
+    /// The selected sockets on all nodes.
     ///
     /// # Errors
     /// If the request cannot be sent to the other nodes.
@@ -167,7 +167,7 @@ impl BroadcastOperators {
         self.inner.rooms().await
     }
 
-    /// Puts the sockets into these rooms.
+    /// Adds the sockets to these rooms.
     ///
     /// # Errors
     /// If the other nodes cannot be notified.
@@ -175,7 +175,7 @@ impl BroadcastOperators {
         self.inner.join(rooms)
     }
 
-    /// Takes the sockets out of these rooms.
+    /// Removes the sockets from these rooms.
     ///
     /// # Errors
     /// If the other nodes cannot be notified.
@@ -183,10 +183,10 @@ impl BroadcastOperators {
         self.inner.leave(rooms)
     }
 
-    /// Disconnects the sockets from the namespace. Stock clients do not come back by themselves.
+    /// Disconnects the sockets from the namespace. Stock clients do not reconnect automatically.
     ///
     /// # Errors
-    /// If the other nodes or a socket of this node cannot be notified.
+    /// If the other nodes or a local socket cannot be notified.
     pub async fn disconnect(self) -> Result<(), BroadcastError> {
         self.inner.disconnect().await
     }
@@ -195,7 +195,7 @@ impl BroadcastOperators {
 impl ConfOperators<'_> {
     selector_methods!();
 
-    /// Sets the timeout of the ack.
+    /// Sets the ack timeout.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { inner: self.inner.timeout(timeout), socket: self.socket, ack_timeout: timeout }
@@ -205,10 +205,10 @@ impl ConfOperators<'_> {
         self.socket?.selection_context()
     }
 
-    /// Emits an event to the socket. A tuple is several arguments, and `[(); 0]` is none.
+    /// Emits an event to the socket. Use a tuple for several arguments, and `[(); 0]` for none.
     ///
     /// # Errors
-    /// If the data cannot be encoded, the client's queue is full, or the client has gone.
+    /// If the data cannot be encoded, the client's queue is full, or the client is gone.
     pub fn emit<T: ?Sized + Serialize>(self, event: impl AsRef<str>, data: &T) -> Result<(), SendError> {
         self.inner.emit(event, data)
     }
@@ -231,7 +231,7 @@ impl ConfOperators<'_> {
         self.inner.emit_with_ack(event, data)
     }
 
-    /// Puts the socket into these rooms.
+    /// Adds the socket to these rooms.
     pub fn join(self, rooms: impl RoomParam) {
         match self.socket {
             Some(socket) => socket.join(rooms),
@@ -239,7 +239,7 @@ impl ConfOperators<'_> {
         }
     }
 
-    /// Takes the socket out of these rooms.
+    /// Removes the socket from these rooms.
     pub async fn leave(self, rooms: impl RoomParam) {
         match self.socket {
             Some(socket) => socket.leave(rooms),

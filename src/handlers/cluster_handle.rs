@@ -1,4 +1,4 @@
-//! The cluster, for application code that handles no socket: a game loop, an HTTP route, a command line.
+//! The [`Cluster`] handle, for application code that runs outside a handler, such as a game loop or an HTTP route.
 
 use std::{
     convert::Infallible,
@@ -17,30 +17,30 @@ use crate::{
     socketio::PeerAdapter,
 };
 
-/// Timeout for the node to start in its cluster.
+/// How long a call waits for the node to join its cluster.
 const NODE_START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The cluster to which this program's node belongs. It may be kept from before the node runs: calls wait up to 5
-/// seconds for it. Cheap to clone.
+/// A handle to the cluster that this process's node belongs to. It can be obtained before the node runs; calls wait up
+/// to 5 seconds for it. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Cluster(Arc<watch::Sender<AttachedNodeState>>);
 
 #[derive(Default)]
 struct AttachedNodeState {
     chat: Weak<ChatState>,
-    /// Reason why the node has ended, if it has failed.
+    /// Why the node failed, if it has.
     failure: Option<String>,
 }
 
 impl Handlers {
-    /// The cluster of the node that runs these handlers, for all other code of the program. If several nodes run in one
-    /// process, each needs handlers of its own.
+    /// A handle to the cluster that runs these handlers, for use by the rest of the application. If several nodes run
+    /// in one process, each needs its own `Handlers`.
     pub fn cluster(&self) -> Cluster {
         self.cluster.clone()
     }
 
-    /// Connects the handlers with the node that runs them. Call it when the node has started in its cluster, because its
-    /// copy of the state may be old before that.
+    /// Attaches the handlers to the node that runs them. Call this only after the node has joined its cluster, because
+    /// its state may be stale until then.
     pub(crate) fn attach_node(&self, chat: &Chat) {
         self.cluster_handles().for_each(|cluster| cluster.set_node(chat));
         chat.hub.on_server_side(self.server_side.clone());
@@ -51,7 +51,7 @@ impl Handlers {
         }
     }
 
-    /// Notifies all that wait for the node of its failure. `None` clears the failure at a new start.
+    /// Reports the node's failure to everyone waiting for it. `None` clears the failure on a restart.
     pub(crate) fn report_node_failure(&self, failure: Option<String>) {
         self.cluster_handles().for_each(|cluster| cluster.0.send_modify(|node| node.failure.clone_from(&failure)));
     }
@@ -67,7 +67,7 @@ impl Cluster {
         Namespace::new(self.clone(), ns)
     }
 
-    /// The server, as handlers get it: its emits reach the sockets of all nodes.
+    /// The same server handle that handlers receive. Its emits reach sockets on all nodes.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -112,7 +112,6 @@ impl Cluster {
         Answers::collect_from_other_nodes(&self.wait_for_chat().await?, event, data).await
     }
 
-    /// The cluster of a socket's node.
     pub(super) fn of_socket(socket: &Socket<PeerAdapter>) -> Self {
         let cluster = Self::default();
         if let Some(handlers) = SocketHandlers::of(socket) {
@@ -121,50 +120,49 @@ impl Cluster {
         cluster
     }
 
-    /// Sets the node that runs the calls.
     pub(super) fn set_node(&self, chat: &Chat) {
         self.0.send_replace(AttachedNodeState { chat: Arc::downgrade(&chat.0), failure: None });
     }
 
-    /// Waits until this program's node has started in its cluster. Reads of a [`Namespace`] find nothing before that, so a
-    /// loop that begins with one waits here first.
+    /// Waits until the node has joined its cluster. Until then, [`Namespace`] reads return nothing, so a loop that
+    /// starts with a read should wait here first.
     ///
     /// # Panics
-    /// If the node fails first, with its reason. A test would otherwise wait for ever.
+    /// If the node fails first, because a test would otherwise wait forever.
     pub async fn started(&self) {
         if let Err(why) = self.try_started().await {
             panic!("{why}");
         }
     }
 
-    /// The same as [`started`](Self::started), without a panic.
+    /// Like [`started`](Self::started), but returns an error instead of panicking.
     ///
     /// # Errors
-    /// If the node fails first, with its reason.
+    /// If the node fails first.
     pub async fn try_started(&self) -> Result<(), CallError> {
         self.wait_for_node().await.map(drop)
     }
 
-    /// Waits until this node begins to shut down. The shutdown waits for running handlers and requests up to
-    /// `drain.deadline`, so one that never ends by itself should end when this returns.
+    /// Waits until this node begins to shut down. The shutdown waits up to `drain.deadline` for running handlers and
+    /// requests, so any that run indefinitely should exit when this returns.
     pub async fn stopping(&self) {
         if let Ok(stop_requested) = self.wait_for_node().await.map(|chat| chat.told_to_stop.clone()) {
             stop_requested.cancelled().await;
         }
     }
 
-    /// The node, without waiting; `None` before it has started in its cluster.
+    /// The node's chat, or `None` if the node has not joined its cluster yet.
     pub(super) fn chat_if_started(&self) -> Option<Chat> {
         self.0.borrow().chat.upgrade().map(Chat)
     }
 
-    /// The node, once it has started in its cluster.
+    /// Like `wait_for_node`, with a timeout.
     pub(crate) async fn wait_for_chat(&self) -> Result<Chat, CallError> {
         let not_running = |_| CallError::transient("this node is not running, or has not joined its cluster yet");
         timeout(NODE_START_TIMEOUT, self.wait_for_node()).await.map_err(not_running)?
     }
 
-    /// Waits until the node takes part in its cluster, or has failed.
+    /// Waits until the node has joined its cluster, or has failed.
     async fn wait_for_node(&self) -> Result<Chat, CallError> {
         let mut node = self.0.subscribe();
         loop {
@@ -179,7 +177,7 @@ impl Cluster {
             tokio::select! {
                 biased;
                 Some(chat) = started => return Ok(chat),
-                // No error is possible, because `self` has the sender.
+                // This cannot fail, because `self` holds the sender.
                 _ = node.changed() => {}
             }
         }

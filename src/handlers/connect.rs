@@ -1,4 +1,4 @@
-//! Handlers that an application registers for connects and disconnects.
+//! The traits for an application's connect and disconnect handlers, implemented for async functions.
 
 use std::{any::type_name, sync::Arc};
 
@@ -19,27 +19,27 @@ use crate::{chat::app::HandlerFuture, socketio::PeerAdapter};
     note = "it must not hold a non-`Send` value, such as an `Rc` or a `std::sync::Mutex` guard, across an `.await`"
 )]
 pub trait ConnectHandler<T>: Send + Sync + 'static {
-    /// Reads the function's arguments from a connection. `auth` is the value that the client has sent.
+    /// Extracts the function's arguments from a connection. `auth` is the value that the client sent.
     ///
     /// # Errors
-    /// The reason if the connection does not have these arguments.
+    /// If an argument cannot be extracted.
     fn read(&self, socket: &Arc<Socket<PeerAdapter>>, auth: &Option<Value>) -> Result<HandlerFuture, String>;
 
-    /// Names of the types that the function takes.
+    /// The type names of the function's arguments.
     fn takes() -> Vec<&'static str>;
 }
 
-/// An asynchronous function that handles the end of a socket. It takes up to 16 of socketioxide's extractors, such as
+/// An asynchronous function that handles a socket's disconnect. It takes up to 16 of socketioxide's extractors, such as
 /// [`SocketRef`](super::SocketRef), [`State<T>`](super::State) and [`DisconnectReason`].
 #[diagnostic::on_unimplemented(
     message = "this function cannot handle disconnects",
     note = "it has to be asynchronous, return nothing, and take only extractors for disconnects, such as `SocketRef`, `DisconnectReason` and `State<T>` with a `T` that is `Clone`"
 )]
 pub trait DisconnectHandler<T>: Send + Sync + 'static {
-    /// Reads the function's arguments from a socket that has ended.
+    /// Extracts the function's arguments from a disconnected socket.
     ///
     /// # Errors
-    /// The reason if the socket does not have these arguments.
+    /// If an argument cannot be extracted.
     fn read(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) -> Result<HandlerFuture, String>;
 }
 
@@ -79,7 +79,7 @@ macro_rules! connect_handler {
     };
 }
 
-/// Implements the traits for functions of these arguments, and of fewer.
+/// Implements both traits for functions of every arity up to the given list.
 macro_rules! connect_handlers {
     ($first:ident $(, $part:ident)*) => {
         connect_handler!($first $(, $part)*);

@@ -17,14 +17,15 @@ use socketioxide::{
 
 use crate::workarounds::event_argument_count;
 
-/// The arguments of an event, or the `auth` of a connection. A tuple is several arguments, and any other type is the first one.
+/// Extracts an event's arguments, or a connection's `auth`. A tuple extracts several arguments, and any other type the
+/// first.
 ///
-/// Further arguments are ignored. A missing one is `null`, which an `Option` or a [`serde_json::Value`] takes. The
-/// handler is not called if an argument has another type, and the client is notified of that. A binary argument is a
+/// Extra arguments are ignored. A missing argument is `null`, which `Option` and [`serde_json::Value`] accept. If an
+/// argument has the wrong type, the handler is not called and the client is notified. Binary arguments are
 /// [`Bytes`](crate::Bytes).
 pub struct Data<T>(pub T);
 
-/// The same as [`Data`], for a handler that is also called if the arguments are not a `T`.
+/// Like [`Data`], but the handler is called even if the arguments are not a `T`.
 pub struct TryData<T>(pub Result<T, ParserError>);
 
 macro_rules! extractor {

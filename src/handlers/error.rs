@@ -1,4 +1,4 @@
-//! Errors of the calls that an application makes.
+//! The error type of an application's calls to the cluster.
 
 use std::fmt::{self, Display};
 
@@ -10,8 +10,7 @@ use crate::chat::{
     wire::{refusal::ChatRefusal, server_events},
 };
 
-/// Reason why a call did not succeed. A handler can give it to an ack, which is then like that of a refused event of the
-/// chat:
+/// Why a call failed. A handler can send it as an ack, which then looks like the ack of a refused chat event:
 ///
 /// ```no_run
 /// # use moim::{AckSender, Namespace, SocketRef};
@@ -20,15 +19,16 @@ use crate::chat::{
 ///         Ok(published) => ack.send(&published), // { ok: true, id, at }
 ///         Err(why) => ack.send(&why),            // { ok: false, error: { code, message, retry } }
 ///     };
-///     // An error here means that the client has gone.
+///     // An error means that the client is gone.
 ///     sent.ok();
 /// }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallError {
-    /// Stable word for programs, such as `not_member`, `too_many_rooms`, `mid_reused`, `bad_request` or `unavailable`.
+    /// A stable code for programs, such as `not_member`, `too_many_rooms`, `mid_reused`, `bad_request` or
+    /// `unavailable`.
     pub code: &'static str,
-    /// A sentence on what is wrong.
+    /// A human-readable explanation.
     pub message: String,
     /// True if the error is transient and a retry is safe, even if this call took effect after all.
     pub retry: bool,
@@ -40,7 +40,7 @@ impl CallError {
         Self { code, message: why.to_string(), retry: false }
     }
 
-    /// A transient error: the call could not be made now.
+    /// A transient error, which may succeed on a retry.
     pub(super) fn transient(why: impl Display) -> Self {
         Self { code: "unavailable", message: why.to_string(), retry: true }
     }

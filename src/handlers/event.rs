@@ -1,4 +1,4 @@
-//! Handlers that an application registers for events.
+//! The trait for an application's event handlers, implemented for async functions.
 
 use std::{any::type_name, sync::Arc};
 
@@ -23,13 +23,13 @@ use crate::{
     note = "it must not hold a non-`Send` value, such as an `Rc` or a `std::sync::Mutex` guard, across an `.await`"
 )]
 pub trait EventHandler<T>: Send + Sync + 'static {
-    /// Reads the function's arguments from an event.
+    /// Extracts the function's arguments from an event.
     ///
     /// # Errors
-    /// The reason if the event does not have these arguments.
+    /// If an argument cannot be extracted.
     fn read(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, ack: Option<i64>) -> Result<HandlerFuture, String>;
 
-    /// Names of the types that the function takes.
+    /// The type names of the function's arguments.
     fn takes() -> Vec<&'static str>;
 }
 
@@ -77,7 +77,7 @@ macro_rules! event_handler {
     };
 }
 
-/// Implements the trait for functions of these arguments, and of fewer. The last argument comes first here.
+/// Implements the trait for functions of every arity up to the given list. The last argument is listed first.
 macro_rules! event_handlers {
     ($last:ident $(, $first:ident $(, $part:ident)*)?) => {
         event_handler!([$($first $(, $part)*)?], $last);

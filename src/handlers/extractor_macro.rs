@@ -1,7 +1,6 @@
-//! Extractors that are made from the socket alone.
+//! A macro for extractors that need only the socket.
 
-/// Makes a type an extractor for handlers of connects, events and disconnects. The last part builds its value from the
-/// socket.
+/// Makes a type an extractor for connect, event and disconnect handlers. `$value` builds it from `$socket`.
 macro_rules! from_socket {
     ({$($generics:tt)*} $type:ty, $error:ty, $socket:ident => $value:expr) => {
         impl<$($generics)*> socketioxide::handler::FromConnectParts<PeerAdapter> for $type {

@@ -1,4 +1,4 @@
-//! A socket of any node, with its data.
+//! A snapshot of a socket on any node, including its data.
 
 use std::{collections::HashMap, net::IpAddr, ops::Deref};
 
@@ -10,21 +10,21 @@ use crate::{
     socketio::{Hub, PeerAdapter, SocketData},
 };
 
-/// A socket as it was when it was [fetched](super::BroadcastOperators::fetch_sockets_with_data). It also has the functions of
-/// socketioxide's [`RemoteSocket`], such as `emit`, `join` and `leave`.
+/// A socket as it was when [fetched](super::BroadcastOperators::fetch_sockets_with_data). It dereferences to
+/// socketioxide's [`RemoteSocket`], which provides `emit`, `join` and `leave`.
 #[derive(Clone, Debug)]
 pub struct FetchedSocket {
     pub id: Sid,
     pub user: String,
     pub address: IpAddr,
-    /// The rooms that handlers have put it into, and the room of its id.
+    /// The rooms that handlers have added it to, and the room named after its id.
     pub rooms: Vec<String>,
     data: SocketData,
     socket: RemoteSocket<PeerAdapter>,
 }
 
 impl FetchedSocket {
-    /// Requests the details of these sockets from their nodes. A socket that has ended meanwhile is left out.
+    /// Fetches the details of these sockets from their nodes, omitting any that have since disconnected.
     pub(super) async fn fetch_details(
         hub: &Hub,
         ns: &str,
@@ -45,7 +45,7 @@ impl FetchedSocket {
         self.data.get(name)
     }
 
-    /// Disconnects the client from the namespace. A stock client does not come back by itself.
+    /// Disconnects the client from the namespace. A stock client does not reconnect automatically.
     ///
     /// # Errors
     /// If the client's queue is full.

@@ -1,4 +1,4 @@
-//! The `SocketIo` type of the first release, for compatibility.
+//! The first release's `SocketIo` type, kept for compatibility.
 
 use std::{convert::Infallible, ops::Deref, sync::Arc};
 
@@ -7,14 +7,14 @@ use socketioxide::{operators::BroadcastOperators, socket::Socket};
 use super::extractor_macro::from_socket;
 use crate::socketio::PeerAdapter;
 
-/// The same as [`moim::SocketIo`](crate::SocketIo), for programs that name the type of what [`of`](Self::of) returns. New
-/// programs use that one.
+/// Like [`moim::SocketIo`](crate::SocketIo), for applications that name the return type of [`of`](Self::of). New code
+/// should not use this type.
 #[derive(Clone, Debug)]
 pub struct SocketIo(super::SocketIo);
 
 impl SocketIo {
-    /// Selects all sockets of a namespace. The result is socketioxide's own type: its `sockets` and `get_socket` know the
-    /// sockets by the ids of their connections, and not by those that clients have.
+    /// Selects all sockets in a namespace. Returns socketioxide's type, whose `sockets` and `get_socket` use connection
+    /// ids rather than the ids that clients see.
     pub fn of(&self, ns: impl AsRef<str>) -> Option<BroadcastOperators<PeerAdapter>> {
         self.0.of(ns).map(BroadcastOperators::from)
     }

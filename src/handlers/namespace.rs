@@ -1,4 +1,4 @@
-//! The rooms and users of the chat, for an application.
+//! [`Namespace`] lets an application read and change the chat's rooms, users and messages.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -22,12 +22,12 @@ use crate::{
     socketio::{PeerAdapter, invalid_name_message},
 };
 
-/// Maximum number of rows in one read of the state, because the log waits meanwhile.
+/// Maximum number of rows per read of the state, because a read blocks the log from being applied.
 const STATE_READ_BATCH_ROWS: usize = 500;
 
 /// The rooms and users of one namespace, the same on every node. Cheap to clone.
 ///
-/// A handler takes it as an argument, and all other code gets it from the [`Cluster`]:
+/// Handlers take it as an argument, and other code obtains it from the [`Cluster`]:
 ///
 /// ```no_run
 /// use moim::{Data, Handlers, Namespace, SocketRef};
@@ -41,18 +41,18 @@ const STATE_READ_BATCH_ROWS: usize = 500;
 /// });
 /// ```
 ///
-/// Changes are in the log: they hold for all of a user's sockets on all nodes, and survive restarts. They are not bound
-/// by the rights of clients. Each takes effect before its call returns, and waits at most 8 seconds for a majority.
+/// Changes go through the log, so they apply to all of a user's sockets on all nodes and survive restarts. Client
+/// rights do not restrict them. Each takes effect before its call returns, and waits at most 8 seconds for a quorum.
 ///
-/// Reads use this node's copy. They see everything that this node has changed; a change that was made on another node
-/// arrives a moment later. They find nothing before the node has [started](Cluster::started).
+/// Reads use this node's copy of the state. They see this node's changes immediately, and other nodes' a moment later.
+/// They return nothing until the node has [started](Cluster::started).
 #[derive(Clone, Debug)]
 pub struct Namespace {
     cluster: Cluster,
     name: Arc<str>,
 }
 
-/// A message that was published. In an ack it has the form `{ ok: true, id, at }`, as in the chat's acks.
+/// A published message. It serializes as `{ ok: true, id, at }`, like the chat's acks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Published {
     pub id: String,
@@ -66,7 +66,7 @@ impl Serialize for Published {
     }
 }
 
-/// A user in the lists of a [`Namespace`].
+/// A user, as listed by a [`Namespace`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Member {
     pub user: String,
@@ -79,26 +79,25 @@ impl Namespace {
         Self { cluster, name: name.into() }
     }
 
-    /// The namespace of a socket.
     pub(super) fn of_socket(socket: &Socket<PeerAdapter>) -> Self {
         Self::new(Cluster::of_socket(socket), socket.ns())
     }
 
-    /// Its name, such as `/game`.
+    /// The namespace's name, such as `/game`.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The cluster, with its other namespaces.
+    /// The cluster, which gives access to other namespaces.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// Makes a user a member of a room, even if the user is offline. All of the user's sockets get the room's messages.
+    /// Adds a user to a room, even if the user is offline. All of the user's sockets receive the room's messages.
     /// Returns the number of members.
     ///
     /// # Errors
-    /// `too_many_rooms` if the user is in as many as `limits.rooms-per-user` allows.
+    /// `too_many_rooms` if the user has reached `limits.rooms-per-user`.
     pub async fn join(&self, user: &str, room: &str) -> Result<u64, CallError> {
         let user = parse_user(user)?;
         let room = parse_room(room)?;
@@ -111,10 +110,10 @@ impl Namespace {
         }
     }
 
-    /// Takes a user out of a room, with all of the user's sockets. Nothing happens if the user is not in it.
+    /// Removes a user and all of the user's sockets from a room. Does nothing if the user is not a member.
     ///
     /// # Errors
-    /// If a name is invalid, or there is no majority.
+    /// If a name is invalid, or there is no quorum.
     pub async fn leave(&self, user: &str, room: &str) -> Result<(), CallError> {
         let user = parse_user(user)?;
         let room = parse_room(room)?;
@@ -127,11 +126,10 @@ impl Namespace {
         }
     }
 
-    /// Sends a message to a room, from the server: its `user` is `null`. It is kept like those of clients.
+    /// Sends a message from the server to a room. Its `user` is `null`, and it is stored like a client's message.
     ///
-    /// The message is a text, or an object like the one that clients send: `text` can be any JSON, and other fields are
-    /// delivered beside it. A `mid` makes the call idempotent, and so safe to retry: the same `mid` makes no second
-    /// message.
+    /// The message is either a string or an object like the one that clients send: `text` can be any JSON, and other
+    /// fields are delivered with it. A `mid` makes the call idempotent, and thus safe to retry.
     ///
     /// ```no_run
     /// # async fn f(game: moim::handlers::Namespace) -> Result<(), moim::handlers::CallError> {
@@ -141,15 +139,16 @@ impl Namespace {
     /// ```
     ///
     /// # Errors
-    /// `mid_reused` if another message had this `mid`. If there is no `mid`, `retry` is false when the outcome is unknown.
+    /// `mid_reused` if a different message used this `mid`. Without a `mid`, `retry` is false if the outcome is
+    /// unknown.
     pub async fn publish(&self, room: &str, message: &(impl Serialize + ?Sized)) -> Result<Published, CallError> {
         self.post_message(User::SERVER, room, message).await
     }
 
-    /// The same as [`Namespace::publish`], for a user, who need not be in the room.
+    /// Like [`Namespace::publish`], but on behalf of a user, who need not be in the room.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Namespace::publish`].
     pub async fn publish_as(
         &self,
         user: &str,
@@ -182,11 +181,11 @@ impl Namespace {
         }
     }
 
-    /// Sends an event to all sockets of a user, on all nodes. A tuple is several arguments, as for `socket.emit`. The event
-    /// is not kept, so a client that is away misses it. Returns the number of sockets.
+    /// Sends an event to all of a user's sockets on all nodes, and returns their number. Use a tuple for several
+    /// arguments, as with `socket.emit`. The event is not stored, so an offline client misses it.
     ///
     /// # Errors
-    /// If the event's name is one that the chat sends, or the data cannot be sent as JSON.
+    /// If the event name is reserved by the chat, or the data cannot be encoded as JSON.
     pub async fn send_to_user(
         &self,
         user: &str,
@@ -199,10 +198,10 @@ impl Namespace {
         Ok(EmitRequest::to_user(ns, user, event.to_owned(), args).send(&chat).await?.sockets)
     }
 
-    /// The same as [`Namespace::send_to_user`], for all sockets that get the messages of a room of the chat.
+    /// Like [`Namespace::send_to_user`], but to all sockets that receive a chat room's messages.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Namespace::send_to_user`].
     pub async fn send_to_room(
         &self,
         room: &str,
@@ -215,21 +214,21 @@ impl Namespace {
         Ok(EmitRequest::to_room(ns, room, event.to_owned(), args).send(&chat).await?.sockets)
     }
 
-    /// The rooms that a user is a member of, in the order of their names.
+    /// The rooms that a user is a member of, sorted by name.
     pub fn rooms(&self, user: &str) -> Vec<String> {
         let rooms = User::new(user)
             .and_then(|user| self.read_state(|state, ns| state.rooms_of_user(ns, &state.canonical_user_in(ns, user))));
         rooms.unwrap_or_default().iter().map(|room| room.as_str().to_owned()).collect()
     }
 
-    /// The members of a room, in the order of their names.
+    /// The members of a room, sorted by name.
     pub fn members(&self, room: &str) -> Vec<Member> {
         let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.canonical_room(ns, room)));
         let Some(room) = room else { return Vec::new() };
         self.collect_members(|state, ns, after| state.members(ns, &room, after, STATE_READ_BATCH_ROWS))
     }
 
-    /// The users of the namespace, in the order of their names: all who have a session or a room, or lately had a room.
+    /// The namespace's users, sorted by name: everyone who has a session or a room, or recently had a room.
     pub fn users(&self) -> Vec<Member> {
         self.collect_members(|state, ns, after| state.users_after(ns, "", after).take(STATE_READ_BATCH_ROWS).collect())
     }
@@ -259,8 +258,8 @@ impl Namespace {
         User::new(user).and_then(online).unwrap_or(false)
     }
 
-    /// The newest messages of a room, at most `limit` (up to 500), oldest first. If `before` is the id of a message, they are
-    /// the newest ones before that. Each is an object like the one that clients get.
+    /// A room's newest messages, oldest first, in the form that clients receive. Returns at most `limit` (up to 500),
+    /// and only those before the message id `before` if it is given.
     pub fn history(&self, room: &str, before: Option<&str>, limit: usize) -> Vec<serde_json::Value> {
         let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.canonical_room(ns, room)));
         let Some(room) = room else { return Vec::new() };
@@ -283,7 +282,7 @@ impl Namespace {
         Some(chat.store.read(|state| read(state, &ns)))
     }
 
-    /// Waits for the node that runs a call, and checks that it serves this namespace. Returns both.
+    /// Waits for the node to start, and checks that it serves this namespace.
     async fn wait_for_serving_node(&self) -> Result<(Chat, command::Namespace), CallError> {
         let bad_request = || CallError::refused("bad_request", invalid_name_message("a namespace", &self.name));
         let ns = command::Namespace::new(&self.name).ok_or_else(bad_request)?;

@@ -1,4 +1,4 @@
-//! Events from node to node, like those of `io.serverSideEmit` in Socket.IO's own server.
+//! Node-to-node events, like `io.serverSideEmit` in Socket.IO's own server.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,9 +12,8 @@ use crate::{
     socketio::TargetNodes,
 };
 
-/// Timeout for the responses of the other nodes.
+/// How long to wait for the other nodes' responses.
 const SERVER_SIDE_EMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum size of an event's data.
 const SERVER_SIDE_EMIT_BYTES_MAX: usize = 1 << 20;
 
 impl Handlers {
@@ -40,13 +39,13 @@ impl Handlers {
     }
 }
 
-/// The responses of the other nodes to an event, in the order of their names. A node that has no handler for the event,
-/// such as one that runs an older program, is in neither list.
+/// The other nodes' responses to an event, sorted by node name. A node without a handler for the event, such as one
+/// running an older binary, is in neither list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answers<A> {
     /// Each node's name and its response.
     pub answers: Vec<(String, A)>,
-    /// Names of the nodes that should have responded and did not.
+    /// The nodes that should have responded but did not.
     pub missing: Vec<String>,
 }
 

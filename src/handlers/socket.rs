@@ -1,4 +1,4 @@
-//! A socket as application handlers see it.
+//! [`SocketRef`], the socket that application handlers receive. It adds moim's sessions to socketioxide's socket.
 
 mod registration;
 
@@ -30,24 +30,24 @@ use crate::{
     socketio::{PeerAdapter, SocketStateSaver, public_sid, service, service::DEFAULT_CLIENT_ACK_TIMEOUT},
 };
 
-/// One client in one namespace. Everything that socketioxide's `Socket` has can be called on it; the functions below
-/// replace those of the same name.
+/// One client in one namespace. All methods of socketioxide's `Socket` are available; the ones below override those of
+/// the same name.
 #[derive(Clone)]
 pub struct SocketRef {
-    /// The id that the client knows as its own, and keeps when it reconnects. `io.to(id)` reaches the client on any
-    /// node.
+    /// The id that the client sees, and keeps across reconnects. `io.to(id)` reaches the client on any node.
     pub id: Sid,
     socket: socketio::SocketRef,
     handlers: Option<Arc<SocketHandlers>>,
 }
 
 impl SocketRef {
-    /// The client's user, as the setting `auth` has found it or a check has named it. Empty for a socket without a session.
+    /// The client's user, as determined by the `auth` setting or an admission check. Empty if the socket has no
+    /// session.
     pub fn user(&self) -> &str {
         self.handlers.as_ref().map_or("", |handlers| handlers.seat.user.as_str())
     }
 
-    /// Reads the `auth` of the client's handshake. A client without one counts as one with an empty object.
+    /// Deserializes the `auth` of the client's handshake. A missing `auth` is treated as an empty object.
     ///
     /// # Errors
     /// If it is not a `T`.
@@ -55,13 +55,13 @@ impl SocketRef {
         self.extensions.get::<HandshakeAuth>().unwrap_or(HandshakeAuth(None)).read()
     }
 
-    /// True if the client has come back to its session, with the same `id`, rooms and data. It gets the messages of the chat
-    /// that it missed, and the broadcasts too if they are [kept](super::Handlers::keep_events).
+    /// True if the client resumed its session, with the same `id`, rooms and data. It receives the chat messages that
+    /// it missed, and the broadcasts too if they are [kept](super::Handlers::keep_events).
     pub fn recovered(&self) -> bool {
         self.handlers.as_ref().is_some_and(|handlers| handlers.seat.holder.generation > 1)
     }
 
-    /// The rooms of the chat whose messages this client gets. `rooms` has those that handlers put the socket into.
+    /// The chat rooms whose messages this client receives. For rooms joined through handlers, use `rooms`.
     pub fn chat_rooms(&self) -> Vec<String> {
         let Some(handlers) = &self.handlers else { return Vec::new() };
         let rooms = handlers.chat.seats.rooms(&handlers.seat.holder);
@@ -75,12 +75,12 @@ impl SocketRef {
         Namespace::of_socket(&self.socket)
     }
 
-    /// True if the client may read in this room of the chat, whether it is there or not.
+    /// True if the client may read this chat room, whether or not it has joined.
     pub fn may_read(&self, room: &str) -> bool {
         self.has_right_in_room(room, Action::Read)
     }
 
-    /// True if the client may send messages to this room of the chat, whether it is there or not.
+    /// True if the client may send messages to this chat room, whether or not it has joined.
     pub fn may_write(&self, room: &str) -> bool {
         self.has_right_in_room(room, Action::Write)
     }
@@ -93,17 +93,17 @@ impl SocketRef {
         facts.is_some_and(|facts| facts.allows(Action::Enter) && facts.has_right(action))
     }
 
-    /// The client's address. It is that of the balancer unless the setting `trusted_proxies` names the balancer.
+    /// The client's address. Behind a balancer that is not listed in `trusted_proxies`, this is the balancer's address.
     pub fn address(&self) -> IpAddr {
         service::transport_of_socket(&self.socket)
             .map_or(Ipv4Addr::UNSPECIFIED.into(), |transport| transport.client_address().ip())
     }
 
-    /// Sets a value of the socket's data, which comes back when the client recovers, on any node. `null` removes it. Other
-    /// nodes read it with [`fetch_sockets_with_data`](BroadcastOperators::fetch_sockets_with_data).
+    /// Sets a value in the socket's data, which is restored when the client recovers on any node. `null` removes it.
+    /// Other nodes read it with [`fetch_sockets_with_data`](BroadcastOperators::fetch_sockets_with_data).
     ///
-    /// The value is a text, a number, or anything in [`json!`](serde_json::json). Each change is written to the log, so state that
-    /// changes many times a second belongs in `extensions`, which end with the connection.
+    /// The value can be a string, a number or any [`json!`](serde_json::json) value. Each change is written to the log,
+    /// so keep fast-changing state in `extensions`, which last only as long as the connection.
     pub fn set_data(&self, name: &str, value: impl Into<serde_json::Value>) {
         if let Some(saved) = SocketStateSaver::of(self) {
             saved.set_data([(name.to_owned(), value.into())]);
@@ -115,17 +115,17 @@ impl SocketRef {
         SocketStateSaver::of(self)?.read_data(|data| data.get(name))
     }
 
-    /// Puts the socket into these rooms. It is in them again when its client recovers, on any node.
+    /// Adds the socket to these rooms. They are restored when its client recovers on any node.
     pub fn join(&self, rooms: impl RoomParam) {
         self.join_or_leave_rooms(rooms.into_room_iter().collect(), true);
     }
 
-    /// Takes the socket out of these rooms.
+    /// Removes the socket from these rooms.
     pub fn leave(&self, rooms: impl RoomParam) {
         self.join_or_leave_rooms(rooms.into_room_iter().collect(), false);
     }
 
-    /// Takes the socket out of all rooms.
+    /// Removes the socket from all rooms.
     pub fn leave_all(&self) {
         self.leave(self.rooms());
     }
@@ -145,10 +145,10 @@ impl SocketRef {
         }
     }
 
-    /// Emits an event to the socket, and returns its ack. A planned stop of the node waits for the ack.
+    /// Emits an event to the socket, and returns its ack. A graceful shutdown waits for the ack.
     ///
     /// # Errors
-    /// If the data cannot be encoded, the client's queue is full, or the client has gone.
+    /// If the data cannot be encoded, the client's queue is full, or the client is gone.
     pub fn emit_with_ack<T: ?Sized + Serialize, V>(
         &self,
         event: impl AsRef<str>,
@@ -157,7 +157,7 @@ impl SocketRef {
         self.timeout(DEFAULT_CLIENT_ACK_TIMEOUT).emit_with_ack(event, data)
     }
 
-    /// The rooms that this socket is in. A disconnect handler gets those that it was in.
+    /// The rooms that this socket is in or, in a disconnect handler, was in.
     pub fn rooms(&self) -> Vec<Room> {
         let final_rooms = self.handlers.as_ref().and_then(|handlers| handlers.final_rooms(self));
         final_rooms.unwrap_or_else(|| self.socket.rooms())
@@ -168,7 +168,7 @@ impl SocketRef {
         self.except_self(self.socket.to(rooms))
     }
 
-    /// Selects the sockets in any of these rooms, with this one, on all nodes.
+    /// Selects the sockets in any of these rooms on all nodes, including this socket.
     pub fn within(&self, rooms: impl RoomParam) -> BroadcastOperators {
         BroadcastOperators { inner: self.socket.within(rooms), context: self.selection_context() }
     }
@@ -178,7 +178,7 @@ impl SocketRef {
         self.except_self(self.socket.except(rooms))
     }
 
-    /// Selects sockets of this node alone.
+    /// Selects only sockets on this node.
     pub fn local(&self) -> BroadcastOperators {
         BroadcastOperators { inner: self.socket.local(), context: self.selection_context() }
     }
@@ -188,7 +188,7 @@ impl SocketRef {
         self.except_self(self.socket.broadcast())
     }
 
-    /// Leaves this socket's client out of a selection. It may have a new socket already if this one has ended.
+    /// Excludes this socket's client from a selection. If this socket is closed, the client may already have a new one.
     fn except_self(&self, selected: operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
         let inner = if self.connected() { selected } else { selected.except(self.id) };
         BroadcastOperators { inner, context: self.selection_context() }
@@ -208,7 +208,7 @@ impl SocketRef {
         ConfOperators { inner: self.socket.volatile(), socket: Some(self), ack_timeout: DEFAULT_CLIENT_ACK_TIMEOUT }
     }
 
-    /// Disconnects the client from this namespace. A stock client does not come back by itself.
+    /// Disconnects the client from this namespace. A stock client does not reconnect automatically.
     ///
     /// # Errors
     /// If the client's queue is full.
@@ -220,7 +220,8 @@ impl SocketRef {
 impl From<socketio::SocketRef> for SocketRef {
     fn from(socket: socketio::SocketRef) -> Self {
         let handlers = SocketHandlers::of(&socket);
-        // A socket without a session has only this id. So has a session of an earlier version, whose id is too long.
+        // Fall back to the connection's id if there is no session, or an earlier version gave it an id that is too
+        // long.
         let id = public_sid(&socket).unwrap_or(socket.id);
         Self { id, socket, handlers }
     }
@@ -232,14 +233,14 @@ impl From<Arc<Socket<PeerAdapter>>> for SocketRef {
     }
 }
 
-/// Conversion for functions that take socketioxide's own type. Its `id` belongs to the connection, and clients do not know it.
+/// Converts to socketioxide's type, whose `id` identifies the connection and is unknown to clients.
 impl From<SocketRef> for socketio::SocketRef {
     fn from(socket: SocketRef) -> Self {
         socket.socket
     }
 }
 
-/// Functions that take a reference to socketioxide's `SocketRef<A>` or `Socket<A>` can be called with this one.
+/// Lets this type be passed to functions that borrow socketioxide's `SocketRef<A>` or `Socket<A>`.
 impl Deref for SocketRef {
     type Target = socketio::SocketRef;
 

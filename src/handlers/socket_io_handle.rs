@@ -1,4 +1,4 @@
-//! The server as application handlers see it.
+//! [`SocketIo`], the server handle that application handlers receive.
 
 use std::{convert::Infallible, fmt, ops::Deref, sync::Arc, time::Duration};
 
@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{peer::PeerSendError, socketio, socketio::PeerAdapter, workarounds::dynamic_namespaces::NamespaceLease};
 
-/// All namespaces of the server. Everything that socketioxide's `SocketIo` has can be called on it; the functions below
-/// replace those of the same name.
+/// A handle to all of the server's namespaces. All methods of socketioxide's `SocketIo` are available; the ones below
+/// override those of the same name.
 #[derive(Clone)]
 pub struct SocketIo {
     io: socketio::SocketIo,
@@ -28,7 +28,6 @@ impl SocketIo {
         Self { io, cluster }
     }
 
-    /// The server of a socket.
     pub(super) fn of_socket(socket: &Arc<Socket<PeerAdapter>>) -> Self {
         let Ok(io) = socketio::SocketIo::from_connect_parts(socket, &None);
         Self::new(io, Cluster::of_socket(socket))
@@ -54,9 +53,11 @@ impl SocketIo {
         self.io.of(ns).map(|selected| self.wrap_broadcast_operators(selected))
     }
 
-    /// Disconnects this node's sockets of a namespace, and deletes it. One of a pattern returns with its next client.
+    /// Disconnects a namespace's local sockets and deletes it. A namespace that matches a pattern is recreated for its
+    /// next client.
     pub fn delete_ns(&self, ns: impl AsRef<str>) {
-        // The last lease must not end with a socket, because socketioxide closes the sockets under the lock that a deletion needs.
+        // Hold a lease so that no socket drops the last one: socketioxide closes sockets under the lock that deletion
+        // needs.
         let _lease = self.lease(ns.as_ref());
         self.io.delete_ns(ns);
     }
@@ -91,12 +92,12 @@ impl SocketIo {
         self.wrap_broadcast_operators(self.io.broadcast())
     }
 
-    /// Selects all sockets of `/`, and sets the timeout of acks.
+    /// Selects all sockets of `/`, and sets the ack timeout.
     pub fn timeout(&self, timeout: Duration) -> BroadcastOperators {
         self.wrap_broadcast_operators(self.io.timeout(timeout))
     }
 
-    /// Selects all sockets of `/`, and allows the event to be dropped for those that are busy.
+    /// Selects all sockets of `/`, and allows the event to be dropped for busy ones.
     pub fn volatile(&self) -> BroadcastOperators {
         self.wrap_broadcast_operators(self.io.volatile())
     }
@@ -106,7 +107,7 @@ impl SocketIo {
         self.broadcast().sockets()
     }
 
-    /// The socket of `/` that has this `id`, if it is on this node. `fetch_sockets` finds those of other nodes too.
+    /// The socket of `/` with this `id`, if it is on this node. Use `fetch_sockets` to include other nodes.
     pub fn get_socket(&self, id: Sid) -> Option<SocketRef> {
         self.broadcast().get_socket(id)
     }
@@ -122,7 +123,7 @@ impl SocketIo {
     /// Sends an event to all other nodes, and returns their responses: see [`Cluster::server_side_emit`].
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Cluster::server_side_emit`].
     pub async fn server_side_emit<A: DeserializeOwned>(
         &self,
         event: &str,
@@ -131,7 +132,7 @@ impl SocketIo {
         self.cluster.server_side_emit(event, data).await
     }
 
-    /// Puts all sockets of `/` into these rooms.
+    /// Adds all sockets of `/` to these rooms.
     ///
     /// # Errors
     /// If the other nodes cannot be notified.
@@ -139,7 +140,7 @@ impl SocketIo {
         self.io.join(rooms).await
     }
 
-    /// Takes all sockets of `/` out of these rooms.
+    /// Removes all sockets of `/` from these rooms.
     ///
     /// # Errors
     /// If the other nodes cannot be notified.

@@ -1,4 +1,4 @@
-//! Values that all handlers of a program share.
+//! The [`State`] extractor, for values that all of an application's handlers share.
 
 use std::{
     any::type_name,
@@ -15,12 +15,12 @@ use crate::{
     socketio::PeerAdapter,
 };
 
-/// A copy of the value that was given to [`Handlers::state`](super::Handlers::state), as an argument of a handler.
+/// Extracts a clone of the value that was passed to [`Handlers::state`](super::Handlers::state).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct State<T>(pub T);
 
-/// The first of these types that is a [`State`] without a value, or socketioxide's own `State`, which has none here. The types
-/// are known by their names alone, because extractors are of any type.
+/// Finds the first of `types` that is a [`State`] without a value, or socketioxide's `State`, which never has one here.
+/// Types are compared by name, because an extractor can be any type.
 pub fn find_unset_state_extractor<'a>(states: &AppStateMap, types: &[&'a str]) -> Option<&'a str> {
     let state_prefix = type_name::<State<()>>().trim_end_matches("()>");
     let is_socketioxide_state = |name: &str| name.starts_with("socketioxide::extract::state::State<");
@@ -30,7 +30,7 @@ pub fn find_unset_state_extractor<'a>(states: &AppStateMap, types: &[&'a str]) -
         .find(|name| is_socketioxide_state(name) || (name.starts_with(state_prefix) && !states.has(name)))
 }
 
-/// Error of a [`State`] extractor whose type has no value.
+/// The error of a [`State`] extractor whose value was not provided.
 #[derive(Debug)]
 pub struct MissingStateError(&'static str);
 

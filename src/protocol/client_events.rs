@@ -1,5 +1,5 @@
-//! The table of the events that clients send. The lookup by name, the checks of rights, abilities and levels, the names that
-//! cannot be relayed, and the examples in refusals all follow from it.
+//! The table of events that clients send. Name lookup, the checks of rights, abilities and levels, the names that
+//! cannot be relayed, and the examples in refusals are all derived from it.
 
 use std::{fmt, str::FromStr};
 
@@ -8,10 +8,10 @@ use moim_raft::{
     level::{self, Level},
 };
 
-/// Makes [`EventKind`] from the rows of the table, so that there is no kind without a row.
+/// Generates [`EventKind`] from the table, so that every kind has a row.
 macro_rules! client_events {
     ($($(#[$doc:meta])* $kind:ident => $spec:expr,)*) => {
-        /// Kind of a client's event.
+        /// The kind of a client's event.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum EventKind {
             $($(#[$doc])* $kind,)*
@@ -20,7 +20,7 @@ macro_rules! client_events {
         impl EventKind {
             pub const ALL: &[Self] = &[$(Self::$kind,)*];
 
-            /// The row of this kind.
+            /// This kind's row in the table.
             pub const fn spec(self) -> EventSpec {
                 match self {
                     $(Self::$kind => $spec,)*
@@ -59,7 +59,7 @@ client_events! {
     DirectMessage => direct_event_spec("message", Some(Action::Contact), r#"{ to: "bob", text: "hello" }"#),
     DirectHistory => direct_event_spec("history", None, r#"{ to: "bob", limit: 50 }"#),
 
-    /// Any event that the setting `relay` lists. The operator chooses the names, so the row has none.
+    /// Any event listed in the `relay` setting. The operator chooses the names, so this row has none.
     Relayed => always_on_event_spec("", Some(Action::Write), r#"{ room: "lobby" }"#),
 }
 
@@ -69,25 +69,25 @@ pub struct EventSpec {
     pub name: &'static str,
     /// True if the row applies to a payload with `to` and without `room`.
     pub is_direct: bool,
-    /// The action that the access rule has to allow. `None` if every client may send the event.
+    /// The action that the access rule must allow. `None` if every client may send the event.
     pub action: Option<Action>,
-    /// Ability that the operator has to switch on.
+    /// The ability that the operator must enable.
     pub ability: Option<Ability>,
-    /// Level that the cluster needs.
+    /// The minimum cluster level.
     pub level: Level,
-    /// True if the setting `relay` may list this name, and then takes precedence. So a cluster that has relayed the name continues
-    /// to do so after an upgrade that gives the name a meaning.
+    /// True if the `relay` setting may list this name and then takes precedence. A cluster that relays the name thus
+    /// keeps doing so after an upgrade gives the name a meaning.
     pub yields_to_relay: bool,
     /// A valid payload, as JavaScript. Empty if the event needs none.
     pub example: &'static str,
 }
 
-/// An event of the first release. A new event is never one, because some cluster may relay its name.
+/// An event from the first release. New events must not use this, because some cluster may be relaying their name.
 const fn always_on_event_spec(name: &'static str, action: Option<Action>, example: &'static str) -> EventSpec {
     EventSpec { name, is_direct: false, action, ability: None, level: level::BASE, yields_to_relay: false, example }
 }
 
-/// An event that an operator switches on.
+/// An event that an operator must enable.
 const fn optional_event_spec(
     name: &'static str,
     action: Option<Action>,
@@ -98,19 +98,19 @@ const fn optional_event_spec(
     EventSpec { name, is_direct: false, action, ability: Some(ability), level, yields_to_relay: true, example }
 }
 
-/// The form of an original event that names a user instead of a room.
+/// The variant of a first-release event that addresses a user instead of a room.
 const fn direct_event_spec(name: &'static str, action: Option<Action>, example: &'static str) -> EventSpec {
     let row = optional_event_spec(name, action, Ability::Direct, level::DIRECT_MESSAGES, example);
     EventSpec { is_direct: true, yields_to_relay: false, ..row }
 }
 
 impl EventKind {
-    /// The kind with this name that has no `to`. `None` if the chat has no such event.
+    /// The non-direct kind with this name, or `None` if the chat has no such event.
     pub fn named(name: &str) -> Option<Self> {
         Self::lookup(name, false)
     }
 
-    /// The kind of a client's event. `is_direct` says that its payload has `to` and no `room`, and `relay` is that setting.
+    /// Classifies a client's event. `is_direct` means that its payload has `to` and no `room`. `relay` is the setting.
     pub fn classify(name: &str, is_direct: bool, relay: &[String]) -> Option<Self> {
         let kind = Self::lookup(name, is_direct).or_else(|| Self::named(name));
         let is_relayed =
@@ -128,17 +128,17 @@ impl EventKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ability {
-    /// Authors edit their messages.
+    /// Authors can edit their messages.
     Edit,
-    /// Authors delete their messages.
+    /// Authors can delete their messages.
     Delete,
-    /// Members react to messages.
+    /// Members can react to messages.
     React,
-    /// Members mark messages as read.
+    /// Members can mark messages as read.
     Read,
-    /// Users write to each other, and block each other.
+    /// Users can message and block each other.
     Direct,
-    /// Members see how far the others have read, and who has reacted.
+    /// Members can see how far others have read, and who has reacted.
     Receipts,
 }
 
@@ -156,7 +156,7 @@ impl Ability {
         }
     }
 
-    /// Names of the abilities in the setting `can` that have a [usable event](Self::has_usable_event).
+    /// The names of the abilities in `can` that have a [usable event](Self::has_usable_event).
     pub(crate) fn usable_names(
         can: &[Self],
         relay: &[String],
@@ -166,7 +166,7 @@ impl Ability {
         Self::ALL.into_iter().filter(is_usable).map(Self::as_str).collect()
     }
 
-    /// True if this ability has an event that the setting `relay` leaves to the chat, and whose level `is_supported`.
+    /// True if this ability has an event that is not relayed and whose level is supported.
     pub(crate) fn has_usable_event(self, relay: &[String], is_supported: impl Fn(Level) -> bool) -> bool {
         EventKind::ALL.iter().any(|&kind| {
             let spec = kind.spec();

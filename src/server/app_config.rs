@@ -1,4 +1,4 @@
-//! Settings of an application that builds its own [`Server`](crate::Server).
+//! Loads and validates the settings of an application that builds its own [`Server`](crate::Server).
 
 use std::{env, path::Path};
 
@@ -12,23 +12,23 @@ impl Config {
     /// Reads the settings from the environment: the `MOIM_…` variables override the file that `MOIM_CONFIG` names.
     ///
     /// # Errors
-    /// Names the variable or the line that cannot be used, and the nearest known name. Settings that only a
-    /// [`FullConfig`] has, such as `history.grace`, are errors too.
+    /// If a variable or line is invalid. The error names it and the closest known name. Settings that exist only in
+    /// [`FullConfig`], such as `history.grace`, are errors too.
     pub fn from_env() -> Result<Self, Error> {
         Ok(FullConfig::from_env()?.into_base()?)
     }
 }
 
 impl FullConfig {
-    /// The same as [`Config::from_env`], with all settings.
+    /// Like [`Config::from_env`], with all settings.
     pub fn from_env() -> Result<Self, Error> {
         Ok(settings_from_env()?.into_unchecked()?)
     }
 
-    /// Checks settings that an application has put together.
+    /// Validates settings that an application has built in code.
     ///
     /// # Errors
-    /// The error names the setting that is missing or does not fit, and says what to do about it.
+    /// If a setting is missing or invalid. The error names it, and says how to fix it.
     pub(crate) fn check_for_app(&mut self) -> Result<(), Problem> {
         if self.auth.is_none() && self.has_chat() {
             return Err(Problem::new(
@@ -53,15 +53,16 @@ fn settings_from_env() -> Result<Settings, Problem> {
     settings.environment_of(env::vars_os())
 }
 
-/// The defaults that the environment names. Its errors are left to [`Config::from_env`], because an application need not use it.
+/// The settings that the environment explicitly sets to their default. Errors are left to [`Config::from_env`], because
+/// an application may not use the environment.
 pub fn explicit_defaults_from_env() -> ExplicitDefaults {
     settings_from_env().map(|settings| settings.explicit_defaults()).unwrap_or_default()
 }
 
-/// Rewrites the flags in an error message as the fields that an application sets: `jwt.keys` for `--jwt-keys`.
+/// Rewrites command-line flags in an error message as config fields: `--jwt-keys` becomes `jwt.keys`.
 pub fn rewrite_flags_as_fields(text: &str) -> String {
     let mut keys: Vec<&FullKey> = FULL_KEYS.iter().collect();
-    // The longest first, because `--peer` also begins `--peer-tls-cert`.
+    // Longest first, because `--peer` is a prefix of `--peer-tls-cert`.
     keys.sort_by_key(|key| std::cmp::Reverse(key.name.len()));
     keys.iter().fold(text.to_owned(), |text, key| {
         text.replace(&format!("--{}", key.flag()), &format!("`{}`", key.name.replace('-', "_")))

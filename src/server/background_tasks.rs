@@ -1,4 +1,4 @@
-//! Background tasks of a running node: they play the log, handle notices from other nodes, and run periodic checks.
+//! A running node's background tasks, which play the log, handle notices from other nodes, and run periodic checks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,23 +21,23 @@ use crate::{
     socketio::SocketIo,
 };
 
-/// Interval at which seats, settings and the drain token are checked.
+/// How often seats, settings and the drain token are checked.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
-/// Timeout for a new cluster to agree on its [level](moim_raft::level). Its leader cannot set one while a node is
-/// missing that has never started.
+/// How long to wait for a new cluster to agree on its [level](moim_raft::level). The leader cannot set one until every
+/// node has started at least once.
 const CLUSTER_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 const CLUSTER_LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Node {
-    /// Waits until this node proposes commands of the cluster's level. A new cluster agrees on its level shortly after its
-    /// nodes have started. The log would refuse requests of the first clients before that, if they need newer commands.
+    /// Waits until this node proposes commands at the cluster's level, which a new cluster agrees on shortly after it
+    /// starts. Until then, the log would refuse any client request that needs a newer command.
     async fn wait_for_cluster_level(&self) {
         while self.store.read(|state| state.level()) != Some(self.store.proposal_level()) {
             sleep(CLUSTER_LEVEL_POLL_INTERVAL).await;
         }
     }
 
-    /// Waits until the node has started in its cluster, then plays, until `stop` or an error.
+    /// Waits until the node has joined its cluster, then runs the player and the background tasks until an error.
     pub(super) async fn run_player_and_tasks(
         self: Arc<Self>,
         plays: mpsc::Receiver<Play>,
@@ -58,13 +58,13 @@ impl Node {
         if let Some(cluster) = self.store.cluster() {
             self.sessions.encoder.set_cluster_id(&cluster);
         }
-        // The application finds the server through the hub for as long as this function runs.
+        // The hub lets the application reach the server for as long as this function runs.
         let io = Arc::new(io);
         self.sessions.hub.belongs_to(&io);
         if let Err(why) = self.register_namespaces(&io) {
             return Error::refused(why);
         }
-        // This is proposed before any command of a client, so that the webhook gets the first message too.
+        // Propose this before any client's command, so that the webhook also receives the first message.
         self.declare_webhook();
         self.health.set_serving();
         self.handlers.attach_node(&self.chat);
@@ -83,7 +83,7 @@ impl Node {
         let marks = self.chat.marks.run(&self.store);
         let timeline = admin::record_cluster_timeline(&self);
         let keys = async { tokio::join!(self.chat.auth.watch(), self.chat.close_clients_on_key_removal()) };
-        // The set polls only those that were woken. `join!` would poll all of them for each command.
+        // `FuturesUnordered` polls only the futures that were woken. `join!` would poll all of them for each command.
         let periodic = FuturesUnordered::from_iter([
             losses.boxed(),
             marks.boxed(),
@@ -100,7 +100,7 @@ impl Node {
         Error::fatal("the store has closed its feed")
     }
 
-    /// Gives each namespace to its owner.
+    /// Registers each namespace with its owner.
     fn register_namespaces(&self, io: &SocketIo) -> Result<(), String> {
         let describe = |ns: &str, why| format!("the namespace {ns} cannot be served: {why}");
         for ns in self.chat.team.served_namespaces(&self.config.chat_namespaces()) {
@@ -127,7 +127,7 @@ impl Node {
         }
     }
 
-    /// Runs the periodic checks. Never ends.
+    /// Runs the periodic checks. Never returns.
     pub(super) async fn run_maintenance(&self) {
         let mut ticker = Ticker::new(MAINTENANCE_INTERVAL);
         let mut has_released = false;
@@ -146,8 +146,8 @@ impl Node {
             self.sessions.metrics.count_store_status_changes(&self.store.status());
             for seat in self.chat.seats.next_abandoned(&mut unchecked_seats) {
                 self.chat.release_seat(&seat);
-                // The transport is cut, so that the client connects again. The end of a new session alone would leave
-                // the transport open, and the client would wait for ever.
+                // Cut the transport so that the client reconnects. Closing a new session alone would leave it open, and
+                // the client would wait forever.
                 seat.evict();
             }
             self.chat.end_orphaned_sessions();
@@ -184,8 +184,8 @@ impl Node {
         // The next node must not be replaced while tunnels to it are parked or clients are moving.
         let is_upgrading = self.upgrade.is_resuming_clients() || self.upgrade.has_leaving_clients();
         if self.health.not_ready_reasons().is_empty() && !is_upgrading {
-            // Fencing: the command names the token that was read, because an operator may have requested another drain
-            // meanwhile.
+            // Fencing: the command names the token that was read, because an operator may since have requested another
+            // drain.
             self.store.propose(self.store.end_drain_command(held.incarnation), moim_raft::Ticket::fire_and_forget());
         }
     }

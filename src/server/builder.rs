@@ -1,4 +1,4 @@
-//! The builder of a [`Server`].
+//! [`Builder`] collects a server's settings and handlers, then validates them and opens the ports.
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -9,7 +9,7 @@ use crate::{
     node::{loaded_settings::LoadedSettings, upgrade::app::AppUpgradeState},
 };
 
-/// Handlers and settings of a [`Server`].
+/// Builds a [`Server`] from settings and handlers.
 #[derive(Clone, Default)]
 #[must_use = "a builder does nothing until you call `build`"]
 pub struct Builder {
@@ -19,7 +19,7 @@ pub struct Builder {
 }
 
 impl From<FullConfig> for Builder {
-    /// The same as [`Server::builder`], with all settings.
+    /// Like [`Server::builder`], with all settings.
     fn from(config: FullConfig) -> Self {
         Self { config, defaults: explicit_defaults_from_env(), handlers: Handlers::default() }
     }
@@ -35,7 +35,7 @@ impl Builder {
         self.map_handlers(|handlers| handlers.on(ns, handler))
     }
 
-    /// Registers the handler of an event for each socket of a namespace: see [`Handlers::event`].
+    /// Registers an event handler for every socket in a namespace: see [`Handlers::event`].
     pub fn event<H, T>(self, ns: &str, event: &str, handler: H) -> Self
     where
         H: EventHandler<T>,
@@ -73,17 +73,17 @@ impl Builder {
         self.map_handlers(|handlers| handlers.admit(ns, decide))
     }
 
-    /// Gives all handlers a value, which they take as [`State<T>`](crate::State): see [`Handlers::state`].
+    /// Provides a value that handlers extract as [`State<T>`](crate::State): see [`Handlers::state`].
     pub fn state<T: Clone + Send + Sync + 'static>(self, value: T) -> Self {
         self.map_handlers(|handlers| handlers.state(value))
     }
 
-    /// Switches the chat off in a namespace: see [`Handlers::without_chat`].
+    /// Disables the chat in a namespace: see [`Handlers::without_chat`].
     pub fn without_chat(self, ns: &str) -> Self {
         self.map_handlers(|handlers| handlers.without_chat(ns))
     }
 
-    /// Keeps the broadcasts of a namespace for clients that are away: see [`Handlers::keep_events`].
+    /// Stores a namespace's broadcasts for disconnected clients: see [`Handlers::keep_events`].
     pub fn keep_events(self, ns: &str) -> Self {
         self.map_handlers(|handlers| handlers.keep_events(ns))
     }
@@ -113,8 +113,9 @@ impl Builder {
         self.map_handlers(|handlers| handlers.on_server_side(event, handler))
     }
 
-    /// Makes the limits of the cluster count as set although they have their default value, so that `history.size` or
-    /// `history.ttl` can fall back to it. Otherwise such a field keeps the cluster's value, unless the environment sets it too.
+    /// Treats the cluster's limits as explicitly set even if they have their default value, so that `history.size` or
+    /// `history.ttl` can be reset to it. Otherwise such a field keeps the cluster's value, unless the environment sets
+    /// it.
     pub fn explicit_defaults(self) -> Self {
         // `history.bytes` still follows `history.size`.
         let is_given = |name: &str| name != "history.bytes" && (name != "origins" || self.defaults.has_origins);
@@ -125,16 +126,16 @@ impl Builder {
         Self { handlers: add(self.handlers), ..self }
     }
 
-    /// Adds handlers that were put together elsewhere: see [`Handlers::merge`].
+    /// Adds handlers that were built elsewhere: see [`Handlers::merge`].
     pub fn handlers(self, others: Handlers) -> Self {
         self.map_handlers(|handlers| handlers.merge(others))
     }
 
-    /// Checks the settings, and opens the ports. An [upgrade in place](crate::handlers#restarts-and-upgrades) first runs the new
-    /// program up to this call, which then ends that process.
+    /// Validates the settings, and opens the ports. An [upgrade in place](crate::handlers#restarts-and-upgrades) first
+    /// test-runs the new binary up to this call, which then exits that process.
     ///
     /// # Errors
-    /// The error names the setting that is missing or wrong, and says what to do about it.
+    /// If a setting is missing or invalid. The error names it, and says how to fix it.
     pub fn build(self) -> Result<Server, Error> {
         let Self { mut config, defaults, handlers } = self;
         let upgrade = AppUpgradeState::from_env(&mut config)?;

@@ -1,24 +1,23 @@
-//! Reasons why a server does not run, for the last line of a program.
+//! The error that a [`Server`](super::Server) returns when it cannot start or continue.
 
 use std::{fmt, io};
 
 use super::{REMOVED, app_config::rewrite_flags_as_fields};
 use crate::config::Problem;
 
-/// Reason why a server cannot start or continue. A program may return it from `main`, which then prints this reason and
-/// exits with 1.
+/// Why a server cannot start or continue. If `main` returns it, the process prints the reason and exits with code 1.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
-    /// The settings cannot be used. The text says which one, and what to do.
+    /// A setting is invalid. The text says which one, and how to fix it.
     Settings(String),
-    /// The data directory cannot be used safely: it is damaged, an old copy or in use. The text says what to do.
+    /// The data directory cannot be used safely: it is damaged, outdated or in use. The text says what to do.
     Unsafe(String),
     /// The node was permanently removed from its cluster.
     Removed,
     /// The cluster cannot do this now. A later retry can succeed.
     Unavailable(String),
-    /// Something else went wrong: a port, a disk, the operating system.
+    /// Something else failed, such as a port, a disk or the operating system.
     Failed(String),
 }
 
@@ -31,7 +30,7 @@ impl fmt::Display for Error {
     }
 }
 
-/// The same text as `Display`, because this is what Rust prints of an error that `main` returns.
+/// Prints the same text as `Display`, because Rust uses `Debug` for an error returned from `main`.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

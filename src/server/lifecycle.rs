@@ -1,5 +1,4 @@
-//! The lifecycle of a node: starts its parts in order, waits until something ends it, and stops the parts in reverse
-//! order.
+//! A node's lifecycle: start its parts in order, run until something stops it, and stop the parts in reverse order.
 //!
 //! ```text
 //! listeners ─▶ store ─▶ (in a cluster, caught up, started) ─▶ namespaces, player ─▶ ready
@@ -7,8 +6,8 @@
 //! ```
 //!
 //! Invariants:
-//! - No handshake is accepted before the namespaces are registered and the node has caught up, or after balancers had
-//!   time to notice a drain.
+//! - No handshake is accepted before the namespaces are registered and the node has caught up, or after balancers have
+//!   had time to notice a drain.
 //! - Every task has an owner that waits for it.
 //! - A node that can no longer keep its guarantees exits with an error.
 
@@ -48,25 +47,25 @@ use crate::{
     socketio::service,
 };
 
-/// Everything that a node is started with.
+/// Everything needed to start a node.
 pub struct NodeLauncher {
     pub config: FullConfig,
     pub defaults: ExplicitDefaults,
     pub handlers: Handlers,
     pub loaded: LoadedSettings,
     pub ports: NodeListeners,
-    /// The application's routes on the client port, instead of the chat page.
+    /// The application's routes on the client port, which replace the chat page.
     pub app: Option<Router>,
-    /// The program that may replace this process.
+    /// The binary that may replace this process in an upgrade in place.
     pub program: Option<UpgradableProgram>,
-    /// Connections inherited from the predecessor.
+    /// Connections inherited from the previous process.
     pub from_predecessor: Option<InheritedState>,
 }
 
 /// Runs a node with the chat and these handlers until `shutdown`, then drains and stops it within `drain.deadline`.
 ///
 /// # Errors
-/// `Refused` for settings that cannot be used; `Fatal` when the node can no longer keep its guarantees.
+/// `Refused` if the settings are invalid, and `Fatal` if the node can no longer keep its guarantees.
 pub async fn run(
     config: Config,
     handlers: Handlers,
@@ -75,8 +74,8 @@ pub async fn run(
     run_in_place(config, handlers, shutdown, std::future::pending(), None).await?.into_exit_reason()
 }
 
-/// The same as [`run`], for a process that can be [upgraded in place](crate::node::upgrade). The drain ends when
-/// `hurry` completes: clients that are still connected then are cut off.
+/// Like [`run`], for a process that can be [upgraded in place](crate::node::upgrade). If `hurry` completes, the drain
+/// is cut short and the remaining clients are disconnected.
 ///
 /// # Errors
 /// The same as for [`run`].
@@ -90,7 +89,7 @@ pub async fn run_in_place(
     run_with_explicit_defaults(config.into(), ExplicitDefaults::default(), handlers, shutdown, hurry, in_place).await
 }
 
-/// The same as [`run_in_place`], for a node that was given these defaults.
+/// Like [`run_in_place`], for a node with settings that were explicitly set to their defaults.
 ///
 /// # Errors
 /// The same as for [`run`].
@@ -115,23 +114,22 @@ pub async fn run_with_explicit_defaults(
     launcher.run(shutdown.boxed(), hurry.boxed()).await
 }
 
-/// A node that has started.
 struct RunningNode {
     node: Arc<Node>,
     store_runtime: StoreRuntime,
     tasks: NodeTasks,
-    /// Ends with an error only.
+    /// Finishes only with an error.
     serving: AbortOnDropHandle<Error>,
-    /// Receives the upgrade requests of operators.
+    /// Upgrade requests from operators.
     upgrade_requests: mpsc::Receiver<UpgradeResponder>,
     listener: Weak<TcpListener>,
     service: service::ClientPortService,
-    /// Connections inherited from the predecessor, which gets them back in a rollback.
+    /// Connections inherited from the previous process, which takes them back in a rollback.
     inheritance: Option<InheritedState>,
 }
 
 impl NodeLauncher {
-    /// Runs the node until `shutdown`, then drains and stops it. The drain ends when `hurry` completes.
+    /// Runs the node until `shutdown`, then drains and stops it. `hurry` cuts the drain short.
     pub fn run(
         self,
         shutdown: BoxFuture<'static, ()>,
@@ -155,7 +153,7 @@ impl NodeLauncher {
 impl RunningNode {
     async fn run(self, mut shutdown: BoxFuture<'static, ()>, hurry: BoxFuture<'static, ()>) -> Result<Ended> {
         let Self { node, store_runtime, tasks, mut serving, upgrade_requests, listener, service, inheritance } = self;
-        // A task that reads a damaged checkpoint panics, and the store has the reason.
+        // A task that reads a damaged checkpoint panics, and the store knows why.
         let panic_cause =
             |panic| node.store.wait_for_fatal_error().now_or_never().unwrap_or_else(|| Error::fatal(panic));
         let outcome = tokio::select! {
@@ -205,7 +203,7 @@ impl RunningNode {
         drop(store_runtime);
         tracing::info!("moim has stopped");
         if node.store.is_removed() {
-            // A removed node must not be started again, even if it has ended for another reason.
+            // A removed node must not be restarted, even if it stopped for another reason.
             return closed.map(|()| Ended::Exit(ExitReason::Removed));
         }
         match outcome.and_then(|ended| closed.map(|()| ended)) {

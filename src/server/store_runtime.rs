@@ -1,8 +1,8 @@
-//! Threads for the store alone, so that Raft never waits behind clients.
+//! A dedicated runtime for the store, so that Raft never waits behind clients.
 //!
-//! Reason: tokio runs tasks in the order in which they became ready. Thousands of clients that connect at once delayed
-//! heartbeats by seconds. The nodes then held elections, declared each other down, and disconnected their clients,
-//! which caused still more connects. The operating system schedules these threads however many clients wait.
+//! tokio runs tasks in the order they become ready. On a shared runtime, thousands of simultaneous connects delayed
+//! heartbeats by seconds. The nodes then held elections, declared each other down and disconnected their clients, which
+//! caused even more connects. Separate threads are scheduled by the OS, however many clients are waiting.
 
 use std::net::TcpListener;
 
@@ -15,11 +15,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::node::ports;
 
-/// Number of threads. One keeps the heartbeats going while the other applies a large batch, or waits for a reader of
-/// the state.
+/// One thread keeps the heartbeats going while the other applies a large batch or waits for a reader of the state.
 const STORE_WORKER_THREADS: usize = 2;
 
-/// The runtime of a store. Keep it until the store is closed: dropping it ends the store's tasks.
+/// The store's runtime. Keep it until the store is closed, because dropping it cancels the store's tasks.
 pub(super) struct StoreRuntime {
     runtime: Option<Runtime>,
     pub handle: Handle,
@@ -29,7 +28,7 @@ impl StoreRuntime {
     /// Opens a store on its own threads. The store serves its peers on `listener`.
     ///
     /// # Errors
-    /// The errors of [`Store::open`]. `Unavailable` if the system gives no further threads.
+    /// The errors of [`Store::open`], or `Unavailable` if the threads cannot be spawned.
     pub async fn open_store(
         config: StoreConfig,
         options: StoreOptions,
@@ -53,7 +52,7 @@ impl StoreRuntime {
 
 impl Drop for StoreRuntime {
     fn drop(&mut self) {
-        // An ordinary drop waits for the threads, which is not allowed within another runtime.
+        // A normal drop blocks on the threads, which is not allowed inside another runtime.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

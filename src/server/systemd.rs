@@ -1,4 +1,4 @@
-//! Notifications to systemd, if it supervises this process. They have no effect under another supervisor.
+//! Sends notifications to systemd if it supervises this process, and does nothing otherwise.
 
 use std::time::Duration;
 
@@ -7,20 +7,20 @@ use sd_notify::NotifyState;
 use tokio::time::{interval, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Interval between two requests to extend the start timeout.
+/// How often to extend the start timeout.
 const SYSTEMD_EXTEND_INTERVAL: Duration = Duration::from_secs(2);
-/// Extension that each request asks for, in microseconds.
+/// The length of each extension, in microseconds.
 const SYSTEMD_EXTEND_TIMEOUT_USEC: u32 = 60_000_000;
 
-/// Reports a state, if the unit has `Type=notify`. The node counts as up when its ports are open. Balancers find out by
-/// themselves whether it is in its cluster.
+/// Reports a state, if the unit has `Type=notify`. The node counts as up once its ports are open; balancers check
+/// separately whether it has joined its cluster.
 pub fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!("systemd could not be notified of this node's state: {error}");
     }
 }
 
-/// Awaits the opening of a data directory, and keeps extending systemd's start timeout meanwhile: a large directory may take
+/// Waits for the data directory to open while extending systemd's start timeout, because a large directory may take
 /// longer than `TimeoutStartSec`.
 pub async fn extend_systemd_timeout_while<T: Send + 'static>(
     opening: impl Future<Output = Result<T>> + Send + 'static,

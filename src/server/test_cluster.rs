@@ -1,4 +1,4 @@
-//! Nodes for an application's tests.
+//! [`TestCluster`] runs an in-process cluster for an application's tests.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -18,8 +18,8 @@ use crate::{
 /// Timeout for all nodes to start.
 const TEST_CLUSTER_START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Nodes in this process, on free ports and in a temporary directory, so that tests can run side by side. They trust every
-/// client unless `auth` is set, and their log is shown when a test fails. Dropping this value starts their shutdown.
+/// A cluster in this process, on free ports and in temporary directories, so that tests can run in parallel. The nodes
+/// trust every client unless `auth` is set, and their log is shown if a test fails. Dropping it starts their shutdown.
 ///
 /// ```
 /// use moim::{SocketRef, TestCluster};
@@ -37,24 +37,24 @@ pub struct TestCluster {
 struct TestNode {
     addresses: Addresses,
     cluster: Cluster,
-    /// `None` once the node was stopped.
+    /// `None` once the node has been stopped.
     running: Option<(DropGuard, JoinHandle<Result<(), Error>>)>,
 }
 
 impl TestCluster {
-    /// Starts `count` nodes, and waits until they admit clients. `register` adds the handlers of each.
+    /// Starts `count` nodes, and waits until they accept clients. `register` adds each node's handlers.
     ///
     /// # Errors
-    /// The reason if a node cannot start.
+    /// If a node cannot start.
     pub async fn start(count: usize, register: impl FnMut(Builder) -> Builder) -> Result<Self, Error> {
         Self::start_with(Config::default(), count, register).await
     }
 
-    /// The same as [`start`](Self::start), with these settings. Names, directories and addresses are replaced, and a node that
-    /// stops moves its clients at once.
+    /// Like [`start`](Self::start), with the given settings. Names, directories and addresses are overridden, and a
+    /// stopping node moves its clients immediately.
     ///
     /// # Errors
-    /// The reason if a node cannot start.
+    /// If a node cannot start.
     pub async fn start_with(
         mut config: Config,
         count: usize,
@@ -90,7 +90,7 @@ impl TestCluster {
         Ok(Self { nodes })
     }
 
-    /// The URL for the clients of a node. The first node is 0.
+    /// The URL that clients use to reach a node. Nodes are numbered from 0.
     pub fn url(&self, node: usize) -> String {
         format!("http://{}", self.addresses(node).client)
     }
@@ -104,18 +104,18 @@ impl TestCluster {
         self.nodes[node].cluster.clone()
     }
 
-    /// Stops one node as a deploy does, and waits for its end.
+    /// Stops one node as a deploy would, and waits for it to exit.
     ///
     /// # Errors
-    /// The reason if the node has failed.
+    /// If the node failed.
     pub async fn stop_node(&mut self, node: usize) -> Result<(), Error> {
         self.nodes[node].stop().await
     }
 
-    /// Stops all nodes, and waits for their end.
+    /// Stops all nodes, and waits for them to exit.
     ///
     /// # Errors
-    /// The reason if a node has failed.
+    /// If a node failed.
     pub async fn stop(mut self) -> Result<(), Error> {
         try_join_all(self.nodes.iter_mut().map(TestNode::stop)).await.map(drop)
     }

@@ -1,12 +1,13 @@
-//! Bounded backpressure: limits how long the player waits for the writers of its sockets.
+//! Bounded backpressure: limits how long the player waits for socket writers to catch up.
 //!
-//! The player writes into queues, and each socket has a task that empties its queue. A burst of large entries can fill
-//! the queues before those tasks run. Clients that do read would then be evicted because the server was too fast. So
-//! the player waits after an entry that made queues half full, until they are below that again.
+//! The player writes to queues, and each socket has a task that drains its queue. A burst of large entries can fill the
+//! queues before those tasks run, which would evict healthy clients just because the server was too fast. After an
+//! entry leaves queues half full, the player therefore waits until they drop below half again.
 //!
 //! Invariants:
-//! - A client that does not read delays the others by at most [`BACKPRESSURE_WAIT_TIMEOUT`] when it fills its queue. All such
-//!   clients together cost a fraction of the player's time ([`BUDGET_REFILL_DIVISOR`]), plus the accumulated budget.
+//! - A client that stops reading delays the others by at most [`BACKPRESSURE_WAIT_TIMEOUT`] as its queue fills.
+//!   Together, such clients cost only a fraction of the player's time ([`BUDGET_REFILL_DIVISOR`]), plus the saved-up
+//!   budget.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,15 +15,15 @@ use tokio::time::{Instant, timeout};
 
 use super::seat::Seat;
 
-/// Timeout of a single wait. Writers and clients may wait this long for a CPU on a busy machine. The other clients
+/// The timeout of a single wait. On a busy machine, writers and clients may wait this long for a CPU, and other clients
 /// hardly notice it.
 const BACKPRESSURE_WAIT_TIMEOUT: Duration = Duration::from_millis(200);
-/// The player earns waiting time at the rate of its other time divided by this.
+/// The player earns 1 ms of waiting for every 4 ms that it spends on anything else.
 const BUDGET_REFILL_DIVISOR: u32 = 4;
 /// Maximum waiting time that can accumulate.
 const BACKPRESSURE_BUDGET_MAX: Duration = Duration::from_millis(500);
 
-/// Token bucket for the time that the player may spend on waiting.
+/// A token bucket for the time that the player may spend waiting.
 pub struct BackpressureBudget {
     balance: Duration,
     since: Instant,
@@ -33,7 +34,7 @@ impl BackpressureBudget {
         Self { balance: BACKPRESSURE_BUDGET_MAX, since: now }
     }
 
-    /// Waits until each of these seats has half of its queue free or has ended, or until the timeout.
+    /// Waits until each of these seats has ended or has half of its queue free, or until the timeout.
     pub async fn wait_for_seat_capacity(&mut self, half_full: &[Arc<Seat>]) {
         if half_full.is_empty() {
             return;
@@ -48,8 +49,7 @@ impl BackpressureBudget {
         self.charge_wait(Instant::now());
     }
 
-    /// Refills the budget, and returns the timeout of a wait that begins now. The time since the last wait was spent on
-    /// playing.
+    /// Refills the budget for the time since the last wait, and returns the timeout for a wait that starts now.
     fn next_timeout(&mut self, now: Instant) -> Duration {
         self.balance = (self.balance + now.saturating_duration_since(self.since) / BUDGET_REFILL_DIVISOR)
             .min(BACKPRESSURE_BUDGET_MAX);

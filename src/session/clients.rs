@@ -1,4 +1,4 @@
-//! The one list of this node's clients, whoever owns their namespaces. A drain and an upgrade in place walk it.
+//! The list of all clients on this node, whoever owns their namespaces. Drains and upgrades in place iterate over it.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -8,20 +8,21 @@ use parking_lot::Mutex;
 use super::seat::{Seat, SeatGone};
 use crate::client::Transport;
 
-/// A transport and its seats at one moment.
+/// A snapshot of a transport and its seats.
 #[derive(Clone)]
 pub struct Client {
     pub transport: Transport,
-    /// One seat for each namespace. A seat that has ended may still be here, until the log knows of its end.
+    /// One seat per namespace. An ended seat may remain until its end is in the log.
     pub seats: Vec<Arc<Seat>>,
 }
 
-/// The clients that have a seat, by the id of their transport. Cheap to clone.
+/// The clients that have a seat, by transport id. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Clients(Arc<Mutex<HashMap<u64, Client>>>);
 
 impl Clients {
-    /// Adds a seat that has its transport. A seat that has ended is not added, because its owner may have removed it already.
+    /// Adds a seat that is bound to a transport. An ended seat is skipped, because its owner may already have removed
+    /// it.
     pub fn add(&self, seat: &Arc<Seat>) {
         let Some(transport) = seat.transport() else { return };
         let mut clients = self.0.lock();
@@ -43,7 +44,7 @@ impl Clients {
         }
     }
 
-    /// The client of a transport. It has no seats if it is in no namespace.
+    /// The client on a transport. It has no seats if it is not in any namespace.
     pub fn of(&self, transport: &Transport) -> Client {
         let listed = self.0.lock().get(&transport.id()).cloned();
         listed.unwrap_or_else(|| Client { transport: transport.clone(), seats: Vec::new() })
@@ -70,7 +71,7 @@ impl Clients {
         self.0.lock().values().map(|client| client.seats.len()).sum()
     }
 
-    /// Searches all clients for the transport of a session.
+    /// Finds a session's transport with a linear search.
     pub fn transport_of_session(&self, epoch: &SessionEpoch) -> Option<Transport> {
         self.0.lock().values().find(|client| client.has_session(epoch)).map(|client| client.transport.clone())
     }
@@ -88,25 +89,25 @@ impl Client {
         }
     }
 
-    /// Waits until everything that was emitted to the client's WebSocket so far has left this process. The count of queued bytes
-    /// does not show that, because it excludes the acks and events that handlers send to a single socket.
+    /// Waits until everything emitted to the client's WebSocket so far has left this process. The count of queued bytes
+    /// cannot show that, because it excludes acks and events that handlers send to a single socket.
     ///
     /// # Errors
-    /// If the client polls, or has left all of its namespaces.
+    /// If the client uses long-polling, or has left all of its namespaces.
     pub async fn wait_until_written(&self) -> Result<(), SeatGone> {
         self.write_flush_marker()?;
         self.transport.wait_for_outbound_edits().await;
         Ok(())
     }
 
-    /// Writes one marker. That is enough, because all sockets of a transport share a queue.
+    /// Writes a marker through one seat, which is enough because all sockets on a transport share a queue.
     fn write_flush_marker(&self) -> Result<(), SeatGone> {
         for seat in &self.seats {
             if seat.write_flush_marker().is_ok() {
                 return Ok(());
             }
         }
-        // The DISCONNECT packet of a worker is a marker too.
+        // A worker's DISCONNECT packet also serves as a marker.
         if self.seats.iter().any(|seat| seat.is_disconnected()) { Ok(()) } else { Err(SeatGone) }
     }
 }

@@ -1,7 +1,7 @@
-//! The steps of a CONNECT that are the same for all owners.
+//! The steps of a CONNECT that are common to all namespace owners (the chat, Rust handlers and workers).
 //!
-//! Invariant: if a CONNECT fails for a transient reason, its transport is cut before the middleware returns. So the client never gets
-//! the CONNECT_ERROR (packet `44`) that socketioxide writes afterwards, and which would end its retries.
+//! Invariant: if a CONNECT fails for a transient reason, its transport is cut before the middleware returns. The client
+//! therefore never sees the CONNECT_ERROR (packet `44`) that socketioxide then writes, which would stop its retries.
 
 use std::sync::Arc;
 
@@ -24,17 +24,18 @@ use crate::{
     workarounds::{connect_reply, connect_task_end},
 };
 
-/// The owner's part in a CONNECT. To admit a client, the owner gives it a seat, calls [`Sessions::prepare_connect_reply`], and
-/// registers its handlers of events on the socket.
+/// The owner's part in a CONNECT. To admit a client, the owner gives it a seat, calls
+/// [`Sessions::prepare_connect_reply`], and registers event handlers on the socket.
 pub trait Admission: Clone + Send + Sync + 'static {
-    /// Decides on the CONNECT of a client.
+    /// Admits or refuses a client.
     fn admit(
         &self,
         connect: &Connect,
         auth: Option<Box<RawValue>>,
     ) -> impl Future<Output = Result<(), ConnectRefusal>> + Send;
 
-    /// Continues a seat of the predecessor, whose client has everything up to `played`. The client must not notice it.
+    /// Continues a seat from the previous process, without the client noticing. The client has everything up to
+    /// `played`.
     fn admit_inherited(
         &self,
         connect: &Connect,
@@ -42,33 +43,33 @@ pub trait Admission: Clone + Send + Sync + 'static {
         played: Position,
     ) -> impl Future<Output = Result<(), TransientFailure>> + Send;
 
-    /// Gives the seat its socket, after socketioxide has written the CONNECT reply.
+    /// Attaches the socket to its seat, after socketioxide has written the CONNECT reply.
     fn attach_socket(self, socket: Arc<Socket<PeerAdapter>>) -> impl Future<Output = ()> + Send + 'static;
 }
 
-/// A CONNECT that waits for its reply.
+/// A CONNECT that is awaiting its reply.
 pub struct Connect {
     pub socket: SocketRef,
     pub transport: Transport,
     pub credentials: Fingerprint,
 }
 
-/// The reply that an admitted client gets.
+/// The reply to an admitted client.
 #[derive(PartialEq, Eq)]
 pub enum ConnectReply {
-    /// The sid, and this secret if the client can recover.
+    /// The sid, plus this secret if the client supports recovery.
     WithPid(String),
-    /// None, because the connection was inherited in an upgrade in place.
+    /// No reply, because the connection was inherited in an upgrade in place.
     Suppressed,
 }
 
 impl Connect {
-    /// Replaces socketioxide's reply by one with this sid and this secret.
+    /// Replaces socketioxide's reply with one that carries this sid and secret.
     pub fn set_reply(&self, sid: &Sid, pid: Option<&str>) {
         self.substitute_reply(connect_reply::build_connect_reply(self.socket.ns(), sid.as_str(), pid));
     }
 
-    /// Logs a failure, and returns the refusal after which the client retries.
+    /// Logs a failure, and returns the refusal that makes the client retry.
     pub fn refuse_for_now(&self, failure: TransientFailure) -> ConnectRefusal {
         tracing::debug!(
             peer = %self.transport.client_address(),
@@ -85,7 +86,7 @@ impl Connect {
 }
 
 impl Sessions {
-    /// Sets the reply of an admitted client, and its first offset.
+    /// Sets an admitted client's reply and initial offset.
     pub fn prepare_connect_reply(&self, connect: &Connect, attached: &AttachedSeat, reply: &ConnectReply) {
         let AttachedSeat { seat, received_up_to, transport_loss, .. } = attached;
         if seat.wants_offsets() {
@@ -97,7 +98,8 @@ impl Sessions {
                 if !seat.wants_offsets() {
                     self.evidence.lock().record_credentials(connect.credentials);
                 }
-                // Whether an origin is the server's own depends on the request, so a stranger may be refused with the usual one.
+                // This origin works, so stop counting its refusals. A stranger may still be refused with it, because
+                // whether an origin is the server's own depends on the request.
                 if let Some(origin) = origin_of(&connect.socket.req_parts().headers) {
                     self.metrics.outcomes.handshakes().dismiss(&HandshakeProperty::Origin(origin));
                 }
@@ -107,7 +109,7 @@ impl Sessions {
         }
     }
 
-    /// Makes the writer of a connected socket. `None` if its namespace is gone.
+    /// Creates the writer for a connected socket. `None` if its namespace is gone.
     pub fn open_sink(&self, socket: SocketRef) -> Option<SocketSink> {
         let transport = service::transport_of_socket(&socket)?;
         Some(SocketSink::new(&self.hub, socket, transport)?.with_limit(self.limits.queue_bytes_max))

@@ -1,17 +1,17 @@
-//! Refusals of a CONNECT.
+//! The ways to refuse a CONNECT, either permanently or so that the client retries.
 
 use std::fmt;
 
-/// Refusal of a CONNECT. All but `Cut` are permanent: a stock client does not reconnect by itself.
+/// Why a CONNECT is refused. All but `Cut` are permanent: a stock client does not reconnect automatically.
 #[derive(Clone, Debug)]
 pub enum ConnectRefusal {
     /// Holds the reason, for the client's developer.
     Unauthorized(String),
     /// Holds the reason, for the user.
     Banned(String),
-    /// The application refuses the client, with this message and this data.
+    /// The application refused the client, with this message and data.
     NotAdmitted(String, Option<serde_json::Value>),
-    /// The namespace does not exist. The text is the one that Socket.IO's own server sends.
+    /// The namespace does not exist. The message matches Socket.IO's own server.
     InvalidNamespace,
     /// The transport is cut, so the client never sees this refusal and retries.
     Cut,
@@ -29,8 +29,8 @@ impl fmt::Display for ConnectRefusal {
     }
 }
 
-/// A failure after which the client should retry, with its cause for the log. The transport has to be cut, because a stock client
-/// does not reconnect after a CONNECT_ERROR.
+/// A failure that the client should retry, with its cause for logging. The transport must be cut, because a stock
+/// client does not reconnect after a CONNECT_ERROR.
 #[derive(Clone, Copy, Debug)]
 pub struct TransientFailure(pub &'static str);
 

@@ -1,8 +1,8 @@
-//! Rate limit on connecting clients (`limits.handshakes`).
+//! Rate-limits connecting clients (`limits.handshakes`).
 //!
-//! Each admitted client costs a log entry. When a node dies, all of its clients connect to the other nodes at once.
-//! They are delayed here for some seconds instead of being refused. Clients that return to a session have priority:
-//! they wait only for each other, while new clients wait for all that came before them.
+//! Each admitted client costs a log entry, and when a node dies, all of its clients connect to the other nodes at once.
+//! They are delayed here for a few seconds rather than refused. Clients resuming a session have priority: they wait
+//! only for each other, while new clients wait for everyone ahead of them.
 
 use std::{
     net::IpAddr,
@@ -19,11 +19,10 @@ use crate::limits::{
     rate::{RateLimit, RateMeter},
 };
 
-/// Maximum delay of a client. If it would have to wait longer, its connection is closed, and it retries, perhaps on
-/// another node.
+/// A client that would have to wait longer than this is disconnected, and retries, perhaps on another node.
 const CONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// Rate limiter for CONNECTs to this node, with one meter for clients that return to a session, and one for all.
+/// Rate-limits CONNECTs to this node, with one meter for returning clients and one for all clients.
 #[derive(Default)]
 pub struct ConnectLimiter {
     returning: RateMeter,
@@ -39,13 +38,13 @@ impl ConnectLimiter {
     }
 }
 
-/// Maximum number of CONNECTs to unserved namespaces that are in progress or wait for the rate limit.
+/// Maximum number of CONNECTs to unserved namespaces that may be waiting or in progress.
 const UNSERVED_CONNECTS_MAX: usize = 64;
 
-/// Rate limiter for CONNECTs to namespaces that this node does not serve. Each causes a query to the other nodes.
+/// Rate-limits CONNECTs to namespaces that this node does not serve, because each triggers a query to the other nodes.
 pub struct UnservedNamespaceLimiter {
     limiter: ConnectLimiter,
-    /// A client needs a permit of this quota before it counts against the rate limit, so no address uses up the rate.
+    /// A client needs a permit before it counts against the rate limit, so that no single address can exhaust the rate.
     quota: AddressQuota,
 }
 
@@ -56,8 +55,8 @@ impl Default for UnservedNamespaceLimiter {
 }
 
 impl Sessions {
-    /// Waits until a client at this address may cause one more namespace query to the other nodes. The caller holds the
-    /// permit until they have responded.
+    /// Waits until a client at this address may trigger a namespace query. Hold the permit until the other nodes
+    /// respond.
     ///
     /// # Errors
     /// If too many clients are waiting.

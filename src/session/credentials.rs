@@ -1,4 +1,5 @@
-//! The fingerprint of a client's credentials. Nodes recognise a client by it if the client cannot recover, and so sends no session.
+//! Fingerprints a client's credentials, so that nodes can recognise a returning client that does not support recovery
+//! and therefore names no session.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use http::HeaderMap;
@@ -19,7 +20,7 @@ pub fn fingerprint(auth: Option<&RawValue>, headers: &HeaderMap) -> Fingerprint 
     ])
 }
 
-/// The unverified `sub` of a JSON Web Token. It stands for the token, because a client may fetch a new one for each attempt.
+/// The unverified `sub` of a JWT. It is used in place of the token, because a client may fetch a new one per attempt.
 fn subject_of(token: &str) -> Option<String> {
     let claims = String::from_utf8(BASE64.decode(token.split('.').nth(1)?).ok()?).ok()?;
     Some(RawJsonObject::read(&claims)?.get_non_null("sub")?.to_owned())

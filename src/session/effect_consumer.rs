@@ -1,4 +1,4 @@
-//! The interface through which the player reaches an owner other than the chat.
+//! Lets the player, which delivers the log's effects to sockets, reach namespaces that the chat does not own.
 
 use std::sync::Arc;
 
@@ -6,9 +6,9 @@ use moim_raft::command::{Effect, Position};
 
 use super::seat::Seat;
 
-/// Plays the log to the seats of workers.
+/// Plays the log to the workers' seats.
 pub trait EffectConsumer: Send + Sync {
-    /// Returns true if the effect concerns no other owner.
+    /// Handles an effect. Returns true if no other owner needs to see it.
     fn consume(&self, position: Position, effect: &Effect) -> bool;
     /// Called when a snapshot has replaced the state.
     fn skip_to_snapshot(&self);

@@ -1,4 +1,4 @@
-//! Closes a client's transport gracefully: the client is notified that it has to reconnect, and loses no ack.
+//! Closes a client's transport gracefully: the client is told to reconnect, and loses no acks.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -14,17 +14,17 @@ use tokio::{
 use super::{Sessions, clients::Client, owner::Owners, seat::Seat};
 use crate::{client::Transport, socketio::EncodedEvent};
 
-/// Timeout for one socket to finish its commands and flush its queue. It is then closed regardless, and its client
+/// How long a socket may take to finish its commands and flush its queue. It is then closed anyway, and its client
 /// recovers.
 pub const SOCKET_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which a WebSocket is served after `moim:drain`. A client that closes itself at the notice loses no emit, if its round
-/// trip is shorter.
+/// How long a WebSocket is still served after `moim:drain`. A client that disconnects on the notice loses no emits,
+/// provided that its round trip is shorter.
 pub const DRAIN_NOTICE_PERIOD: Duration = Duration::from_millis(500);
-/// Time that `moim:drain` announces to a client that is not served any longer.
+/// The period that `moim:drain` announces to a client that is no longer served.
 const IMMEDIATE_NOTICE_PERIOD: Duration = Duration::from_millis(50);
 
-/// Waits until the application handlers that run for a client have returned, and the acks that the client owes have
-/// arrived. The client is served meanwhile, so further handlers may begin; they get [`SOCKET_FLUSH_TIMEOUT`].
+/// Waits for a client's running application handlers, and for the acks that it owes. The client is still served, so
+/// more handlers may start; those are given [`SOCKET_FLUSH_TIMEOUT`].
 pub async fn wait_for_handlers_and_acks(transport: &Transport) {
     const OWED_ACK_POLL_INTERVAL: Duration = Duration::from_millis(50);
     let work = transport.app_work();
@@ -46,8 +46,8 @@ pub async fn wait_for_handlers_and_acks(transport: &Transport) {
 }
 
 impl Sessions {
-    /// Closes one transport as a drain does, although this process does not drain: the node that proxies it drains, or the
-    /// settings have changed in an upgrade in place. Its sessions count as moved by the deploy.
+    /// Closes one transport as a drain would, although this process is not draining: either the node that proxies it
+    /// is, or an upgrade in place changed the settings. Its sessions count as moved by the deploy.
     pub fn move_client(
         &self,
         owners: &Owners,
@@ -58,8 +58,8 @@ impl Sessions {
         self.close_after_handlers(owners, transport, deadline)
     }
 
-    /// Closes one transport after the application has handled its events, or at the deadline. Handlers that still run then
-    /// continue without their client.
+    /// Closes one transport once the application has handled its events, or at the deadline. Any handlers still running
+    /// then continue without their client.
     pub fn close_after_handlers(
         &self,
         owners: &Owners,
@@ -81,14 +81,14 @@ impl Sessions {
         }
     }
 
-    /// False for the socket of a worker without recovery, which stays out of the log.
+    /// False for a worker's socket without recovery, which never enters the log.
     fn has_session(&self, seat: &Seat) -> bool {
         self.store.read(|state| state.session(&seat.holder.sid).is_some())
     }
 }
 
 async fn notify_and_close(owners: Owners, client: Client, deadline: Instant) {
-    // Only a live seat gets the drain notice, and a seat becomes live a moment after its CONNECT reply.
+    // Only a live seat receives the drain notice, and a seat goes live shortly after its CONNECT reply.
     _ = timeout_at(deadline.min(Instant::now() + SOCKET_FLUSH_TIMEOUT), client.wait_for_replay_ends()).await;
     let transport = &client.transport;
     if client.seats.iter().any(|seat| seat.is_live()) {
@@ -105,30 +105,30 @@ async fn notify_and_close(owners: Owners, client: Client, deadline: Instant) {
     transport.close_gracefully().await;
 }
 
-/// Sends the drain notice to a client that is still served, and waits for its next poll. The notice ends a poll, and only the next
-/// poll can report the close. The events that the client sends in between would otherwise be lost.
+/// Sends the drain notice to a long-polling client, and waits for its next poll. The notice completes one poll, and
+/// only the next can report the close. Events that the client sends in between would otherwise be lost.
 async fn notify_polling_client(client: &Client) {
     let transport = &client.transport;
-    // A client that has stopped polling gets no notice, for which the flush would wait in vain.
+    // Send no notice to a client that has stopped polling, or the flush would wait for it in vain.
     transport.wait_for_poll(transport.next_poll_to_respond()).await;
     let poll_with_notice = transport.next_poll_to_respond();
     write_drain_notice(client, DRAIN_NOTICE_PERIOD);
     transport.wait_for_poll(poll_with_notice + 1).await;
 }
 
-/// Closes one transport after all commands of its client are acked and all pending packets are written. Unlike in a drain, the
-/// client is not served after the notice, because its token may no longer be valid.
+/// Closes one transport once its commands are acked and its pending packets are written. Unlike in a drain, the client
+/// is not served after the notice, because its token may no longer be valid.
 pub async fn flush_and_close_transport(client: Client) {
     let _permits = send_drain_notice(&client, SOCKET_FLUSH_TIMEOUT).await;
     client.transport.close_gracefully().await;
 }
 
-/// Closes one transport after its packets, for a cause other than a planned stop of the node. The client reconnects, unless it
-/// was disconnected from its namespaces.
+/// Flushes and closes one transport, for a reason other than a planned shutdown. The client reconnects, unless it was
+/// disconnected from its namespaces.
 pub async fn close_without_notice(client: Client) {
     let flush = async {
         client.wait_for_replay_ends().await;
-        // An error means that the client polls or has no socket. The reply to its CONNECT may still be pending then.
+        // An error means that the client is polling or has no socket. Its CONNECT reply may then still be pending.
         _ = client.wait_until_written().await;
         client.transport.wait_for_outbound_edits().await;
     };
@@ -136,7 +136,7 @@ pub async fn close_without_notice(client: Client) {
     client.transport.close_gracefully().await;
 }
 
-/// Notifies a client that it has to reconnect, and calls [`flush_acks_and_packets`].
+/// Tells a client to reconnect, then calls [`flush_acks_and_packets`].
 pub async fn send_drain_notice(client: &Client, within: Duration) -> Vec<OwnedSemaphorePermit> {
     client.transport.app_work().mark_closing();
     write_drain_notice(client, IMMEDIATE_NOTICE_PERIOD);
@@ -150,9 +150,9 @@ fn write_drain_notice(client: &Client, within: Duration) {
     }
 }
 
-/// Waits until all commands of a client are acked and all pending packets are written, with the timeout `within`. Hold the permits
-/// until the transport is closed: the client then has the ack of each command that has begun. Commands that wait for a permit still run
-/// after the close, without an ack.
+/// Waits up to `within` until a client's commands are acked and its pending packets are written. Hold the permits until
+/// the transport is closed, so that every started command has been acked. Commands that are waiting for a permit still
+/// run after the close, without an ack.
 async fn flush_acks_and_packets(client: &Client, within: Duration) -> Vec<OwnedSemaphorePermit> {
     let Client { transport, seats } = client;
     let mut permits = Vec::new();
@@ -161,7 +161,7 @@ async fn flush_acks_and_packets(client: &Client, within: Duration) -> Vec<OwnedS
             permits.push(seat.wait_until_commands_acked().await);
         }
         transport.wait_until_drained(0).await;
-        // An error means that the client polls, and gets the remaining packets with its last poll, or that it has gone.
+        // An error means that the client is gone, or is polling and receives the rest with its last poll.
         _ = client.wait_until_written().await;
     };
     if timeout(within, flush).await.is_err() {
@@ -170,8 +170,8 @@ async fn flush_acks_and_packets(client: &Client, within: Duration) -> Vec<OwnedS
     permits
 }
 
-/// Encodes `moim:drain`. A client without a handler for it is not affected: the event asks for no ack, and does not end in a string,
-/// which a stock client would take for its offset.
+/// Encodes `moim:drain`. It is harmless to a client without a handler for it: it requests no ack, and does not end in a
+/// string, which a stock client would mistake for its offset.
 pub fn drain_notice(within: Duration) -> EncodedEvent {
     let payload = format!(r#"{{"within":{}}}"#, within.as_millis());
     EncodedEvent::from_json("moim:drain", payload).expect("an object with a number is JSON")

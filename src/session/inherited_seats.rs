@@ -1,4 +1,5 @@
-//! The clients and seats that a process leaves to its successor in an upgrade in place. Other versions read and write these records.
+//! The records of clients and seats that a process hands to its successor in an upgrade in place. The format is shared
+//! with other versions.
 
 use std::{
     net::SocketAddr,
@@ -22,18 +23,18 @@ use crate::{
     socketio::SocketRef,
 };
 
-/// One WebSocket.
+/// An inherited WebSocket.
 #[derive(Serialize, Deserialize)]
 pub struct WebSocketUpgradeRecord {
-    /// The connection, unless it is a `pipe`.
+    /// The connection's descriptor, unless `pipe` is set.
     pub fd: RawFd,
-    /// The tunnel whose pipe is the connection.
+    /// The tunnel whose pipe carries the connection.
     #[serde(default)]
     pub(crate) pipe: Option<TunnelId>,
-    /// Peer of the connection, and the address of the client, which may be behind a balancer.
+    /// The connection's peer, and the client's address. They differ behind a balancer.
     pub peer: SocketAddr,
     pub client: SocketAddr,
-    /// Bytes that were read from the connection and not handled.
+    /// Bytes that were read from the connection but not yet handled.
     pub unread: Vec<u8>,
     /// URI and headers of the request that opened the client's session. Later CONNECTs are checked against them.
     pub uri: String,
@@ -41,7 +42,7 @@ pub struct WebSocketUpgradeRecord {
     pub seats: Vec<InheritedSeat>,
     #[serde(default)]
     pub(crate) worker_sockets: Vec<InheritedSocket>,
-    /// Id by which another node names the session, if that node proxies the WebSocket.
+    /// The id that another node uses for the session, if that node proxies the WebSocket.
     #[serde(default)]
     pub relayed_as: Option<Sid>,
 }
@@ -52,12 +53,11 @@ impl WebSocketUpgradeRecord {
     }
 }
 
-/// A connection. Earlier versions know only sockets.
+/// An inherited connection. Earlier versions support only sockets.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum StreamRecord {
     Socket(RawFd),
-    /// The pipe of the tunnel with this id.
     Pipe(TunnelId),
 }
 
@@ -70,15 +70,15 @@ impl StreamRecord {
     }
 }
 
-/// One polling session.
+/// An inherited long-polling session.
 #[derive(Serialize, Deserialize)]
 pub struct PollingUpgradeRecord {
-    /// Id by which the client's requests name the session.
+    /// The id that the client's requests use for the session.
     pub secret: Sid,
     pub client: SocketAddr,
     /// Packets that the client has not polled yet, as one body.
     pub unpolled: String,
-    /// The same as in a [`WebSocketUpgradeRecord`].
+    /// As in [`WebSocketUpgradeRecord`].
     pub uri: String,
     pub headers: Vec<(String, String)>,
     pub seats: Vec<InheritedSeat>,
@@ -86,7 +86,7 @@ pub struct PollingUpgradeRecord {
     pub(crate) worker_sockets: Vec<InheritedSocket>,
 }
 
-/// A client's seat in one namespace, as its owner has described it.
+/// A client's seat in one namespace, as described by its owner.
 pub enum SeatRecord {
     Chat(Box<InheritedSeat>),
     Worker(InheritedSocket),
@@ -98,18 +98,18 @@ pub struct InheritedSeat {
     /// The session's epoch: its sid and generation.
     pub holder: SessionEpoch,
     pub ns: Namespace,
-    /// True if the client gets offsets.
+    /// True if the client is sent offsets.
     pub recovery: bool,
     pub rights: Rights,
-    /// Expiry of the client's token, since the Unix epoch.
+    /// When the client's token expires, since the Unix epoch.
     pub expires: Option<Duration>,
-    /// The key that has signed the token, if it comes from a file.
+    /// The key that signed the token, if that key comes from a file.
     #[serde(default)]
     pub key: Option<ShortKeyFingerprint>,
     /// The `auth` of the client's handshake, for application handlers.
     #[serde(default)]
     pub auth: Option<Box<RawValue>>,
-    /// JSON of the connection's `info`.
+    /// The connection's `info`, as JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub info: Option<String>,
 }
@@ -118,7 +118,7 @@ pub struct InheritedSeat {
 #[derive(Serialize, Deserialize)]
 pub struct InheritedSocket {
     pub ns: String,
-    /// Key of the socket in the tables of the workers' router, which the successor inherits too.
+    /// The socket's key in the worker router's tables, which the successor also inherits.
     pub id: u64,
 }
 
@@ -150,15 +150,15 @@ impl SeatRecord {
     }
 }
 
-/// An inherited seat that waits for its socket.
+/// An inherited seat that is waiting for its socket.
 pub(super) struct PendingInheritedSeat {
     pub record: SeatRecord,
-    /// Position up to which everything has been written to the seat.
+    /// The previous process wrote everything up to this position to the seat.
     pub played: Position,
     pub barrier: ResumeBarrier,
 }
 
-/// The seats of one client, in the request that opens its session for socketioxide. Each is taken by the first CONNECT
+/// One client's seats, carried in the request that opens its socketioxide session. Each is taken by the first CONNECT
 /// to its namespace. Any later CONNECT comes from the client itself.
 #[derive(Clone)]
 pub struct InheritedSeats(Arc<Mutex<Vec<PendingInheritedSeat>>>);

@@ -1,11 +1,9 @@
-//! Sessions of this node whose transport is gone, but whose loss is not in the log yet.
+//! Reports sessions that have lost their transport to the log.
 //!
-//! The proposal of a reported loss is retried until it is committed. If the session was resumed or has ended meanwhile,
-//! the command does not affect it. A dropped report would leave a session attached to a live node without a socket,
-//! forever.
+//! A report is retried until it is committed, because a dropped one would leave the session attached to a live node
+//! forever, without a socket. It has no effect if the session has since been resumed or ended.
 //!
-//! Losses that are reported during a proposal are batched into one command. So even very many losses at once need only
-//! a few writes.
+//! Losses reported during a proposal are batched into one command, so even a mass disconnect needs only a few writes.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -19,12 +17,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::Sessions;
 
-/// Maximum number of losses in one command.
 const LOSSES_PER_COMMAND_MAX: usize = 1000;
-/// Delay before a failed proposal is retried.
 const PROPOSAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Losses that are not in the log yet. Their number is bounded by the sessions of this node. Cheap to clone.
+/// Uncommitted losses, at most one per session on this node. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct PendingSessionLosses {
     pending: Arc<Mutex<HashSet<SessionEpoch>>>,
@@ -44,7 +40,7 @@ impl PendingSessionLosses {
 
     /// Waits until all reported losses are in the log.
     pub async fn wait_until_committed(&self) {
-        // No error is possible, because the sender lives as long as `self`.
+        // This cannot fail, because `self` holds the sender.
         _ = self.pending_count.subscribe().wait_for(|count| *count == 0).await;
     }
 

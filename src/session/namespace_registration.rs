@@ -1,4 +1,4 @@
-//! Registers the middleware and the connect handler in socketioxide's namespaces.
+//! Registers the connect middleware and handler on socketioxide's namespaces.
 
 use std::{convert::Infallible, pin::pin, sync::Arc};
 
@@ -25,7 +25,7 @@ use crate::{
     workarounds::dynamic_namespaces::NamespaceFactory,
 };
 
-/// A connected socket, in the form that extractors take.
+/// Extracts the raw socket for a connect handler.
 struct SocketExtractor(Arc<Socket<PeerAdapter>>);
 
 impl FromConnectParts<PeerAdapter> for SocketExtractor {
@@ -36,7 +36,7 @@ impl FromConnectParts<PeerAdapter> for SocketExtractor {
     }
 }
 
-/// The namespaces of a pattern. `register` adds one of them to the server.
+/// Creates and deletes the namespaces that match a pattern. `register` adds one to the server.
 struct PatternFactory<F> {
     io: SocketIo,
     register: F,
@@ -56,7 +56,7 @@ impl<F: Fn(&SocketIo, &str) + Send + Sync> NamespaceFactory for PatternFactory<F
     }
 }
 
-/// Gives a namespace to its owner. A name with a part in braces is a pattern for dynamic namespaces.
+/// Registers a namespace with its owner. A name with a segment in braces is a pattern for dynamic namespaces.
 pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &SocketIo, ns: &str) -> Result<(), String> {
     if !ns.starts_with('/') {
         return Err(format!("its name has to begin with a slash, like /{ns}"));
@@ -88,9 +88,9 @@ pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &Sock
 
 /// Registers a fallback for all namespaces that this node does not serve.
 ///
-/// `Invalid namespace` is permanent for a stock client. During a rolling restart that adds a namespace, only some nodes
-/// have it. So the client is refused only if no live node serves the namespace. Otherwise its transport is cut, and it
-/// retries, perhaps on a node that does.
+/// A stock client treats `Invalid namespace` as permanent, but during a rolling restart that adds a namespace, only
+/// some nodes have it. The client is therefore refused only if no live node serves the namespace. Otherwise its
+/// transport is cut, and it retries, perhaps on a node that does.
 pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
     let shared_sessions = sessions.clone();
     let shared_io = io.clone();
@@ -112,7 +112,7 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
                 }
                 Ok(_permit) => denied,
             };
-            // socketioxide has made the namespace for this client, and would keep it for ever.
+            // socketioxide created the namespace for this client, and would keep it forever.
             if ns != MAIN_NAMESPACE {
                 io.delete_ns(ns);
             }
@@ -132,14 +132,14 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
     }
 }
 
-/// The part of a client's `auth` that names its session.
+/// The part of a client's `auth` that identifies its session.
 #[derive(Deserialize)]
 struct SessionAuth {
     pid: String,
 }
 
 impl SessionAuth {
-    /// The namespace has no owner on this node, so the session may be that of either.
+    /// The namespace has no owner on this node, so the session may belong to the chat or to a worker.
     fn pid_hash(&self, sessions: &Sessions) -> Option<PidHash> {
         let hashes = [pid_hashes::of_chat(&self.pid), pid_hashes::of_worker(&self.pid)];
         hashes.into_iter().find(|pid| sessions.store.read(|state| state.session_of_pid(pid)).is_some())

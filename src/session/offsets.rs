@@ -1,4 +1,4 @@
-//! Offsets: the text that tells a client how far it is in the log, and the events that carry one.
+//! Encodes *offsets*, the strings that tell a client its position in the log, and the events that carry them.
 //!
 //! A stock client remembers the last argument of each event if that is a string, and sends it back when it reconnects.
 
@@ -8,13 +8,13 @@ use moim_raft::command::{Broadcast, Position};
 
 use crate::socketio::EncodedEvent;
 
-/// An event in its two encodings for sockets.
+/// An event, encoded with and without its offset.
 #[derive(Clone)]
 pub struct EventEncodings {
-    /// The encoding for clients that can recover. It ends in the offset if the event is in the log, and never in a string
-    /// otherwise.
+    /// For clients that support recovery. It ends in the offset if the event is in the log, and otherwise never in a
+    /// string.
     pub with_offset: EncodedEvent,
-    /// The encoding for all other clients.
+    /// For all other clients.
     pub plain: EncodedEvent,
 }
 
@@ -25,7 +25,7 @@ impl From<EncodedEvent> for EventEncodings {
     }
 }
 
-/// Encodes events once for all sockets that get them. Cheap to clone.
+/// Encodes each event once for all of its recipients. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct EventEncoder {
     /// Prefix of all offsets: `m1.`, four characters of the cluster id, and a dot.
@@ -33,21 +33,20 @@ pub struct EventEncoder {
 }
 
 impl EventEncoder {
-    /// Sets the cluster id, from which the prefix of all offsets is made. Call it once, before there is a seat: events
-    /// that are encoded earlier reach nobody.
+    /// Sets the cluster id that prefixes all offsets. Call it once, before any seat exists: events encoded earlier
+    /// reach nobody.
     pub fn set_cluster_id(&self, cluster: &str) {
         let tag: String = cluster.chars().chain("----".chars()).take(4).collect();
-        // An error means that the id is already set, and to the same value, because a node never changes to another
-        // cluster.
+        // An error means that the id is already set. It is the same, because a node never changes clusters.
         _ = self.prefix.set(format!("m1.{tag}."));
     }
 
-    /// Offset that a client sends back to get everything after `position`.
+    /// The offset that a client sends back to receive everything after `position`.
     pub fn offset(&self, position: Position) -> String {
         format!("{}{position}", self.offset_prefix())
     }
 
-    /// The position in an offset that this cluster gave; `None` for any other text.
+    /// The position in an offset issued by this cluster, or `None` for any other text.
     pub fn position(&self, offset: &str) -> Option<Position> {
         offset.strip_prefix(self.offset_prefix())?.parse().ok()
     }
@@ -56,14 +55,14 @@ impl EventEncoder {
         self.prefix.get().map_or("m1.----.", String::as_str)
     }
 
-    /// Encodes a stored broadcast of a handler or a worker.
+    /// Encodes a stored broadcast from a handler or a worker.
     pub fn encode_broadcast(&self, position: Position, broadcast: &Broadcast) -> EventEncodings {
         let encode = |offset| EncodedEvent::broadcast(&broadcast.json, &broadcast.attachments, offset);
         EventEncodings { with_offset: encode(Some(&self.offset(position))), plain: encode(None) }
     }
 
-    /// Encodes an event that only moves a client's offset. A client that is left out of all broadcasts of a room could
-    /// otherwise not recover once they are trimmed, and a replay would repeat the presence events that it has.
+    /// Encodes an event that only advances a client's offset. Without it, a client that is excluded from all of a
+    /// room's broadcasts could not recover once they are trimmed, and a replay would repeat presence events.
     pub fn encode_offset_only(&self, position: Position) -> EventEncodings {
         EncodedEvent::broadcast(r#"["moim:offset"]"#, &[], Some(&self.offset(position))).into()
     }

@@ -1,8 +1,9 @@
-//! Counts refused clients, and delays the refusal of a known user while a deploy is under way.
+//! Counts refused clients, and delays refusing a known user during a deploy.
 //!
 //! If a changed node refuses a [known user](crate::deploy::evidence), its settings may be wrong. A permanent refusal
-//! would lock that user out although the old nodes still serve. The transport is cut instead, so that the client retries. Its
-//! outcome on an old node then shows the [verdict](crate::deploy::verdict) who was wrong.
+//! would lock that user out even though the old nodes would serve it. The transport is cut instead, so that the client
+//! retries. The outcome on an old node then tells the [verdict](crate::deploy::verdict) whether the node or the client
+//! was at fault.
 
 use std::{
     collections::BTreeMap,
@@ -19,17 +20,17 @@ use crate::{
     limits::outcomes::{CauseClass, ClientCause, RECENT_WINDOW},
 };
 
-/// Longest delay of a refusal. A client that reaches no other node in this time must learn that it is refused.
+/// How long a refusal may be delayed. A client that reaches no other node in this time must learn that it is refused.
 const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(15);
 
-/// The facts by which a node may recognise a refused client.
+/// The details that may identify a refused client.
 #[derive(Debug, Default)]
 pub struct RefusedClient {
-    /// Hash of the `pid` that it has sent.
+    /// The hash of the `pid` that it sent.
     pub pid: Option<PidHash>,
-    /// The user of its token, if the signature is valid.
+    /// The user in its token, if the signature is valid.
     pub signed_user: Option<User>,
-    /// The issuer and audience of that token, if one of them is the cause.
+    /// That token's issuer and audience, if one of them caused the refusal.
     pub token_kind: Option<Fingerprint>,
     pub credentials: Option<Fingerprint>,
 }
@@ -37,17 +38,17 @@ pub struct RefusedClient {
 #[derive(Default)]
 pub struct RefusalDelay {
     old_node_may_admit: AtomicBool,
-    /// Time at which each known client was first refused. The table needs no limit, because strangers cannot add to it.
+    /// When each known client was first refused. The table needs no limit, because strangers cannot add to it.
     first_refusals: Mutex<BTreeMap<PidHash, Instant>>,
 }
 
 impl RefusalDelay {
-    /// Records whether a node that began before this one has other rules or another program.
+    /// Records whether a node that started before this one has different rules or a different binary.
     pub fn set_old_node_may_admit(&self, may_admit: bool) {
         self.old_node_may_admit.store(may_admit, Relaxed);
     }
 
-    /// Forgets the refusals that are too old for the counts. Call it periodically.
+    /// Forgets refusals that are too old to be counted. Call it periodically.
     pub fn forget_old_refusals(&self) {
         self.first_refusals.lock().retain(|_, at| at.elapsed() < RECENT_WINDOW);
     }
@@ -62,7 +63,7 @@ impl RefusalDelay {
 }
 
 impl Sessions {
-    /// Counts a refusal, and returns the one that the client gets. A `Cut` is transient, and no evidence against this node.
+    /// Counts a refusal, and returns the one to send. A `Cut` is transient, and is not evidence against this node.
     pub fn count_refusal(&self, cause: ClientCause, client: RefusedClient, refusal: ConnectRefusal) -> ConnectRefusal {
         self.metrics.outcomes.count_refused_client(cause);
         let RefusedClient { pid, signed_user, token_kind, credentials } = client;

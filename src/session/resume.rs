@@ -1,11 +1,14 @@
-//! Attaches an existing session to this node, with everything that its client has missed.
+//! Resumes a session on this node, and replays everything that its client missed.
+//!
+//! Resuming is a command in the log, and its position is the *seam*. Events up to the seam are read from the state as
+//! the replay. Later ones are buffered in the client's new *seat*, so there is no gap or duplicate between the two.
 //!
 //! ```text
-//! find the session ─▶ `Resume` or `Keep`, applied and played here ─▶ the owner has a seat, which collects the events after the seam
-//!                  ─▶ the replay: the events from the client's offset to the seam
+//! find the session ─▶ propose `Resume` (or `Keep`, in an upgrade in place) ─▶ the player creates the seat
+//!                  ─▶ read the replay, from the client's offset to the seam
 //! ```
 //!
-//! Invariant: a replay is complete or refused.
+//! Invariant: a replay is either complete or refused.
 
 use std::{sync::Arc, time::Instant};
 
@@ -26,19 +29,19 @@ use super::{
 };
 use crate::client::Transport;
 
-/// Maximum number of attempts to resume a session. An attempt fails if another connection resumes the session first.
+/// How often to try resuming a session. An attempt fails if another connection resumes it first.
 pub const RESUME_ATTEMPTS_MAX: usize = 8;
 
-/// The owner's part in the recovery of one client.
+/// What the namespace's owner contributes to one client's recovery.
 pub trait Recovery: Send + Sync {
-    /// Prepares for the seat of this session, before each attempt. Returns the client's user. The log ends the session if that is
-    /// another user.
+    /// Called before each attempt, to prepare for the session's seat. Returns the client's user. If that is not the
+    /// session's user, the log ends the session.
     fn expect_session(&mut self, session: &Session) -> User;
 
-    /// Returns the seat that was made when the command was played, bound to the client's transport.
+    /// Returns the seat that was created when the command was played, bound to the client's transport.
     fn take_seat(&self, epoch: &SessionEpoch) -> Result<Arc<Seat>, TransientFailure>;
 
-    /// Encodes the events that the client gets of [`Sessions::read_replay`].
+    /// Calls [`Sessions::read_replay`], and encodes the events that the client should receive.
     fn replay(
         &self,
         seat: &Seat,
@@ -46,7 +49,7 @@ pub trait Recovery: Send + Sync {
     ) -> impl Future<Output = Result<Vec<EventEncodings>, ReplayFailure>> + Send;
 }
 
-/// A client's request for its earlier session.
+/// A client's request to resume its previous session.
 pub struct ResumeRequest<'a> {
     pub ns: &'a Namespace,
     pub pid: PidHash,
@@ -58,15 +61,15 @@ pub struct ResumeRequest<'a> {
 
 pub enum ResumeOutcome {
     Recovered(AttachedSeat),
-    /// The session was resumed, but its replay would be incomplete. The owner has to end it, and to treat the client as a new one.
+    /// The session was resumed, but its replay would be incomplete. The owner must end it, and treat the client as new.
     ReplayIncomplete(SessionEpoch),
     /// There is no such session, or this client may not resume it.
     NotResumed,
 }
 
-/// Reason why there is no replay.
+/// Why a replay failed.
 pub enum ReplayFailure {
-    /// Events are missing. Holds the label of the metric.
+    /// Events are missing. Holds the metric's label.
     Incomplete(&'static str),
     Transient(TransientFailure),
 }
@@ -77,17 +80,17 @@ impl From<ReplayRefusalReason> for ReplayFailure {
     }
 }
 
-/// A seat that waits for its socket.
+/// A seat that is waiting for its socket.
 #[derive(Clone)]
 pub struct AttachedSeat {
     pub seat: Arc<Seat>,
-    /// Position up to which the client has received everything.
+    /// The client has received everything up to this position.
     pub received_up_to: Position,
     /// Events that the client missed.
     pub replay: Vec<EventEncodings>,
-    /// `None` if the socket is new, or has kept its transport.
+    /// When and why the previous transport was lost. `None` if the socket is new or kept its transport.
     pub transport_loss: Option<TransportLoss>,
-    /// Node that had the session before.
+    /// The node that previously held the session.
     pub last_node: Option<NodeId>,
 }
 
@@ -107,8 +110,8 @@ impl Sessions {
     ) -> Result<ResumeOutcome, TransientFailure> {
         for attempt in 0..RESUME_ATTEMPTS_MAX {
             let Some(session) = self.find_session(&request).await? else { return Ok(ResumeOutcome::NotResumed) };
-            // The session may still be attached through this same transport. The client has then left the namespace and connects again,
-            // and the end of that session is not applied yet. In a later attempt, such a seat belongs to this very CONNECT.
+            // If the session is still attached to this same transport, the client left the namespace and is
+            // reconnecting before the close was applied. On later attempts, such a seat belongs to this very CONNECT.
             if attempt == 0 && self.clients.of(request.transport).has_session(&session.epoch()) {
                 return Ok(ResumeOutcome::NotResumed);
             }
@@ -127,7 +130,7 @@ impl Sessions {
                     attached.transport_loss = Some(self.transport_loss(&seat, &session, request.arrived_at));
                     return Ok(ResumeOutcome::Recovered(attached));
                 }
-                // Another connection of this client has resumed the session first: look it up again.
+                // Another connection of this client resumed the session first, so look it up again.
                 Reply::Refused(Refusal::Moved) => {}
                 Reply::Refused(Refusal::Contested) => {
                     self.metrics.count_refused_replay("contested");
@@ -143,19 +146,19 @@ impl Sessions {
         Err(TransientFailure("other connections keep taking over its session"))
     }
 
-    /// Finds the session of a seat that this process has inherited in an upgrade in place.
+    /// Finds the session of a seat that this process inherited in an upgrade in place.
     pub fn inherited_session(&self, epoch: &SessionEpoch, transport: &Transport) -> Result<Session, TransientFailure> {
         let session = self.store.read(|state| state.session(&epoch.sid)).filter(|session| session.epoch() == *epoch);
         let session = session.ok_or(TransientFailure("another node has its session, or it has ended"))?;
-        // A polling session may also be reported as lost by the predecessor, which cuts its last request.
+        // Long-polling is exempt, because the previous process cuts the last poll and may report that as a loss.
         if session.lost_at.is_some() && transport.is_websocket() {
             return Err(TransientFailure("it was disconnected during the pause"));
         }
         Ok(session)
     }
 
-    /// Attaches an inherited session, whose client has everything up to `played`. The client is connected, so it cannot be given a
-    /// new session: if events are missing, it has to reconnect.
+    /// Attaches an inherited session whose client has everything up to `played`. The client is still connected, so it
+    /// cannot be given a new session: if events are missing, it must reconnect.
     pub async fn keep_session(
         &self,
         session: &Session,
@@ -167,7 +170,7 @@ impl Sessions {
         let command = if self.store.cluster_supports(keep.level()) {
             keep
         } else {
-            // `Resume` is enough below that level: no deploy is recorded there, in which the session would count as moved.
+            // `Resume` counts the session as moved by a deploy, but deploys are not recorded below that level.
             Command::Resume { read: session.epoch(), ns: session.ns.clone(), user, pid: session.pid }
         };
         let applied = self.store.propose_and_wait(command).await.map_err(|_| NO_QUORUM)?;
@@ -182,7 +185,7 @@ impl Sessions {
         Ok(attached)
     }
 
-    /// Reads what a seat's session has missed between `offset` and the seam.
+    /// Reads what a seat's session missed between `offset` and the seam.
     pub fn read_replay(
         &self,
         state: &State,
@@ -190,8 +193,8 @@ impl Sessions {
         offset: Position,
         with_receipts: bool,
     ) -> Result<(Replay, ReplayNotices), ReplayFailure> {
-        // The session has ended since it was resumed, for example because an operator has disconnected the user. The
-        // player is about to end its seat, and the client with it.
+        // The session may have ended since it was resumed, for example if an operator disconnected the user. The player
+        // is then about to remove the seat and its client.
         let Some(session) = state.session(&seat.holder.sid) else { return Ok(Default::default()) };
         if session.generation != seat.holder.generation {
             return Err(ReplayFailure::Transient(TransientFailure("another connection has taken over its session")));
@@ -199,7 +202,7 @@ impl Sessions {
         Ok(state.replay_with_notices(&session, (offset, seat.seam), self.limits.replay, with_receipts)?)
     }
 
-    /// Finds the session of a client's `pid`.
+    /// Finds the session for a client's `pid`.
     async fn find_session(&self, request: &ResumeRequest<'_>) -> Result<Option<Session>, TransientFailure> {
         if request.transport.is_closed() {
             return Err(CLIENT_GONE);
@@ -215,8 +218,8 @@ impl Sessions {
         Ok(session)
     }
 
-    /// Returns `None` if the replay would be incomplete. `before` is the session before it was attached here. `offset` is `None`
-    /// if the client has sent one that is not from this cluster.
+    /// Builds a resumed seat's replay, or returns `None` if it would be incomplete. `before` is the session as it was
+    /// before it was attached here. `offset` is `None` if the client's is not from this cluster.
     async fn collect_missed_events(
         &self,
         owner: &impl Recovery,

@@ -1,17 +1,17 @@
-//! Lets the inherited clients of an upgrade in place propose their sessions together.
+//! Lets the clients inherited in an upgrade in place resume their sessions in one batch.
 //!
-//! Setting up a connection takes longer than proposing. Without the barrier the sessions would take many small commits,
-//! each of which costs every node a sync.
+//! Setting up a connection takes longer than proposing a command. Without the barrier, the sessions would need many
+//! small commits, each costing every node a sync.
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-/// Timeout for the other clients. One never arrives if the new program does not serve its namespace.
+/// How long to wait for the other clients. A client never arrives if the new binary does not serve its namespace.
 const RESUME_BARRIER_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Opens when each of its clones waits or is dropped.
+/// Opens once every clone is waiting or has been dropped.
 #[derive(Clone)]
 pub struct ResumeBarrier(TaskTrackerToken);
 

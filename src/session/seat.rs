@@ -1,14 +1,15 @@
-//! A seat: the ordered queue of the packets for one socket.
+//! A *seat* is the ordered queue of packets in front of one socket. It can exist before the socket does, and buffers
+//! live events while a replay is written.
 //!
-//! The owner of a namespace makes a seat when the player reaches an `Open` or a `Resume` of this node, and writes to it from the
-//! next position on. A new socket of a worker gets its seat earlier, because it may never get a session.
+//! The namespace's owner creates the seat when the player reaches an `Open` or `Resume` for this node, and writes to it
+//! from the next position on. A worker's new socket is seated earlier, because it may never have a session.
 //!
 //! Invariants:
-//! - Packets go to the socket in the order in which they came to the seat. They wait in the seat's queue while there
-//!   is no socket yet, and while the replay is being written.
-//! - A seat that could not accept a packet accepts no later one, acks included. Its transport is cut, unless the client
-//!   itself has left. So a client never gets an event after a missing one: it recovers from its last offset.
-//! - An evicted seat is never used again. Late calls to it change nothing.
+//! - Packets reach the socket in the order they were written to the seat. They are queued until the socket is attached
+//!   and the replay has been written.
+//! - A seat that fails to accept a packet accepts no more, not even acks, and its transport is cut unless the client
+//!   has left. A client thus never receives an event after a gap: it recovers from its last offset.
+//! - An evicted seat is never reused. Late calls to it have no effect.
 
 mod ack_queue;
 mod attach_socket;
@@ -42,25 +43,23 @@ use crate::{
     socketio::{AckHandle, EncodedEvent, SocketRef, SocketSink, adapter::PacketType, socket_disconnect},
 };
 
-/// Maximum number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's own
-/// queue (backpressure).
+/// Maximum number of commands in flight per socket. Further ones wait in the socket's event queue (backpressure).
 const COMMANDS_IN_FLIGHT_MAX: u32 = 512;
-/// Maximum total size of one socket's unprocessed events, in bytes.
+/// Maximum total size of a socket's unprocessed events.
 pub(crate) const EVENT_QUEUE_BYTES_MAX: usize = 8 << 20;
 
-/// One packet on its way to a socket.
 enum SeatPacket {
-    /// An event of the log. Clients that disabled recovery get it without the offset.
+    /// An event from the log. Clients that disabled recovery receive it without the offset.
     Event(EventEncodings),
-    /// An event or an ack that is not in the log. It is written as it is.
+    /// An event or ack that is not in the log, written unchanged.
     Unlogged(EncodedEvent, PacketType),
-    /// A `moim:offset`. It is dropped if the client of a new seat turns out to have disabled recovery.
+    /// A `moim:offset`, which is dropped if a new seat's client turns out to have disabled recovery.
     Offset(EncodedEvent),
     Ack(AckHandle, Box<RawValue>),
     Disconnect,
 }
 
-/// A command's slot in the order of acks, held from its proposal to its ack.
+/// A command's slot in the ack order, held from its proposal to its ack.
 pub struct AckOrderSlot {
     number: u64,
     permit: OwnedSemaphorePermit,
@@ -83,32 +82,31 @@ enum SeatStage {
     Gone,
 }
 
-/// The socket of a live seat.
 struct LiveSeatSocket {
     sink: SocketSink,
-    /// Events that are held briefly for batching. They are written before the next packet, which preserves the order.
+    /// Events held briefly for batching. They are written before the next packet, which preserves the order.
     batched_events: Vec<EncodedEvent>,
-    /// Index of the `moim:offset` among `batched_events`. A later one replaces it.
+    /// The index of the `moim:offset` in `batched_events`. A later one replaces it.
     batched_offset: Option<usize>,
-    /// The newest held reaction to each message. They follow `batched_events`.
+    /// The newest held reaction to each message, written after `batched_events`.
     merged_reactions: Vec<(Position, EncodedEvent)>,
     /// `Some` while the seat is paused.
     deferred: Option<Box<DeferredPackets>>,
 }
 
-/// The queue and the state of one socket on this node.
+/// The outgoing queue and state of one socket on this node.
 pub struct Seat {
-    /// The session's epoch: its sid and generation. The log does not know it if the socket's worker has no recovery.
+    /// The session's sid and generation. It is not in the log if the socket belongs to a worker without recovery.
     pub holder: SessionEpoch,
     pub ns: Namespace,
     pub user: User,
-    /// Position at which the session was attached. Entries up to it are replayed, later ones are played.
+    /// The position where the session was attached. Entries up to it are replayed, and later ones are played live.
     pub seam: Position,
-    /// The rooms of the chat at the seam, in name order.
+    /// The seat's chat rooms at the seam, sorted by name.
     pub rooms: Vec<Room>,
-    /// Time at which the seat was created.
+    /// When the seat was created.
     pub made: Instant,
-    /// Time that the session was without a transport before this seat, if the log knows it.
+    /// How long the session had no transport before this seat, if the log knows.
     pub gap: Option<Duration>,
     bounds: SeatBounds,
     policy: SeatPolicy,
@@ -117,54 +115,49 @@ pub struct Seat {
     stage_changed: Notify,
     transport: Mutex<Option<Transport>>,
     has_recovery: AtomicBool,
-    /// True from an event without an offset until the next [`Seat::write_offset`].
+    /// Set by an event without an offset, and cleared by the next [`Seat::write_offset`].
     is_offset_stale: AtomicBool,
-    /// Number of stored broadcasts that have excluded the socket since it last got an offset.
+    /// The number of stored broadcasts that excluded the socket since it last received an offset.
     skipped_broadcasts: AtomicUsize,
-    /// True once the server has disconnected the client permanently.
     disconnected: AtomicBool,
-    /// Expiry of the client's token or of the backend's response about it, since the Unix epoch. `None` if it never
-    /// expires.
     expires: Mutex<Option<Duration>>,
-    /// The key that has signed the client's token, if it comes from a file.
     signing_key: Mutex<Option<ShortKeyFingerprint>>,
-    /// JSON of the `info` that this connection has brought. The user's stored profile may be that of another connection.
+    /// This connection's `info`, as JSON. The user's stored profile may come from another connection.
     user_info: Mutex<Option<Box<str>>>,
-    /// Size of the client's unprocessed events, in bytes.
+    /// The total size of the client's unprocessed events.
     backlog_bytes: AtomicUsize,
     acks: Mutex<AckQueue<PendingAck>>,
-    /// One permit for each command that is not acked yet.
+    /// Each unacked command holds one permit.
     command_permits: Arc<Semaphore>,
 }
 
-/// Limits of a seat.
 pub struct SeatBounds {
     /// Maximum number of bytes that may be queued for the client.
     pub queue_bytes_max: usize,
-    /// Counts slow consumers: clients that exceeded a limit.
+    /// Counts slow consumers, meaning clients that exceeded a limit.
     pub slow: IntCounter,
 }
 
-/// The limits of a seat that depend on its owner.
+/// The seat limits that differ between owners.
 #[derive(Clone, Copy)]
 pub(crate) struct SeatPolicy {
-    /// Size of the packets that may wait until the seat is live.
+    /// How many bytes may be queued until the seat is live.
     pub waiting_bytes_max: usize,
-    /// Number of stored broadcasts that may exclude the socket before it gets a `moim:offset`.
+    /// How many stored broadcasts may exclude the socket before it is sent a `moim:offset`.
     pub skipped_broadcasts_max: usize,
 }
 
-/// Effect of a packet on the queue of its socket.
+/// How a write affected the socket's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeatWriteOutcome {
     Unchanged,
-    /// The queue became more than half full with this packet.
+    /// This packet made the queue more than half full.
     HalfFull,
-    /// The seat now holds its first event: [`Seat::flush`] has to be called soon.
+    /// The seat has started holding events, so [`Seat::flush`] must be called soon.
     Held,
 }
 
-/// The seat has ended: its client has left the namespace, or its transport has ended or is about to.
+/// The seat has ended: its client left the namespace, or its transport is closed or closing.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SeatGone;
 
@@ -209,7 +202,7 @@ impl Seat {
         Self { policy, ..self }
     }
 
-    /// Sets the session's transport, and whether the client wants offsets. Log lines about the transport name the seat's user.
+    /// Sets the transport and whether the client wants offsets, and labels the transport's log lines with the user.
     pub fn bind_transport(&self, transport: &Transport, recovery: bool) {
         self.set_wants_offsets(recovery);
         transport.set_user(self.user.as_str());
@@ -228,17 +221,16 @@ impl Seat {
         }
     }
 
-    /// Expiry of the client's token or of the backend's response about it. `None` if it never expires.
+    /// When the client's token or the backend's response expires, since the Unix epoch. `None` if it never does.
     pub fn expires(&self) -> Option<Duration> {
         *self.expires.lock()
     }
 
-    /// The key that has signed the client's token, if it comes from a file.
+    /// The key that signed the client's token, if that key comes from a file.
     pub fn signing_key(&self) -> Option<ShortKeyFingerprint> {
         *self.signing_key.lock()
     }
 
-    /// Sets the expiry of the client's identity, and the key that has signed its token.
     pub fn set_token_expiry_and_key(&self, expires: Option<Duration>, key: Option<ShortKeyFingerprint>) {
         *self.expires.lock() = expires;
         *self.signing_key.lock() = key;
@@ -252,17 +244,17 @@ impl Seat {
         *self.user_info.lock() = info.filter(|info| *info != "null").map(Box::from);
     }
 
-    /// Adds a queued event of the client to the backlog. Returns the backlog's size in bytes.
+    /// Adds an incoming event to the backlog. Returns the backlog's new size in bytes.
     pub fn begin_event(&self, bytes: usize) -> usize {
         self.backlog_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes
     }
 
-    /// Removes a processed or refused event from the backlog. Returns true if the backlog is empty now.
+    /// Removes a processed or refused event from the backlog. Returns true if the backlog is now empty.
     pub fn end_event(&self, bytes: usize) -> bool {
         self.backlog_bytes.fetch_sub(bytes, Ordering::AcqRel) == bytes
     }
 
-    /// True if all events of the client were processed. The acks of its commands may still be pending.
+    /// True if all of the client's events have been processed. Their acks may still be pending.
     pub fn is_idle(&self) -> bool {
         self.backlog_bytes.load(Ordering::Acquire) == 0
     }
@@ -282,17 +274,16 @@ impl Seat {
         }
     }
 
-    /// True if the client gets an offset with each event of the log.
+    /// True if the client receives an offset with each logged event.
     pub fn wants_offsets(&self) -> bool {
         self.has_recovery.load(Ordering::Relaxed)
     }
 
-    /// The encoding of an event that this seat's client gets.
     pub fn choose_event_encoding<'a>(&self, event: &'a EventEncodings) -> &'a EncodedEvent {
         if self.wants_offsets() { &event.with_offset } else { &event.plain }
     }
 
-    /// Waits until half of the queue is free again, or the seat's transport has ended.
+    /// Waits until half of the queue is free again, or the transport is closed.
     pub async fn wait_for_capacity(&self) {
         self.wait_for_pause_end().await;
         if let Some(transport) = self.transport() {
@@ -304,26 +295,25 @@ impl Seat {
         self.bounds.queue_bytes_max / 2
     }
 
-    /// Reserves a command's ack slot. Call it before each command is proposed, in the order in which the client sent
-    /// them.
+    /// Reserves a command's ack slot. Call it before proposing each command, in the order the client sent them.
     pub async fn begin_command(&self) -> AckOrderSlot {
         let permit = self.command_permits.clone().acquire_owned().await.expect("this semaphore is never closed");
         AckOrderSlot { number: self.acks.lock().reserve_slot(), permit }
     }
 
-    /// Acks a command as soon as all earlier ones are acked. A played command is acked at once.
+    /// Acks a command as soon as all earlier ones are acked, which is immediately for a played command.
     pub fn ack_command(&self, slot: AckOrderSlot, ack: AckHandle, body: Box<RawValue>) {
         let mut acks = self.acks.lock();
         for PendingAck { ack, body, permit } in
             acks.fill_slot(slot.number, PendingAck { ack, body, permit: slot.permit })
         {
-            // An error means that the seat is gone, and nobody waits for the ack.
+            // An error means that the seat is gone, so nobody is waiting for the ack.
             _ = self.write_ack(ack, body);
             drop(permit);
         }
     }
 
-    /// Waits until every command of this seat is acked. No other command begins while the permit is held.
+    /// Waits until all of this seat's commands are acked. No new command starts while the permit is held.
     pub async fn wait_until_commands_acked(&self) -> OwnedSemaphorePermit {
         self.command_permits
             .clone()
@@ -342,20 +332,20 @@ impl Seat {
         matches!(*self.stage.lock(), SeatStage::Gone)
     }
 
-    /// Ends the seat and its transport.
+    /// Ends the seat and cuts its transport.
     pub fn evict(&self) {
         self.vacate();
         self.cut_transport();
     }
 
-    /// Ends the seat with a DISCONNECT packet, after which a stock client does not reconnect. If there is no socket
-    /// yet, the task that attaches the socket has to disconnect it: see [`Seat::is_disconnected`].
+    /// Ends the seat with a DISCONNECT packet, so that a stock client does not reconnect. If there is no socket yet,
+    /// the task that attaches it must disconnect it: see [`Seat::is_disconnected`].
     pub fn disconnect(&self) {
         self.disconnected.store(true, Ordering::Release);
         let stage = std::mem::replace(&mut *self.stage.lock(), SeatStage::Gone);
         self.stage_changed.notify_waiters();
         match stage {
-            // The stage is not locked here, because the socket's disconnect handler locks it.
+            // The stage must be unlocked here, because the socket's disconnect handler locks it.
             SeatStage::Live(live) => _ = socket_disconnect::disconnect_permanently(live.sink.socket().clone()),
             SeatStage::Waiting { .. } => {}
             SeatStage::Gone => self.cut_transport(),
@@ -392,18 +382,18 @@ impl Seat {
         }
     }
 
-    /// True until [`Seat::claim`] was called.
+    /// True until [`Seat::claim`] is called.
     pub fn is_unclaimed(&self) -> bool {
         matches!(&*self.stage.lock(), SeatStage::Waiting { claimed: false, .. })
     }
 
-    /// True if the socket has ended while its transport is still open.
+    /// True if the socket is closed but its transport is still open.
     pub fn has_left_namespace(&self) -> bool {
         let has_ended = |live: &LiveSeatSocket| !live.sink.socket().connected();
         !self.is_transport_closed() && matches!(&*self.stage.lock(), SeatStage::Live(live) if has_ended(live))
     }
 
-    /// True if its transport has ended, even if socketioxide does not know it yet.
+    /// True if the transport is closed, even if socketioxide does not know it yet.
     pub fn is_transport_closed(&self) -> bool {
         self.transport.lock().as_ref().is_some_and(Transport::is_closed)
     }
@@ -416,7 +406,7 @@ impl Seat {
 
 #[cfg(test)]
 impl Seat {
-    /// Takes the packets that wait for the socket, as the client would get them.
+    /// Takes the queued packets, formatted as the client would receive them.
     pub(crate) fn take_waiting_packets(&self) -> Vec<String> {
         let SeatStage::Waiting { queue, .. } = &mut *self.stage.lock() else { return Vec::new() };
         let describe = |packet| match packet {

@@ -1,13 +1,13 @@
-//! The index of Socket.IO's own rooms, which selects the receivers of a broadcast. The rooms of the chat are another matter: they
-//! belong to users, and depend on rights.
+//! Indexes ordinary Socket.IO rooms, to select the recipients of a broadcast. Chat rooms are separate: they belong to
+//! users, and depend on rights.
 
 use std::collections::{BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
-/// The sockets that get broadcasts, by namespace and room. `K` is the owner's key of a socket.
+/// The sockets that receive broadcasts, by namespace and room. `K` is the owner's key for a socket.
 ///
-/// The workers' upgrade record contains this type, so its fields are fixed.
+/// This type is part of the workers' upgrade record, so its fields must not change.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SocketRoomIndex<K: Ord>(HashMap<String, NamespaceIndex<K>>);
@@ -18,7 +18,7 @@ struct NamespaceIndex<K: Ord> {
     rooms: HashMap<String, BTreeSet<K>>,
 }
 
-/// The rooms of one socket. The owner keeps them in its record of the socket, and only the index changes them.
+/// One socket's rooms. The owner stores them with the socket, but only the index changes them.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct JoinedRooms(BTreeSet<String>);
@@ -36,7 +36,7 @@ impl<K: Ord> Default for SocketRoomIndex<K> {
 }
 
 impl<K: Ord + Clone> SocketRoomIndex<K> {
-    /// Lets a socket get broadcasts. Returns false if it gets them already.
+    /// Subscribes a socket to broadcasts. Returns false if it was already subscribed.
     pub fn subscribe(&mut self, ns: &str, socket: K) -> bool {
         let empty = || NamespaceIndex { all: BTreeSet::new(), rooms: HashMap::new() };
         self.0.entry(ns.to_owned()).or_insert_with(empty).all.insert(socket)
@@ -68,7 +68,7 @@ impl<K: Ord + Clone> SocketRoomIndex<K> {
         }
     }
 
-    /// The sockets in one of these rooms, in the order of their keys. No rooms stand for the whole namespace.
+    /// The sockets in any of these rooms, sorted by key. An empty `rooms` selects the whole namespace.
     pub fn in_rooms(&self, ns: &str, rooms: &[String]) -> Vec<K> {
         let Some(index) = self.0.get(ns) else { return Vec::new() };
         if rooms.is_empty() {

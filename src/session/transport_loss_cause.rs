@@ -1,8 +1,8 @@
-//! Determines the time and the cause of the loss of a resumed session's transport.
+//! Determines when and why a resumed session lost its transport, for the reconnect metrics.
 //!
-//! If the loss was recorded, the log has its time. A node that dies cannot record any loss, and is declared down only
-//! seconds later. Its sessions count as lost since the last activity that this node saw from it. A node that has just
-//! started may have seen none: it counts such a session as taken over.
+//! If the loss was recorded, the log has its time. A node that dies cannot record anything, and is declared down only
+//! seconds later, so its sessions count as lost since this node last heard from it. A node that has just started may
+//! never have heard from it, and counts such a session as taken over.
 
 use std::time::Instant;
 
@@ -11,7 +11,6 @@ use moim_raft::{cluster::limits::DEAD_NODE_TIMEOUT, state::Session};
 use super::{Sessions, seat::Seat};
 use crate::observe::metrics::ReconnectGapCause;
 
-/// Time and cause of the loss of a session's transport.
 #[derive(Clone, Copy, Debug)]
 pub struct TransportLoss {
     pub since: Instant,
@@ -19,8 +18,7 @@ pub struct TransportLoss {
 }
 
 impl Sessions {
-    /// Determines when and why a session lost its transport. `before` is the session before it was resumed, and
-    /// `arrived_at` is the time at which the client connected.
+    /// `before` is the session as it was before it was resumed, and `arrived_at` is when the client connected.
     pub(super) fn transport_loss(&self, seat: &Seat, before: &Session, arrived_at: Instant) -> TransportLoss {
         let recorded = seat.gap.and_then(|gap| seat.made.checked_sub(gap));
         let (is_incarnation_over, is_draining) = self.store.read(|state| {

@@ -1,4 +1,5 @@
-//! One client in an upgrade in place: the predecessor pauses it, and detaches its connection from the process.
+//! The old process's side of an upgrade in place, for one client: pause it, then detach its connection so that the new
+//! process can inherit it.
 
 use std::time::Duration;
 
@@ -22,24 +23,24 @@ use crate::{
     socketio::service::ClientPortService,
 };
 
-/// Timeout for clients that cannot be kept to receive everything that is due to them.
+/// How long a client that cannot be kept has to receive its pending output.
 pub const UNKEPT_CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A client that may be kept.
+/// A client that may stay connected through the upgrade.
 pub struct ClientKeptInUpgrade {
-    /// Its seats are read again when it is paused.
+    /// Its seats are refreshed when it is paused.
     client: Client,
-    /// The client's WebSocket. `None` if it polls.
+    /// The client's WebSocket, or `None` for long-polling.
     connection: Option<Connection>,
-    /// Permits that block further commands of the client.
+    /// Permits that block the client's further commands.
     command_permits: Vec<OwnedSemaphorePermit>,
     pub is_paused: bool,
-    /// True if pausing the client timed out. False for a client that has left.
+    /// True if pausing the client timed out. False for a client that left.
     pub is_late: bool,
 }
 
 impl ClientKeptInUpgrade {
-    /// `None` if the client cannot be kept. `keeps_all_kinds` is true if proxied WebSockets and polling sessions can be.
+    /// Returns `None` if the client cannot be kept. `keeps_all_kinds` also allows proxied WebSockets and long-polling.
     pub fn new(owners: &Owners, client: &Client, keeps_all_kinds: bool) -> Option<Self> {
         let transport = &client.transport;
         let connection = transport.websocket();
@@ -61,10 +62,10 @@ impl ClientKeptInUpgrade {
         &self.client.transport
     }
 
-    /// Stops reading from the client after its last packet, and waits until its CONNECTs have their replies. The client
-    /// enters no further namespace after that.
+    /// Stops reading from the client at a packet boundary, and waits until its CONNECTs are answered. It cannot enter
+    /// another namespace after that.
     pub async fn stop_reading(&mut self, within: Duration) {
-        // A client that polled may have got its WebSocket since it was sorted.
+        // A polling client may have upgraded to a WebSocket since it was selected.
         self.connection = self.transport().websocket();
         let has_stopped = async {
             match &self.connection {
@@ -79,16 +80,16 @@ impl ClientKeptInUpgrade {
         self.is_late = timeout(within, has_stopped).await.is_err();
     }
 
-    /// Waits until the chat has handled and acked everything that the client has sent. A worker's acks reach the client through
-    /// the successor.
+    /// Waits until the chat has handled and acked everything that the client sent. A worker's acks reach the client
+    /// through the new process.
     pub async fn pause(&mut self, clients: &Clients, owners: &Owners, within: Duration) {
-        // The client may have entered another namespace since it was sorted.
+        // The client may have entered another namespace since it was selected.
         self.client = clients.of(self.transport());
         let Client { transport, seats } = &self.client;
         let acked = async {
             transport.wait_until(|| seats.iter().all(|seat| seat.is_idle())).await;
             for seat in seats {
-                // The CONNECT of a late client may still wait for its worker, and all other clients would wait with it.
+                // A late client's CONNECT may still be waiting for its worker, and would hold up all other clients.
                 if !self.is_late {
                     seat.wait_for_replay_end().await;
                 }
@@ -109,14 +110,14 @@ impl ClientKeptInUpgrade {
         }
     }
 
-    /// Detaches the client from this process. `None` on a timeout.
+    /// Detaches the client from this process. Returns `None` if that fails or times out.
     pub async fn detach(
         &self,
         owners: &Owners,
         service: &ClientPortService,
         within: Duration,
     ) -> Option<DetachedClient> {
-        // A client whose worker was lost in the pause is being closed.
+        // The client is being closed, because its worker was lost during the pause.
         if self.transport().app_work().is_closing() {
             return None;
         }
@@ -136,7 +137,7 @@ impl ClientKeptInUpgrade {
         Some(detached)
     }
 
-    /// `request` has opened the transport.
+    /// `request` is the HTTP request that opened the transport.
     async fn detach_transport(
         &self,
         request: &Parts,
@@ -176,7 +177,7 @@ impl ClientKeptInUpgrade {
         Some(DetachedClient::WebSocket(detached, record))
     }
 
-    /// Waits until everything that was written has left this process, and detaches the connection.
+    /// Waits until all output has left this process, then detaches the connection.
     async fn flush_and_detach(&self, connection: &Connection) -> Option<DetachedConnection> {
         self.client.wait_until_written().await.ok()?;
         let mut detached = None;
@@ -189,15 +190,13 @@ impl ClientKeptInUpgrade {
     }
 }
 
-/// A client that was detached from this process.
 pub enum DetachedClient {
     WebSocket(DetachedConnection, WebSocketUpgradeRecord),
     Polling(PollingUpgradeRecord),
 }
 
-/// Closes the transport of a client that cannot be kept, after its handlers or at `deadline`. Does not wait for the
-/// next poll of a polling client: that would reach only the successor, which responds that the client must open a new
-/// session.
+/// Closes a client that cannot be kept, after its handlers finish or at `deadline`. Does not wait for a polling
+/// client's next poll, because that would reach the new process, which tells the client to open a new session.
 pub async fn close_unkept_client(owners: &Owners, client: Client, step_timeout: Duration, deadline: Instant) {
     let transport = client.transport.clone();
     owners.finish_events(&transport, deadline).await;

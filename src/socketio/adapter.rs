@@ -1,21 +1,22 @@
-//! socketioxide's adapter over the peer links: calls of handlers on `io` and `socket.to(…)` reach all nodes.
+//! A socketioxide adapter over the peer links, which makes a handler's calls on `io` and `socket.to(…)` reach all
+//! nodes.
 //!
-//! | call of a handler | sent to other nodes | |
+//! | call | sent to other nodes | notes |
 //! |---|---|---|
 //! | `emit` | on the bus, or through the log | see `broadcast` |
-//! | `join`, `leave`, `disconnect` | as a request | returns when all nodes that respond have done it |
-//! | `fetch_sockets`, `rooms` | as a request | nodes that do not respond within [`PEER_TIMEOUT`] are left out, without an error |
+//! | `join`, `leave`, `disconnect` | as a request | returns once all responding nodes have done it |
+//! | `fetch_sockets`, `rooms` | as a request | silently omits nodes that do not respond in time |
 //! | `emit_with_ack` | as a request; the acks are then polled | see `broadcast_acks` |
 //!
 //! Invariants:
-//! - No caller waits longer than [`PEER_TIMEOUT`] for a node that does not respond.
-//! - `fetch_sockets` and acks identify sockets by their public sids, because socketioxide's id of a socket changes with
-//!   each connection and means nothing on another node. The node that holds a socket translates its sid
-//!   (`workarounds::public_socket_ids`). Each socket is in a room named after its public sid. A remote socket is looked up in
-//!   the replicated state, so its sid stays valid when its client moves to another node.
+//! - No caller waits longer than [`PEER_TIMEOUT`] for an unresponsive node.
+//! - `fetch_sockets` and acks identify sockets by their public sids, because socketioxide's id changes with each
+//!   connection and means nothing on another node. The node that holds a socket translates its sid
+//!   (`workarounds::public_socket_ids`). Each socket is in a room named after its public sid. A remote socket is looked
+//!   up in the replicated state, so its sid stays valid when its client changes nodes.
 //!
-//! The rooms in this module are socketioxide's. Each is known to the nodes of its sockets, and is saved with their
-//! sessions (`socket_state`). The rooms of the chat are in the log, and their messages are played from it.
+//! The rooms in this module are socketioxide's. Each is known only to the nodes of its sockets, and is saved with their
+//! sessions (`socket_state`). Chat rooms are separate, and live in the log.
 
 mod broadcast;
 mod broadcast_acks;
@@ -50,9 +51,9 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::socketio_adapter::*;
 
-/// Timeout of a request to another node. A node that takes longer is left out, so its sockets are missing from the
-/// result. The timeout is long so that a busy node is not mistaken for a dead one: a request to a killed node fails at
-/// once, and a node that hangs is declared down after about the same time.
+/// The timeout of a request to another node. A slower node's sockets are missing from the result. It is long so that a
+/// busy node is not mistaken for a dead one: a request to a killed node fails immediately, and a hung node is declared
+/// down after about the same time.
 pub const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// socketioxide's types with this adapter.
@@ -63,13 +64,13 @@ pub type AckSender = socketioxide::extract::AckSender<PeerAdapter>;
 /// The public sids of a namespace's sockets, each with its transport and its session.
 type PublicSidRegistry = PublicSidMap<(Transport, Option<Arc<SocketStateSaver>>)>;
 
-/// The public sid of a socket: the id that its client knows, and that `fetch_sockets` returns. The `id` of
-/// socketioxide's own `Socket` belongs to the connection: clients do not know it, and it changes when they reconnect.
+/// A socket's public sid: the id that its client sees, and that `fetch_sockets` returns. In contrast, the `id` of
+/// socketioxide's `Socket` identifies the connection, is unknown to clients, and changes when they reconnect.
 pub fn public_sid(socket: &Socket<PeerAdapter>) -> Option<Sid> {
     PublicSidRegistry::public_sid(socket)
 }
 
-/// Type of a packet for a client, with the id of the ack that it requests or is.
+/// The type of an outgoing packet, with the ack id that it requests or answers.
 #[derive(Clone, Copy)]
 pub(crate) enum PacketType {
     Event(Option<i64>),
@@ -81,7 +82,7 @@ pub struct PeerAdapter {
     hub: Hub,
     local: CoreLocalAdapter<Emitter>,
     ids: Arc<PublicSidRegistry>,
-    /// Retention of broadcasts for disconnected clients. `None` if the namespace does not keep them.
+    /// How long broadcasts are stored for disconnected clients. `None` if the namespace does not store them.
     event_retention: Option<Duration>,
 }
 
@@ -113,7 +114,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         Ok(())
     }
 
-    /// Number of nodes that are live in the log, including this one. A killed node counts until `node.timeout`.
+    /// The number of nodes that the log considers live, including this one. A killed node counts until `node.timeout`.
     async fn server_count(&self) -> Result<u16, PeerSendError> {
         Ok(u16::try_from(self.hub.others().len() + 1).unwrap_or(u16::MAX))
     }
@@ -122,7 +123,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         self.broadcast_to_cluster(packet, opts).await
     }
 
-    /// Returns the acks of local sockets as they arrive, and those of other nodes as these nodes report them.
+    /// Streams the acks of local sockets as they arrive, and those of remote sockets as their nodes report them.
     async fn broadcast_with_ack(
         &self,
         packet: Packet,
@@ -166,7 +167,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
 
     async fn del_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), PeerSendError> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
-        // The selection is made first, because it may depend on the rooms that are to be left.
+        // Select first, because the selection may depend on the rooms being left.
         let ns = self.ns();
         let to = self.selection_for_peers(&opts);
         let names = room_names(&rooms);
@@ -176,7 +177,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         Ok(())
     }
 
-    /// Disconnects clients permanently: they are notified, and do not reconnect by themselves.
+    /// Disconnects clients permanently: they are notified, and do not reconnect automatically.
     async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let targets = self.target_nodes(&opts);
         let request = PeerRequest::Disconnect { ns: self.ns(), to: self.selection_for_peers(&opts) };
@@ -221,16 +222,16 @@ impl CoreAdapter<Emitter> for PeerAdapter {
 }
 
 impl PeerAdapter {
-    /// Queues an event for one socket of this node. `event` is its whole array. An event for many sockets is encoded
-    /// once, while `socket.emit` would encode it for each.
+    /// Queues an event for one local socket. `event` is the whole encoded array, so that an event for many sockets is
+    /// encoded once, whereas `socket.emit` would encode it for each.
     ///
     /// # Errors
-    /// If the socket's queue is full, or it has gone.
+    /// If the socket's queue is full, or the socket is gone.
     pub(crate) fn send_to_local_socket(&self, socket: &SocketRef, event: Value) -> Result<(), SocketError> {
         self.send_packet_to_local_socket(socket, PacketType::Event(None), event)
     }
 
-    /// The same as [`Self::send_to_local_socket`], for a packet of any type.
+    /// Like [`Self::send_to_local_socket`], for a packet of any type.
     pub(crate) fn send_packet_to_local_socket(
         &self,
         socket: &SocketRef,
@@ -251,7 +252,7 @@ impl PeerAdapter {
         check_connected()?;
         let sent = self.local.broadcast(packet, BroadcastOptions::new(socket.id));
         sent.map_err(|errors| errors.into_iter().next().unwrap_or(SocketError::Closed))?;
-        // socketioxide returns no error for a socket that has gone meanwhile, but it is no longer connected.
+        // socketioxide reports no error if the socket closed in the meantime, so check again.
         check_connected()
     }
 
@@ -259,7 +260,7 @@ impl PeerAdapter {
     pub(crate) fn send_volatile(&self, socket: &SocketRef, json: Str) {
         let mut opts = BroadcastOptions::new(socket.id);
         opts.add_flag(BroadcastFlags::Volatile);
-        // An error has no meaning for an event that may be lost.
+        // Errors do not matter for an event that may be lost.
         self.local.broadcast(self.event_packet(Value::Str(json, None)), opts).ok();
     }
 
@@ -271,17 +272,15 @@ impl PeerAdapter {
         self.local.path().to_string()
     }
 
-    /// The transports of these sockets.
     fn transports_of_sockets(&self, sockets: Vec<Sid>) -> Vec<Transport> {
         self.ids.filter_map_values(sockets, |(transport, _)| Some(transport.clone()))
     }
 
-    /// The saved state of these sockets.
     fn saved_socket_states(&self, sockets: Vec<Sid>) -> Vec<Arc<SocketStateSaver>> {
         self.ids.filter_map_values(sockets, |(_, saved)| saved.clone())
     }
 
-    /// Adds sockets of this node to rooms, or removes them from the rooms.
+    /// Adds the selected local sockets to rooms, or removes them.
     fn join_or_leave_local(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
         let opts = self.local_broadcast_options(opts);
         let moved = self.saved_socket_states(self.local.sockets(opts.clone()));
@@ -295,7 +294,7 @@ impl PeerAdapter {
         }
     }
 
-    /// Disconnects the selected sockets of this node; see [`corrected_disconnect_reason`](super::socket_disconnect::corrected_disconnect_reason).
+    /// Disconnects the selected local sockets, marking them first so that their disconnect reason is correct.
     fn disconnect_local(&self, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
         let opts = self.local_broadcast_options(opts);
         for saved in self.saved_socket_states(self.local.sockets(opts.clone())) {
@@ -304,7 +303,7 @@ impl PeerAdapter {
         self.local.disconnect_socket(opts)
     }
 
-    /// Describes the sockets of this node that have these public sids.
+    /// Describes the local sockets with these public sids.
     fn describe_sockets(&self, sids: &[String]) -> Vec<SocketDescription> {
         let described = sids.iter().filter_map(|sid| {
             let socket = self.ids.internal_socket_id(sid.parse().ok()?)?;
@@ -320,24 +319,23 @@ impl PeerAdapter {
         described.collect()
     }
 
-    /// Broadcasts to the sockets of this node.
     fn broadcast_local(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let opts = self.local_broadcast_options(opts);
-        // Volatile packets are not counted, because each replaces the one before.
+        // Volatile packets are not counted, because each replaces the previous one.
         if !opts.has_flag(BroadcastFlags::Volatile) {
             self.charge_queue_limits(&packet, &opts);
         }
         Ok(self.local.broadcast(packet, opts)?)
     }
 
-    /// Counts a packet against the queue limit of each of its sockets.
+    /// Counts a packet against each recipient's queue limit.
     fn charge_queue_limits(&self, packet: &Packet, opts: &BroadcastOptions) {
         if let Some(limit) = self.hub.queue_limit() {
             limit.count_packet_or_cut(packet, &self.transports_of_sockets(self.local.sockets(opts.clone())));
         }
     }
 
-    /// The public sids of this node's sockets.
+    /// The public sids of the selected local sockets.
     fn local_sids(&self, opts: BroadcastOptions) -> Vec<Sid> {
         self.ids.public_sids(
             self.local.fetch_sockets(self.local_broadcast_options(opts)).into_iter().map(|socket| socket.id),

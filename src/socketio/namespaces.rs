@@ -1,15 +1,15 @@
-//! Namespaces that a node serves: single ones, and patterns such as `/t/{tenant}/chat`.
+//! The namespaces that a node serves: exact names, and patterns such as `/t/{tenant}/chat`.
 
 use std::collections::BTreeSet;
 
 use matchit::Router;
 use moim_raft::command::{NAME_BYTES_MAX, Namespace};
 
-/// Names and patterns of namespaces. They match as socketioxide matches them.
+/// A set of namespace names and patterns, matched by the same rules as in socketioxide.
 #[derive(Clone, Default)]
 pub struct ServedNamespaces {
     names: BTreeSet<String>,
-    /// The value of each pattern is its text.
+    /// Maps each pattern to its own text.
     patterns: Router<String>,
 }
 
@@ -37,7 +37,7 @@ impl ServedNamespaces {
         self.names.contains(ns) || self.patterns.at(ns).is_ok()
     }
 
-    /// The pattern that matches this namespace. `None` if it is served under its own name, or not at all.
+    /// The pattern that matches this namespace. `None` if it is served under its exact name, or not at all.
     pub fn matching_pattern(&self, ns: &str) -> Option<&str> {
         if self.names.contains(ns) {
             return None;
@@ -46,7 +46,6 @@ impl ServedNamespaces {
     }
 }
 
-/// True if the pattern matches this namespace.
 pub fn namespace_matches_pattern(pattern: &str, ns: &str) -> bool {
     ServedNamespaces::new([pattern]).is_ok_and(|served| served.contains(ns))
 }
@@ -56,7 +55,7 @@ pub fn is_namespace_pattern(name: &str) -> bool {
     name.contains('{')
 }
 
-/// Describes the rule for names of rooms, users and namespaces, and how `name` breaks it.
+/// Describes the rule for room, user and namespace names, and how `name` breaks it.
 pub fn invalid_name_message(what: &str, name: &str) -> String {
     let problem = match name.len() {
         0 => "is empty".to_owned(),

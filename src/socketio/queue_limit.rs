@@ -1,4 +1,4 @@
-//! Limit for the bytes that wait for a socket, broadcasts included. The transport is cut above it, and the client
+//! Applies a socket's byte limit to broadcasts. If its queue exceeds the limit, the transport is cut and the client
 //! recovers. Events that a handler emits to a single socket (`socket.emit`) are not counted here; socketioxide limits
 //! their number.
 
@@ -10,27 +10,26 @@ use socketioxide_core::{
 
 use crate::{client::Transport, workarounds::packet_size::predict_event_wire_size};
 
-/// Size above which a broadcast counts as large.
+/// A broadcast above this size counts as large.
 const LARGE_BROADCAST_BYTES: usize = 64 << 10;
-/// Number of large broadcasts that may be queued on top of the limit. Otherwise two pictures in a row would cut a
-/// client that keeps up.
+/// How many large broadcasts may be queued on top of the limit. Otherwise two pictures in a row would cut off a client
+/// that is keeping up.
 const QUEUED_LARGE_BROADCASTS_MAX: usize = 8;
 
-/// Bytes by which a broadcast of this size raises the limit of a queue, until the queue is empty again.
+/// How much a broadcast of this size raises a queue's limit, until the queue is empty again.
 pub(super) fn large_broadcast_allowance(bytes: usize) -> usize {
     if bytes > LARGE_BROADCAST_BYTES { bytes * QUEUED_LARGE_BROADCASTS_MAX } else { 0 }
 }
 
-/// Limit for the queue of each transport.
+/// The limit on each transport's send queue.
 pub struct SendQueueLimit {
-    /// Largest number of queued bytes.
     pub queue_bytes_max: usize,
     /// Counts the transports that were cut.
     pub slow: IntCounter,
 }
 
 impl SendQueueLimit {
-    /// Counts a packet that is about to be queued for these transports, and cuts those whose limit it exceeds.
+    /// Counts a packet that is about to be queued for these transports, and cuts any whose limit it exceeds.
     pub fn count_packet_or_cut(&self, packet: &Packet, transports: &[Transport]) {
         let bytes = event_wire_bytes(packet);
         for transport in transports.iter().filter(|transport| !transport.is_closed()) {
@@ -44,7 +43,7 @@ impl SendQueueLimit {
     }
 }
 
-/// Size of an event on a WebSocket.
+/// An event's size on a WebSocket.
 fn event_wire_bytes(packet: &Packet) -> usize {
     match &packet.inner {
         PacketData::Event(Value::Str(json, attachments), _)

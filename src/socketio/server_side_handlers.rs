@@ -1,4 +1,4 @@
-//! The application's handlers of events that other nodes send with `server_side_emit`.
+//! The application's handlers for events that other nodes send with `server_side_emit`.
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc};
 
@@ -10,7 +10,7 @@ use crate::peer::PeerResponse;
 /// A handler that takes and returns JSON. It returns `None` if the data cannot be parsed.
 type ServerSideEmitHandler = Arc<dyn Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
-/// The handlers of events from other nodes, by name.
+/// The handlers, by event name.
 #[derive(Clone, Default)]
 pub struct ServerSideEmitHandlers(BTreeMap<String, Vec<ServerSideEmitHandler>>);
 
@@ -39,17 +39,17 @@ impl ServerSideEmitHandlers {
         self.0.entry(event.to_owned()).or_default().push(handler);
     }
 
-    /// Adds other handlers after these.
+    /// Appends other handlers.
     pub fn append(&mut self, others: Self) {
         for (event, handlers) in others.0 {
             self.0.entry(event).or_default().extend(handlers);
         }
     }
 
-    /// Calls all handlers of another node's event. The first one that accepts the event provides the response.
+    /// Calls all handlers for another node's event. The first that accepts the event provides the response.
     pub async fn dispatch(&self, event: &str, data: String) -> PeerResponse {
         let Some(handlers) = self.0.get(event) else { return PeerResponse::Unknown };
-        // The panic hook logs a panic. Catching it lets the other node learn at once that there is no result.
+        // Catch panics, so that the other node learns immediately that there is no result. The panic hook logs them.
         let calls =
             handlers.iter().map(|handler| AssertUnwindSafe(async { handler(data.clone()).await }).catch_unwind());
         PeerResponse::ServerSide(join_all(calls).await.into_iter().find_map(|outcome| outcome.ok()?))

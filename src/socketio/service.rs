@@ -1,4 +1,4 @@
-//! Builds the service of the client port: socketioxide with every limit set explicitly, behind the request layer.
+//! Builds the client port's service: socketioxide with every limit set explicitly, behind moim's Engine.IO router.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use crate::{
     workarounds::{event_name_escapes, inbound_websocket_filter::FORWARDED_FRAME_BYTES_MAX},
 };
 
-/// Largest number of packets in socketioxide's queue of one connection. It is so large that the limit in bytes
-/// (`socket_sink`) is reached first. The sink is poisoned if there are more.
+/// Maximum number of packets in socketioxide's queue per connection. It is large so that the byte limit (`socket_sink`)
+/// is reached first. Exceeding it poisons the sink.
 pub const SEND_QUEUE_PACKETS_MAX: usize = 32_768;
 
-/// Initial size of tungstenite's read buffer, which each WebSocket keeps. It does not limit the size of a read from the
-/// kernel, because the client's stream reads ahead.
+/// The initial size of tungstenite's read buffer, which each WebSocket keeps. It does not limit reads from the kernel,
+/// because the client's stream reads ahead.
 const WEBSOCKET_READ_BUFFER_BYTES: usize = 256;
 
-/// Largest number of binary attachments of one incoming packet. The connection is closed if there are more.
+/// Maximum number of binary attachments per incoming packet. Exceeding it closes the connection.
 pub const ATTACHMENTS_MAX: usize = 16;
-/// Timeout from a packet to the last of its attachments. The connection is closed if they take longer.
+/// How long a packet's attachments may take to arrive before the connection is closed.
 const ATTACHMENTS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Limit for the response to one poll, which is never reached. If it were, socketioxide would keep a packet for the
-/// next poll, and lose it if the client upgrades first. [`SocketIoSettings::max_payload`] limits the posts of clients,
-/// in the request layer.
+/// A limit on poll responses that is meant never to be reached. If it were, socketioxide would hold a packet for the
+/// next poll, and lose it if the client upgraded first. The router limits clients' POSTs to
+/// [`SocketIoSettings::max_payload`].
 const POLL_RESPONSE_BYTES_MAX: u64 = 1 << 30;
 
-/// Timeout of a client's ack, unless a handler sets another.
+/// How long to wait for a client's ack, unless a handler overrides it.
 pub const DEFAULT_CLIENT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Settings that differ between deployments. All others are fixed here.
@@ -37,10 +37,10 @@ pub const DEFAULT_CLIENT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct SocketIoSettings {
     pub ping_interval: Duration,
     pub ping_timeout: Duration,
-    /// Largest packet of a client with its attachments, and largest post, in bytes. The transport is closed if one is
-    /// larger, and the log names the client.
+    /// Maximum size of a client's packet with its attachments, or of a POST, in bytes. Exceeding it closes the
+    /// transport, and logs the client.
     pub max_payload: usize,
-    /// Timeout from the transport's opening to the first successful CONNECT. The transport is closed after it.
+    /// How long a new transport has for its first successful CONNECT before it is closed.
     pub connect_timeout: Duration,
 }
 
@@ -57,10 +57,10 @@ impl Default for SocketIoSettings {
     }
 }
 
-/// The request layer with socketioxide beneath it.
+/// moim's Engine.IO router, with socketioxide beneath it.
 pub type ClientPortService = EngineIoRouter<SocketIoService<Router, PeerAdapter>>;
 
-/// The client port's service: Engine.IO requests go to socketioxide, all others to `pages`.
+/// Builds the client port's service. Engine.IO requests go to socketioxide, and all others to `pages`.
 pub fn build_client_port_service(
     settings: &SocketIoSettings,
     transports: Transports,
@@ -73,7 +73,7 @@ pub fn build_client_port_service(
         .max_incoming_binaries(ATTACHMENTS_MAX)
         .packet_completion_timeout(ATTACHMENTS_TIMEOUT);
     let (service, io) = socketioxide::SocketIo::builder()
-        // `EngineIoRouter` selects the requests for socketioxide. One that opens a session has the path of its client.
+        // `EngineIoRouter` selects the requests for socketioxide, and an opening request keeps its client's path.
         .req_path("/")
         .transports([TransportType::Polling, TransportType::Websocket])
         .max_buffer_size(SEND_QUEUE_PACKETS_MAX)
@@ -91,7 +91,7 @@ pub fn build_client_port_service(
     (EngineIoRouter::new(service, pages, transports, proxy, settings.max_payload), io)
 }
 
-/// The transport of a socket; `None` if it did not come through the listener.
+/// A socket's transport, or `None` if it did not come through the listener.
 pub fn transport_of_socket(socket: &SocketRef) -> Option<Transport> {
     socket.req_parts().extensions.get::<TransportGuard>().map(|opened| opened.transport().clone())
 }

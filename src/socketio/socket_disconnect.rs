@@ -1,9 +1,8 @@
-//! The end of a socket: its disconnect reason, and the sockets of this node whose disconnect handlers have not returned
-//! yet.
+//! Corrects sockets' disconnect reasons, and tracks local sockets until their disconnect handlers have returned.
 //!
-//! A client that changes its network reconnects before its old connection is found dead, and both sockets have the same
-//! id. The connect handlers of the new socket wait for the end of the old one, on whichever node that is. So a list of
-//! ids that an application fills on connect and empties on disconnect stays correct.
+//! A client that switches networks reconnects before its old connection is found dead, and both sockets have the same
+//! id. The new socket's connect handlers therefore wait for the old one to finish, on whichever node it is. This keeps
+//! an application's list of ids correct if it adds on connect and removes on disconnect.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -24,7 +23,8 @@ use crate::client::Transport;
 #[doc(hidden)]
 pub use crate::aliases::socketio_lifetimes::*;
 
-/// Disconnects a socket permanently. Use this function instead of socketioxide's, so that [`corrected_disconnect_reason`] is correct.
+/// Disconnects a socket permanently. Use this instead of socketioxide's method, so that [`corrected_disconnect_reason`]
+/// works.
 pub fn disconnect_permanently<A: Adapter>(socket: SocketRef<A>) -> Result<(), SocketError> {
     if let Some(saved) = SocketStateSaver::of(&socket) {
         saved.mark_disconnected();
@@ -32,8 +32,8 @@ pub fn disconnect_permanently<A: Adapter>(socket: SocketRef<A>) -> Result<(), So
     socket.disconnect()
 }
 
-/// Corrects a socket's disconnect reason. socketioxide sends the DISCONNECT packet before it ends the socket. A quick
-/// client closes its connection in between, and socketioxide then reports that as the reason.
+/// Corrects a socket's disconnect reason. socketioxide sends the DISCONNECT packet before it closes the socket. If a
+/// fast client closes its connection in between, socketioxide reports that as the reason.
 pub fn corrected_disconnect_reason<A: Adapter>(socket: &Socket<A>, reported: DisconnectReason) -> DisconnectReason {
     let is_disconnected = SocketStateSaver::of(socket).is_some_and(|saved| saved.is_disconnected());
     if is_disconnected && reported != DisconnectReason::ClientNSDisconnect {
@@ -43,11 +43,11 @@ pub fn corrected_disconnect_reason<A: Adapter>(socket: &Socket<A>, reported: Dis
     }
 }
 
-/// Each socket's transport, and a token that is cancelled when the socket ends. Cheap to clone.
+/// Each socket's transport, and a token that is cancelled when the socket has finished. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct SocketLifetimes(Arc<Mutex<BTreeMap<SessionEpoch, (Transport, CancellationToken)>>>);
 
-/// Guard for the lifetime of one socket, which ends when the guard is dropped.
+/// Marks a socket as finished when dropped.
 pub struct SocketLifetimeGuard {
     registry: SocketLifetimes,
     epoch: SessionEpoch,
@@ -61,7 +61,7 @@ impl SocketLifetimes {
         SocketLifetimeGuard { registry: self.clone(), epoch, _ended: ended.drop_guard() }
     }
 
-    /// Waits for the end of the earlier sockets of this session, for at most `wait_timeout`.
+    /// Waits up to `wait_timeout` for this session's earlier sockets to finish.
     pub(super) async fn wait_for_earlier_sockets(&self, epoch: &SessionEpoch, wait_timeout: Duration) {
         let first = SessionEpoch { generation: 0, ..epoch.clone() };
         let earlier = self.0.lock().range(&first..epoch).map(|(_, (_, ended))| ended.clone()).collect();
@@ -74,7 +74,7 @@ impl SocketLifetimes {
         }
     }
 
-    /// Waits for the end of all sockets whose transport is closed now.
+    /// Waits for all sockets whose transport is already closed to finish.
     pub async fn wait_for_closed_sockets(&self) {
         let closed = self
             .0

@@ -1,11 +1,11 @@
-//! A socket sink: writes to one socket. Events are encoded once and counted in bytes.
+//! A *sink* writes packets to one socket, and limits how many bytes may be queued for it.
 //!
-//! Invariant: once a packet for a socket could not be queued, nothing more is written to it, acks included.
-//! Its transport is cut at once, with all of its namespaces, unless the client itself has left. The client recovers
-//! from its last offset. A later packet would have moved that offset past the gap.
+//! Invariant: once a packet could not be queued, the sink is *poisoned* and writes nothing more, not even acks, because
+//! a later packet would move the client's offset past the gap. The transport is cut immediately, with all its
+//! namespaces, unless the client has left. The client then recovers from its last offset.
 //!
-//! Each socket is written to separately, so that every error can be attributed to a socket. socketioxide's broadcast
-//! returns errors without naming the socket, and no error at all for a socket that it does not have.
+//! Sockets are written to one by one, so that every error can be attributed. socketioxide's broadcast returns errors
+//! without naming the socket, and no error at all for a socket that it does not know.
 
 use std::{collections::VecDeque, convert::Infallible, fmt, sync::Arc};
 
@@ -30,12 +30,11 @@ use crate::{
     },
 };
 
-/// Default limit for the bytes that wait for one socket's transport (`limits.queue-bytes`). The sink is poisoned if
-/// there are more.
+/// The default limit on the bytes queued for one transport (`limits.queue-bytes`). Exceeding it poisons the sink.
 pub const DEFAULT_SEND_QUEUE_BYTES: usize = 1024 * 1024;
 
-/// An event as text, `["name",arg,…]`, and its attachments, encoded once for all its sockets. socketioxide copies it for each of them,
-/// after the packet's type and namespace.
+/// An event's text, `["name",arg,…]`, and its attachments, encoded once for all recipients. socketioxide copies it for
+/// each, after the packet's type and namespace.
 #[derive(Clone, Debug)]
 pub struct EncodedEvent {
     json: Str,
@@ -44,7 +43,7 @@ pub struct EncodedEvent {
 }
 
 impl EncodedEvent {
-    /// An event `name` with `args`, each one JSON value.
+    /// An event with these JSON arguments.
     pub fn new(name: &str, args: &[&RawValue]) -> Self {
         let mut json = serde_json::to_string(name).expect("a string is always JSON");
         json.insert(0, '[');
@@ -62,7 +61,7 @@ impl EncodedEvent {
         Self { json: json.into(), attachments: None }
     }
 
-    /// A handler's broadcast, which is encoded already. An offset becomes its last argument.
+    /// A handler's broadcast, which is already encoded. `offset` becomes its last argument.
     pub fn broadcast(json: &str, attachments: &[Bytes], offset: Option<&str>) -> Self {
         let json = match json.strip_suffix(']').zip(offset) {
             Some((start, offset)) => recovery_offset::append_offset_argument(start, offset),
@@ -71,7 +70,7 @@ impl EncodedEvent {
         Self { json: json.into(), attachments: Some(Arc::new(attachments.iter().cloned().collect())) }
     }
 
-    /// An event with one JSON text as its argument.
+    /// An event with a single argument, given as JSON text.
     ///
     /// # Errors
     /// If `json` is not one JSON value.
@@ -79,7 +78,7 @@ impl EncodedEvent {
         Ok(Self::new(name, &[&RawValue::from_string(json)?]))
     }
 
-    /// The event with a `null` as its last argument, if it ends in a string: see `workarounds::recovery_offset`.
+    /// The event with `null` appended, if its last argument is a string: see `workarounds::recovery_offset`.
     pub fn with_trailing_null(&self) -> Option<Self> {
         let json = recovery_offset::append_null_argument(&self.json)?;
         Some(Self { json: json.into(), attachments: self.attachments.clone() })
@@ -90,14 +89,14 @@ impl EncodedEvent {
         &self.json
     }
 
-    /// Size of the event on a WebSocket in this namespace.
+    /// The event's size on a WebSocket in this namespace.
     pub fn wire_bytes(&self, ns: &str) -> usize {
         predict_event_wire_size(ns, &self.json, self.attachments.as_deref())
     }
 }
 
-/// The ack that a client may request with an event. Handlers use this extractor instead of `AckSender`, which does not
-/// expose whether the client wants an ack and how long its id is.
+/// The ack that a client may request with an event. Used instead of `AckSender`, which does not expose whether an ack
+/// was requested or how long its id is.
 pub struct AckHandle {
     sender: AckSender,
     id: Option<i64>,
@@ -116,18 +115,17 @@ impl FromMessageParts<PeerAdapter> for AckHandle {
 }
 
 impl AckHandle {
-    /// True if the client waits for an ack.
     pub fn is_requested(&self) -> bool {
         self.id.is_some()
     }
 }
 
-/// Reason why nothing more is written to a socket.
+/// Why a sink has stopped writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SocketSinkError {
     /// The queue was full, because the client reads too slowly.
     Full,
-    /// The transport had ended, or the client had left the namespace.
+    /// The transport was closed, or the client had left the namespace.
     Closed,
 }
 
@@ -142,26 +140,26 @@ impl fmt::Display for SocketSinkError {
 
 impl std::error::Error for SocketSinkError {}
 
-/// Writer of one socket. It writes every packet that must keep its order, and must be neither lost nor duplicated.
+/// The writer for one socket. Every packet that must stay in order, and be neither lost nor duplicated, goes through
+/// it.
 pub struct SocketSink {
     socket: SocketRef,
-    /// Adapter of the socket's namespace. It accepts packets that are text already.
+    /// The namespace's adapter, which accepts already encoded packets.
     adapter: Arc<PeerAdapter>,
     transport: Transport,
     limit: usize,
-    /// Locked while a packet is queued, so that no other packet follows one that has failed.
+    /// Locked while a packet is being queued, so that no packet can follow a failed one.
     error: Mutex<Option<SocketSinkError>>,
 }
 
 impl SocketSink {
-    /// Makes a sink with a limit of [`DEFAULT_SEND_QUEUE_BYTES`]. The socket must be connected, so call it in the connect
-    /// handler. `None` if this hub does not know the socket's namespace.
+    /// Creates a sink limited to [`DEFAULT_SEND_QUEUE_BYTES`]. The socket must be connected, so call this in the
+    /// connect handler. Returns `None` if the hub does not know the socket's namespace.
     pub fn new(hub: &Hub, socket: SocketRef, transport: Transport) -> Option<Self> {
         let adapter = hub.adapter(socket.ns())?;
         Some(Self { socket, adapter, transport, limit: DEFAULT_SEND_QUEUE_BYTES, error: Mutex::new(None) })
     }
 
-    /// Sets the limit of the queue, in bytes.
     pub fn with_limit(mut self, bytes: usize) -> Self {
         self.limit = bytes;
         self
@@ -170,13 +168,13 @@ impl SocketSink {
     /// Queues an event.
     ///
     /// # Errors
-    /// If the event could not be queued, now or earlier. The sink is poisoned then, and its transport is cut if the
+    /// If this or an earlier packet could not be queued. The sink is then poisoned, and its transport is cut if the
     /// queue was full.
     pub fn send_event(&self, event: &EncodedEvent) -> Result<(), SocketSinkError> {
         self.send_packet(event, PacketType::Event(None), 0)
     }
 
-    /// The same as [`SocketSink::send_event`], for a packet of any type. The queue gets `extra` capacity until it is empty.
+    /// Like [`SocketSink::send_event`], for any packet type. The queue gains `extra` capacity until it is empty.
     pub(crate) fn send_packet(
         &self,
         event: &EncodedEvent,
@@ -196,7 +194,7 @@ impl SocketSink {
         })
     }
 
-    /// Queues events in their order, as one [burst](crate::workarounds::preframed_events) if that is possible.
+    /// Queues events in order, as one [burst](crate::workarounds::preframed_events) if possible.
     ///
     /// # Errors
     /// The same as for [`SocketSink::send_event`].
@@ -215,7 +213,7 @@ impl SocketSink {
         events.iter().try_for_each(|event| self.send_event(event))
     }
 
-    /// Queues the ack of an event, with `data`. Does nothing if the client did not request one.
+    /// Queues an event's ack. Does nothing if the client did not request one.
     ///
     /// # Errors
     /// The same as for [`SocketSink::send_event`].
@@ -224,13 +222,13 @@ impl SocketSink {
         self.enqueue(bytes, 0, || write_ack(ack, data))
     }
 
-    /// The same as [`SocketSink::send_ack`], for an ack of any size. The ack gets extra capacity until the queue is empty.
-    /// So a client is not cut for the size of a response that it requested.
+    /// Like [`SocketSink::send_ack`], for an ack of any size. The queue gains extra capacity until it is empty, so that
+    /// a client is not cut off for the size of a response that it requested.
     pub fn send_large_ack(&self, ack: AckHandle, data: &RawValue) -> Result<(), SocketSinkError> {
         self.send_large_ack_ahead_of(0, ack, data)
     }
 
-    /// The same as [`SocketSink::send_large_ack`], with further capacity for the bytes of packets that had to wait for it.
+    /// Like [`SocketSink::send_large_ack`], with further capacity for the `waiting` bytes deferred behind the ack.
     pub fn send_large_ack_ahead_of(
         &self,
         waiting: usize,
@@ -246,8 +244,8 @@ impl SocketSink {
         Some(predict_packet_wire_size(self.socket.ns(), id.len(), 2 + data.get().len()))
     }
 
-    /// Sends an event that may be lost and may overtake others. There is one slot for such an event outside the queue;
-    /// the next one replaces it. Errors are ignored, and its bytes are not counted.
+    /// Sends an event that may be lost and may overtake others. It occupies a single slot outside the queue, where the
+    /// next one replaces it. Errors are ignored, and its bytes are not counted.
     pub fn send_volatile(&self, event: &EncodedEvent) {
         let error = self.error.lock();
         if error.is_none() {
@@ -255,7 +253,8 @@ impl SocketSink {
         }
     }
 
-    /// Queues a DISCONNECT packet, and ends the socket. The packet serves as a flush marker: see [`queue_flush_marker`].
+    /// Queues a DISCONNECT packet, and closes the socket. The packet doubles as a flush marker
+    /// ([`queue_flush_marker`]).
     pub(crate) fn send_disconnect(&self) -> Result<(), SocketSinkError> {
         if !self.socket.connected() {
             return Err(SocketSinkError::Closed);
@@ -269,14 +268,14 @@ impl SocketSink {
         Ok(())
     }
 
-    /// Ends the sink: nothing more is written, and the transport is cut.
+    /// Poisons the sink, and cuts the transport.
     pub fn close(&self) {
         let mut error = self.error.lock();
         error.get_or_insert(SocketSinkError::Closed);
         self.transport.cut();
     }
 
-    /// Reason why nothing more is written; `None` while the sink works.
+    /// Why the sink has stopped writing, or `None` if it has not.
     pub fn close_reason(&self) -> Option<SocketSinkError> {
         *self.error.lock()
     }
@@ -286,7 +285,6 @@ impl SocketSink {
         &self.transport
     }
 
-    /// The sink's socket.
     pub fn socket(&self) -> &SocketRef {
         &self.socket
     }
@@ -325,12 +323,11 @@ impl SocketSink {
         if !self.transport.has_capacity(bytes, self.limit, extra) {
             return Err(SocketSinkError::Full);
         }
-        // The bytes are counted first, because the packet may be written and subtracted before this task continues.
+        // Count the bytes first, because the packet may be written and subtracted before this task continues.
         self.transport.add_queued_bytes(bytes);
         emit().map_err(|error| match error {
-            // The client may have left only this namespace, and its transport stays open for the others. If it left at
-            // this very moment, the packet may have been queued nevertheless. Then the count is too small until the
-            // queue is next empty.
+            // The client may have left only this namespace, so the transport can still be open. If it left at this very
+            // moment, the packet may have been queued anyway, and the count is too low until the queue next empties.
             SocketError::Closed => {
                 self.transport.subtract_queued_bytes(bytes);
                 SocketSinkError::Closed
@@ -340,10 +337,11 @@ impl SocketSink {
     }
 }
 
-/// Queues a [marker](flush_marker) that is a pending edit of the transport until all earlier packets are written.
+/// Queues a [marker](flush_marker), which counts as a pending edit on the transport until all earlier packets are
+/// written.
 ///
 /// # Errors
-/// If the client polls or has left.
+/// If the client is polling or has left.
 pub(crate) fn queue_flush_marker(socket: &SocketRef, transport: &Transport) -> Result<(), SocketSinkError> {
     if !(socket.connected() && transport.is_websocket()) {
         return Err(SocketSinkError::Closed);
@@ -355,7 +353,7 @@ pub(crate) fn queue_flush_marker(socket: &SocketRef, transport: &Transport) -> R
 fn write_ack(ack: AckHandle, data: &RawValue) -> Result<(), SocketError> {
     match ack.sender.send(data) {
         Err(SendError::Socket(error)) => Err(error),
-        // Text that is JSON already can always be encoded. If that failed, it would be a gap like any other.
+        // Raw JSON always serializes. If it did fail, that would be a gap like any other.
         Err(SendError::Serialize(_)) => Err(SocketError::InternalChannelFull),
         Ok(()) => Ok(()),
     }

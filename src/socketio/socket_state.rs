@@ -1,8 +1,8 @@
-//! Rooms and data that handlers give a socket, saved with its session.
+//! Saves the rooms and data that handlers give a socket, so that they are restored with its session.
 //!
-//! A change takes effect on this node at once, and is proposed in the background. Nothing more is written to the client
-//! until the change is committed. So a client that has seen the ack of a join is in that room after any recovery, even
-//! if this node is killed.
+//! A change takes effect on this node immediately, and is proposed in the background. Nothing more is written to the
+//! client until it is committed. A client that has seen the ack of a join is therefore in that room after any recovery,
+//! even if this node is killed.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -23,7 +23,7 @@ use socketioxide_core::adapter::Room;
 
 use crate::{client::Transport, limits::log_throttle::LogThrottle};
 
-/// Largest size of the rooms of one socket, and of its data. Clients often choose the names, and every node stores them.
+/// The size limit for a socket's rooms, and for its data. Clients often choose the names, and every node stores them.
 const SOCKET_STATE_BYTES_MAX: usize = 256 << 10;
 
 /// Values that handlers keep with a socket, by name.
@@ -32,8 +32,7 @@ pub struct SocketData(pub BTreeMap<String, Value>);
 
 impl SocketData {
     pub fn parse(json: &str) -> Self {
-        // The values are parsed one by one, so that one that is nested too deeply does not cause the loss of the
-        // others.
+        // Parse the values one by one, so that a value nested too deeply does not lose the others.
         let members: BTreeMap<String, &serde_json::value::RawValue> = serde_json::from_str(json).unwrap_or_default();
         Self(members.into_iter().filter_map(|(name, json)| Some((name, json.get().parse().ok()?))).collect())
     }
@@ -42,7 +41,7 @@ impl SocketData {
         serde_json::json!(self.0).to_string()
     }
 
-    /// The value of this name; `None` if there is none, or if it is no `T`.
+    /// The value called `name`, or `None` if it is missing or not a `T`.
     pub fn get<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         T::deserialize(self.0.get(name)?).ok()
     }
@@ -56,33 +55,33 @@ impl SocketData {
     }
 }
 
-/// A socket's session and its saved state. The socket keeps this value in its extensions.
+/// Saves one socket's state to its session. It is kept in the socket's extensions.
 pub struct SocketStateSaver {
     store: Store,
     epoch: SessionEpoch,
     pub user: User,
     pub transport: Transport,
-    /// True if the socket gets broadcasts from the log, and so only those of the rooms that are saved.
+    /// True if the socket's broadcasts come from the log, so that it receives them only for saved rooms.
     keeps_events: bool,
-    /// Locked from a change to its proposal, so that the log gets the changes in their order.
+    /// Locked from a change until its proposal, so that changes reach the log in order.
     state: Mutex<SavedSocketState>,
 }
 
 #[derive(Default)]
 struct SavedSocketState {
-    /// Rooms that the log has, or is about to have, and their size.
+    /// The rooms that are in the log or on their way there, and their total size.
     rooms: HashSet<String>,
     rooms_bytes: usize,
     data: SocketData,
     has_new_data: bool,
-    /// True once no further change is saved.
+    /// True once saving has stopped.
     is_frozen: bool,
     /// True once the server has begun to disconnect the socket.
     is_disconnected: bool,
 }
 
 impl SocketStateSaver {
-    /// Gives a socket the rooms and the data of its session.
+    /// Restores a socket's rooms and data from its session.
     pub fn restore<A: Adapter>(
         socket: &Socket<A>,
         store: Store,
@@ -109,14 +108,14 @@ impl SocketStateSaver {
         socket.extensions.get()
     }
 
-    /// Saves that the socket has joined or left these rooms.
+    /// Records that the socket joined or left these rooms.
     pub fn save_room_change(&self, rooms: &[Room], has_joined: bool) {
         self.save_rooms(&mut self.state.lock(), rooms.iter().map(|room| &**room), has_joined);
     }
 
-    /// Saves all changes that are not saved yet. There can be some because code that has socketioxide's own socket
-    /// changes its rooms unnoticed, and because a cluster with nodes of an earlier version saves nothing. `rooms`
-    /// returns the socket's rooms, or `None` if it has ended.
+    /// Saves any unsaved changes. These arise because code that holds socketioxide's socket can change its rooms
+    /// unnoticed, and because a cluster with older nodes saves nothing. `rooms` returns the socket's rooms, or `None`
+    /// if it is closed.
     pub fn save_changes(&self, rooms: impl FnOnce() -> Option<Vec<Room>>) {
         let mut state = self.state.lock();
         let Some(rooms) = rooms() else { return };
@@ -127,7 +126,7 @@ impl SocketStateSaver {
         self.save_data(&mut state);
     }
 
-    /// Calls [`save_changes`](Self::save_changes) for a socket that is connected.
+    /// Calls [`save_changes`](Self::save_changes) if the socket is connected.
     pub fn save_changes_of<A: Adapter>(socket: &Socket<A>) {
         if let Some(saved) = Self::of(socket) {
             // Read the rooms first, because socketioxide marks a socket as closed before it removes its rooms.
@@ -138,7 +137,7 @@ impl SocketStateSaver {
         }
     }
 
-    /// The rooms that are saved, and the room of the socket's id.
+    /// The saved rooms, plus the room named after the socket's id.
     pub fn rooms(&self) -> Vec<Room> {
         self.state.lock().rooms.iter().cloned().chain([self.epoch.sid.to_string()]).map(Room::Owned).collect()
     }
@@ -226,7 +225,7 @@ impl SocketStateSaver {
         let transport = self.transport.clone();
         let job = self.transport.app_work().commits.begin();
         let misses_broadcasts = overflows && self.keeps_events;
-        // A refusal needs no handling: the session has ended or moved, and its seat with it.
+        // A refusal needs no handling, because the session has ended or moved, and its seat with it.
         let ticket = Ticket::new(move |outcome| {
             if outcome.is_err() || misses_broadcasts {
                 transport.cut();

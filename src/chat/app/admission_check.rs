@@ -1,4 +1,4 @@
-//! A connecting client, and the application's decision to admit it.
+//! The types of the application's admission checks, which inspect a connecting client and may refuse it.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -19,13 +19,13 @@ pub type AdmissionCheck = Arc<dyn Fn(Handshake) -> BoxFuture<'static, Result<(),
 /// A client that wants to connect to a namespace.
 #[derive(Clone)]
 pub struct Handshake {
-    /// The client's user, as determined by the setting `auth`, or as set by an earlier check.
+    /// The client's user, as determined by the `auth` setting or set by an earlier check.
     pub user: String,
     /// True if the user's name was generated, because the client has no token.
     pub guest: bool,
     /// Headers of the connection's first request.
     pub headers: HeaderMap,
-    /// The client's address. It is that of the balancer unless the setting `trusted_proxies` names the balancer.
+    /// The client's address. Behind a balancer that is not listed in `trusted_proxies`, this is the balancer's address.
     pub address: IpAddr,
     pub(crate) auth: HandshakeAuth,
     pub(crate) socket: SocketRef,
@@ -37,16 +37,16 @@ pub struct Handshake {
 pub(crate) struct AdmissionCheckResults {
     pub user: Option<String>,
     pub data: SocketData,
-    /// The message and the data of each refusal that was created. A check may create one that it does not return.
+    /// The message and data of every refusal that a check created, whether or not it was returned.
     pub refusals: Vec<(String, Value)>,
 }
 
-/// Data that the checks have set. The socket keeps it in its extensions until it has a session.
+/// The data that the checks have set. It is kept in the socket's extensions until the socket has a session.
 #[derive(Clone)]
 pub struct AdmittedData(pub SocketData);
 
 impl Handshake {
-    /// Reads the client's `auth`. A client without one counts as one with an empty object.
+    /// Deserializes the client's `auth`. A missing `auth` is treated as an empty object.
     ///
     /// # Errors
     /// If it cannot be deserialized as `T`.
@@ -59,13 +59,13 @@ impl Handshake {
         self.socket.ns()
     }
 
-    /// The query of the connection's first request, without the question mark.
+    /// The query string of the connection's first request, without the question mark.
     pub fn query(&self) -> &str {
         self.socket.req_parts().uri.query().unwrap_or_default()
     }
 
-    /// Sets the client's user, for handlers, the chat and bans. The client keeps the rights that the setting `auth`
-    /// gave it. It is refused if the name is not 1 to 128 bytes without control characters.
+    /// Sets the client's user, as seen by handlers, the chat and bans. The client keeps the rights from the `auth`
+    /// setting. It is refused unless the name is 1 to 128 bytes without control characters.
     pub fn set_user(&self, user: impl Into<String>) {
         self.admission.lock().user = Some(user.into());
     }
@@ -80,13 +80,13 @@ impl Handshake {
         self.admission.lock().data.get(name)
     }
 
-    /// The extensions of the socket, for values that are not JSON. Handlers take them as
+    /// The socket's extensions, for values that are not JSON. Handlers extract them with
     /// [`Extension<T>`](crate::Extension).
     pub fn extensions(&self) -> &socketioxide::extensions::Extensions {
         &self.socket.extensions
     }
 
-    /// Creates a permanent refusal with data, which the check then returns. The client's `connect_error` has both:
+    /// Creates a permanent refusal for the check to return. The client's `connect_error` carries the arguments as
     /// `err.message` and `err.data`.
     pub fn refusal(&self, message: impl Into<String>, data: impl Into<Value>) -> Refusal {
         let message = message.into();
@@ -95,11 +95,11 @@ impl Handshake {
     }
 }
 
-/// Reason why a client is not admitted.
+/// Why a client is not admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Permanent: the client gets this text as the message of its `connect_error`. A stock client does not retry by
-    /// itself. [`Handshake::refusal`] creates one that also has data.
+    /// Permanent: the client receives this text as the message of its `connect_error`, and a stock client does not
+    /// retry. Use [`Handshake::refusal`] to attach data.
     Final(String),
     /// Transient: the connection is closed, and a stock client retries, perhaps on another node.
     ForNow,
@@ -111,12 +111,12 @@ impl From<&str> for Refusal {
     }
 }
 
-/// The `auth` of a client's handshake. Its socket keeps it in its extensions.
+/// The `auth` of a client's handshake, kept in the socket's extensions.
 #[derive(Clone)]
 pub struct HandshakeAuth(pub Option<Arc<RawValue>>);
 
 impl HandshakeAuth {
-    /// The `auth` without the secret of the client's session.
+    /// The `auth` without `pid`, the session's secret.
     pub fn without_pid(&self) -> Option<Box<RawValue>> {
         let mut members: std::collections::BTreeMap<String, Box<RawValue>> = self.read().ok()?;
         members.remove("pid");

@@ -1,4 +1,4 @@
-//! Application middleware: functions that get each event before its handler.
+//! Application middleware: functions that see each event before its handler does.
 
 use std::{fmt::Display, panic::AssertUnwindSafe, sync::Arc};
 
@@ -15,8 +15,8 @@ use socketioxide_parser_common::CommonParser;
 
 use crate::{json::readable_json, socketio::PeerAdapter};
 
-/// An event of a client, on its way to its handler. Handlers can take it as an argument too, for example one that gets all
-/// events that have no other ([`on_fallback`](crate::SocketRef::on_fallback)).
+/// An event from a client. Handlers can also take it as an argument, which is useful in a catch-all handler
+/// ([`on_fallback`](crate::SocketRef::on_fallback)).
 #[derive(Clone, Debug)]
 pub struct Event {
     pub name: String,
@@ -24,7 +24,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// Reads the event's arguments, as [`Data<T>`](crate::Data) does. A tuple is several arguments.
+    /// Deserializes the event's arguments, as [`Data<T>`](crate::Data) does. Use a tuple for several arguments.
     ///
     /// # Errors
     /// If they cannot be deserialized as `T`.
@@ -32,14 +32,15 @@ impl Event {
         crate::workarounds::event_argument_count::read(&self.data)
     }
 
-    /// All arguments of the event. A binary one is an object that names its attachment; [`data`](Self::data) reads its bytes.
+    /// All arguments of the event. A binary argument appears as a placeholder object; [`data`](Self::data) reads its
+    /// bytes.
     pub fn args(&self) -> Vec<serde_json::Value> {
         let readable = self.data.as_str().and_then(|json| readable_json(json));
         let parts = readable.and_then(|json| serde_json::from_str::<Vec<_>>(json.get()).ok());
         parts.into_iter().flatten().skip(1).collect()
     }
 
-    /// Replaces the first argument, or adds it. The others stay as the client wrote them.
+    /// Replaces the first argument, or adds one if there is none. The other arguments stay as the client sent them.
     pub(super) fn replace_payload(&mut self, payload: &serde_json::Value) -> Result<(), String> {
         let unchangeable = || "the server could not change this event".to_owned();
         let Value::Str(json, _) = &mut self.data else { return Err(unchangeable()) };

@@ -1,7 +1,7 @@
 //! Calls the application's handler when a session has ended permanently, on one node of the cluster.
 //!
-//! The replicated state keeps the ended sessions ([`moim_raft::state::EndedSession`]). Each node polls for those that
-//! no node handles yet, claims them, calls the handler, and proposes their deletion.
+//! The replicated state records ended sessions ([`moim_raft::state::EndedSession`]). Each node polls for unclaimed
+//! ones, claims them, calls the handler, and then proposes their deletion.
 
 use std::{collections::HashSet, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -18,36 +18,35 @@ use tokio_util::sync::CancellationToken;
 use super::AppHandlers;
 use crate::{chat::Chat, client::pending_work_tracker::JobGuard};
 
-/// Interval between two polls for ended sessions.
 const SESSION_END_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of ended sessions that one poll reads, and of handlers that run at once.
 const SESSION_END_CALLS_MAX: usize = 500;
-/// Timeout for the running handlers when the node stops, after its drain has waited for them.
+/// How long a stopping node waits for running handlers, on top of the wait during its drain.
 const HANDLER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session that has ended permanently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionEnd {
-    /// The id that its client had, on all of its connections.
+    /// The client's socket id, which was the same on all of its connections.
     pub id: socket::Sid,
     pub namespace: String,
     pub user: String,
-    /// The rooms of the chat whose messages the client got.
+    /// The chat rooms whose messages the client received.
     pub rooms: Vec<String>,
     pub reason: EndReason,
 }
 
-/// Reason why a session has ended.
+/// Why a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndReason {
-    /// The client or a handler has called `disconnect()`, or the client got a new session because it cannot recover or
-    /// had missed too much.
+    /// The client or a handler called `disconnect()`, or the client was given a new session because it could not
+    /// recover or had missed too much.
     Closed,
     /// The client did not come back within `session.ttl`.
     Expired,
-    /// The server has ended it: its user opened too many, or its client came back as another user.
+    /// The server replaced the session: its user opened too many, or its client came back as another user.
     Replaced,
-    /// An operator has disconnected, banned or deleted the user.
+    /// An operator disconnected, banned or deleted the user.
     Disconnected,
 }
 
@@ -71,15 +70,14 @@ impl AppHandlers {
 }
 
 impl Chat {
-    /// Makes the state keep the end of a session until a handler was called, if the application has one for its
-    /// namespace.
+    /// If the namespace has a session-end handler, tells the state to retain this session's end until it is handled.
     ///
     /// # Errors
     /// If the proposal fails.
     pub(crate) async fn track_session_end(&self, ns: &str, epoch: &SessionEpoch) -> moim_raft::Result<()> {
         let command = Command::AwaitEnd(epoch.clone());
         let is_due = self.team.session_end_handlers(ns).is_some()
-            // A cluster below that level does not keep the end. The command is proposed again when the client reconnects.
+            // Below that level, the command is skipped. It is proposed again when the client reconnects.
             && self.store.cluster_supports(command.level())
             && !self.store.read(|state| state.is_end_awaited(&epoch.sid));
         if is_due {
@@ -89,7 +87,7 @@ impl Chat {
     }
 }
 
-/// Calls the handlers of ended sessions until `stop`, and then waits for those that still run.
+/// Calls the handlers of ended sessions until `stop` is cancelled, then waits for the running ones.
 pub(crate) async fn run_session_end_handlers(chat: Chat, stop: CancellationToken) {
     if chat.team.by_namespace.values().all(|handlers| handlers.ended.is_empty()) {
         return;
@@ -126,15 +124,15 @@ struct SessionEndWorker {
     chat: Chat,
     /// Running handlers.
     calls: JoinSet<Sid>,
-    /// Sessions whose handler runs, or has run while the state still has their end.
+    /// Sessions whose handler has started, and whose end has not been deleted from the state yet.
     claimed: HashSet<Sid>,
     handled: Vec<Sid>,
-    /// Session after which the next poll continues, while there are more ends than one poll reads.
+    /// The next poll continues after this session. Set only while there are more ends than one poll reads.
     cursor: Option<Sid>,
 }
 
 impl SessionEndWorker {
-    /// Claims ended sessions that no node handles, and calls their handlers.
+    /// Claims unclaimed ended sessions, and calls their handlers.
     async fn claim_ends(&mut self) {
         let mut page = self.read_next_ends();
         let free_slots = SESSION_END_CALLS_MAX.saturating_sub(self.claimed.len());
@@ -159,7 +157,7 @@ impl SessionEndWorker {
         }
     }
 
-    /// The next ends, each with `true` if a live node handles it.
+    /// Reads the next page of ends, each paired with whether a live node has claimed it.
     fn read_next_ends(&self) -> Vec<(EndedSession, bool)> {
         self.chat.store.read(|state| {
             let ends = state.unhandled_session_ends(self.cursor.as_ref()).take(SESSION_END_CALLS_MAX);
@@ -192,7 +190,7 @@ impl SessionEndWorker {
 }
 
 async fn call_session_end_handlers(handlers: Vec<OnSessionEnd>, end: EndedSession, _job: JobGuard) -> Sid {
-    // The panic hook has reported a panic. A second call would probably end in the same one.
+    // The panic hook has already reported any panic, and a retry would probably panic again.
     join_all(
         handlers.iter().map(|handler| AssertUnwindSafe(async { handler(end.clone().into()).await }).catch_unwind()),
     )
@@ -203,7 +201,7 @@ async fn call_session_end_handlers(handlers: Vec<OnSessionEnd>, end: EndedSessio
 impl From<EndedSession> for SessionEnd {
     fn from(end: EndedSession) -> Self {
         Self {
-            // Sessions of this level have ids that are as long as a socket's.
+            // At the level that added session ends, session ids have the same length as socket ids.
             id: end.sid.as_str().parse().unwrap_or(socket::Sid::ZERO),
             namespace: end.ns.as_str().to_owned(),
             user: end.user.as_str().to_owned(),

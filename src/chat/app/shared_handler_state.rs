@@ -6,12 +6,12 @@ use std::{
     sync::Arc,
 };
 
-/// The values, by type. Each also has the name of the argument with which handlers take it.
+/// Maps each type to its value and to the type name of the handler argument that extracts it.
 #[derive(Clone, Default)]
 pub struct AppStateMap(HashMap<TypeId, (&'static str, Arc<dyn Any + Send + Sync>)>);
 
 impl AppStateMap {
-    /// Adds other values. Returns the name of an argument whose value was replaced, if there is one.
+    /// Merges `others` into this map. If that replaces a value, returns the name of its argument.
     pub fn append(&mut self, others: Self) -> Option<&'static str> {
         let mut replaced = None;
         for (id, entry) in others.0 {
@@ -22,7 +22,7 @@ impl AppStateMap {
         replaced
     }
 
-    /// Sets the value of a type. `A` is the type of the argument.
+    /// Stores the value of type `T`, which handlers extract with an argument of type `A`.
     pub fn set<A, T: Clone + Send + Sync + 'static>(&mut self, value: T) {
         self.0.insert(TypeId::of::<T>(), (type_name::<A>(), Arc::new(value)));
     }

@@ -1,10 +1,10 @@
 //! The handlers that the application has registered on one socket.
 //!
-//! They are kept here because socketioxide runs each event in a separate task, drops events that arrive before their
-//! handler is registered, and supports only one handler for each event and for the disconnect.
+//! moim keeps them itself because socketioxide runs each event in a separate task, drops events that arrive before
+//! their handler is registered, and supports only one handler per event and one for the disconnect.
 //!
-//! No other handler of the socket starts while a connect handler runs between two await points. So an early event finds
-//! all handlers that are registered together, as it does in JavaScript.
+//! No other handler of the socket starts while a connect handler is between two await points. As in JavaScript, an
+//! early event therefore sees all the handlers that were registered together.
 
 use std::{
     borrow::Cow,
@@ -49,20 +49,20 @@ pub type OnEvent =
 pub type OnDisconnect =
     Box<dyn Fn(&Arc<Socket<PeerAdapter>>, DisconnectReason) -> Result<HandlerFuture, String> + Send + Sync>;
 
-/// The jobs of a running handler: one in the work of its client, and one in that of its node.
+/// Counts a running handler as pending work, both for its client and for the node.
 pub type HandlerJobs = Arc<[JobGuard; 2]>;
 
-/// One socket's handlers. The socket keeps them in its extensions.
+/// One socket's handlers, kept in its extensions.
 pub struct SocketHandlers {
     pub chat: Chat,
     pub seat: Arc<Seat>,
-    /// The namespace's handlers, which all of its sockets have.
+    /// The handlers shared by all sockets of the namespace.
     pub of: Arc<NamespaceHandlers>,
     transport: Transport,
     registered: Mutex<RegisteredHandlers>,
-    /// Wakes the socket's worker, which may wait for a handler to be registered.
+    /// Wakes the socket's event task, which may be waiting for a handler to be registered.
     handlers_changed: Notify,
-    /// The rooms at the socket's end, for its disconnect handlers.
+    /// The rooms that the socket was in when it disconnected, for its disconnect handlers.
     final_rooms: OnceLock<Vec<Room>>,
 }
 
@@ -73,15 +73,15 @@ pub struct RegisteredHandlers {
     pub disconnecting: Vec<OnDisconnect>,
     pub disconnect: Vec<OnDisconnect>,
     connect: ConnectHandlerProgress,
-    /// The end of the socket, for as long as a connect handler may register a handler for it.
+    /// The socket's disconnect, kept while a connect handler may still register a handler for it.
     end: Option<(Arc<Socket<PeerAdapter>>, DisconnectReason)>,
     /// True once no handler can be called any more.
     is_closed: bool,
-    /// Shared with the disconnect handlers that run.
+    /// Shared with running disconnect handlers.
     lifetime: Option<Arc<SocketLifetimeGuard>>,
 }
 
-/// Progress of the connect handlers, which register the others.
+/// Progress of the connect handlers, which register the other handlers.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum ConnectHandlerProgress {
     #[default]
@@ -91,15 +91,15 @@ enum ConnectHandlerProgress {
     Done,
 }
 
-/// Guard for the phase in which the connect handlers run. The phase ends when it is dropped.
+/// Guards the phase while the connect handlers run. Dropping it ends the phase.
 pub struct ConnectPhase {
     handlers: Arc<SocketHandlers>,
     _jobs: HandlerJobs,
 }
 
 impl ConnectPhase {
-    /// Runs the connect handlers. A client whose `auth` one of them cannot deserialize gets an error, and is
-    /// disconnected. `last_node` had the session before.
+    /// Runs the connect handlers. If one cannot deserialize `auth`, the client receives an error and is disconnected.
+    /// `last_node` is the node that previously held the session.
     pub async fn run(self, socket: &Arc<Socket<PeerAdapter>>, last_node: Option<NodeId>) {
         let SocketHandlers { chat, seat, of: ns_handlers, .. } = &*self.handlers;
         if ns_handlers.connect.is_empty() {
@@ -123,7 +123,7 @@ impl ConnectPhase {
         if let Err(error) = handled.await {
             let ChatRefusal { code, message, .. } = ChatRefusal::bad_auth(error);
             tracing::warn!(ns = socket.ns(), user = %seat.user, "a client was disconnected: {message}");
-            // An error means that the client has gone already.
+            // An error means that the client is already gone.
             _ = socket.emit(ERROR_EVENT, &json!({ "code": code, "message": message }));
             _ = socket_disconnect::disconnect_permanently(socket.clone().into());
         }
@@ -140,7 +140,7 @@ impl SocketHandlers {
     /// Creates a socket's handler table, and stores it in the socket's extensions.
     pub fn new(socket: &SocketRef, chat: &Chat, seat: &Arc<Seat>, transport: &Transport) -> Arc<Self> {
         let ns_handlers = chat.team.for_namespace(socket.ns());
-        // A generic handler may replace the chat's disconnect handler, and then the end of the socket is not noticed here.
+        // A generic handler may replace the chat's disconnect handler, so that moim never sees the disconnect.
         let is_watched = ns_handlers.as_ref().is_some_and(|ns_handlers| !ns_handlers.is_generic);
         let lifetime =
             is_watched.then(|| Arc::new(chat.hub.lifetimes().register(seat.holder.clone(), transport.clone())));
@@ -163,7 +163,7 @@ impl SocketHandlers {
         socket.extensions.get()
     }
 
-    /// Begins the phase of the connect handlers. `None` if the socket has ended already.
+    /// Begins the connect phase. Returns `None` if the socket has already disconnected.
     pub fn begin_connect_phase(self: Arc<Self>) -> Option<ConnectPhase> {
         let mut registered = self.registered.lock();
         if registered.is_closed {
@@ -178,7 +178,7 @@ impl SocketHandlers {
         Arc::new([self.transport.app_work().handlers.begin(), self.chat.hub.work().begin()])
     }
 
-    /// Adds a handler, unless it could never be called: it may hold its socket, which would be a reference cycle.
+    /// Adds a handler, unless it could never be called: it may capture its socket and form a reference cycle.
     pub fn register(&self, add: impl FnOnce(&mut RegisteredHandlers)) {
         let mut registered = self.registered.lock();
         if !registered.is_closed {
@@ -187,10 +187,10 @@ impl SocketHandlers {
         }
     }
 
-    /// The handlers of an event; none if the event is the chat's. Waits while a connect handler may still register the first one.
+    /// The handlers for an event, or none for a chat event. Waits while a connect handler may still register one.
     pub async fn event_handlers(&self, event: &str) -> Vec<OnEvent> {
         loop {
-            // This future is created before the check, so that it notices every later change.
+            // Created before the check, so that no later change is missed.
             let changed = self.handlers_changed.notified();
             let connect = {
                 let RegisteredHandlers { by_name, fallback, connect, .. } = &*self.registered.lock();
@@ -206,7 +206,7 @@ impl SocketHandlers {
             };
             tokio::select! {
                 () = changed => {}
-                // A connect handler that has not begun by now never runs.
+                // A connect handler that has not started by now never will.
                 () = self.transport.closed(), if connect == ConnectHandlerProgress::NotStarted => return Vec::new(),
             }
         }
@@ -236,17 +236,17 @@ impl SocketHandlers {
         self.final_rooms.get_or_init(|| socket.rooms());
     }
 
-    /// The rooms that a socket had at its end; `None` before that.
+    /// The rooms that the socket was in when it disconnected, or `None` while it is connected.
     pub fn final_rooms(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<Room>> {
         match self.final_rooms.get()? {
-            // A socket may end twice at once: a client that is disconnected closes its connection. socketioxide then takes the
-            // rooms away without waiting for the first end.
+            // A socket can be closed twice concurrently, because a kicked client also closes its connection.
+            // socketioxide then removes the rooms without waiting for the first close.
             rooms if rooms.is_empty() => Some(SocketStateSaver::of(socket)?.rooms()),
             rooms => Some(rooms.clone()),
         }
     }
 
-    /// Calls the disconnect handlers, also those that a connect handler registers later.
+    /// Calls the disconnect handlers, including any that a connect handler registers later.
     pub fn notify_disconnect(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
         self.update_and_fire_disconnect(|registered| registered.end = Some((socket, reason)));
     }
@@ -256,7 +256,7 @@ impl SocketHandlers {
         let _handlers = self.registered.lock().take_all();
     }
 
-    /// Makes a change, and calls the disconnect handlers that are due after it.
+    /// Applies `change`, then calls any disconnect handlers that have become due.
     fn update_and_fire_disconnect(&self, change: impl FnOnce(&mut RegisteredHandlers)) {
         let mut registered = self.registered.lock();
         change(&mut registered);
@@ -291,8 +291,8 @@ impl RegisteredHandlers {
 }
 
 impl Chat {
-    /// Saves the rooms that sockets have joined without the chat noticing: for sockets with generic handlers, or for
-    /// `all`.
+    /// Saves the rooms that sockets joined without the chat noticing. Covers only sockets with generic handlers, unless
+    /// `all` is set.
     pub fn save_sockets(&self, all: bool) {
         if all || self.team.by_namespace.values().any(|ns_handlers| ns_handlers.is_generic) {
             let sockets = self.seats.all().into_iter().filter_map(|seat| seat.socket());

@@ -1,4 +1,4 @@
-//! Finds the budget of a user, and prunes the budgets that are full and unused.
+//! Looks up each user's budget, and prunes budgets that are fully replenished and unused.
 
 use std::{
     collections::HashMap,
@@ -19,19 +19,20 @@ use crate::{
     },
 };
 
-/// Period in which a user may store its whole budget.
+/// How long the storage budget takes to refill.
 const STORED_PERIOD_SECONDS: u64 = 3600;
-/// Period in which a user may write as much to the log. Edits, and messages to a full room, store nothing but do fill the log.
+/// How long the log budget takes to refill. Edits, and messages to a full room, add no state but do fill the log.
 const LOGGED_PERIOD_SECONDS: u64 = 32;
 /// Smallest burst of writes to the log. A low `limits.history-per-user` must not slow down ordinary requests.
 const LOGGED_BURST_MIN: u64 = 32 << 20;
-/// A user may read this many times as fast as a connection may send, because a message in a full room reads the one that it evicts.
+/// A user may read this many times faster than a connection may send, because a message to a full room reads the
+/// message that it evicts.
 const READ_RATE_FACTOR: u64 = 4;
-/// Lowest read rate, in bytes a second. A low `limits.bytes` must not slow down ordinary reads.
+/// Minimum read rate, in bytes per second. A low `limits.bytes` must not slow down ordinary reads.
 const READ_RATE_MIN: u64 = 32 << 20;
 /// Size of a burst of reads, in seconds at the allowed rate.
 const READ_BURST_SECONDS: u64 = 2;
-/// Number of entries below which none is pruned.
+/// The table is not pruned below this size.
 const PRUNE_THRESHOLD: usize = 1024;
 
 /// The budgets of all users. Cheap to clone.
@@ -52,7 +53,7 @@ enum BudgetOwner {
 #[derive(Default)]
 struct BudgetTable {
     budgets: HashMap<BudgetOwner, Arc<UserBudget>>,
-    /// Guests that use the budget of their address, as long as they have a lease.
+    /// Guests that share the budget of their address for as long as their lease lives.
     guests: HashMap<User, Weak<GuestLease>>,
     pruning: PruneSchedule<PRUNE_THRESHOLD>,
 }
@@ -61,7 +62,7 @@ struct BudgetTable {
 pub(crate) struct GuestLease(Arc<UserBudget>);
 
 impl UserBudgets {
-    /// Takes the settings `limits.history-per-user` and `limits.bytes`.
+    /// Takes the values of `limits.history-per-user` and `limits.bytes`.
     pub(crate) fn with_limits(stored_per_hour: usize, sent_per_second: usize, limit_hits: LimitHits) -> Self {
         let stored = stored_per_hour as u64;
         let logged = stored.max(LOGGED_BURST_MIN);
@@ -74,7 +75,8 @@ impl UserBudgets {
         Self { rates, limit_hits, is_log_rate_suspended: watch::Sender::default(), table: Arc::default() }
     }
 
-    /// Suspends the rate limit of writes to the log, or resumes it. An upgrade in place keeps only clients whose events are done.
+    /// Suspends or resumes rate limiting of log writes, because an upgrade in place keeps only clients without pending
+    /// events.
     pub(crate) fn set_log_rate_suspended(&self, is_suspended: bool) {
         self.is_log_rate_suspended.send_replace(is_suspended);
     }
@@ -87,8 +89,8 @@ impl UserBudgets {
         }
     }
 
-    /// Makes a guest use the budget of its address, because it gets a new name with each session. A private address is exempt:
-    /// it may be a balancer's.
+    /// Charges a guest to the budget of its address, because a guest's name changes with each session. Private
+    /// addresses are exempt, since they may belong to a balancer.
     pub(crate) fn bind_guest(&self, guest: &User, address: IpAddr) -> Option<Arc<GuestLease>> {
         let address = address.to_canonical();
         if is_private_address(address) {

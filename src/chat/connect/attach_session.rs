@@ -1,4 +1,4 @@
-//! Attaches a client to a session: to its earlier one, with everything that it missed, or to a new one.
+//! Attaches a client to a session: either its previous one, with a replay of what it missed, or a new one.
 
 mod resume;
 
@@ -30,21 +30,21 @@ use crate::{
     },
 };
 
-/// Cost of an attach for each room of its user, as bytes read, and the number of rooms that are free.
+/// An attach is charged as this many bytes read for each of the user's rooms beyond `FREE_ROOMS_PER_ATTACH`.
 const ATTACH_BYTES_PER_ROOM: u64 = 2 << 10;
 const FREE_ROOMS_PER_ATTACH: usize = 32;
-/// Timeout for an attach or a replay to wait for the budget of its user. It is below the timeout for a seat to be claimed.
+/// How long an attach or a replay waits for its user's budget. Shorter than the timeout for claiming a seat.
 const ATTACH_BUDGET_TIMEOUT: Duration = Duration::from_secs(3);
 const READS_TOO_MUCH: TransientFailure = TransientFailure("its user reads too much");
 
-/// Reason why a client cannot be attached now. Transient reasons must not reach the client as a permanent refusal,
-/// because a stock client would not reconnect.
+/// Why a client cannot be attached. Transient reasons must not reach the client as a permanent refusal, because a stock
+/// client would not reconnect.
 pub enum AttachError {
     Cut(TransientFailure),
-    /// The user has as many connections as one user may have. Some of them may belong to clients that are gone, which
-    /// the server has not noticed yet.
+    /// The user is at the connection limit. Some of the connections may be dead ones that the server has not noticed
+    /// yet.
     TooManySessions,
-    /// The user is banned, for this reason. Only this refusal is permanent.
+    /// The user is banned, for the given reason. This is the only permanent refusal.
     Banned(String),
 }
 
@@ -54,28 +54,28 @@ impl From<TransientFailure> for AttachError {
     }
 }
 
-/// A session that is attached to this node and waits for its socket.
+/// A session that is attached to this node and is waiting for its socket.
 pub struct SessionAwaitingSocket {
     pub attached: AttachedSeat,
     pub reply: ConnectReply,
     pub former: FormerSession,
 }
 
-/// Earlier session that a client's new one replaces, see [`Chat::end_former_session`].
+/// The previous session that a client's new session replaces: see [`Chat::end_former_session`].
 pub enum FormerSession {
     None,
-    /// This session was resumed, but its replay would be incomplete. It ends.
+    /// This session was resumed, but its replay would be incomplete, so it is closed.
     Resumed(SessionEpoch),
-    /// The client cannot recover, so its earlier session is unknown. A lost session of its user that cannot be recovered
-    /// is assumed to be it, and ends.
+    /// The client does not support recovery, so its previous session is unknown. One of the user's lost, unrecoverable
+    /// sessions is assumed to be it, and is closed.
     Lost,
-    /// The client gets a `pid`, but has not resumed a session. It may be new, or its library may never send the `pid`.
-    /// No session ends, because another device may still resume it.
+    /// The client supports recovery, but did not resume a session. It may be new, or its library may never send the
+    /// `pid`. No session is closed, because another device may still resume it.
     Unknown,
 }
 
 impl Chat {
-    /// Resumes the client's earlier session if that is possible, and opens a new one otherwise.
+    /// Resumes the client's previous session if possible, and otherwise opens a new one.
     pub(super) async fn resume_or_open_session(
         &self,
         client: &IdentifiedClient,
@@ -103,8 +103,7 @@ impl Chat {
             ResumeOutcome::ReplayIncomplete(epoch) => {
                 let opened = self.open_session(client, transport).await;
                 if let Err(AttachError::TooManySessions) = opened {
-                    // The old session counts as one of the user's connections. So it has to end before the new one can
-                    // open.
+                    // The old session counts towards the user's limit, so it must be closed first.
                     self.store.propose_and_wait(Command::Close(epoch)).await.map_err(|_| NO_QUORUM)?;
                     return self.open_session(client, transport).await;
                 }
@@ -113,7 +112,7 @@ impl Chat {
         }
     }
 
-    /// Charges a user with many rooms for one more seat, which is entered in each of them. Waits for its budget.
+    /// Waits for the budget of a user with many rooms and charges it, because the new seat is added to every room.
     async fn charge_attach(&self, client: &IdentifiedClient) -> Result<(), AttachError> {
         let rooms = self.store.read(|state| state.rooms_of_user(&client.ns, &client.user).len());
         let Some(charged) = rooms.checked_sub(FREE_ROOMS_PER_ATTACH) else { return Ok(()) };
@@ -155,7 +154,7 @@ impl Chat {
                     self.release_seat(&seat);
                     return Err(failure);
                 }
-                // The profile may have ended with the user's last session, after it was compared.
+                // Since it was compared, the profile may have been deleted along with the user's last session.
                 if self.auth.info.is_some() {
                     self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 }
@@ -185,8 +184,9 @@ impl Chat {
         end_tracked.map_err(|_| AttachError::Cut(NO_QUORUM))
     }
 
-    /// Ends the session that the one of `seat` replaces. The seat must have been claimed: a session that ends before that is
-    /// closed at once, and without the former one its user would be offline, although the client is about to return.
+    /// Ends the session that `seat`'s session replaces. Claim the seat first: the session of an unclaimed seat is
+    /// closed as soon as it is released, and without the former session the user would appear offline while about to
+    /// return.
     pub(super) async fn end_former_session(&self, seat: &Seat, former: FormerSession) {
         match former {
             FormerSession::None => {}
@@ -196,7 +196,7 @@ impl Chat {
         }
     }
 
-    /// Tells the deploy record that this user is back, if one of its sessions has moved.
+    /// If one of the user's sessions was moved by a deploy, records that the user is back.
     fn report_return(&self, seat: &Seat) {
         let has_moved = |state: &State| state.session_awaiting_return(&seat.ns, &seat.user).is_some();
         if self.store.cluster_supports(level::DEPLOY_MARKS) && self.store.read(has_moved) {
@@ -205,8 +205,8 @@ impl Chat {
         }
     }
 
-    /// Ends this user's oldest lost session whose client cannot recover, assuming that this client is the one that
-    /// returns. The session is resumed first, so that a deploy counts its client as recovered and not as lost.
+    /// Ends the user's oldest lost, unrecoverable session, assuming that it belonged to this client. The session is
+    /// resumed first, so that a deploy counts the client as recovered rather than lost.
     async fn end_unrecoverable_session(&self, seat: &Seat) {
         let oldest_lost = |state: &State| {
             let mut sessions = state.sessions_of(&seat.ns, &seat.user);
@@ -223,7 +223,7 @@ impl Chat {
                 Ok(Reply::Seated { generation, .. }) => {
                     return self.sessions.end_session(SessionEpoch { sid, generation });
                 }
-                // Another client of this user has ended it first.
+                // Another client of this user ended it first.
                 Ok(Reply::Refused(Refusal::Moved | Refusal::UnknownSession)) => {}
                 _ => return,
             }
@@ -236,7 +236,7 @@ impl Chat {
         reason.unwrap_or_else(|| "an operator has banned this user".to_owned())
     }
 
-    /// Returns the seat that the player made, and binds it to the client's transport.
+    /// Looks up the seat that the player created, and binds it to the client's transport.
     fn bind_seat(
         &self,
         epoch: &SessionEpoch,
@@ -244,8 +244,8 @@ impl Chat {
         transport: &Transport,
     ) -> Result<Arc<Seat>, TransientFailure> {
         let seat = self.seats.get(epoch).ok_or(SEAT_GONE)?;
-        // Two connections of one session may arrive at the same time with different tokens. The seat may then have the
-        // rights of the other one.
+        // Two connections for one session may arrive at once with different tokens, so the seat may have the other
+        // connection's rights.
         let has_other_rights = || self.seats.rights(&seat.holder).is_none_or(|rights| rights != client.rights);
         if !seat.is_disconnected() && has_other_rights() {
             self.release_seat(&seat);
@@ -261,8 +261,8 @@ impl Chat {
     }
 }
 
-/// Placeholder for the pid hash of a session whose client gets no pid. No client can send its preimage, because that
-/// does not have the length of a pid.
+/// A placeholder hash for a session whose client is given no pid. No client can send its preimage, which has the wrong
+/// length for a pid.
 fn placeholder_pid_hash(sid: &Sid) -> PidHash {
     pid_hashes::of_chat(&format!("no pid: {sid}"))
 }

@@ -1,4 +1,4 @@
-//! Authenticates a connecting client: by its own claim, by its token, or through the application's backend.
+//! Authenticates a connecting client: by the name it claims, by its token, or through the application's backend.
 
 use moim_raft::{
     Ticket,
@@ -88,8 +88,8 @@ impl Chat {
         Ok(IdentifiedClient { session_note: note, ..connect.into_client(&self.auth, Some(identity))? })
     }
 
-    /// Stores the backend's note with a session. If there is none when the client reconnects, the backend is called
-    /// again.
+    /// Stores the backend's note with a session. Without a note, the backend is called again when the client
+    /// reconnects.
     pub(super) fn store_backend_note(&self, by: &SessionEpoch, note: Option<&Vec<u8>>) {
         if let Some(note) = note
             && self.store.cluster_supports(level::SESSION_NOTES)

@@ -1,4 +1,4 @@
-//! The chat's refusal of a CONNECT, with the facts by which the node counts it.
+//! A refused CONNECT, together with the details that the node needs to count it.
 
 use moim_raft::command::{PidHash, User};
 
@@ -10,9 +10,9 @@ use crate::{
 
 #[derive(Debug)]
 pub struct Denial {
-    /// `None` if the client was not judged, for example because it has gone.
+    /// `None` if no decision was made, for example because the client left.
     pub cause: Option<ClientCause>,
-    /// The facts that its token has shown.
+    /// What the client's token revealed.
     pub client: Box<RefusedClient>,
     pub refusal: ConnectRefusal,
 }
@@ -22,7 +22,7 @@ impl Denial {
         Self { cause: Some(cause), client: Box::default(), refusal }
     }
 
-    /// Names the user whose validly signed token the client has sent.
+    /// Records the user named in the client's validly signed token.
     pub fn with_signed_user(mut self, user: Option<User>) -> Self {
         self.client.signed_user = user;
         self
@@ -41,7 +41,7 @@ impl From<ConnectRefusal> for Denial {
 }
 
 impl Chat {
-    /// Counts a denial, and returns the refusal that the client gets. `pid` is the hash of the one that it has sent.
+    /// Counts a denial, and returns the refusal to send. `pid` is the hash of the pid that the client sent.
     pub(super) fn count_denial(&self, connect: &Connect, denial: Denial, pid: Option<PidHash>) -> ConnectRefusal {
         let Denial { cause: Some(cause), client, refusal } = denial else { return denial.refusal };
         connect.transport.settle_arrival();

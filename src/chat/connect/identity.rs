@@ -31,35 +31,34 @@ use crate::{
     socketio::invalid_name_message,
 };
 
-/// Members of a client's `auth` that concern only its session. The application's backend does not get them.
+/// Fields of `auth` that concern only the session, and are not forwarded to the application's backend.
 const SESSION_AUTH_FIELDS: [&str; 3] = ["pid", "offset", "csr"];
-/// Members of `auth` in which clients often send their identity. They are ignored if the server trusts every client.
+/// Fields of `auth` that clients often use for their name. A server that trusts every client reads only `user`.
 const IGNORED_AUTH_USER_FIELDS: [&str; 6] = ["username", "userName", "userId", "name", "id", "token"];
-/// Throttles the log line about clients whose identity is in such a member.
+/// Throttles the log line about clients that use one of these fields.
 static IGNORED_USER_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
 /// Number of random characters in the name of a guest.
 const GUEST_NAME_CHARS: usize = 12;
 
-/// An authenticated client that waits for admission, with the pid and offset of its earlier session.
+/// An authenticated client that is awaiting admission, with the pid and offset of its previous session.
 pub struct IdentifiedClient {
     pub ns: Namespace,
     pub user: User,
     pub guest: bool,
     pub rights: Arc<Rights>,
-    /// Expiry of the client's token or of the backend's response about it, since the Unix epoch. `None` if it never
-    /// expires.
+    /// When the client's token or the backend's response expires, since the Unix epoch. `None` if it never does.
     pub expires: Option<Duration>,
-    /// The key that has signed its token, if it comes from a file.
+    /// The key that signed the token, if that key comes from a file.
     pub signing_key: Option<ShortKeyFingerprint>,
     /// JSON that other users may see.
     pub info: Option<String>,
-    /// Session note from the application's backend, which has to be stored with the session.
+    /// A note from the application's backend, to be stored with the session.
     pub session_note: Option<Vec<u8>>,
-    /// The secret of the earlier session.
+    /// The secret of the previous session.
     pub pid: Option<String>,
-    /// The offset of the last event that it received.
+    /// The offset of the last event that the client received.
     pub offset: Option<String>,
-    /// True if it gets a `pid` and offsets: see [`client_supports_recovery`].
+    /// True if the client is sent a `pid` and offsets: see [`client_supports_recovery`].
     pub recovery: bool,
     pub arrived_at: Instant,
 }
@@ -88,8 +87,8 @@ impl<'a> ConnectRequest<'a> {
         self.auth_field(name).and_then(|json| serde_json::from_str(json).ok())
     }
 
-    /// Identity that the client claims, which is trusted without proof. `is_checked` is true if an admission check of
-    /// the application may still set the user.
+    /// The identity that the client claims, trusted without proof. `is_checked` is true if one of the application's
+    /// admission checks may still set the user.
     pub fn claimed_identity(
         &self,
         authenticator: &Authenticator,
@@ -109,7 +108,7 @@ impl<'a> ConnectRequest<'a> {
         Ok(user.map(|user| Identity { info, ..authenticator.tokenless_identity(user) }))
     }
 
-    /// Identity from the client's token, verified at `time`. The token is in the client's `auth`, or else in a header.
+    /// The identity in the client's token, verified at `time`. The token comes from `auth`, or else from a header.
     pub async fn token_identity(&self, tokens: &TokenVerifier, time: Duration) -> Result<Option<Identity>, Denial> {
         // An empty token counts as none, because pages often send one while no user is logged in. A value that is not a
         // string counts as an invalid token.
@@ -150,7 +149,7 @@ impl<'a> ConnectRequest<'a> {
         })
     }
 
-    /// The secret of the client's earlier session.
+    /// The secret of the client's previous session.
     pub fn pid(&self) -> Option<String> {
         self.auth_string("pid").filter(|pid| self.can_recover() && pid.len() == PID_CHARS)
     }
@@ -215,13 +214,13 @@ pub fn parse_user(name: &str) -> Result<User, ConnectRefusal> {
     User::new(name).ok_or_else(|| ConnectRefusal::Unauthorized(invalid_name_message("a user's name", name)))
 }
 
-/// True if a client gets a `pid` with its CONNECT reply, and an offset with each event that is stored. Every client
-/// gets both or neither. `csr` in its `auth` decides. If `csr` is missing, a client whose first request names
-/// `transport` before `EIO` gets neither. python-socketio is such a client: it cannot recover, and would call a handler
-/// that takes one argument with two.
+/// True if a client should be sent a `pid` in its CONNECT reply and an offset with each stored event. It is always both
+/// or neither, as decided by `csr` in its `auth`. Without `csr`, a client whose first request has `transport` before
+/// `EIO` is sent neither. That identifies python-socketio, which cannot recover and would pass the offset to handlers
+/// that take only one argument.
 fn client_supports_recovery(csr: Option<&str>, first_request: &Uri) -> bool {
     match csr {
-        // The `auth` of the Java client can hold only strings.
+        // The Java client's `auth` can hold only strings.
         Some("true" | r#""true""#) => true,
         Some("false" | r#""false""#) => false,
         _ => !request::is_transport_param_first(first_request),
@@ -238,7 +237,7 @@ mod tests {
         config::{Auth, Config, Jwt},
     };
 
-    /// First requests of stock clients, as their source code builds them, and whether the client gets offsets.
+    /// Each stock client, the query of its first request (from its source code), and whether it is sent offsets.
     const STOCK_CLIENT_REQUESTS: [(&str, &str, bool); 11] = [
         ("socket.io-client 4.8.4", "EIO=4&transport=polling&t=q5v2m1x8", true),
         ("socket.io-client 4.8.4, WebSocket", "EIO=4&transport=websocket", true),

@@ -1,8 +1,8 @@
-//! Seats that are inherited with their WebSocket from the predecessor process, after an upgrade in place.
+//! Continues the seats that this process inherited, along with their WebSockets, in an upgrade in place.
 //!
-//! The session is resumed through the log like any other, but its client does not notice it: it gets no `ready`, only
-//! the events after the last one that the predecessor has played. If some of them are missing, the connection is cut.
-//! The client then reconnects in the ordinary way, which can open a new session.
+//! The session is resumed through the log like any other, but the client does not notice: it receives no `ready`, only
+//! the events after the last one that the old process played. If any are missing, the connection is cut, and the client
+//! reconnects normally, possibly to a new session.
 
 use std::{sync::Arc, time::Instant};
 
@@ -22,7 +22,7 @@ use crate::{
 };
 
 impl Chat {
-    /// Admits the client of an inherited seat again, and attaches its session.
+    /// Re-admits the client of an inherited seat, and attaches its session.
     pub(super) async fn continue_inherited_seat(
         &self,
         connect: &Connect,

@@ -39,7 +39,7 @@ impl Chat {
             let is_allowed = || self.access_facts(seat, room).is_some_and(|facts| facts.has_right(Action::Read));
             *readable.entry(room.clone()).or_insert_with(is_allowed)
         };
-        // The sort below is stable. So a notice without an offset stays ahead of an event that has the same position.
+        // The sort below is stable, so a notice without an offset stays ahead of an event at the same position.
         let mut events: Vec<(Position, EventEncodings)> = Vec::new();
         for (at, room, notice) in notices.members.iter().filter(|(_, room, _)| may_read(room)) {
             events.push((*at, self.encode_member_notice(room, *at, notice)));
@@ -102,15 +102,17 @@ impl Chat {
         }
     }
 
-    /// One event for each room whose replay omits member events or changes, at the position of that list's floor.
+    /// One notice for each room whose replay omits member events or changes. Its position is the *floor* of that list:
+    /// the point where the retained entries begin.
     ///
-    /// A client that is cut off before the notice returns with an offset below the floor, and so gets it again. If the
-    /// events are omitted for another reason, the floor is below the whole replay, and the notice comes first.
+    /// A client that is cut off before the notice returns with an offset below the floor, so it is sent the notice
+    /// again. If the events are omitted for another reason, the floor is below the whole replay, and the notice comes
+    /// first.
     fn replay_gap_notices(&self, seat: &Seat, rights: &Rights, missed: &Replay) -> Vec<(Position, EventEncodings)> {
         let is_in_room = |room: &&Room| seat.rooms.binary_search(room).is_ok();
         let members = missed.untold.iter().filter(is_in_room).filter_map(|room| {
             let (floor, record) = self.store.read(|state| {
-                // The count is the current one, and the client may have lost the room since the seam.
+                // The count is current, and the client may have lost access to the room since it resumed.
                 self.access_facts_in(state, seat, rights, room)?.check(Action::List).ok()?;
                 Some((state.member_events_floor(&seat.ns, room), state.room(&seat.ns, room)))
             })?;

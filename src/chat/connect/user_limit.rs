@@ -1,7 +1,7 @@
-//! Limit on the connections of one user (`limits.connections-per-user`).
+//! Limits the number of connections per user (`limits.connections-per-user`).
 //!
-//! A node checks its own state before it proposes anything. A refused client retries about every second, and must not
-//! cost a log entry each time. If many clients connect at once, a few more than the limit may be admitted.
+//! A node checks its local state before proposing anything, because a refused client retries about once a second and
+//! must not cost a log entry each time. If many clients connect at once, the limit may be exceeded slightly.
 
 use moim_raft::command::{Namespace, User};
 
@@ -11,19 +11,17 @@ use crate::{
 };
 
 impl Chat {
-    /// True if the user has as many connections to the namespace as one user may have.
+    /// True if the user has reached the connection limit in this namespace.
     pub(super) fn is_at_user_limit(&self, ns: &Namespace, user: &User) -> bool {
         let max = self.settings.connections_per_user;
         self.store.read(|state| {
-            // The number of sessions is checked first. Most users are far below the limit, so their sessions need not
-            // be read.
+            // Count the ids first: most users are far below the limit, so their sessions need not be read.
             state.sids_of_user(ns, user).len() >= max
                 && state.sessions_of(ns, user).iter().filter(|session| state.is_attached(session)).count() >= max
         })
     }
 
-    /// Counts a client that is refused because its user has too many connections. Logs this for the operator, at most
-    /// once a minute.
+    /// Counts a client refused by this limit, and logs a warning at most once a minute.
     pub(super) fn count_user_limit_refusal(&self, ns: &Namespace, user: &User) {
         self.metrics.count_refused_connection("too_many_sessions");
         self.metrics.outcomes.count_refused_client(ClientCause::UserLimit);

@@ -1,4 +1,4 @@
-//! Collects the facts about a seat for the [access rule](moim_raft::access).
+//! Collects the facts that the [access rule](moim_raft::access) needs to decide what a seat may do in a room.
 
 use moim_raft::{
     access::{AccessFacts, Action, Membership},
@@ -9,8 +9,8 @@ use moim_raft::{
 use crate::{auth::Rights, chat::Chat, session::seat::Seat};
 
 impl Chat {
-    /// The facts about a seat in a room, but for its right to rejoin. `None` if the seat is gone. The state is locked only for a
-    /// conversation, whose blocks the seats do not know.
+    /// A seat's access facts for a room, except its right to rejoin. `None` if the seat is gone. Locks the state only
+    /// for a direct conversation, because the seats do not track blocks.
     pub(crate) fn access_facts(&self, seat: &Seat, room: &Room) -> Option<AccessFacts> {
         if !Conversation::has_room_name_prefix(room) {
             return self.seats.access_facts(&seat.holder, room);
@@ -19,7 +19,7 @@ impl Chat {
         self.store.read(|state| self.access_facts_in(state, seat, &rights, room))
     }
 
-    /// The facts about a seat in a room, according to the state. `None` if its session has ended.
+    /// A seat's access facts for a room, read from the state. `None` if its session has ended.
     pub(crate) fn access_facts_in(
         &self,
         state: &State,
@@ -35,8 +35,8 @@ impl Chat {
 }
 
 impl Seat {
-    /// True if this seat gets an event of its user, live or in a replay. The event has the facts of its own time, because a grant
-    /// ends with its membership.
+    /// True if this seat should receive an event addressed to its user, live or in a replay. The event carries the
+    /// facts from when it happened, because a grant ends with the membership.
     pub(crate) fn gets_user_event(&self, rights: &Rights, change: &UserChange) -> bool {
         match change {
             UserChange::Joined(MemberRoom::Ordinary { room, is_granted })

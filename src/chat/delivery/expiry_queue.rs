@@ -1,8 +1,8 @@
-//! The rooms whose seats have not got `moim:expired` yet.
+//! Queues the rooms that have dropped old messages, until their clients are sent `moim:expired`.
 //!
-//! A full room drops a message for each new one, so an event for each would double the traffic. The queue has a room only once,
-//! and the player takes from it at a limited rate. It takes one room at a time, because each may need a read from the disk, which
-//! delays all acks.
+//! A full room drops one message for each new one, so an event per drop would double the traffic. Instead, each room is
+//! queued only once, and the player drains the queue at a limited rate. It takes one room at a time, because each may
+//! need a disk read, which delays all acks.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -11,9 +11,9 @@ use std::{
 
 use moim_raft::{command::Position, state::RoomName};
 
-/// Shortest time in which the player works through the queue, and so between two events for one room.
+/// Minimum duration of a pass through the queue, and thus the minimum interval between two events for one room.
 const EXPIRY_ROUND: Duration = Duration::from_millis(500);
-/// Pause for each seat that was notified. It limits a node to 200 events a second.
+/// The pause per notified seat, which limits a node to 200 events per second.
 const PAUSE_PER_SEAT: Duration = Duration::from_millis(5);
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl ExpiryQueue {
         self.order.is_empty()
     }
 
-    /// The pause after the last room that was taken, in which this many seats were notified.
+    /// How long to pause after notifying `seats` seats of the room that was just popped.
     pub fn pause_after(&self, seats: usize) -> Duration {
         let rooms = self.order.len() + 1;
         (PAUSE_PER_SEAT * seats as u32).max(EXPIRY_ROUND / rooms as u32)

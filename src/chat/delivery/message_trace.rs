@@ -1,5 +1,5 @@
-//! Log lines that trace one message from its sender to its receivers. They have the target `moim::message`, the level
-//! `debug`, and the message's id.
+//! Log lines that trace a message from its sender to its receivers. They are logged at `debug` level to the
+//! `moim::message` target, with the message's id.
 //!
 //! | line | on | written by |
 //! | --- | --- | --- |
@@ -12,7 +12,7 @@ use std::time::Instant;
 use moim_raft::{command::RoomEntry, state::AppliedCommand};
 
 /// Logs that a message was acknowledged. `from` is the sender's session, or a label if there is none. `arrived_at` is
-/// the time at which the event or request reached this node.
+/// when the event or request reached this node.
 pub fn trace_message_acked(applied: &AppliedCommand, from: &str, arrived_at: Instant) {
     if applied.is_new_message() {
         let took_ms = arrived_at.elapsed().as_millis() as u64;

@@ -1,18 +1,20 @@
-//! The player: plays the applied log to the sockets of this node.
+//! The player: the one task per node that *plays* applied commands, by writing their effects to the local sockets.
+//!
+//! It reads the commands in log order from the *feed*, and writes to each socket through its *seat*, an ordered queue.
 //!
 //! ```text
 //! log ─▶ apply (the state) ─▶ feed ─▶ player ─▶ seats ─▶ sockets
 //! ```
 //!
 //! Invariants:
-//! - The ack of a command is written when the player reaches it, so acks and events of one socket have one order.
-//! - A seat that cannot accept a packet is evicted. The player does not wait for clients that do not read. It only
-//!   gives socket writers a short time to catch up (`session::backpressure`).
-//! - In a large room, events other than messages may be held for `SEAT_FLUSH_DELAY`. Their order among a socket's packets
-//!   stays the same. Reactions in a crowded room may be held for `REACTION_FLUSH_INTERVAL`, and are merged meanwhile.
-//! - Consecutive messages in the feed reach a large room as one burst. They are written before any other command is
-//!   played, and before a task that waits for one of them resumes.
-//! - When the node's incarnation is over, or its state skipped entries, every seat is evicted.
+//! - A command's ack is written when the player reaches the command, so a socket's acks and events share one order.
+//! - A seat that cannot accept a packet is evicted. The player never waits for a client that is not reading; it only
+//!   gives socket writers a moment to catch up (`session::backpressure`).
+//! - In a large room, events other than messages may be held for `SEAT_FLUSH_DELAY`, but are never reordered. In a
+//!   crowded room, reactions may be held and merged for `REACTION_FLUSH_INTERVAL`.
+//! - Consecutive messages in the feed reach a large room as one burst. The burst is written before any other command is
+//!   played, and before a task that is waiting for one of the messages resumes.
+//! - Every seat is evicted if the cluster declares this node down, or a snapshot makes its state skip entries.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -32,9 +34,9 @@ use crate::{
     session::{backpressure::BackpressureBudget, effect_consumer::EffectConsumer},
 };
 
-/// Maximum time that seats hold events before they are flushed.
+/// How long seats may hold events before they are flushed.
 const SEAT_FLUSH_DELAY: Duration = Duration::from_millis(25);
-/// Minimum time between two flushes of merged reactions.
+/// Minimum interval between flushes of merged reactions.
 const REACTION_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Observers that record the played commands.
@@ -44,8 +46,8 @@ pub struct PlayObservers {
     pub(crate) consumer: Option<Arc<dyn EffectConsumer>>,
 }
 
-/// Plays everything from the feed until the store closes it, or up to the position that `last` returns.
-/// Returns the position up to which everything was played, and nothing after it.
+/// Plays the feed until the store closes it, or until the position that `last` resolves to has been played. Returns the
+/// position of the last command played.
 pub async fn play(
     mut feed: mpsc::Receiver<Play>,
     seats: Arc<Seats>,
@@ -57,7 +59,7 @@ pub async fn play(
     let mut stop_position = None;
     loop {
         if stop_position.is_some_and(|position| player.played >= position) {
-            // The successor keeps the connections, so clients would not ask what they missed.
+            // The next process inherits the connections, so clients will not reconnect and ask for what they missed.
             player.fanout.flush_reactions();
             break;
         }
@@ -83,9 +85,8 @@ struct Player<'a> {
     observers: &'a PlayObservers,
     fanout: FanoutWriter,
     budget: BackpressureBudget,
-    /// Position of the last command that was played.
     played: Position,
-    /// Deadline for the events that seats hold.
+    /// When the events held by seats must be flushed.
     seat_flush_due: Option<Instant>,
     /// Earliest time for the next flush of merged reactions.
     next_reaction_flush: Instant,
@@ -108,7 +109,7 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// Plays one item of the feed. Messages are gathered into a burst for as long as more items follow.
+    /// Plays one item of the feed. Messages are gathered into a burst as long as more commands are queued.
     async fn play_item(&mut self, item: Play, feed: &mpsc::Receiver<Play>) {
         match item {
             Play::Commands(commands) => {
@@ -138,7 +139,7 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// Plays one command and completes its ticket.
+    /// Plays one command and resolves its ticket, which delivers the reply to the proposer.
     fn play_command(&mut self, mut applied: AppliedCommand, ticket: Ticket) {
         self.played = applied.position;
         if !applied.effects.iter().all(continues_burst) {

@@ -1,12 +1,12 @@
-//! Read barriers: they give the result of a read its position among the events of a seat.
+//! Read barriers put the result of a read in the right order among a seat's events.
 //!
-//! The state is ahead of the player when it is read, and the player goes on while the result is encoded. So a read leaves
-//! a barrier at the state's position. The player pauses the seat when it gets there. The reader then writes the result,
-//! and resumes the seat.
+//! The state is ahead of the player, and the player continues while the result is being encoded. A read therefore
+//! leaves a barrier at the state's position. When the player reaches it, it pauses the seat, and the reader writes the
+//! result and resumes the seat.
 //!
 //! Invariants:
 //! - The result comes after all of the seat's events up to its position, and before all later ones.
-//! - A seat has at most one barrier, because its events are processed one by one.
+//! - A seat has at most one barrier, because its client's requests are processed one at a time.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -25,15 +25,15 @@ struct BarrierQueue {
     played: Position,
     /// Barriers above `played`, in order of position.
     waiting: VecDeque<(Position, Arc<Seat>, oneshot::Sender<PausedSeat>)>,
-    /// Tasks that wait for a position above `played`. Dropping a sender wakes its task.
+    /// Tasks waiting for a position above `played`. Dropping a sender wakes its task.
     position_waiters: Vec<(Position, oneshot::Sender<()>)>,
 }
 
-/// Resolves when the player has reached the barrier. The seat resumes when this or its value is dropped.
+/// Resolves when the player reaches the barrier. The seat resumes when the receiver or its value is dropped.
 pub type ReadBarrier = oneshot::Receiver<PausedSeat>;
 
 impl ReadBarriers {
-    /// Adds a barrier at the state's position. The player cannot be beyond it, because nothing is applied during a read.
+    /// Adds a barrier at the state's position. The player cannot be past it, because nothing is applied during a read.
     pub fn add(&self, state: &State, seat: &Arc<Seat>) -> ReadBarrier {
         let (reached, barrier) = oneshot::channel();
         let mut queue = self.0.lock();
@@ -61,7 +61,7 @@ impl ReadBarriers {
         _ = woken.await;
     }
 
-    /// Lets all reads pass from now on, because the player has stopped.
+    /// Lets all current and future reads through. Called when the player stops.
     pub fn close(&self) {
         self.advance(Position(u64::MAX));
     }
@@ -75,7 +75,7 @@ impl BarrierQueue {
         }
     }
 
-    /// Wakes the tasks whose position is played, and removes those that have stopped waiting.
+    /// Wakes the tasks whose position has been played, and removes any that have stopped waiting.
     fn wake_position_waiters(&mut self) {
         self.position_waiters.retain(|(position, waiter)| *position > self.played && !waiter.is_closed());
     }

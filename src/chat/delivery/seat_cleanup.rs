@@ -1,9 +1,9 @@
-//! Ends seats that have no socket any more.
+//! Cleans up seats whose socket is gone, by closing their sessions or reporting them as lost.
 
 use crate::{chat::Chat, client::Transport, session::seat::Seat};
 
 impl Chat {
-    /// Ends the sessions of sockets that have left without the chat noticing: a handler that is generic over
+    /// Ends the sessions of sockets that left without the chat noticing. That can happen because a handler that takes
     /// socketioxide's `SocketRef` can replace the chat's disconnect handler.
     pub fn end_orphaned_sessions(&self) {
         if self.team.is_empty() {
@@ -16,14 +16,14 @@ impl Chat {
                     transport.forget_namespace(seat.ns.as_str());
                     self.sessions.end_session(seat.holder.clone());
                 }
-                // The client may also have timed out. Then it reconnects.
+                // The client may just have timed out, in which case it will reconnect.
                 None => self.losses.report(seat.holder.clone()),
             }
         }
     }
 
-    /// Releases a seat that nobody needs. A new session whose seat was never claimed is closed. Every other session is
-    /// reported as lost, and expires unless its client returns.
+    /// Releases a seat that is no longer needed. A new session whose seat was never claimed is closed. Any other
+    /// session is reported as lost, and expires unless its client returns.
     pub fn release_seat(&self, seat: &Seat) {
         let epoch = seat.holder.clone();
         if epoch.generation > 1 || !seat.is_unclaimed() {

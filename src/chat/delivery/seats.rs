@@ -1,8 +1,8 @@
-//! The seats of this node, and the rooms that each of them is in.
+//! This node's seats (the ordered queue in front of each socket), indexed by session, user and room.
 //!
 //! Invariants:
-//! - The seats are in exactly the rooms that the state had at the *played* position. Rooms are taken from the
-//!   effects, never from the state, which is ahead.
+//! - A seat's rooms are exactly those that the state had at the *played* position. They are taken from the effects,
+//!   never from the state, which runs ahead.
 //! - Only the [player](crate::chat::delivery::player) adds, moves and removes seats. All other code only reads.
 
 mod fanout;
@@ -39,14 +39,13 @@ use crate::{
     socketio::EncodedEvent,
 };
 
-/// Timeout for a new seat to be claimed for its socket.
+/// How long a new seat waits for its socket to claim it.
 const SEAT_CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of seats that are checked at once. That takes about a millisecond, for which the player waits.
+/// Seats checked per batch. A batch blocks the player for about a millisecond.
 const SEAT_SCAN_BATCH: usize = 1000;
-/// Minimum number of this node's seats in a *crowded* room: one whose reactions are merged, and whose `typing` is throttled.
+/// A room with this many local seats is *crowded*: its reactions are merged, and `typing` is throttled.
 const CROWDED_ROOM_SEATS_MIN: usize = 101;
 
-/// The seats of this node, and the rooms of each.
 pub struct Seats {
     node: NodeId,
     queue_bytes_max: usize,
@@ -54,13 +53,13 @@ pub struct Seats {
     slow_consumers: IntCounter,
     delivered: IntCounter,
     tables: Mutex<SeatTables>,
-    /// The list from which each seat is removed at its end.
+    /// The node's client list. A seat is removed from it when it ends.
     pub(crate) clients: Clients,
     typing: Mutex<TypingThrottle>,
     expiries: Mutex<ExpiryQueue>,
-    /// Source of the room summaries in events. Without it, events have none.
+    /// Used to read the room summaries for events. If `None`, events carry no summary.
     store: Option<Store>,
-    /// True if clients get the read marks of other users.
+    /// True if clients receive other users' read marks.
     pub(crate) has_receipts: bool,
     pub(crate) user_patterns: UserPatternScope,
     pub(crate) read_barriers: ReadBarriers,
@@ -112,12 +111,12 @@ impl Seats {
         self.tables.lock().seats.values().map(|record| record.seat.clone()).collect()
     }
 
-    /// Number of seats that receive in a room.
+    /// The number of seats that receive a room's events.
     pub(crate) fn count_in_room(&self, ns: &Namespace, room: &Room) -> usize {
         self.tables.lock().by_room.get(&(ns.clone(), room.clone())).map_or(0, |seats| seats.len())
     }
 
-    /// Counts a user's `typing`. Returns false if it has to be dropped, which happens only in a crowded room.
+    /// Counts a user's `typing`. Returns false if it must be dropped, which happens only in a crowded room.
     pub(crate) fn admit_typing(&self, ns: &Namespace, room: &Room, user: &User) -> bool {
         self.count_in_room(ns, room) < CROWDED_ROOM_SEATS_MIN
             || self.typing.lock().admit(ns, room, user, Instant::now())
@@ -142,12 +141,12 @@ impl Seats {
         Some(read(record))
     }
 
-    /// Rooms in which a seat receives.
+    /// The rooms whose events a seat receives.
     pub fn rooms(&self, epoch: &SessionEpoch) -> HashSet<Room> {
         self.read_seat_rooms(epoch, |record| record.rooms.received().cloned().collect()).unwrap_or_default()
     }
 
-    /// The facts about a seat in a room at the played position.
+    /// A seat's access facts for a room, at the played position.
     pub fn access_facts(&self, epoch: &SessionEpoch, room: &Room) -> Option<AccessFacts> {
         self.read_seat_rooms(epoch, |record| record.rooms.access_facts(room))
     }
@@ -156,7 +155,7 @@ impl Seats {
         self.read_seat_rooms(epoch, |record| record.rooms.receives_in(room)).unwrap_or(false)
     }
 
-    /// The same as [`Seats::rooms`], plus the user's rooms that only this session has left.
+    /// Like [`Seats::rooms`], but also includes the user's rooms that only this session has left.
     pub fn readable_rooms(&self, epoch: &SessionEpoch) -> Vec<Room> {
         let readable = |record: &SeatWithRooms| {
             record
@@ -180,17 +179,16 @@ impl Seats {
         PendingAttachGuard { seats: self, sid: sid.clone() }
     }
 
-    /// Rights of a seat's session.
     pub fn rights(&self, epoch: &SessionEpoch) -> Option<Arc<Rights>> {
         self.read_seat_rooms(epoch, |record| record.rooms.rights.clone())
     }
 
-    /// True if a seat's session needs no right for the room.
+    /// True if the seat has a grant for the room, and so needs no right from its token.
     pub fn is_granted(&self, epoch: &SessionEpoch, room: &Room) -> bool {
         self.read_seat_rooms(epoch, |record| record.rooms.granted.contains(room)).unwrap_or(false)
     }
 
-    /// Changes the rights of a seat's session, and with them the rooms that it receives in.
+    /// Changes a seat's rights, and with them the rooms whose events it receives.
     pub fn set_rights(&self, epoch: &SessionEpoch, rights: Arc<Rights>) {
         let mut tables = self.tables.lock();
         let Some(record) = tables.seats.get_mut(&epoch.sid).filter(|record| record.seat.holder == *epoch) else {
@@ -204,7 +202,7 @@ impl Seats {
         }
     }
 
-    /// Sends an event that may be lost to the room's seats on this node, except one.
+    /// Sends a droppable event to the room's seats on this node, other than `except`.
     pub fn send_volatile(&self, ns: &Namespace, room: &Room, except: Option<&Sid>, event: &EncodedEvent) {
         for seat in self.in_room(ns, room) {
             if Some(&seat.holder.sid) != except {
@@ -213,8 +211,7 @@ impl Seats {
         }
     }
 
-    /// The seats of this node that are in one of these rooms, or belong to one of these users, or have one of these
-    /// sids. Each is returned once.
+    /// The local seats that match any of these rooms, users or sids, without duplicates.
     pub fn by_rooms_users_or_sids(
         &self,
         ns: &Namespace,
@@ -237,12 +234,11 @@ impl Seats {
         seats.map(|seats| seats.values().cloned().collect()).unwrap_or_default()
     }
 
-    /// The receivers of a room that belong to other users.
+    /// The seats in a room that do not belong to `user`.
     fn in_room_except(&self, ns: &Namespace, room: &Room, user: &User) -> Vec<Arc<Seat>> {
         self.in_room(ns, room).into_iter().filter(|seat| seat.user != *user).collect()
     }
 
-    /// The seats of a user that meet a condition.
     fn of_user(&self, ns: &Namespace, user: &User, condition: impl Fn(&SeatWithRooms) -> bool) -> Vec<Arc<Seat>> {
         let tables = self.tables.lock();
         let sids = tables.by_user.get(&(ns.clone(), user.clone())).into_iter().flatten();
@@ -261,12 +257,12 @@ impl Seats {
         }
     }
 
-    /// Seats whose transport has ended, or that got no socket in time.
+    /// Seats whose transport is closed, or that no socket claimed in time.
     pub fn abandoned(&self) -> Vec<Arc<Seat>> {
         self.all().into_iter().filter(|seat| is_abandoned(seat)).collect()
     }
 
-    /// The same among the next seats of a pass over all. `unchecked` has the rest of that pass.
+    /// Like [`Seats::abandoned`], but checks only the next batch. `unchecked` holds the rest of the current pass.
     pub(crate) fn next_abandoned(&self, unchecked: &mut Vec<Sid>) -> Vec<Arc<Seat>> {
         let tables = self.tables.lock();
         if unchecked.is_empty() {

@@ -1,7 +1,7 @@
 //! Throttles `typing` in crowded rooms, for each user and for the room as a whole.
 //!
-//! Each node throttles what its own seats get, so a user gains nothing from devices on several nodes. An event above the rate
-//! is dropped, not delayed: it has no state, and a late one could follow its user's message.
+//! Each node throttles what its own seats receive, so a user gains nothing by using several nodes. Excess events are
+//! dropped rather than delayed, because they carry no state and a late one could arrive after the user's message.
 
 use std::{
     collections::HashMap,
@@ -15,24 +15,24 @@ use crate::limits::{
     rate::{RateLimit, RateMeter},
 };
 
-/// Rate of one user in a room. The burst allows for the jitter of a client that sends once a second.
+/// The limit per user and room. The burst absorbs the jitter of a client that sends once a second.
 const USER_TYPING_RATE: RateLimit = RateLimit { per_second: 1, burst: 2 };
-/// Rate of all users of a room together. Without it, the events would be quadratic in the number of members.
+/// The limit per room. Without it, traffic would be quadratic in the number of members.
 const ROOM_TYPING_RATE: RateLimit = RateLimit { per_second: 5, burst: 10 };
-/// Number of meters below which none is pruned.
+/// The table is not pruned below this size.
 const TYPING_PRUNE_THRESHOLD: usize = 256;
 
-/// The meters of the users and rooms that have had a `typing` lately.
+/// Rate meters for the users and rooms with recent `typing` events.
 #[derive(Default)]
 pub struct TypingThrottle {
-    /// A key without a user is that of the whole room.
+    /// A key without a user stands for the whole room.
     meters: HashMap<(Namespace, Room, Option<User>), RateMeter>,
     pruning: PruneSchedule<TYPING_PRUNE_THRESHOLD>,
 }
 
 impl TypingThrottle {
-    /// Counts an event, and returns true if it is within both rates. The user's is checked first, so that one user cannot
-    /// use up the room's.
+    /// Counts an event, and returns true if it is within both limits. The user's limit is checked first, so that one
+    /// user cannot exhaust the room's.
     pub fn admit(&mut self, ns: &Namespace, room: &Room, user: &User, now: Instant) -> bool {
         if self.pruning.is_due(self.meters.len()) {
             self.meters.retain(|_, meter| !meter.is_replenished(now));

@@ -1,7 +1,8 @@
-//! The rule for an ordinary room whose name a token's user pattern covers, such as `@support`, and the warning about it.
+//! Decides on access to an ordinary room whose name matches a token's *user pattern*, such as `@support`, and warns
+//! about such rooms.
 //!
-//! Where direct messages are on, such a pattern is meant for conversations. So it applies to an ordinary room only for those
-//! who are in the room already. Otherwise all users who may write to one user could meet in a room of that name.
+//! With direct messages enabled, a user pattern says whom the user may write to. It applies to an ordinary room only
+//! for existing members. Otherwise everyone who may write to a user could meet in a room of that name.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,19 +21,19 @@ use crate::{
 
 /// Minimum interval between two log lines about one room.
 const LOG_INTERVAL: Duration = Duration::from_secs(3600);
-/// Largest number of rooms that the status names.
+/// Maximum number of rooms listed in the node's status.
 const NAMED_ROOMS_MAX: usize = 10;
 
-/// Whether user patterns open ordinary rooms.
+/// Who may use an ordinary room through a user pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UserPatternScope {
-    /// Direct messages are off, so these patterns are like all others.
+    /// Direct messages are off, so user patterns behave like any other.
     Everybody,
     Members,
 }
 
 impl UserPatternScope {
-    /// The rights of a token in a room. `membership` is called only if they depend on it.
+    /// A token's rights in a room. `membership` is called only if they depend on it.
     pub fn token_rights(self, rights: &Rights, room: &Room, membership: impl FnOnce() -> Membership) -> TokenRights {
         if !self.needs_membership(rights, room) {
             return rights.in_room(room.as_str());
@@ -45,21 +46,21 @@ impl UserPatternScope {
         if is_in_room && !may_have_joined { rights.in_room(room.as_str()) } else { non_member_rights }
     }
 
-    /// True if the token may give a member of the room more rights than anybody else.
+    /// True if the token may give members of the room more rights than non-members.
     pub fn needs_membership(self, rights: &Rights, room: &Room) -> bool {
         let name = room.as_str();
-        // Rooms of earlier versions may have whitespace in front, which patterns ignore.
+        // Rooms created by earlier versions may have leading whitespace, which patterns ignore.
         let may_match = name.trim_start().starts_with(USER_PATTERN_PREFIX);
         self == Self::Members && may_match && rights.without_user_patterns(name) != rights.in_room(name)
     }
 }
 
-/// The rooms that this node warns of.
+/// The rooms that this node warns about.
 pub(crate) struct UserPatternWarnings {
-    /// Rooms that a member has used by a user pattern.
+    /// Rooms that a member has accessed through a user pattern.
     used: Mutex<BTreeSet<(Namespace, Room)>>,
     used_log: LogThrottle,
-    /// Throttled separately, because clients choose these names, and could otherwise suppress the other lines.
+    /// Throttled separately, because clients choose these names and could otherwise suppress the other warnings.
     refused_log: LogThrottle,
 }
 
@@ -71,7 +72,7 @@ impl Default for UserPatternWarnings {
 }
 
 impl Chat {
-    /// Warns if the seat's user is in the room by a user pattern, and not because the backend has added it.
+    /// Warns if the seat's user is in the room through a user pattern, rather than added by the backend.
     pub(crate) fn warn_of_user_pattern_member(&self, seat: &Seat, rights: &Rights, room: &Room) {
         let has_joined = || {
             let facts = self.seats.access_facts(&seat.holder, room);
@@ -102,7 +103,7 @@ impl Chat {
         }
     }
 
-    /// The warnings for the status. Each lasts as long as its room has members.
+    /// The warnings for the node's status. Each lasts as long as its room has members.
     pub(crate) fn user_pattern_room_warnings(&self) -> Vec<String> {
         let mut used = self.user_pattern_warnings.used.lock();
         used.retain(|(ns, room)| {

@@ -1,5 +1,5 @@
-//! Events that may be lost. They go directly to the sockets of this node, and over the peer links to those of the other
-//! nodes.
+//! Sends events that may be lost, such as `typing`. They bypass the log, and go straight to this node's sockets and
+//! over the peer links to the other nodes.
 
 use moim_raft::command::{Namespace, Room, Sid, User};
 use serde::Deserialize;
@@ -29,7 +29,7 @@ impl Chat {
     /// Sends an event to the room's sockets on all nodes, except the socket that it came from.
     ///
     /// # Errors
-    /// If the event is too large for the links to the other nodes. Then nobody gets it, not even members on this node.
+    /// If the event is too large for the peer links. It is then not delivered at all, not even on this node.
     pub fn send_volatile(
         &self,
         ns: &Namespace,
@@ -60,7 +60,7 @@ impl Chat {
     }
 }
 
-/// The user of a `typing`; `None` for any other event.
+/// The sender of a `typing` event, or `None` for any other event.
 fn typing_user(event: &VolatileRoomEvent) -> Option<User> {
     #[derive(Deserialize)]
     struct TypingBody {

@@ -1,4 +1,4 @@
-//! Changes that come from outside of Socket.IO: from an operator over admin HTTP, or from the application.
+//! Commits changes that do not come from a client: an operator's through the admin API, or the application's.
 
 use std::{
     fmt,
@@ -16,18 +16,18 @@ use crate::chat::{Chat, delivery::message_trace};
 
 /// Timeout for a change to be committed and played.
 const CHANGE_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the cluster's level to support a command. The leader of a new cluster needs a moment to learn that all
-/// nodes do.
+/// How long to wait for the cluster's level to support a command. The leader of a new cluster needs a moment to learn
+/// that all nodes do.
 const CLUSTER_LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Reason why a change was not made.
+/// Why a change failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExternalChangeError {
-    /// The log has refused it, and nothing was changed.
+    /// The state machine refused it, and nothing was changed.
     Refused(Refusal),
-    /// These nodes run a version that does not know the command, so it was not proposed. The list is empty if the
-    /// cluster has not found out yet whether all nodes know it.
+    /// These nodes run a version that does not support the command, so it was not proposed. The list is empty if the
+    /// cluster has not yet learned whether all nodes support it.
     NotKnown(Vec<String>),
     /// There was no response in time. The change may have been made, or may be made later.
     Unavailable(String),
@@ -84,15 +84,15 @@ impl Chat {
         }
     }
 
-    /// Names of the nodes whose version does not know a level yet.
+    /// The names of the nodes that do not support `level`.
     fn nodes_without_level(&self, level: Level) -> Vec<String> {
         let mut nodes = moim_raft::internal::member_nodes(&self.store);
         nodes.retain(|node| !node.info.levels.contains(level));
         nodes.into_iter().map(|node| node.info.name).collect()
     }
 
-    /// Posts a message that no client sends. `command` comes from [`ExternalMessage`](super::post_message::ExternalMessage),
-    /// and `by` labels the message's origin in this node's log lines. Returns the id and the time of the message.
+    /// Posts a message on behalf of the server, and returns its id and time. `command` comes from
+    /// [`ExternalMessage`](super::post_message::ExternalMessage), and `by` labels its origin in this node's log lines.
     pub async fn post_message(&self, command: Command, by: &str) -> Result<(Position, Stamp), ExternalChangeError> {
         let arrived_at = Instant::now();
         let applied = self.commit_external_change(command).await?;

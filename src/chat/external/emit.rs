@@ -1,8 +1,8 @@
 //! Events that an operator or the application sends to sockets on all nodes.
 //!
-//! Guarantees: the event is never in the log, so a client that is away misses it. A socket gets it once, however often
-//! the request names it. A client that can recover never gets a string as the last argument, because it would take that
-//! for its offset: a `null` follows it there.
+//! The event is never logged, so a client that is away misses it. A socket receives it once, however many targets match
+//! it. A client that supports recovery would mistake a trailing string argument for its offset, so a `null` is appended
+//! for it.
 
 use std::collections::HashSet;
 
@@ -33,17 +33,17 @@ use crate::{
     workers::operator_request::{Recipients, WorkerEmit},
 };
 
-/// Maximum number of rooms, users and sids together in one request.
+/// Maximum total number of rooms, users and sids in one request.
 const EMIT_TARGETS_MAX: usize = 1000;
 
-/// Body of the request, with either `all` or some `rooms`, `users` and `sids`. Nodes send the same to each other.
+/// The request body: either `all`, or any of `rooms`, `users` and `sids`. Nodes forward it in the same form.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Emit")]
 pub struct EmitRequest {
     #[serde(default = "main_namespace")]
     ns: Namespace,
-    /// Rooms of the chat or of workers. Every socket that receives messages in them gets the event.
+    /// Chat rooms or worker rooms. The event goes to every socket that receives their messages.
     #[serde(default, deserialize_with = "names::deserialize_rooms")]
     #[schemars(with = "Vec<UncheckedName>", length(max = EMIT_TARGETS_MAX))]
     rooms: Vec<Room>,
@@ -53,15 +53,15 @@ pub struct EmitRequest {
     #[serde(default)]
     #[schemars(length(max = EMIT_TARGETS_MAX))]
     sids: Vec<Sid>,
-    /// Every socket of the namespace. Left out if false, so that a node of an earlier version reads the other requests.
+    /// Send to every socket in the namespace. Omitted if false, so that older nodes can read all other requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     all: bool,
-    /// Sockets that do not get the event. A node of an earlier version refuses a request with this.
+    /// Sockets to exclude. Older nodes refuse a request that has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     except: Option<EmitExceptions>,
     #[schemars(length(min = 1))]
     event: String,
-    /// Arguments: any JSON.
+    /// The event's arguments, which can be any JSON.
     #[serde(default)]
     args: Vec<Box<RawValue>>,
     /// If true, a busy socket may miss the event. Otherwise the event waits in the socket's queue.
@@ -100,7 +100,7 @@ impl EmitRequest {
         Self { ns, rooms, users: vec![user], sids, all: false, except: None, event, args, volatile: false }
     }
 
-    /// An event for all sockets that receive in a room.
+    /// An event for all sockets that receive a room's messages.
     pub fn to_room(ns: Namespace, room: Room, event: String, args: Vec<Box<RawValue>>) -> Self {
         let users = Vec::new();
         let sids = Vec::new();
@@ -117,7 +117,7 @@ impl EmitRequest {
         self.check_with(reserved_names::is_server_only_event)
     }
 
-    /// The same event for the routers of workers.
+    /// Converts the request for the worker routers.
     ///
     /// # Errors
     /// As [`Self::check`], and if the request names users, which only the application knows.
@@ -171,7 +171,7 @@ impl EmitRequest {
         }
     }
 
-    /// Sends the event to the named sockets of all nodes.
+    /// Sends the event to the target sockets on all nodes.
     pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ChatRefusal> {
         self.check()?;
         self.args = self.args.into_iter().map(|arg| readable_json(arg.get()).unwrap_or(arg)).collect();
@@ -180,7 +180,7 @@ impl EmitRequest {
             rooms.iter_mut().for_each(|room| *room = chat.canonical_room(&self.ns, room.clone()));
             users.iter_mut().for_each(|user| *user = chat.canonical_user_in(&self.ns, user.clone()));
         }
-        // A node of an earlier version forwards the arguments as they are.
+        // Older nodes forward the arguments unchanged, so append the `null` here.
         if !chat.store.cluster_supports(level::OFFSET_RESTORE) && self.encode_event().with_trailing_null().is_some() {
             self.args.push(server_events::to_raw_json(&()));
         }
@@ -207,7 +207,7 @@ impl EmitRequest {
         Ok(EmitResponse { sockets, unreachable })
     }
 
-    /// Sends the event to the named sockets of another node, and returns their number. `None` if the node does not
+    /// Sends the event to the target sockets on another node. Returns their number, or `None` if the node does not
     /// respond.
     async fn send_to_node(self, chat: &Chat, node: NodeId) -> Option<usize> {
         let response =
@@ -216,7 +216,7 @@ impl EmitRequest {
         if let PeerResponse::Emitted { sockets } = response { Some(sockets) } else { None }
     }
 
-    /// Sends the event to the named sockets of this node, and returns their number.
+    /// Sends the event to the target sockets on this node, and returns their number.
     pub fn send_locally(self, chat: &Chat) -> usize {
         let mut seats: Vec<_> = if self.all {
             chat.seats.all().into_iter().filter(|seat| seat.ns == self.ns).collect()

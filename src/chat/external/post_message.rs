@@ -1,4 +1,4 @@
-//! Messages that come from outside of Socket.IO: over admin HTTP, or from the application.
+//! Validates messages that are posted through the admin API or by the application, and builds their commands.
 
 use moim_raft::command::{Command, MID_CHARS_MAX, Namespace, Room, User};
 
@@ -19,7 +19,7 @@ pub struct ExternalMessage<'a> {
     pub user: User,
     /// Any JSON.
     pub text: &'a str,
-    /// Object with the other members of the message, as JSON.
+    /// The message's custom fields, as a JSON object.
     pub fields: Option<&'a str>,
     pub mid: Option<String>,
 }
@@ -34,8 +34,8 @@ impl ExternalMessage<'_> {
     }
 }
 
-/// Builds the command that posts an application's message. `json` is the text, or an object like the one that a client
-/// sends with `message`; its `room` is ignored.
+/// Builds the command that posts an application's message. `json` is either the text, or an object like the payload of
+/// a client's `message` event, whose `room` is ignored.
 pub fn post_command_from_json(
     ns: Namespace,
     room: Room,
@@ -77,7 +77,7 @@ pub(crate) fn checked_mid(mid: Option<String>) -> Result<Option<String>, ChatRef
     }
 }
 
-/// Validates a text and an object of fields by the same rules as a client's.
+/// Validates a message's text and custom fields by the same rules as a client's.
 pub(crate) fn checked_content(
     text: String,
     fields: Option<&str>,

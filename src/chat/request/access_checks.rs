@@ -16,8 +16,8 @@ use crate::{
 };
 
 impl EventWorker {
-    /// Refuses an event for which the session has no right. All other reasons are left to the command or the read, because
-    /// earlier commands of this client may still change them.
+    /// Refuses an event if the session lacks the right to it. All other checks are left to the command or read, because
+    /// this client's earlier commands may still change their outcome.
     pub(super) async fn check_right(&self, kind: EventKind, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
         let action = match (kind.spec().action, payload.is_session_only()) {
             (None, _) => return Ok(()),
@@ -28,14 +28,15 @@ impl EventWorker {
             (Some(Action::Leave), Ok(true)) => Action::Exit,
             (Some(action), _) => action,
         };
-        // An event that names no valid room is refused later, because of its room.
+        // An event without a valid room is refused later.
         let Ok(room) = payload.room() else { return Ok(()) };
-        // The token alone decides most events. Only a read-only one allows less in a conversation than its patterns say.
+        // The token alone decides most events. The exception is a read-only token in a conversation, where it allows
+        // less than its patterns say.
         let is_read_only = self.rights.is_read_only();
         if self.token_allows(action, &room) && !(is_read_only && Conversation::has_room_name_prefix(&room)) {
             return Ok(());
         }
-        // This token may only repeat a join here. The log does not know that, and an earlier `leave` may be in flight.
+        // This token may only repeat an existing join. The log does not know that, so wait for any `leave` in flight.
         if is_read_only && action == Action::Join {
             drop(self.seat.wait_until_commands_acked().await);
         }
@@ -53,7 +54,8 @@ impl EventWorker {
             }
         });
         checked.await.inspect_err(|refused| {
-            // Many apps join their rooms on each connect, and send nothing if that fails.
+            // Many apps rejoin their rooms on each connect and send nothing if that fails, so count it as a refused
+            // write.
             if action == Action::Join && self.read_state(|state| state.is_member(&self.seat.ns, &self.seat.user, &room))
             {
                 self.acks.witness.record_refusal(&self.seat.user, refused.code);
@@ -64,18 +66,18 @@ impl EventWorker {
         })
     }
 
-    /// True if the token gives the right to this action in an ordinary room, even if its user is no member.
+    /// True if the token allows this action in an ordinary room, even for a non-member.
     pub(super) fn token_allows(&self, action: Action, room: &Room) -> bool {
         let token = self.chat.seats.user_patterns.token_rights(&self.rights, room, Default::default);
         AccessFacts::of_token(token).has_right(action)
     }
 
-    /// Returns the room if the session may do this there.
+    /// Returns the room if the session may perform `action` in it.
     pub(super) async fn require_access(&self, room: Room, action: Action) -> Result<Room, ChatRefusal> {
         self.check_facts(&room, |facts| Ok(facts.check(action)?)).await.map(|()| room)
     }
 
-    /// Runs a check. Before it refuses, it waits for the client's earlier commands, because one of them may be a `join`.
+    /// Runs `check`. Before refusing, waits for the client's earlier commands, because one of them may be a `join`.
     async fn check_facts(
         &self,
         room: &Room,

@@ -15,10 +15,10 @@ use crate::chat::{
     },
 };
 
-/// Maximum number of members that the ack of a `join` names.
+/// Maximum number of members listed in a `join` ack.
 const JOIN_ACK_MEMBERS_MAX: usize = 100;
 
-/// The fields of the ack of `join`. One for a single session has no members.
+/// The ack of a `join`. A session-only join lists no members.
 #[derive(Serialize)]
 struct JoinAck<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -36,12 +36,11 @@ pub enum AckEchoedFields {
     Room(Room),
     Message(Position),
     User(User),
-    /// The reply of the log has everything that the ack needs.
+    /// The log's reply contains everything that the ack needs.
     None,
 }
 
 impl AckEchoedFields {
-    /// Translates the reply to the command into the body of the client's ack.
     pub fn ack_body(
         &self,
         store: &Store,
@@ -50,17 +49,16 @@ impl AckEchoedFields {
         reply: &Reply,
     ) -> Result<Box<RawValue>, ChatRefusal> {
         Ok(match (reply, self) {
-            // Only a `leave` names a room and is refused for this reason. It is idempotent: the client may have retried
-            // it, because it got no ack for the first one.
+            // A `leave` is idempotent, so `NotMember` is a success: the client may be retrying after a lost ack.
             (Reply::Done | Reply::Refused(Refusal::NotMember), Self::Room(room)) => {
                 server_events::ok_ack(&json!({ "room": room }))
             }
             (Reply::Done, Self::Message(id)) => server_events::ok_ack(&json!({ "id": id.to_string() })),
             (Reply::Done, Self::User(user)) => server_events::ok_ack(&json!({ "user": user })),
             (Reply::Joined { .. } | Reply::Done, Self::JoinedRoom(room)) => {
-                // The members are read from the current state, which may be newer than this join. Later changes to the
-                // room are played after this ack. So the client may get `joined` for a user whom it knows already, or
-                // `left` for a user whom it does not know.
+                // The members come from the current state, which may be newer than this join, while later changes are
+                // played after this ack. The client may therefore see `joined` for a user it already knows, or `left`
+                // for one it does not.
                 let count = if let Reply::Joined { count } = reply { Some(*count) } else { None };
                 server_events::ok_ack(&budget.read_state(store, |state| JoinAck {
                     count,

@@ -1,7 +1,7 @@
 //! Writes the acks of one client's events.
 //!
-//! An event with an ack id always gets an ack. If an event without one is refused, the client gets `moim:error`, so
-//! that a developer sees the reason. These errors are rate-limited, because a client may send any number of invalid
+//! An event with an ack id is always acked. If an event without one is refused, the client receives `moim:error`, so
+//! that its developer can see why. These errors are rate-limited, because a client may send any number of invalid
 //! events.
 
 use std::{
@@ -23,11 +23,10 @@ use crate::{
     socketio::AckHandle,
 };
 
-/// Maximum number of `moim:error` events that one client gets within [`ERROR_EVENT_RATE_WINDOW`].
+/// Maximum number of `moim:error` events per client within [`ERROR_EVENT_RATE_WINDOW`].
 const ERROR_EVENTS_PER_WINDOW_MAX: u32 = 5;
 const ERROR_EVENT_RATE_WINDOW: Duration = Duration::from_secs(1);
 
-/// Writes the acks of one client's events.
 pub struct AckWriter {
     seat: Arc<Seat>,
     errors: Mutex<ErrorEventCounter>,
@@ -62,14 +61,14 @@ impl AckWriter {
         self.reject(event, ack, &RATE_LIMITED_REFUSAL);
     }
 
-    /// The same as [`AckWriter::reject_rate_limited`], for any reason.
+    /// Like [`AckWriter::reject_rate_limited`], but for any reason.
     pub fn reject(&self, event: &str, ack: AckHandle, refused: &ChatRefusal) {
         let body = self.report_refusal(event, &ack, refused);
-        // An error means that the seat is gone, so nobody waits for the ack.
+        // An error means that the seat is gone, so nobody is waiting for the ack.
         _ = self.seat.write_ack(ack, body);
     }
 
-    /// Counts a refusal, returns its ack, and sends `moim:error` if the client has requested none.
+    /// Counts a refusal and returns its ack body. Sends `moim:error` if the client did not request an ack.
     pub fn report_refusal(
         &self,
         event: &str,
@@ -82,8 +81,7 @@ impl AckWriter {
         if event == MESSAGE_EVENT {
             self.witness.record_refusal(&self.seat.user, refused.code.as_ref());
         }
-        // The refusal of a `moim:error` event is not reported: a client that sends back every event would cause an
-        // endless loop.
+        // Never answer `moim:error` with `moim:error`, or a client that echoes every event would loop forever.
         if !ack.is_requested() && event != server_events::ERROR_EVENT && self.may_send_error() {
             _ = self.seat.write_unlogged(&server_events::error(Some(event), refused));
         }

@@ -35,7 +35,7 @@ pub struct AppHandlerEvent {
 }
 
 impl AppHandlerEvent {
-    /// Size of the event with its attachments.
+    /// The event's size, including attachments.
     pub fn bytes(&self) -> usize {
         match &self.data {
             Value::Str(text, attachments) => {
@@ -72,7 +72,7 @@ fn unmark_event_name(data: Value) -> Value {
     }
 }
 
-/// The end of a socket.
+/// A socket's disconnect, queued for the application's disconnect handlers.
 pub struct SocketEnd {
     /// The application's handlers on this socket.
     pub own: Arc<SocketHandlers>,
@@ -81,13 +81,12 @@ pub struct SocketEnd {
 }
 
 impl SocketEnd {
-    /// Calls the application's disconnect handlers.
     pub fn call_disconnect_handlers(self) {
         self.own.notify_disconnect(self.socket, self.reason);
     }
 }
 
-/// Starts all handlers of an event that can deserialize its arguments.
+/// Starts each of the event's handlers that can deserialize its arguments.
 ///
 /// # Errors
 /// If none of them can.
@@ -111,7 +110,7 @@ fn start_app_event_handlers(
             Err(error) => refusals.push(ChatRefusal::bad_arguments(name, error)),
         }
     }
-    // The reason is left out, because it may repeat what the client has sent.
+    // The reason is not logged, because it may quote the client's data.
     if !refusals.is_empty() && BAD_ARGUMENTS_LOG_THROTTLE.is_due(&truncate_client_text(name)) {
         tracing::warn!(
             ns = socket.ns(),

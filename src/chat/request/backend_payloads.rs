@@ -1,4 +1,4 @@
-//! The JSON of requests to the application's backend, and the changes in its responses.
+//! Builds the JSON of requests to the application's backend, and applies the changes that its responses ask for.
 
 use std::net::IpAddr;
 
@@ -19,13 +19,13 @@ use crate::{
     },
 };
 
-/// The members that every request has.
+/// The fields common to every request.
 #[derive(Serialize)]
 pub(super) struct HookRequest<'a> {
     event: &'a str,
     ns: &'a Namespace,
     user: &'a User,
-    /// The `info` of this connection. Left out if there is none.
+    /// The connection's `info`, omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     info: Option<Box<RawValue>>,
     guest: bool,
@@ -34,12 +34,12 @@ pub(super) struct HookRequest<'a> {
     address: IpAddr,
 }
 
-/// Further members of a request, with their JSON.
+/// Additional fields of a request, as names and JSON values.
 type Members = Vec<(&'static str, String)>;
 
 impl<'a> HookRequest<'a> {
     /// # Errors
-    /// If the session has ended or moved. So the queued events of a banned user do not reach the backend.
+    /// If the session has ended or moved. This keeps a banned user's queued events from reaching the backend.
     pub fn new(worker: &'a EventWorker, state: &State, event: &'a str) -> Result<Self, ChatRefusal> {
         let EventWorker { seat, rights, hook_state, .. } = worker;
         let session = state.session(&seat.holder.sid).filter(|session| session.generation == seat.holder.generation);
@@ -61,7 +61,7 @@ impl<'a> HookRequest<'a> {
         self.json("forward", vec![member("args", parts.get(1..).unwrap_or_default())])
     }
 
-    /// The request that checks a command. A conversation has `room` and `to`, whichever of them the client has named.
+    /// The request that checks a command. For a conversation it has both `room` and `to`, whichever the client named.
     pub fn check_json(&self, state: &State, command: &Command) -> String {
         let in_room = |room: &Room| {
             let conversation = state.conversation(self.ns, room);
@@ -106,10 +106,10 @@ fn member(name: &'static str, value: impl Serialize) -> (&'static str, String) {
     (name, to_raw_json(&value).to_string())
 }
 
-/// Returns the command with the backend's changes, which have the same limits as what a client sends.
+/// Applies the backend's changes to a command, subject to the same limits as a client's content.
 ///
 /// # Errors
-/// Tells the operator what is wrong with the changes.
+/// A description of what is wrong with the changes, for the operator.
 pub(super) fn apply_changes(command: Command, changes: Changes, bytes_max: usize) -> Result<Command, String> {
     if changes == Changes::default() {
         return Ok(command);

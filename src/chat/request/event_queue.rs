@@ -1,11 +1,11 @@
-//! Queue for one client's events, between its socket and the worker that processes them.
+//! Queues a client's events between its socket and the task that processes them.
 //!
 //! Invariants:
-//! - Events are processed in the order in which they arrived. socketioxide runs every asynchronous handler in a
-//!   separate task, so events could overtake each other. Therefore a socket has one synchronous handler, which only
-//!   queues, and one task that processes the queued events.
+//! - Events are processed in arrival order. socketioxide runs each async handler in a separate task, where events could
+//!   overtake each other. A socket therefore has one synchronous handler that only enqueues, and one task that
+//!   processes the queue.
 //! - The client's own `disconnect()` takes effect after everything that the client sent before.
-//! - Application handlers are part of the same order (`app_event`).
+//! - Application handlers follow the same order (`app_event`).
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ use crate::{
     workarounds::event_name_escapes,
 };
 
-/// Maximum number of events of one socket that may wait. Further ones are refused.
+/// Maximum number of queued events per socket. Further events are refused.
 const EVENT_QUEUE_EVENTS_MAX: usize = 16_384;
 
 /// An event as the client sent it.
@@ -59,7 +59,7 @@ impl ClientEvent {
         Self { json, is_binary, ack }
     }
 
-    /// Size in the queue. It is never zero, so that a waiting event always counts.
+    /// The event's size in the queue. Never zero, so that every queued event counts.
     fn size(&self) -> usize {
         self.json.len().max(1)
     }
@@ -73,14 +73,14 @@ pub fn event_name_and_payload(json: &str) -> (String, Option<&str>) {
     (name.unwrap_or_default(), args.get(1).map(|payload| payload.get()))
 }
 
-/// A job in the queue. Its data is boxed, because the queue of an idle socket keeps the memory of one job.
+/// A job in the queue. Its data is boxed, because even an idle socket's queue holds memory for one job.
 enum EventQueueItem {
     Event(Box<QueuedEvent<ClientEvent>>),
     /// An event that may have an application handler.
     AppEvent(Box<QueuedEvent<AppHandlerEvent>>),
     /// Ends the session, because the client or a handler called `disconnect()`.
     Close,
-    /// The end of a socket for which the application may have a disconnect handler. Always the last job.
+    /// Calls the application's disconnect handlers. Always the last job.
     End(Box<SocketEnd>),
 }
 
@@ -99,7 +99,7 @@ pub fn register_socket_handlers(
     rights: Arc<Rights>,
     writer: Writer,
 ) {
-    // `EventQueue::reserve` limits the events. The two jobs that end a socket always fit.
+    // `EventQueue::reserve` bounds the events. `Close` and `End` must always fit.
     let (queue, jobs) = mpsc::unbounded();
     let acks = Arc::new(AckWriter::new(seat.clone(), WriteWitness::new(chat.sessions.clone(), writer)));
     let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
@@ -134,8 +134,8 @@ pub fn register_socket_handlers(
     });
 }
 
-/// Processes the queued events. Ends when the socket is gone, which drops the queue's sender. The futures of the jobs
-/// are boxed, because otherwise the task of every idle socket would reserve memory for them.
+/// Processes queued events until the socket is gone, which drops the queue's sender. Each job's future is boxed,
+/// because otherwise every idle socket's task would reserve memory for it.
 async fn run_event_worker(
     mut worker: EventWorker,
     mut jobs: mpsc::UnboundedReceiver<EventQueueItem>,
@@ -149,8 +149,7 @@ async fn run_event_worker(
     };
     loop {
         let job = tokio::select! {
-            // The token is checked first, so that a client that never stops sending cannot stay after its token has
-            // expired.
+            // Check the token first, so that a client cannot outlast its expiry by sending continuously.
             biased;
             () = worker.wait_for_token_expiry() => break,
             // `cooperative` yields now and then, so that a long queue does not starve other tasks.
@@ -201,7 +200,7 @@ struct EventQueue {
 impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
         self.chat.metrics.outcomes.count_received_event();
-        // The application gets no event whose ack could no longer be written, so that the client can retry it.
+        // An event whose ack could no longer be written is kept from the application, so that the client can retry it.
         let is_too_late = || id.is_some() && self.transport.app_work().is_closing();
         if let Some(app) = &self.app {
             return if is_too_late() {
@@ -224,14 +223,14 @@ impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
 }
 
 impl EventQueue {
-    /// Adds an event of this size to the seat's backlog. Returns false if it exceeds a limit of the queue. The caller
-    /// then has to remove it from the backlog.
+    /// Adds an event's size to the seat's backlog. Returns false if the queue is full, in which case the caller must
+    /// subtract it again.
     fn reserve(&self, size: usize) -> bool {
         self.seat.begin_event(size) <= EVENT_QUEUE_BYTES_MAX && self.queue.len() < EVENT_QUEUE_EVENTS_MAX
     }
 
     fn push(&self, item: EventQueueItem) {
-        // An error means that the worker has ended with its socket, so nobody waits for an ack.
+        // An error means that the worker exited with its socket, so nobody is waiting for an ack.
         _ = self.queue.unbounded_send(item);
     }
 
@@ -249,7 +248,7 @@ impl EventQueue {
         self.acks.reject_rate_limited(&name, refused.ack);
     }
 
-    /// Refuses an event if the connection stays open for earlier ones. Otherwise the close tells the client.
+    /// Refuses an event if the connection is being kept open for earlier ones. Otherwise the close tells the client.
     fn reject_late_event(&self, event: ClientEvent) {
         if !self.transport.app_work().hooks.is_idle() {
             let (name, _) = event_name_and_payload(&event.json);
@@ -264,9 +263,9 @@ impl EventQueue {
     }
 }
 
-/// The disconnect handler of a socket. If the disconnect is deliberate, the handler is synchronous: socketioxide
-/// removes the socket from the namespace only after the handler has returned. A CONNECT that arrives earlier is ignored
-/// and gets no reply, for which a stock client would wait forever.
+/// A socket's disconnect handler. It runs synchronously for a deliberate disconnect, because socketioxide removes the
+/// socket from the namespace only after the handler returns. A CONNECT that arrives before then is ignored, and a stock
+/// client would wait forever for the reply.
 struct DisconnectListener {
     chat: Chat,
     transport: Transport,
@@ -277,14 +276,14 @@ struct DisconnectListener {
 }
 
 impl DisconnectListener {
-    /// Queues the application's disconnect handler behind the handlers of everything that the client sent before.
+    /// Queues the application's disconnect handlers behind the client's earlier events.
     fn queue_app_handler(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
         let Some(app) = &self.app else { return };
         app.save_final_rooms(socket);
         let end = SocketEnd { own: app.clone(), socket: socket.clone(), reason };
         let queued = self.queue.unbounded_send(EventQueueItem::End(Box::new(end)));
         if let Err(EventQueueItem::End(end)) = queued.map_err(mpsc::TrySendError::into_inner) {
-            // Application code is not called here, because the task that has ended the socket may hold a lock.
+            // Application code must not run here, because the task that closed the socket may hold a lock.
             self.chat.tasks.spawn(async { end.call_disconnect_handlers() });
         }
     }
@@ -300,12 +299,11 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         let chat = self.chat.clone();
         let seat = self.seat.clone();
         let reason = socket_disconnect::corrected_disconnect_reason(&socket, reason);
-        // The client or a handler has called `disconnect()`. Both are permanent, but only for this namespace.
+        // The client or a handler called `disconnect()`. Both are permanent, but only for this namespace.
         if matches!(reason, DisconnectReason::ClientNSDisconnect | DisconnectReason::ServerNSDisconnect) {
             seat.vacate();
-            // The transport has recorded the client's own DISCONNECT when the packet arrived, and perhaps a new CONNECT
-            // after it. The call below would delete the record of that CONNECT, so it is only made if the server ended
-            // the session.
+            // The transport recorded a client's DISCONNECT on arrival, and perhaps a new CONNECT since. Forgetting the
+            // namespace would erase that CONNECT, so do it only if the server disconnected.
             if reason == DisconnectReason::ServerNSDisconnect {
                 self.transport.forget_namespace(socket.ns());
             }
@@ -325,8 +323,8 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         self.queue_app_handler(&socket, reason);
         let transport = self.transport.clone();
         self.chat.tasks.spawn(async move {
-            // The connection failed, for example because of a missing pong or an invalid packet. If the client polls,
-            // nothing else notifies the transport.
+            // The connection failed, for example on a missing pong or an invalid packet. With long-polling, nothing
+            // else notifies the transport.
             transport.cut();
             chat.release_seat(&seat);
             remove(socket);

@@ -1,4 +1,4 @@
-//! Requests that read this node's state: the client's rooms, their users, their history and their receipts.
+//! Answers read-only requests from this node's state: the client's rooms, and their users, history and receipts.
 
 mod history;
 mod receipts;
@@ -22,7 +22,6 @@ use crate::{
 /// The body of a query's ack.
 type QueryResult = Result<Box<RawValue>, ChatRefusal>;
 
-/// A request that only reads.
 #[derive(Clone, Copy)]
 pub(super) enum QueryKind {
     Rooms,
@@ -34,7 +33,7 @@ pub(super) enum QueryKind {
     Reactions,
 }
 
-/// A query in progress. Its ack has the position of its first read.
+/// A query in progress. Its ack is ordered among the seat's events at the position of its first read.
 struct Query<'a> {
     worker: &'a EventWorker,
     payload: &'a EventPayload<'a>,
@@ -43,13 +42,13 @@ struct Query<'a> {
 }
 
 impl EventWorker {
-    /// Acks with a view of this node's state, after everything that the client sent before has been played. The ack may
-    /// be large, so the state is read only when the client has received most of what was written to it (backpressure).
+    /// Answers a query once the client's earlier commands have been played. The ack may be large, so the state is read
+    /// only after the client has received most of its pending output (backpressure).
     pub(super) async fn ack_query(&self, kind: QueryKind, payload: &EventPayload<'_>, ack: AckHandle) {
-        // This wait comes before the state is read, because the client's later events are deferred from then on.
+        // Wait before reading the state, because the client's later events are deferred from the read onwards.
         let permit = self.seat.prepare_large_ack().await;
         let reading = self.budget.begin_read().await;
-        // The queue of a client that has gone may be long, and its user would have to pay for it.
+        // A departed client may have left a long queue, and its user should not be charged for it.
         if self.seat.has_ended() || self.seat.is_transport_closed() {
             return;
         }
@@ -93,7 +92,7 @@ impl Query<'_> {
         })
     }
 
-    /// Reads the payload's room, if the client may read it at that position.
+    /// Reads the room named in the payload, if the client has read access at that position.
     fn read_room<T>(&mut self, read: impl FnOnce(&State, &Room) -> Result<T, ChatRefusal>) -> Result<T, ChatRefusal> {
         let worker = self.worker;
         let room = self.payload.room()?;

@@ -1,8 +1,8 @@
-//! Read marks that are not in the log yet.
+//! Batches read marks before they are written to the log.
 //!
-//! All readers of a large room mark each of its messages. So a node acks `read` at once, keeps only the newest mark of
-//! each user and room, and proposes them in batches. A node that is killed loses these marks, and its users see some
-//! messages as unread again.
+//! In a large room, every reader marks every message. A node therefore acks `read` immediately, keeps only the newest
+//! mark per user and room, and proposes them in batches. If it is killed, the pending marks are lost, and its users see
+//! some messages as unread again.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -13,14 +13,13 @@ use moim_raft::{
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 
-/// Delay after a proposal, in which further marks are batched.
+/// The pause between proposals, while further marks accumulate.
 const MARK_BATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of marks in one command.
 const MARKS_PER_COMMAND_MAX: usize = 1000;
 
 type MarksByRoom = HashMap<Room, Position>;
 
-/// Marks that wait for the log. Their number is bounded by the rooms of this node's users.
+/// Uncommitted marks. There is at most one per room of each of this node's users.
 #[derive(Default)]
 pub struct PendingReadMarks {
     pending: Mutex<HashMap<(Namespace, User), MarksByRoom>>,
@@ -35,7 +34,7 @@ impl PendingReadMarks {
         self.wakeup.notify_one();
     }
 
-    /// Proposes the marks as they come. Never ends.
+    /// Proposes marks as they arrive. Never returns.
     pub async fn run(&self, store: &Store) {
         loop {
             self.wakeup.notified().await;
@@ -53,7 +52,7 @@ impl PendingReadMarks {
         self.pending.lock().iter().flat_map(|((ns, user), rooms)| read_marks_of_user(ns, user, rooms)).collect()
     }
 
-    /// The same as [`PendingReadMarks::flush`] for the marks of one user.
+    /// Like [`PendingReadMarks::flush`], but only for one user's marks.
     pub async fn flush_user(&self, store: &Store, ns: &Namespace, user: &User) {
         let key = (ns.clone(), user.clone());
         let marks: Vec<ReadMark> =
@@ -78,7 +77,7 @@ impl PendingReadMarks {
         self.remove_if(ns, user, room, |pending| pending == message);
     }
 
-    /// Discards the mark of a user who leaves a room, because it must not count for a later membership.
+    /// Discards a user's mark on leaving a room, so that it does not apply to a later membership.
     pub fn discard(&self, ns: &Namespace, user: &User, room: &Room) {
         self.remove_if(ns, user, room, |_| true);
     }

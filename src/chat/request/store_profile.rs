@@ -1,4 +1,4 @@
-//! Stores a user's profile, when the client connects or renews its token.
+//! Stores a user's profile when a client connects or renews its token.
 
 use moim_raft::{
     command::{Command, Namespace, SessionEpoch, User},
@@ -8,8 +8,8 @@ use moim_raft::{
 use crate::chat::Chat;
 
 impl Chat {
-    /// Stores the public profile of a session's user, if it differs from the one in the state. A failure is ignored:
-    /// the user's next connection retries. A client without `info` keeps the stored profile.
+    /// Stores the public profile of a session's user if it has changed. A client without `info` keeps the stored
+    /// profile. Failures are ignored, because the user's next connection retries.
     pub(in crate::chat) async fn store_profile(
         &self,
         by: &SessionEpoch,
@@ -26,7 +26,7 @@ impl Chat {
             (_, None) if has_no_profile => None,
             (Some(_), stored) => (info != stored).then(|| describe(info)),
             (None, Some(_)) => None,
-            // The log decides, because this node may not have applied the profile that another device has just stored.
+            // Let the log decide, because this node may not yet have applied a profile that another device just stored.
             (None, None) if self.store.cluster_supports(level::KEPT_PROFILES) => {
                 Some(Command::EnsureProfile(by.clone()))
             }

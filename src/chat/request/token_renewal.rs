@@ -1,5 +1,5 @@
-//! Handles the token of a connected client. The client can renew it. When the token expires, the connection is closed.
-//! A stock client then reconnects with the result of its `auth` function, and continues its session.
+//! Renews and expires the tokens of connected clients. When a token expires, the connection is closed. A stock client
+//! then calls its `auth` function again, reconnects and resumes its session.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
 };
 
 impl Chat {
-    /// Closes the connections of clients whose token was signed with a key that was removed from its file. Never ends.
+    /// Whenever a key is removed from its file, disconnects the clients whose token it signed. Never returns.
     pub async fn close_clients_on_key_removal(&self) {
         loop {
             self.auth.wait_for_key_removal().await;
@@ -37,7 +37,7 @@ impl Chat {
 }
 
 impl EventWorker {
-    /// Accepts a new token of the same user.
+    /// Accepts a new token for the same user.
     pub(super) async fn renew_token(&mut self, payload: &EventPayload<'_>) -> Result<Value, ChatRefusal> {
         let token = payload.token()?;
         let AuthMode::Tokens(tokens) = &self.chat.auth.mode else {
@@ -67,7 +67,7 @@ impl EventWorker {
     pub(super) async fn wait_for_token_expiry(&self) {
         let Some(expires) = self.seat.expires() else { return std::future::pending().await };
         loop {
-            // The time left is recalculated after the wait, because the wall clock may have been changed.
+            // Recompute after each sleep, because the wall clock may have changed.
             match self.chat.auth.time_left(expires, self.chat.cluster_time()) {
                 Duration::ZERO => return,
                 // The timer is boxed, so that a socket without a token reserves no memory for it.
@@ -76,7 +76,7 @@ impl EventWorker {
         }
     }
 
-    /// Closes the client's connection gracefully, with all its namespaces, as a planned stop of the node does.
+    /// Closes the client's connection and all its namespaces gracefully, as a planned shutdown does.
     pub(super) async fn close_connection(&self) {
         if let Some(transport) = self.seat.transport() {
             tracing::debug!(peer = %transport.client_address(), "a client's token has expired: it has to reconnect");

@@ -1,4 +1,5 @@
-//! Records whether a client's messages are stored, as evidence for the node's [verdict](crate::deploy::verdict).
+//! Records whether a client's messages are stored or refused. After a deploy, this is evidence for the node's
+//! [verdict](crate::deploy::verdict) on whether it serves users as well as the old nodes do.
 
 use std::{
     sync::{
@@ -16,20 +17,20 @@ use crate::{
     session::Sessions,
 };
 
-/// The event whose outcomes are evidence.
+/// Only this event's outcomes count as evidence.
 pub const MESSAGE_EVENT: &str = "message";
 
-/// Decides which of a client's refusals are evidence.
+/// How well a client is known, which decides whether its refusals count as evidence.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Writer {
     /// The user had a session or a room before this connection. Every refusal counts.
     Returning,
-    /// The user is new, and has proven its identity. Every refusal counts once it has joined a room.
+    /// The user is new, but has proven its identity. Every refusal counts once it has joined a room.
     Authenticated,
     /// The user is new, and has only claimed its name. Only the backend's refusals count.
     Unverified,
     NewGuest,
-    /// The client was inherited with rights that the new settings may deny it. Nothing that it does counts.
+    /// The client was inherited in an upgrade, with rights that the new settings may deny. Nothing it does counts.
     Stale,
 }
 

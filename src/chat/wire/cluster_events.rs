@@ -1,4 +1,4 @@
-//! Wire format of the cluster's events, for `/v1/events` and for the webhook.
+//! Encodes the cluster's events as JSON, for `/v1/events` and the webhook.
 
 use std::collections::HashMap;
 
@@ -13,10 +13,10 @@ use serde_json::json;
 
 use super::server_events::{self, BackendMetadata};
 
-/// Data of the event `gap`.
+/// The data of the `gap` event.
 pub const GAP_JSON: &str = r#"{"why":"events between the last one and the next are not kept any more"}"#;
 
-/// Encodes events with the present names of the nodes.
+/// Encodes events using the nodes' current names.
 pub struct ClusterEventEncoder(HashMap<NodeId, String>);
 
 impl ClusterEventEncoder {
@@ -24,8 +24,8 @@ impl ClusterEventEncoder {
         Self(store.read(|state| state.nodes()).into_iter().map(|node| (node.id, node.info.name)).collect())
     }
 
-    /// The event's data. Messages and their changes have the form in which clients get them, with the namespace in front. The
-    /// users of a conversation and the origin are in the member `moim`, because a client can send a field of any other name.
+    /// The event's data. Messages and their changes look as they do for clients, with the namespace added in front. A
+    /// conversation's users and the origin go under `moim`, because a client can send a field with any other name.
     pub fn json(&self, event: &ClusterEvent) -> String {
         self.kind_json(event, &event.kind, BackendMetadata { direct: event.direct.as_deref(), by: None })
     }
@@ -96,7 +96,7 @@ impl ClusterEventEncoder {
     }
 }
 
-/// Party that closed a session, for the field `by`. `None` if the session was not closed.
+/// Who closed a session, for the `by` field. `None` if it was not closed.
 fn session_closed_by(why: UnseatReason) -> Option<&'static str> {
     match why {
         UnseatReason::Closed => Some("client"),

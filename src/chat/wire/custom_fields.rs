@@ -1,16 +1,17 @@
-//! Writes a client's fields beside the server's. Every message and relayed event goes through [`with_custom_fields`].
+//! Merges a client's custom fields with the server's. Every message and relayed event goes through
+//! [`with_custom_fields`].
 //!
-//! Invariant: no decoder can take a client's field for one of the server. Decoders differ in whether the first or the last
-//! of two equal names counts, and in which names are equal. So no order is safe, and such a field is left out. This
-//! happens on output, which also covers messages that are stored already.
+//! Invariant: no decoder can mistake a client's field for a server field. Decoders disagree on whether the first or
+//! last duplicate wins, and on which names are equal. No order is safe, so a colliding field is dropped. This is done
+//! on output, so that it also covers messages that are already stored.
 
 use serde_json::value::RawValue;
 
 use super::payload::join_json_members;
 use crate::json::{RawJsonObject, replace_rejected_values};
 
-/// Adds `fields`, which are JSON members without braces, to an object of the server. `is_reserved` gets each name in
-/// lower case.
+/// Appends `fields` (JSON members without braces) to an object built by the server. `is_reserved` is called with each
+/// name in lower case.
 pub fn with_custom_fields(object: Box<RawValue>, fields: &str, is_reserved: impl Fn(&str) -> bool) -> Box<RawValue> {
     if fields.is_empty() {
         return object;
@@ -27,8 +28,8 @@ pub fn with_custom_fields(object: Box<RawValue>, fields: &str, is_reserved: impl
     RawValue::from_string(format!("{base}{comma}{kept}}}")).unwrap_or(object)
 }
 
-/// A minified name as the most lenient decoder reads it. Go and Java fold case by Unicode's rules, so `ſ` is `s` and `ı` is
-/// `i`. Decoders in C end a name at a NUL, and some drop a lone surrogate. Both remain `\u` escapes in a minified name.
+/// Folds a minified name as the most lenient decoder would. Go and Java use Unicode case folding, so `ſ` is `s` and `ı`
+/// is `i`. C decoders end a name at a NUL, and some drop a lone surrogate; both remain `\u` escapes after minifying.
 fn folded_name(name: &str) -> String {
     let name = name.split_once("\\u").map_or(name, |(start, _)| start);
     name.chars().flat_map(char::to_uppercase).filter_map(|upper| upper.to_lowercase().next()).collect()

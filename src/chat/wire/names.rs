@@ -1,4 +1,4 @@
-//! Names of users and rooms in request bodies. A whole number counts as its digits, as it does in clients' events.
+//! Parses user and room names in request bodies. An integer is accepted as its digits, as in clients' events.
 
 use moim_raft::command::{NAME_BYTES_MAX, Namespace, Room, User};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use crate::{json, socketio::invalid_name_message};
 
-/// A name as it was sent. Its length and characters are not checked yet.
+/// A name as it was sent, before its length and characters are validated.
 pub struct UncheckedName(pub String);
 
 impl<'de> Deserialize<'de> for UncheckedName {
@@ -33,7 +33,7 @@ impl JsonSchema for UncheckedName {
     }
 }
 
-/// JSON schema of the name of a room, user or namespace.
+/// The JSON schema of a room, user or namespace name.
 pub(crate) fn name_schema() -> serde_json::Value {
     serde_json::json!({
         "type": "string", "minLength": 1, "maxLength": NAME_BYTES_MAX, "pattern": r"^[^\x00-\x1f\x7f-\x9f]*$",
@@ -41,7 +41,6 @@ pub(crate) fn name_schema() -> serde_json::Value {
     })
 }
 
-/// Reads a list of rooms.
 pub fn deserialize_rooms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Room>, D::Error> {
     let room = |UncheckedName(name)| {
         Room::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a room's name", &name)))
@@ -49,7 +48,6 @@ pub fn deserialize_rooms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<V
     Vec::deserialize(deserializer)?.into_iter().map(room).collect()
 }
 
-/// Reads a list of users.
 pub fn deserialize_users<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<User>, D::Error> {
     let user = |UncheckedName(name)| {
         User::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a user's name", &name)))
@@ -57,7 +55,7 @@ pub fn deserialize_users<'de, D: Deserializer<'de>>(deserializer: D) -> Result<V
     Vec::deserialize(deserializer)?.into_iter().map(user).collect()
 }
 
-/// The namespace of a request that names none.
+/// The default namespace of a request.
 pub fn main_namespace() -> Namespace {
     Namespace::new("/").expect("`/` is a valid namespace")
 }

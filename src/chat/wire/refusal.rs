@@ -1,4 +1,4 @@
-//! Refusals: each has a stable code for programs, and a sentence that tells their developers what to do.
+//! The errors for refused events. Each has a stable code for programs, and a message that tells developers what to do.
 
 use std::{borrow::Cow, fmt::Display};
 
@@ -10,10 +10,10 @@ use crate::{
     socketio::invalid_name_message,
 };
 
-/// Maximum number of characters of client text that a refusal quotes.
+/// A refusal quotes at most this many characters of client text.
 const REFUSAL_QUOTE_CHARS_MAX: usize = 64;
 
-/// The error response to a request. Only the application's backend has codes that are not constants.
+/// The error response to a request. `Code` is generic because the application's backend supplies its own codes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChatRefusal<Code = &'static str> {
     /// Stable identifier of the reason, for programs.
@@ -144,7 +144,7 @@ impl ChatRefusal {
         )
     }
 
-    /// Refuses an event that the application's middleware has rejected.
+    /// Refuses an event that the application's middleware rejected.
     pub fn by_app_middleware(why: String) -> Self {
         Self::new("refused", why)
     }
@@ -159,7 +159,7 @@ impl ChatRefusal {
         Self::new("unknown_event", format!("this server has no handler for the event {}", quote_client_text(event)))
     }
 
-    /// Refuses a new token, with the reason. The previous token stays in use.
+    /// Refuses a new token. The previous token stays in use.
     pub fn bad_token(why: impl Display) -> Self {
         Self::new("unauthorized", format!("this token is refused, and the one before it stays in use: {why}"))
     }
@@ -168,13 +168,12 @@ impl ChatRefusal {
         Self::new("room_name", invalid_name_message("a room's name", name))
     }
 
-    /// Refuses a message of `bytes` bytes, where only `max` are allowed.
     pub fn too_large(bytes: usize, max: usize) -> Self {
         let message = format!("this message has {bytes} bytes as JSON, and the server takes {max} (limits.text)");
         Self::new("too_large", message)
     }
 
-    /// Refuses an event that the setting `can` does not allow.
+    /// Refuses an event that the `can` setting does not allow.
     pub fn ability_disabled(ability: Ability) -> Self {
         Self::new(
             "unknown_event",

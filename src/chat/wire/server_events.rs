@@ -1,9 +1,9 @@
-//! Wire format of the chat: the events that clients send and receive. They have their own structs, so replicated types
+//! Encodes the events and acks that the chat sends to clients. They have their own structs, so that replicated types
 //! never reach a client.
 //!
-//! Only events that can be replayed carry an offset, and no other event of the chat ends in a string. A stock client
-//! remembers the last argument of *any* event as its offset if it is a string. Volatile packets overtake others, so with an offset on
-//! them, a returning client would miss some events and get others twice.
+//! Only replayable events carry an offset, and no other chat event ends in a string, because a stock client takes a
+//! trailing string of *any* event as its offset. Volatile packets overtake others, so an offset on them would make a
+//! returning client miss some events and receive others twice.
 
 mod message_changes;
 pub(crate) mod room_summary;
@@ -31,13 +31,13 @@ use crate::{
     socketio::EncodedEvent,
 };
 
-/// A message as its receivers get it. `text` is the sender's JSON, except for values that parsers reject.
+/// A message as clients receive it. `text` is the sender's JSON, except for values that parsers reject.
 #[derive(Serialize)]
 pub struct Message<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     ns: Option<&'a Namespace>,
     pub room: &'a str,
-    /// `null` for a message of the server.
+    /// `null` for a message from the server.
     pub user: Option<&'a str>,
     pub text: &'a RawValue,
     pub id: String,
@@ -119,13 +119,12 @@ pub fn refusal_json(code: &str, message: &str, retry: bool) -> serde_json::Value
     serde_json::json!({ "ok": false, "error": { "code": code, "message": message, "retry": retry } })
 }
 
-/// Encodes a value as JSON. Only for types that can always be encoded.
+/// Encodes a value as JSON. Use only for types whose serialization cannot fail.
 pub fn to_raw_json(value: &impl Serialize) -> Box<RawValue> {
     to_raw_value(value).expect("wire structs are plain data")
 }
 
 impl EventEncoder {
-    /// Encodes an entry of a room for its receivers.
     pub fn encode_room_entry(&self, room: &Room, entry: &RoomEntry) -> EventEncodings {
         let (name, body) = match &entry.what {
             RoomEntryBody::Message { .. } | RoomEntryBody::Object { .. } | RoomEntryBody::Changed { .. } => {
@@ -140,7 +139,7 @@ impl EventEncoder {
         self.encode_logged(name, &body, entry.position)
     }
 
-    /// Encodes the new data of a room for its receivers.
+    /// Encodes the event that announces a room's new data.
     pub fn encode_room_data(&self, room: &Room, position: Position, data: Option<&str>) -> EventEncodings {
         let data = data.and_then(readable_json);
         self.encode_logged("moim:room", &to_raw_json(&RoomDataEvent { room, data }), position)
@@ -158,12 +157,11 @@ pub fn message_json(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
     message_json_with_reactions(room, entry, &Reactions::default())
 }
 
-/// The same as [`message_json`], with these reactions.
 pub fn message_json_with_reactions(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
     encode_message(None, BackendMetadata::default(), room, entry, reactions)
 }
 
-/// Writes a message for any output. Readers of several namespaces pass `ns`.
+/// Encodes a message for clients or backends. Pass `ns` if the reader sees several namespaces.
 pub fn encode_message(
     ns: Option<&Namespace>,
     for_backend: BackendMetadata,
@@ -172,7 +170,7 @@ pub fn encode_message(
     reactions: &Reactions,
 ) -> Box<RawValue> {
     let Some(MessageContent { text, fields, mid }) = entry.what.message() else { return to_raw_json(&()) };
-    // The text was checked to be JSON before it was proposed. If it is not, an older node had a bug.
+    // The text was validated as JSON before it was proposed, so a failure means that an older node had a bug.
     let Some(text) = readable_json(text) else { return to_raw_json(&()) };
     let message = Message {
         ns,
@@ -189,12 +187,11 @@ pub fn encode_message(
     })
 }
 
-/// A client's fields as an object, without those that no receiver would get.
+/// A client's custom fields as an object, without the reserved names.
 pub fn custom_fields_json(fields: &str) -> Box<RawValue> {
     with_custom_fields(to_raw_json(&serde_json::json!({})), fields, |name| RESERVED_MESSAGE_FIELDS.contains(&name))
 }
 
-/// The data of a room, if it has any.
 pub fn room_data_json(state: &State, ns: &Namespace, room: &Room) -> Option<Box<RawValue>> {
     readable_json(&state.room_data(ns, room).json?)
 }
@@ -207,10 +204,10 @@ pub fn ready(ready: &ReadyPayload<'_>) -> EncodedEvent {
     EncodedEvent::new("ready", &[&to_raw_json(ready)])
 }
 
-/// Name of the event that reports a refusal if the client requested no ack.
+/// The event that reports a refusal when the client did not request an ack.
 pub const ERROR_EVENT: &str = "moim:error";
 
-/// Reports a refusal without an ack. It concerns the named event, or the connection if `event` is `None`.
+/// Reports the refusal of an event, or of the connection if `event` is `None`.
 pub fn error(event: Option<&str>, refused: &ChatRefusal<impl AsRef<str>>) -> EncodedEvent {
     let ChatRefusal { code, message, .. } = refused;
     EncodedEvent::new(
@@ -235,7 +232,7 @@ pub fn presence(room: &Room, user: &User, online: bool, seen: Option<Stamp>) -> 
     EncodedEvent::new(name, &[&to_raw_json(&PresenceEvent { room: room.as_str(), user: user.as_str(), seen })])
 }
 
-/// Reports the number of members of a room, to a client that has to request them again.
+/// Reports a room's member count, telling the client to fetch the members again.
 pub fn member_count_event(room: &Room, count: u64) -> EncodedEvent {
     EncodedEvent::new("moim:members", &[&to_raw_json(&MemberCountEvent { room: room.as_str(), count })])
 }

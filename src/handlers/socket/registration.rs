@@ -1,5 +1,4 @@
-//! Registration of handlers on one socket. All handlers of the same event are called, in the order of their
-//! registration.
+//! Registers handlers on one socket. If an event has several handlers, all are called, in registration order.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -21,8 +20,8 @@ use crate::{
 };
 
 impl SocketRef {
-    /// Registers a handler of an event. It also gets the events that the client sent before. The handlers of one
-    /// client's events begin in the order in which the client sent them; one that waits does not hold up the next.
+    /// Registers an event handler, which also receives events that the client has already sent. A client's handlers
+    /// start in the order of its events, but one that awaits does not hold up the next.
     pub fn on<H, T>(&self, event: impl Into<Cow<'static, str>>, handler: H)
     where
         H: EventHandler<T>,
@@ -39,8 +38,8 @@ impl SocketRef {
         }
     }
 
-    /// Registers a handler of all events that have no handler of their own. The chat gets none of this client's
-    /// events then.
+    /// Registers a handler for all events that have no other handler. The chat then receives none of this client's
+    /// events.
     pub fn on_fallback<H, T>(&self, handler: H)
     where
         H: EventHandler<T>,
@@ -68,8 +67,8 @@ impl SocketRef {
         }
     }
 
-    /// Registers a handler of this socket's end. It begins after the handlers of all events that the client sent before. If the
-    /// client is back already with the same id, the connect handlers of its new socket wait for it, for up to 5 seconds.
+    /// Registers a disconnect handler. It starts after the handlers of all of the client's earlier events. If the
+    /// client has already reconnected with the same id, the new socket's connect handlers wait up to 5 seconds for it.
     pub fn on_disconnect<H, T>(&self, handler: H)
     where
         H: DisconnectHandler<T>,
@@ -79,7 +78,7 @@ impl SocketRef {
         self.add_disconnect_handler(handler, |registered| &mut registered.disconnect);
     }
 
-    /// The same as [`on_disconnect`](Self::on_disconnect), for a handler that begins before all of those.
+    /// Like [`on_disconnect`](Self::on_disconnect), but starts before any of those handlers.
     pub fn on_disconnecting<H, T>(&self, handler: H)
     where
         H: DisconnectHandler<T>,
@@ -101,7 +100,7 @@ impl SocketRef {
     }
 }
 
-/// Handler of a socket without a session. socketioxide calls it.
+/// A handler on a socket without a session, called directly by socketioxide.
 struct SessionlessHandler<H>(H);
 
 impl MessageHandler<PeerAdapter, Self> for SessionlessHandler<OnEvent> {

@@ -1,6 +1,7 @@
-//! One user cannot use up a node, whichever event it sends.
+//! Tests that a single user cannot exhaust a node, whichever event it floods it with.
 //!
-//! The payloads are made from the examples in the table of client events. So a new event is tested as soon as it has its row.
+//! The payloads are built from the examples in the table of client events, so a new event is covered as soon as it has
+//! a row.
 
 use std::{
     cell::Cell,
@@ -32,13 +33,13 @@ const HISTORY_SIZE: usize = 20;
 const TABS: usize = 4;
 /// Events that each tab sends at once, without waiting for an ack.
 const BURST: usize = 60;
-/// Size up to which an ack may only repeat its request.
+/// An ack up to this size may just be echoing its request, so it need not be charged as a read.
 const SMALL_ACK_BYTES: usize = 1024;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Nodes {
     cluster: TestCluster,
-    /// The chat of the first node.
+    /// The first node's chat.
     chat: Chat,
     _keys: tempfile::NamedTempFile,
 }
@@ -83,13 +84,14 @@ impl Nodes {
         tab
     }
 
-    /// Size of all rows. It does not come from the meter that is tested.
+    /// The total size of all rows, measured independently of the meter under test.
     async fn state_bytes(&self) -> usize {
         self.chat.marks.flush(&self.chat.store).await;
         self.chat.store.read(|state| state.pairs().map(|(key, value)| key.len() + value.len()).sum())
     }
 }
 
+/// A raw Socket.IO client. Packets starting with `40` are CONNECTs, `42` events and `43` acks. Its ack id is always 1.
 struct Tab(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
 impl Tab {
@@ -135,7 +137,7 @@ fn longest_text(start: usize) -> String {
     padded(start, TEXT_BYTES - 2)
 }
 
-/// The example of an event as JSON. A string stands for a room.
+/// An event's example payload as JSON. A bare string stands for a room.
 fn example_of(kind: EventKind) -> Value {
     let quote_key = |word: &str| word.strip_suffix(':').map_or(word.to_owned(), |key| format!("\"{key}\":"));
     match kind.spec().example.split(' ').map(quote_key).collect::<Vec<_>>().join(" ") {
@@ -145,11 +147,11 @@ fn example_of(kind: EventKind) -> Value {
     }
 }
 
-/// A user who sends one kind of event.
+/// A user who floods the node with one kind of event.
 struct Flooder {
     kind: EventKind,
     user: String,
-    /// A room that is full of the user's shortest messages, and their ids.
+    /// A room filled with the user's one-character messages, and their ids.
     room: String,
     ids: Vec<Value>,
     sent: Cell<usize>,
@@ -173,7 +175,7 @@ impl Flooder {
         (Self { kind, user, room, ids, sent: Cell::new(0) }, tabs)
     }
 
-    /// Sends the example with each field at its largest. Rooms and users alternate between full ones and new ones.
+    /// Sends the example with every field at its maximum size, alternating between existing and new rooms and users.
     async fn emit_expensive(&self, tab: &mut Tab) {
         let n = self.sent.replace(self.sent.get() + 1);
         let new_name = padded(format!("{:?} {n}", self.kind), NAME_BYTES_MAX);
@@ -193,7 +195,7 @@ impl Flooder {
                 _ => continue,
             };
         }
-        // Options that no example has. An event ignores those that it does not know, but a message would store them.
+        // Add the options that no example has. Other events ignore unknown options, but a message would store them.
         if payload.get("text").is_some() {
             payload["mid"] = json!(padded(n, MID_CHARS_MAX));
         } else {
@@ -204,7 +206,7 @@ impl Flooder {
         tab.emit(name, payload).await;
     }
 
-    /// Sends bursts on all tabs, until the bystander was served in between. Returns the acks.
+    /// Sends bursts on all tabs until the bystander has been served during the flood. Returns the acks.
     async fn flood(&self, tabs: &mut [Tab], bystander: &mut Tab) -> Vec<String> {
         let has_begun = Notify::new();
         let is_served = Cell::new(false);
@@ -258,7 +260,7 @@ async fn no_event_lets_one_user_use_up_a_node() {
         let acks = flooder.flood(&mut tabs, &mut bystander).await;
         assert!(acks.iter().any(|ack| ack.contains("\"ok\":true")), "{kind:?} is always refused: {}", acks[0]);
 
-        // The preparation has used more of the budget than the overdraft and the last command can add.
+        // No slack is needed: `prepare` used more of the budget than the overdraft and the last command can add.
         let growth = nodes.state_bytes().await.saturating_sub(size_before);
         let refilled = BUDGET_BYTES * began.elapsed().as_secs() as usize / 3600;
         assert!(growth <= BUDGET_BYTES + refilled, "{kind:?} has stored {growth} bytes");
@@ -267,7 +269,7 @@ async fn no_event_lets_one_user_use_up_a_node() {
         let charged = budget.read_total() - read_before;
         assert!(charged >= received as u64, "{kind:?} has read {received} bytes, and was charged {charged}");
 
-        // Reads that take minutes to pay for: the user's next event waits, and the bystander's later ones pass it.
+        // After a charge that takes minutes to pay off, the user's next event waits while the bystander's overtake it.
         budget.charge_read(16 << 30, Instant::now());
         flooder.emit_expensive(&mut tabs[0]).await;
         write_and_read(&mut bystander).await;

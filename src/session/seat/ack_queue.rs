@@ -1,15 +1,14 @@
-//! Orders the acks of one socket's commands by the order in which the commands began.
+//! Keeps a socket's acks in the order that its commands were started.
 //!
-//! The player acks played commands in that order by itself. A refusal may be known earlier, while previous commands are
-//! still in flight, for example because the leader has failed after they were sent. Such an ack waits here for the
-//! preceding ones. An ack from the player never waits: when the player reaches a command, all earlier ones of its
-//! socket have been played or refused.
+//! The player naturally acks commands in that order. A refusal may be known sooner, while earlier commands are still in
+//! flight, for example if the leader failed after they were sent. Such an ack waits here for its predecessors. An ack
+//! from the player never waits, because all of the socket's earlier commands have been played or refused by then.
 
 use std::collections::VecDeque;
 
-/// One slot for each command that has begun and is not acked. The caller limits their number.
+/// One slot for each command that has started but is not yet acked. The caller limits their number.
 pub struct AckQueue<T> {
-    /// Number of the first slot.
+    /// The sequence number of the first slot.
     first: u64,
     slots: VecDeque<Option<T>>,
 }
@@ -27,7 +26,7 @@ impl<T> AckQueue<T> {
         self.first + self.slots.len() as u64 - 1
     }
 
-    /// Stores an ack in its slot. Returns all acks that are due now, in order.
+    /// Stores an ack in its slot. Returns all acks that are now due, in order.
     pub fn fill_slot(&mut self, number: u64, ack: T) -> Vec<T> {
         let slot = number.checked_sub(self.first).and_then(|index| self.slots.get_mut(index as usize));
         if let Some(slot) = slot {
@@ -39,7 +38,7 @@ impl<T> AckQueue<T> {
             self.first += 1;
         }
         if self.slots.is_empty() {
-            // The buffer is freed, because most sockets are idle most of the time.
+            // Free the buffer, because most sockets are idle most of the time.
             self.slots.shrink_to_fit();
         }
         due

@@ -1,4 +1,4 @@
-//! Gives a seat its socket, and writes the replay and then all waiting packets to it.
+//! Attaches a socket to its seat: writes the replay, then the packets queued in the meantime, and makes the seat live.
 
 use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage};
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
 };
 
 impl Seat {
-    /// Claims the seat for the task that will give it its socket. Only the first call succeeds.
+    /// Claims the seat for the task that will attach its socket. Only the first call succeeds.
     pub fn claim(&self) -> Result<(), SeatGone> {
         match &mut *self.stage.lock() {
             SeatStage::Waiting { claimed, .. } if !*claimed => {
@@ -18,8 +18,8 @@ impl Seat {
         }
     }
 
-    /// Attaches the socket, after [`Seat::claim`]. Writes `ready` if there is one, then the replay, then the packets
-    /// that were queued meanwhile, no faster than the stream sends them (backpressure). Then the seat is live.
+    /// Attaches the socket, after [`Seat::claim`]. Writes `ready` if given, the replay, and then the queued packets, no
+    /// faster than the stream sends them (backpressure). The seat is then live.
     pub async fn attach_socket(
         &self,
         sink: SocketSink,
@@ -36,8 +36,8 @@ impl Seat {
         self.flush_queue_and_go_live(sink).await
     }
 
-    /// Attaches the socket without backpressure: the replay and the waiting packets get extra capacity in the socket's queue.
-    /// Does nothing if the seat has ended.
+    /// Attaches the socket without backpressure, by giving its queue extra capacity for the replay and the queued
+    /// packets. Does nothing if the seat has ended.
     pub(crate) fn attach_socket_at_once(&self, sink: SocketSink, replay: Vec<EventEncodings>) {
         let mut stage = self.stage.lock();
         let SeatStage::Waiting { queue, .. } = &mut *stage else { return };
@@ -78,7 +78,7 @@ impl Seat {
         Ok(())
     }
 
-    /// Maximum queue size at which this packet may be added: half the limit, less if the packet needs more than the
+    /// How full the queue may be when this packet is added: half the limit, or less if the packet needs more than the
     /// other half.
     fn queue_limit_for_packet(&self, packet: &SeatPacket) -> usize {
         self.half_queue_bytes().min(self.bounds.queue_bytes_max.saturating_sub(self.packet_bytes(packet)))

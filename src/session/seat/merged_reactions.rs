@@ -1,19 +1,20 @@
-//! Merges the reactions that a seat of a crowded room holds: the newest event of a message replaces the earlier one.
+//! Merges the reactions that a seat holds in a crowded room: a message's newest reaction event replaces the previous
+//! one.
 //!
 //! Invariants:
-//! - Held reactions are written before any later packet of their seat, in the order of their positions. So a client's offset
-//!   never passes the last reaction to a message before the client has it, and a replay has whatever a seat held at its end.
-//! - An event with `mine` is never held here, because a later one would not repeat that field.
+//! - Held reactions are written in position order, before any later packet. A client's offset thus never passes a
+//!   message's last reaction before the client has it, and a replay includes whatever the seat held when it ended.
+//! - An event with `mine` is never held, because a later event would not repeat that field.
 
 use moim_raft::command::Position;
 
 use super::{LiveSeatSocket, Seat, SeatGone, SeatStage, SeatWriteOutcome};
 use crate::session::offsets::EventEncodings;
 
-/// Maximum number of messages whose reactions a seat holds before it writes them.
+/// A seat holds the reactions to at most this many messages before writing them.
 const MERGED_MESSAGES_MAX: usize = 64;
 
-/// A reaction, as the other users get it.
+/// A reaction, as other users receive it.
 pub(crate) struct MergeableReaction {
     pub message: Position,
     /// The event that names the user and the emoji.
@@ -23,7 +24,7 @@ pub(crate) struct MergeableReaction {
 }
 
 impl Seat {
-    /// Holds a reaction until the next packet or flush. Returns [`SeatWriteOutcome::Held`] if the seat held no other.
+    /// Holds a reaction until the next packet or flush. Returns [`SeatWriteOutcome::Held`] if it is the first one held.
     pub(crate) fn merge_reaction(&self, reaction: &MergeableReaction) -> Result<SeatWriteOutcome, SeatGone> {
         if let SeatStage::Live(LiveSeatSocket { merged_reactions: held, deferred: None, .. }) = &mut *self.stage.lock()
             && held.len() < MERGED_MESSAGES_MAX
@@ -44,7 +45,7 @@ impl Seat {
 }
 
 impl LiveSeatSocket {
-    /// Moves the held reactions to the batch. Call it before anything is added to the batch, and before the batch is written.
+    /// Moves the held reactions into the batch. Call it before adding to the batch or writing it.
     pub(super) fn end_merging(&mut self) {
         self.batched_events.extend(std::mem::take(&mut self.merged_reactions).into_iter().map(|(_, event)| event));
     }

@@ -1,15 +1,15 @@
-//! Pauses a seat, to give the result of a read its position among the events. Its packets wait until the reader has
-//! encoded its result. The pause never depends on the client, so it is short.
+//! Pauses a seat, so that a read's result can be inserted at the right position among its events. Packets are deferred
+//! until the reader has encoded the result. A pause never depends on the client, so it is short.
 
 use std::sync::Arc;
 
 use super::{LiveSeatSocket, Seat, SeatPacket, SeatStage, SeatWriteOutcome};
 use crate::workarounds::preframed_events::BurstCache;
 
-/// Keeps a seat paused until it is dropped. Only [`Seat::write_large_ack`] and volatile events pass.
+/// Keeps a seat paused until dropped. Only [`Seat::write_large_ack`] and volatile events get through.
 pub struct PausedSeat(Arc<Seat>);
 
-/// The packets that wait for the end of a pause.
+/// The packets deferred during a pause.
 #[derive(Default)]
 pub(super) struct DeferredPackets {
     packets: Vec<SeatPacket>,
@@ -24,7 +24,7 @@ impl Seat {
         PausedSeat(self)
     }
 
-    /// Adds a packet to those of a paused seat. The player waits if they would fill half of its queue (backpressure).
+    /// Defers a packet. Once the deferred packets would fill half of the queue, the player waits (backpressure).
     pub(super) fn defer_packet(&self, deferred: &mut DeferredPackets, packet: SeatPacket) -> SeatWriteOutcome {
         deferred.bytes += self.packet_bytes(&packet);
         deferred.packets.push(packet);

@@ -1,7 +1,7 @@
-//! Keeps a client's offset moving while stored broadcasts exclude its socket.
+//! Keeps a client's offset advancing while stored broadcasts exclude its socket.
 //!
-//! `socket.to(room).emit(…)` excludes the sender. Its offset would stay behind, and a replay from there is refused once those
-//! broadcasts are trimmed, or exceed `replay.limit`.
+//! `socket.to(room).emit(…)` excludes the sender. Its offset would fall behind, and a replay from there is refused once
+//! those broadcasts are trimmed or exceed `replay.limit`.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,7 +11,7 @@ use super::{Seat, SeatGone, SeatWriteOutcome};
 use crate::session::offsets::{EventEncoder, EventEncodings};
 
 impl Seat {
-    /// Writes a stored broadcast, which moves the offset past all skipped ones.
+    /// Writes a stored broadcast, which advances the offset past all skipped ones.
     pub(crate) fn write_broadcast(&self, event: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
         self.skipped_broadcasts.store(0, Relaxed);
         self.write_event(event)
@@ -30,7 +30,7 @@ impl Seat {
         self.write_offset_if_skipped(encoder, played)
     }
 
-    /// Writes a `moim:offset`, unless the client's offset is past all broadcasts of its rooms.
+    /// Writes a `moim:offset` if any broadcast was skipped since the client's last offset.
     pub(crate) fn write_offset_if_skipped(
         &self,
         encoder: &EventEncoder,
@@ -47,7 +47,7 @@ impl Seat {
         self.skipped_broadcasts.load(Relaxed)
     }
 
-    /// Counts broadcasts that have excluded the socket before it had this seat.
+    /// Counts broadcasts that excluded the socket before it had this seat.
     pub(crate) fn add_skipped_broadcasts(&self, count: usize) {
         self.skipped_broadcasts.fetch_add(count, Relaxed);
     }

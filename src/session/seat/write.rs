@@ -1,4 +1,4 @@
-//! Writes packets to a seat's socket.
+//! The methods that write events and acks to a seat. Depending on its stage, a packet is sent, batched or queued.
 
 use std::sync::atomic::Ordering;
 
@@ -15,38 +15,37 @@ use crate::{
     workarounds::preframed_events::BurstCache,
 };
 
-/// Maximum number of events that a seat holds before it writes them.
+/// A seat holds at most this many events before writing them.
 const SEAT_BATCHED_EVENTS_MAX: usize = 256;
 /// An estimate of the bytes that an ack's packet adds to its body.
 const ACK_OVERHEAD_BYTES: usize = 32;
 
 impl Seat {
-    /// Writes an event of the log.
+    /// Writes an event from the log.
     pub fn write_event(&self, event: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
         self.write(SeatPacket::Event(event.clone()))
     }
 
-    /// Writes an event that the player makes but that is not an entry of the log. It is ordered with the other packets,
-    /// and is not replayed.
+    /// Writes an event that is not a log entry. It is ordered with the other packets, but never replayed.
     pub fn write_unlogged(&self, event: &EncodedEvent) -> Result<SeatWriteOutcome, SeatGone> {
         self.write_packet(event, PacketType::Event(None))
     }
 
-    /// The same as [`Seat::write_unlogged`], for an event or an ack that a worker has encoded.
+    /// Like [`Seat::write_unlogged`], for an event or ack encoded by a worker.
     pub(crate) fn write_packet(&self, event: &EncodedEvent, kind: PacketType) -> Result<SeatWriteOutcome, SeatGone> {
         self.write(SeatPacket::Unlogged(event.clone(), kind))
     }
 
-    /// Disconnects the client from the namespace permanently. Unlike [`Seat::disconnect`], it drops no earlier packet. The socket's
-    /// disconnect handler runs while the seat is locked, so it must not call the seat.
+    /// Disconnects the client from the namespace permanently. Unlike [`Seat::disconnect`], it drops no earlier packets.
+    /// The socket's disconnect handler runs with the seat locked, so it must not call the seat.
     pub(crate) fn write_disconnect(&self) {
         self.disconnected.store(true, Ordering::Release);
-        // An error means that the client has gone already.
+        // An error means that the client is already gone.
         _ = self.write(SeatPacket::Disconnect);
     }
 
-    /// Writes an event of the log, or holds it briefly for a batch. Writing twenty packets at once takes little longer
-    /// than writing one.
+    /// Writes an event from the log, or holds it briefly for a batch. Writing twenty packets at once takes little
+    /// longer than writing one.
     pub fn batch_event(&self, event: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
         match self.hold_event(self.choose_event_encoding(event)) {
             Some(outcome) => Ok(outcome),
@@ -54,7 +53,7 @@ impl Seat {
         }
     }
 
-    /// The same as [`Seat::write_unlogged`], but the event may be held briefly for a batch.
+    /// Like [`Seat::write_unlogged`], but the event may be held briefly for a batch.
     pub fn batch_unlogged(&self, event: &EncodedEvent) -> Result<SeatWriteOutcome, SeatGone> {
         match self.hold_event(event) {
             Some(outcome) => Ok(outcome),
@@ -62,12 +61,12 @@ impl Seat {
         }
     }
 
-    /// Records that the seat needs a [`Seat::write_offset`]. Returns false if that was known.
+    /// Marks the seat as needing a [`Seat::write_offset`]. Returns false if it was already marked.
     pub fn mark_offset_stale(&self) -> bool {
         !self.is_offset_stale.swap(true, Ordering::Relaxed)
     }
 
-    /// Writes a `moim:offset`. A batch needs only its last one, so the offsets of a large room cost next to nothing.
+    /// Writes a `moim:offset`. A batch keeps only its last one, so offsets in a large room cost next to nothing.
     pub fn write_offset(&self, offset: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
         self.is_offset_stale.store(false, Ordering::Relaxed);
         if let SeatStage::Live(live @ LiveSeatSocket { deferred: None, .. }) = &mut *self.stage.lock()
@@ -85,7 +84,7 @@ impl Seat {
         self.write(SeatPacket::Offset(offset.with_offset.clone()))
     }
 
-    /// Holds an event. `None` if the seat is not live, is paused, or its batch is full.
+    /// Adds an event to the batch. Returns `None` if the seat is not live, is paused, or its batch is full.
     fn hold_event(&self, event: &EncodedEvent) -> Option<SeatWriteOutcome> {
         let SeatStage::Live(live @ LiveSeatSocket { deferred: None, .. }) = &mut *self.stage.lock() else {
             return None;
@@ -104,18 +103,17 @@ impl Seat {
         self.flush_sharing_burst(&mut BurstCache::default())
     }
 
-    /// The same as [`Seat::flush`]. The seat shares the `last` burst if it holds the same events.
+    /// Like [`Seat::flush`], but reuses the `last` burst if this seat holds the same events.
     pub fn flush_sharing_burst(&self, last: &mut BurstCache) -> Result<SeatWriteOutcome, SeatGone> {
         self.write_held_then_packet(None, last)
     }
 
-    /// Writes an ack.
     pub fn write_ack(&self, ack: AckHandle, body: Box<RawValue>) -> Result<SeatWriteOutcome, SeatGone> {
         self.write(SeatPacket::Ack(ack, body))
     }
 
-    /// Waits until the client has received most of what was written to it (backpressure), and its commands are acked. Hold the
-    /// permit until [`Seat::write_large_ack`] has returned.
+    /// Waits until the client has received most of its pending output (backpressure), and its commands are acked. Hold
+    /// the permit until [`Seat::write_large_ack`] returns.
     pub(crate) async fn prepare_large_ack(&self) -> OwnedSemaphorePermit {
         self.wait_for_replay_end().await;
         self.wait_for_capacity().await;
@@ -143,7 +141,7 @@ impl Seat {
         written
     }
 
-    /// Sends an event that may be lost. A seat without a socket drops it.
+    /// Sends a droppable event. A seat without a socket drops it.
     pub fn write_volatile(&self, event: &EncodedEvent) {
         if let SeatStage::Live(live) = &*self.stage.lock() {
             live.sink.send_volatile(event);
@@ -152,13 +150,14 @@ impl Seat {
 
     /// Writes an event that is not in the log, on a best-effort basis.
     pub fn write_best_effort_event(&self, event: &EncodedEvent) {
-        // An error needs no handling: the socket is closed then anyway.
+        // An error can be ignored, because the socket is then closed anyway.
         if self.is_live() {
             _ = self.write_unlogged(event);
         }
     }
 
-    /// Queues a flush marker behind everything that was emitted to the seat's WebSocket. Fails if the client polls or has left.
+    /// Queues a flush marker behind everything emitted to the seat's WebSocket. Fails if the client is polling or has
+    /// left.
     pub(crate) fn write_flush_marker(&self) -> Result<(), SeatGone> {
         let transport = self.transport().ok_or(SeatGone)?;
         let socket = self.socket().ok_or(SeatGone)?;
@@ -170,7 +169,6 @@ impl Seat {
         self.write_held_then_packet(Some(packet), &mut BurstCache::default())
     }
 
-    /// Writes the held events, then this packet.
     fn write_held_then_packet(
         &self,
         packet: Option<SeatPacket>,
@@ -252,7 +250,7 @@ impl Seat {
         }
     }
 
-    /// Cuts the transport and logs the reason for operators. The client does not read, so it cannot be notified.
+    /// Cuts the transport and logs why. The client cannot be notified, because it is not reading.
     fn cut_slow_client(&self, why: &str) -> SeatGone {
         self.bounds.slow.inc();
         self.cut_transport();

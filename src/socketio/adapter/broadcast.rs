@@ -1,6 +1,6 @@
-//! Sends a handler's broadcast to all nodes: over the bus, or through the log if its namespace keeps events.
+//! Sends a handler's broadcast to all nodes: over the bus, or through the log if its namespace stores events.
 //!
-//! A broadcast that cannot go to the other nodes does not go to the sockets of this one either. The reason is logged, because
+//! A broadcast that cannot reach the other nodes is not delivered locally either. The reason is logged, because
 //! handlers usually drop the error.
 
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl PeerAdapter {
         )))
     }
 
-    /// The command that stores a broadcast in the log. `None` if the broadcast is not stored.
+    /// The command that stores a broadcast in the log, or `None` if it should not be stored.
     fn stored_broadcast_command(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
         let is_transient = opts.has_flag(BroadcastFlags::Volatile) || opts.has_flag(BroadcastFlags::Local);
         let retention = self.event_retention?;
@@ -93,8 +93,8 @@ impl PeerAdapter {
         store.bus_broadcast(to, &notice).map_err(|why| PeerSendError(why.why().to_owned()))
     }
 
-    /// Finds a chat room among the targets of a broadcast that reaches nobody. Chat rooms and socketioxide's rooms are
-    /// kept apart, because clients join chat rooms by themselves, and could otherwise listen to any handler.
+    /// If a broadcast reaches nobody, finds a chat room among its targets. Chat rooms are kept apart from
+    /// socketioxide's rooms because clients can join them freely, and could otherwise listen in on any handler.
     fn find_mistargeted_chat_room(&self, store: &Store, opts: &BroadcastOptions) -> Option<String> {
         // Below this level, the replicated state does not know the sockets' rooms.
         if !store.cluster_supports(level::SOCKET_STATE) {
@@ -109,7 +109,7 @@ impl PeerAdapter {
             let room = opts.rooms.iter().find(|room| is_chat_room(state, room))?;
             opts.rooms.iter().all(|room| !state.has_socket_room(&ns, room)).then(|| room.to_string())
         })?;
-        // A socket of this node may have joined a moment ago.
+        // A local socket may have just joined.
         let mut local_opts = BroadcastOptions::default();
         local_opts.rooms.clone_from(&opts.rooms);
         self.local.sockets(local_opts).is_empty().then_some(room)

@@ -1,13 +1,13 @@
-//! Collects the acks of a broadcast from the sockets of other nodes.
+//! Collects a broadcast's acks from sockets on other nodes.
 //!
 //! ```text
 //! A ── Gather ──▶ B            emits to its sockets, and lists those whose acks are pending
 //! A ── Acks ────▶ B ── acks so far ──▶ A      repeated until none is pending
 //! ```
 //!
-//! Node A long-polls for the acks. Node B responds within `ACK_LONG_POLL_TIMEOUT`, even if no ack has arrived. So A detects
-//! a dead node within one request timeout, however long clients may take, and the acks of that node's sockets become
-//! errors in the stream.
+//! Node A long-polls for the acks, and node B responds within `ACK_LONG_POLL_TIMEOUT` even if none has arrived. A thus
+//! detects a dead node within one request timeout, however long clients may take, and reports that node's pending acks
+//! as errors in the stream.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -30,13 +30,12 @@ use crate::{
     socketio::{Hub, PeerAdapter, TargetNodes},
 };
 
-/// Timeout after which a poll gets a response even if no ack has arrived.
+/// A poll is answered after this long even if no ack has arrived.
 const ACK_LONG_POLL_TIMEOUT: Duration = Duration::from_millis(200);
-/// Largest number of acks in one response.
 const ACKS_PER_RESPONSE_MAX: usize = 256;
-/// Largest number of broadcasts whose acks a node collects for other nodes. A further one is not sent to its sockets.
+/// Maximum number of broadcasts that a node collects acks for. Further ones are not sent to its sockets.
 const ACK_COLLECTORS_MAX: usize = 4096;
-/// Time after which a collector that is no longer polled expires. Expired ones are evicted when the table is full.
+/// A collector expires if it is not polled for this long. Expired collectors are evicted when the table is full.
 const ACK_COLLECTOR_TTL: Duration = Duration::from_secs(10);
 
 type BoxAckStream = BoxStream<'static, (Sid, Result<Value, AckError>)>;
@@ -77,8 +76,8 @@ impl AckCollectors {
 
     /// Returns the acks that have arrived since the last poll.
     pub async fn next_batch(&self, id: u64) -> PeerResponse {
-        // The stream is removed from the table while it is read. If the request is cancelled, the stream is dropped
-        // with this future.
+        // Take the stream out of the table while reading it. If the request is cancelled, it is dropped with this
+        // future.
         let collector = self.0.lock().by_id.remove(&id);
         let Some(AckCollector { mut acks, .. }) = collector else { return PeerResponse::Unknown };
         let mut received = Vec::new();
@@ -120,7 +119,7 @@ impl PeerAdapter {
         }
         let (acks, _) = self.local.broadcast_with_ack(packet, opts, Some(timeout));
         let ids = self.ids.clone();
-        // A socket that has ended no longer has a public sid, but its ack still counts.
+        // A closed socket no longer has a public sid, but its ack still counts.
         acks.map(move |(socket, result)| (ids.public_sids([socket]).first().copied().unwrap_or(Sid::ZERO), result))
             .boxed()
     }
@@ -142,7 +141,7 @@ struct RemoteAckPoller {
     pending: HashSet<Sid>,
     received: VecDeque<(Sid, Result<Value, AckError>)>,
     has_more: bool,
-    /// Makes a planned stop of this node wait for the acks.
+    /// Makes a graceful shutdown of this node wait for the acks.
     _job: JobGuard,
 }
 

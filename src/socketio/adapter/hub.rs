@@ -1,4 +1,4 @@
-//! The hub: this node's adapters, one for each namespace, and their connection to the same adapters of other nodes.
+//! The hub holds this node's adapters, one per namespace, and connects them to their counterparts on other nodes.
 
 mod incoming_requests;
 
@@ -25,28 +25,28 @@ use crate::{
     },
 };
 
-/// State that all adapters of a node share. Cheap to clone. The default one belongs to a server without other nodes.
+/// The state shared by all of a node's adapters. Cheap to clone. The default value is for a server without other nodes.
 #[derive(Clone, Default)]
 pub struct Hub(Arc<AdapterHubInner>);
 
-/// Returns the retention of a namespace's broadcasts, or `None` if it does not keep them.
+/// Returns how long a namespace's broadcasts are stored, or `None` if they are not.
 pub type BroadcastRetentionLookup = Box<dyn Fn(&str) -> Option<Duration> + Send + Sync>;
 
 #[derive(Default)]
 struct AdapterHubInner {
     store: Option<Store>,
     queue_limit: Option<SendQueueLimit>,
-    /// Namespaces of this node, including those that match a pattern and that no client has connected to yet.
+    /// This node's namespaces, including pattern matches that no client has connected to yet.
     served: ServedNamespaces,
-    /// The references are weak, because adapters hold the hub.
+    /// Weak, because adapters hold the hub.
     namespaces: Mutex<HashMap<Str, Weak<PeerAdapter>>>,
     ack_collectors: AckCollectors,
     event_retention: Option<BroadcastRetentionLookup>,
     lifetimes: SocketLifetimes,
     work: JobTracker,
-    /// The application's handlers of events from other nodes.
+    /// The application's handlers for events from other nodes.
     server_side: OnceLock<ServerSideEmitHandlers>,
-    /// The server above the adapters. Weak, because it holds them.
+    /// The server that owns the adapters. Weak, to avoid a cycle.
     io: OnceLock<Weak<SocketIo>>,
 }
 
@@ -66,21 +66,21 @@ impl Hub {
         }))
     }
 
-    /// Sets the handlers of events from other nodes. May be called once.
+    /// Sets the handlers for events from other nodes. Call it only once.
     pub fn on_server_side(&self, handlers: ServerSideEmitHandlers) {
         if self.0.server_side.set(handlers).is_err() {
             tracing::error!("duplicate server-side event handlers were ignored (a bug)");
         }
     }
 
-    /// Sets the server that has the adapters. May be called once.
+    /// Sets the server that owns the adapters. Call it only once.
     pub fn belongs_to(&self, io: &Arc<SocketIo>) {
         if self.0.io.set(Arc::downgrade(io)).is_err() {
             tracing::error!("a second server for the same adapters was ignored (a bug)");
         }
     }
 
-    /// The server that has the adapters; `None` before it runs and after it has ended.
+    /// The server that owns the adapters, or `None` while it is not running.
     pub fn io(&self) -> Option<SocketIo> {
         self.0.io.get()?.upgrade().map(|io| SocketIo::clone(&io))
     }
@@ -94,8 +94,8 @@ impl Hub {
         self.0.served.matching_pattern(ns)
     }
 
-    /// True if another live node serves this namespace. A node that does not respond, or whose version does not know
-    /// the request, may serve it, so it counts too.
+    /// True if another live node serves this namespace, or might: a node that does not respond or does not understand
+    /// the request counts too.
     pub async fn is_served_elsewhere(&self, ns: &str) -> bool {
         let others = self.others().len();
         let responses =
@@ -103,19 +103,19 @@ impl Hub {
         responses.len() < others || responses.iter().any(|(_, response)| *response != PeerResponse::Serves(false))
     }
 
-    /// Registers a socket under the public sid of its session. Call it in the connect middleware. Returns false if
-    /// the application has deleted the socket's namespace: the socket would get no broadcasts, so it has to be cut.
+    /// Registers a socket under its session's public sid. Call it in the connect middleware. Returns false if the
+    /// application has deleted the socket's namespace; the socket would receive no broadcasts, so it must be cut.
     pub fn name(&self, socket: &SocketRef, sid: &command::Sid, transport: &Transport) -> bool {
-        // Earlier versions made longer sids, which socketioxide cannot parse. Other nodes do not see these sockets.
+        // Earlier versions issued longer sids, which socketioxide cannot parse. Other nodes do not see these sockets.
         let Ok(public) = sid.as_str().parse::<Sid>() else { return true };
         let Some(adapter) = self.adapter(socket.ns()) else { return false };
         adapter.ids.register(socket, public, (transport.clone(), SocketStateSaver::of(socket)));
-        // The socket has joined the room of its sid in its own namespace. This adapter sees that only if the namespace
-        // is the same.
+        // The socket joined its sid's room in its own namespace. This adapter sees that only if the namespace has not
+        // been recreated since.
         adapter.local.socket_rooms(socket.id).contains(public.as_str())
     }
 
-    /// Sends a notice to other nodes. The notice may be lost. Never waits.
+    /// Sends a notice to other nodes without waiting. It may be lost.
     ///
     /// # Errors
     /// If the notice is too large for the bus.
@@ -130,8 +130,7 @@ impl Hub {
         sent.map_err(|e| PeerSendError(e.to_string()))
     }
 
-    /// Sends a request to all target nodes concurrently. Nodes that do not respond within [`PEER_TIMEOUT`] are left
-    /// out.
+    /// [`Hub::ask_within`] with [`PEER_TIMEOUT`].
     pub(super) async fn request_from_nodes(
         &self,
         targets: TargetNodes,
@@ -140,7 +139,7 @@ impl Hub {
         self.ask_within(targets, request, PEER_TIMEOUT).await
     }
 
-    /// Sends a request to all target nodes concurrently. Nodes that do not respond within `timeout` are left out.
+    /// Sends a request to all target nodes concurrently, omitting any that do not respond within `timeout`.
     pub async fn ask_within(
         &self,
         targets: TargetNodes,
@@ -163,10 +162,10 @@ impl Hub {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Describes the sockets of all nodes that have these public sids.
+    /// Describes the sockets with these public sids, on any node.
     ///
     /// # Errors
-    /// If a node runs a version that does not know the request.
+    /// If a node runs a version that does not support the request.
     pub async fn describe(&self, ns: &str, sids: Vec<String>) -> Result<Vec<SocketDescription>, PeerSendError> {
         let mut described = self.adapter(ns).map(|adapter| adapter.describe_sockets(&sids)).unwrap_or_default();
         let targets = if described.len() == sids.len() { TargetNodes::Here } else { TargetNodes::Everywhere };
@@ -182,7 +181,7 @@ impl Hub {
         Ok(described)
     }
 
-    /// The other nodes that the log counts as live.
+    /// The other nodes that the log considers live.
     pub fn others(&self) -> Vec<NodeId> {
         let Some(store) = &self.0.store else { return Vec::new() };
         peer::live_peers(store).iter().map(|node| node.id).collect()
@@ -206,7 +205,7 @@ impl Hub {
         self.0.event_retention.as_ref()?(ns)
     }
 
-    /// Waits for the end of the earlier sockets of a session: those of this node, and those of the node that had it last.
+    /// Waits for a session's earlier sockets to finish, both here and on `last`, the node that last held it.
     pub async fn ended_before(&self, epoch: &command::SessionEpoch, last: Option<NodeId>) {
         let targets = last.filter(|node| self.others().contains(node)).map_or(TargetNodes::Here, TargetNodes::On);
         tokio::join!(
@@ -219,7 +218,7 @@ impl Hub {
         &self.0.lifetimes
     }
 
-    /// All handlers that run on this node. A planned stop waits for them.
+    /// Tracks all handlers running on this node. A graceful shutdown waits for them.
     pub fn work(&self) -> &JobTracker {
         &self.0.work
     }

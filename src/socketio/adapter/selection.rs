@@ -1,4 +1,4 @@
-//! Selections: the sockets that a handler addresses, and the nodes on which they can be.
+//! Translates a *selection*, the sockets that a handler addresses, for the local adapter and for other nodes.
 
 use moim_raft::NodeId;
 use socketioxide::socket::Sid;
@@ -9,7 +9,7 @@ use socketioxide_core::{
 
 use crate::{peer::SocketSelection, socketio::PeerAdapter};
 
-/// Nodes on which the sockets of a selection can be.
+/// The nodes that may hold a selection's sockets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetNodes {
     Here,
@@ -17,7 +17,6 @@ pub enum TargetNodes {
     Everywhere,
 }
 
-/// Converts a node's id to socketioxide's server id.
 pub fn node_id_to_server_uid(node: NodeId) -> Uid {
     format!("{node:016x}").parse().expect("16 digits are an id")
 }
@@ -26,7 +25,8 @@ fn server_uid_to_node_id(server: Uid) -> Option<NodeId> {
     NodeId::from_str_radix(&server.to_string(), 16).ok()
 }
 
-/// The socket, if the selection is a single one: the handler's own, or a remote one by its public sid.
+/// The socket, if the selection is a single one: either the handler's own, or a remote one identified by its public
+/// sid.
 fn single_selected_socket(opts: &BroadcastOptions) -> Option<Sid> {
     if opts.rooms.is_empty() && !opts.has_flag(BroadcastFlags::Broadcast) { opts.sid } else { None }
 }
@@ -51,7 +51,7 @@ impl PeerAdapter {
         }
     }
 
-    /// The selection for other nodes. It leaves out the id of the sending socket, which is on this node.
+    /// The selection for other nodes. It omits the sending socket's id, because that socket is on this node.
     pub(super) fn selection_for_peers(&self, opts: &BroadcastOptions) -> SocketSelection {
         let to_strings = |rooms: &[Room]| rooms.iter().map(|room| room.to_string()).collect();
         let remote_socket = if opts.server_id.is_some() { single_selected_socket(opts) } else { None };
@@ -75,7 +75,7 @@ impl PeerAdapter {
 }
 
 impl SocketSelection {
-    /// The selection for the local adapter of the receiving node. A single socket still has its public sid.
+    /// The selection for the receiving node's local adapter. A single socket keeps its public sid.
     pub fn into_options(self) -> BroadcastOptions {
         let mut opts = BroadcastOptions::default();
         opts.rooms.extend(self.rooms.into_iter().map(Room::Owned));

@@ -1,4 +1,4 @@
-//! The chat's part in the recovery of a client: its rights, its user's budget, and the events of its rooms.
+//! The chat's implementation of [`Recovery`]: applies the client's rights and budget, and replays its rooms' events.
 
 use std::sync::Arc;
 
@@ -55,16 +55,16 @@ struct ChatRecovery<'a> {
     chat: &'a Chat,
     client: &'a IdentifiedClient,
     transport: &'a Transport,
-    /// False in an upgrade in place, where the client has not caused the replay.
+    /// False during an upgrade in place, because the client did not cause that replay.
     waits_for_budget: bool,
-    /// Makes the player give the seat the client's rights.
+    /// While this is held, the player gives the new seat the client's rights.
     pending_attach: Option<PendingAttachGuard<'a>>,
 }
 
 impl Recovery for ChatRecovery<'_> {
     fn expect_session(&mut self, session: &Session) -> User {
         self.pending_attach = Some(self.chat.seats.register_pending_attach(&session.sid, &self.client.rights));
-        // A guest that returns keeps the name that was generated for its session.
+        // A returning guest keeps the name that was generated for its session.
         if self.client.guest && session.guest { session.user.clone() } else { self.client.user.clone() }
     }
 

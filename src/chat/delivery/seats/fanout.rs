@@ -1,8 +1,8 @@
-//! Writes an event to many seats, and tracks those that the player has to flush or wait for.
+//! Writes an event to many seats, and tracks the seats that the player must flush or wait for.
 //!
-//! The seats of a large room get their events in bursts. Messages are batched only while further ones wait to be
-//! played, so batching never delays a message. Other events are held until the player flushes them. Reactions in a
-//! crowded room have a flush of their own, which is less frequent, and are merged meanwhile.
+//! Large rooms receive their events in bursts. Messages are batched only while more are waiting to be played, so
+//! batching never delays a message. Other events are held until the player flushes them. In a crowded room, reactions
+//! are merged and flushed separately, less often.
 
 use std::sync::Arc;
 
@@ -15,30 +15,29 @@ use crate::{
     workarounds::preframed_events::BurstCache,
 };
 
-/// Minimum number of this node's seats in a room for its events to be batched.
+/// A room's events are batched if it has at least this many local seats.
 const LARGE_ROOM_SEATS_MIN: usize = 32;
-/// Maximum size of the batched messages, in bytes.
 const FANOUT_BATCH_BYTES_MAX: usize = 32 << 10;
 
-/// Writes events to seats, and tracks the seats that the player has to flush or wait for.
+/// The player's pending fan-out work.
 #[derive(Default)]
 pub struct FanoutWriter {
     /// Seats whose queue became half full.
     pub half_full: Vec<Arc<Seat>>,
-    /// Seats that hold events, which have to be flushed soon.
+    /// Seats that hold events and must be flushed soon.
     pub holding: Vec<Arc<Seat>>,
-    /// True while the next message may be batched, because another command waits behind it.
+    /// True while the next message may be batched, because another command is queued behind it.
     pub may_gather: bool,
     /// Size of the messages that seats hold, in bytes.
     batched_bytes: usize,
-    /// Seats whose offset has to move at the end of the command, because it has sent them an event without one.
+    /// Seats that were sent an event without an offset, and need an offset update at the end of the command.
     stale_offsets: Vec<Arc<Seat>>,
     /// Seats that hold reactions.
     merging: Vec<Arc<Seat>>,
 }
 
 impl FanoutWriter {
-    /// Writes one packet to each seat. A seat that cannot accept it ends itself, and its loss is reported later
+    /// Writes one packet to each seat. A seat that cannot accept it evicts itself, and its loss is reported later
     /// ([`Seats::abandoned`](super::Seats::abandoned)).
     pub(super) fn write_to_seats(
         &mut self,
@@ -75,13 +74,13 @@ impl FanoutWriter {
         self.write_to_seats(seats, |seat| seat.batch_event(event));
     }
 
-    /// Writes an event of the log that is not a message.
     pub(super) fn write_non_message(&mut self, seats: Vec<Arc<Seat>>, event: &EventEncodings) {
         let write = if seats.len() >= LARGE_ROOM_SEATS_MIN { Seat::batch_event } else { Seat::write_event };
         self.write_to_seats(seats, |seat| write(seat, event));
     }
 
-    /// Lets each seat merge a reaction with those that it holds, until [`FanoutWriter::flush_reactions`] at the latest.
+    /// Merges a reaction with the ones that each seat holds. [`FanoutWriter::flush_reactions`] writes them at the
+    /// latest.
     pub(super) fn merge_reaction(&mut self, seats: Vec<Arc<Seat>>, reaction: &MergeableReaction) {
         let already_holding = self.holding.len();
         self.write_to_seats(seats, |seat| seat.merge_reaction(reaction));
@@ -92,13 +91,13 @@ impl FanoutWriter {
         !self.merging.is_empty()
     }
 
-    /// The same as [`FanoutWriter::flush`], also for the seats that hold only reactions.
+    /// Like [`FanoutWriter::flush`], but includes the seats that hold only reactions.
     pub(crate) fn flush_reactions(&mut self) {
         self.holding.extend(std::mem::take(&mut self.merging));
         self.flush();
     }
 
-    /// Moves the offsets past the events of [`FanoutWriter::write_without_offset`], so that no replay repeats them.
+    /// Advances offsets past the events sent by [`FanoutWriter::write_without_offset`], so that no replay repeats them.
     pub(super) fn write_offsets(&mut self, offset: impl FnOnce() -> EventEncodings) {
         let seats = std::mem::take(&mut self.stale_offsets);
         if !seats.is_empty() {
@@ -107,7 +106,7 @@ impl FanoutWriter {
         }
     }
 
-    /// Writes an event that is replayed, but has no offset: handlers of earlier versions expect one argument.
+    /// Writes a replayable event without an offset, because handlers written for earlier versions expect one argument.
     pub(super) fn write_without_offset(&mut self, seats: Vec<Arc<Seat>>, event: &EncodedEvent) {
         self.stale_offsets
             .extend(seats.iter().filter(|seat| seat.wants_offsets() && seat.mark_offset_stale()).cloned());
@@ -115,7 +114,7 @@ impl FanoutWriter {
         self.write_to_seats(seats, |seat| write(seat, event));
     }
 
-    /// Writes the events that the seats hold, if there are messages among them.
+    /// Flushes the seats if any of the held events is a message.
     pub fn flush_messages(&mut self) {
         if self.batched_bytes > 0 {
             self.flush();

@@ -1,4 +1,4 @@
-//! Changes of messages and receipts, played to the seats of this node.
+//! Writes edits, reactions and read receipts to this node's seats.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -42,7 +42,7 @@ impl Seats {
         }
     }
 
-    /// Plays an operator's removal of reactions. Each user in `remaining` also gets the emojis that it still has.
+    /// Plays an operator's removal of reactions. Users in `remaining` are also told which of their emojis are left.
     pub(super) fn play_reaction_removal(
         &self,
         ns: &Namespace,

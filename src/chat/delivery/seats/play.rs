@@ -1,4 +1,4 @@
-//! Effects of the log, played to the seats of this node.
+//! Plays each effect of the log to this node's seats: updates their rooms, and writes events to them.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ use crate::{
 };
 
 impl Seats {
-    /// Plays one effect. Seats whose queue became half full, or that hold events now, are recorded in `fanout`.
+    /// Plays one effect. Seats that became half full or now hold events are recorded in `fanout`.
     pub fn play(&self, position: Position, effect: Effect, fanout: &mut FanoutWriter) {
         match effect {
             Effect::Entry { ns, room, entry: entry @ RoomEntry { what: RoomEntryBody::Deleted { message }, .. } } => {
@@ -72,7 +72,7 @@ impl Seats {
             }
             Effect::SocketRooms { sid, rooms, joined } => self.update_socket_rooms(&sid, &rooms, joined),
             Effect::Broadcast { ns, broadcast } => self.play_broadcast(position, &ns, &broadcast, fanout),
-            // A change of another node does not concern these seats. The player handles changes of this node.
+            // Other nodes do not affect these seats, and the player handles changes to this node.
             Effect::Down { .. } | Effect::Up { .. } | Effect::Draining { .. } => {}
         }
     }
@@ -86,8 +86,7 @@ impl Seats {
     fn add_seat(&self, seam: Position, attached: AttachedSession) {
         let AttachedSession { holder: epoch, ns, user, rooms, entered, silenced, granted, gap_ms, .. } = attached;
         let sid = epoch.sid.clone();
-        // There is no pending attach if the session was not opened by a client of this node. Then the default rights
-        // apply.
+        // If no client of this node opened the session, there is no pending attach and the default rights apply.
         let rights =
             self.tables.lock().pending_attaches.get(&sid).map(|pending| pending.rights.clone()).unwrap_or_default();
         let [member_of, entered, silenced, granted] =
@@ -121,7 +120,7 @@ impl Seats {
         }
         drop(tables);
         match why {
-            // The client ended only this namespace. Others on the same transport continue.
+            // The client left only this namespace. Its other namespaces on the same transport continue.
             UnseatReason::Closed => record.seat.vacate(),
             UnseatReason::Disconnected => record.seat.disconnect(),
             _ => record.seat.evict(),
@@ -154,7 +153,7 @@ impl Seats {
         }
     }
 
-    /// Removes a user from a room that was deleted. Only the user's own seats get the entry.
+    /// Removes a user from a deleted room. Only that user's seats receive the entry.
     fn play_room_deletion(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, fanout: &mut FanoutWriter) {
         let mut receivers = Vec::new();
         let mut tables = self.tables.lock();
@@ -202,7 +201,7 @@ impl Seats {
     fn play_room_entry(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, fanout: &mut FanoutWriter) {
         let mut seats = self.in_room(ns, room);
         if entry.what.is_member_event() {
-            // The user's own sessions hear of it even if they have silenced the room.
+            // The user's own sessions are notified even if they have silenced the room.
             seats.extend(
                 self.of_user(ns, &entry.user, |record| {
                     record.rooms.silenced.contains(room) && record.rooms.lists(room)

@@ -13,12 +13,11 @@ use crate::{
     session::seat::Seat,
 };
 
-/// Number of seats whose unread counts one read of the state gets. Apply waits during a read.
+/// How many seats' unread counts are fetched per read of the state. A read blocks `apply`.
 const UNREAD_COUNT_BATCH: usize = 250;
 
 impl Seats {
-    /// Plays a read mark to the user's seats. This includes sessions that alone have left the room: they may still list
-    /// it.
+    /// Plays a read mark to the user's seats, including sessions that left the room individually and may still list it.
     pub(super) fn play_read_mark(&self, position: Position, mark: ReadMark, fanout: &mut FanoutWriter) {
         let ReadMark { ns, user, room, message } = &mark;
         let seats = self.of_user(ns, user, |record| record.rooms.lists(room));
@@ -26,8 +25,8 @@ impl Seats {
         self.write_with_summaries(ns, event, seats, fanout);
     }
 
-    /// Plays a deletion of the command at `command`. Only the last deletion of a series has the summaries, because they cost a
-    /// read for each seat.
+    /// Plays one of the deletions made by the command at `command`. Only the last deletion in a series carries
+    /// summaries, because they cost a read per seat.
     pub(super) fn play_deletion(
         &self,
         ns: &Namespace,
@@ -48,7 +47,7 @@ impl Seats {
         }
     }
 
-    /// Queues `moim:expired` for a room's seats. The player notices it with the next command at the latest.
+    /// Queues `moim:expired` for a room's seats. The player picks it up by the next command at the latest.
     pub(crate) fn queue_expiry(&self, ns: Namespace, room: Room, floor: Position) {
         if self.count_in_room(&ns, &room) > 0 {
             self.expiries.lock().push((ns, room), floor);
@@ -59,13 +58,13 @@ impl Seats {
         !self.expiries.lock().is_empty()
     }
 
-    /// Takes the queued rooms, for the successor of an upgrade in place.
+    /// Drains the queue, to hand it to the next process in an upgrade in place.
     pub(crate) fn take_expiries(&self) -> Vec<(RoomName, Position)> {
         let mut expiries = self.expiries.lock();
         iter::from_fn(|| expiries.pop()).collect()
     }
 
-    /// Sends `moim:expired` to the next queued room. Returns the pause before the one after it.
+    /// Sends `moim:expired` to the next queued room. Returns how long to pause afterwards.
     pub(crate) fn announce_next_expiry(&self, played: Position, fanout: &mut FanoutWriter) -> Duration {
         let Some(((ns, room), floor)) = self.expiries.lock().pop() else { return Duration::ZERO };
         let seats = self.in_room(&ns, &room);
@@ -74,7 +73,7 @@ impl Seats {
         pause
     }
 
-    /// Writes an event to each seat with the summary of its user. Seats with the same count share one encoding.
+    /// Writes an event to each seat with its user's summary. Seats with the same unread count share one encoding.
     fn write_with_summaries(
         &self,
         ns: &Namespace,

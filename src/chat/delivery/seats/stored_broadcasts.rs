@@ -1,4 +1,4 @@
-//! Plays the stored broadcasts of application handlers to the seats that the log has in the target rooms.
+//! Plays the application's stored broadcasts to the seats that are in the target rooms at that point in the log.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,8 +8,8 @@ use super::{FanoutWriter, Seats, tables::SeatTables};
 use crate::session::seat::Seat;
 
 impl SeatTables {
-    /// The sessions in these socket rooms, or in the whole namespace if there are none. Each session is also in the room of its
-    /// sid. That room is not in the index, because it would cost memory for each client of the chat.
+    /// The sessions in these socket rooms, or in the whole namespace if `rooms` is empty. Each session is also in a
+    /// room named after its sid, which is not indexed because that would cost memory for every chat client.
     fn sids_in_socket_rooms(&self, ns: &Namespace, rooms: &[String]) -> BTreeSet<Sid> {
         let joined = self.socket_rooms.in_rooms(ns.as_str(), rooms).into_iter();
         joined.chain(rooms.iter().filter_map(|room| Sid::parse(room))).collect()

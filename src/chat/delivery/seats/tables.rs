@@ -1,4 +1,4 @@
-//! Tables of the seats: by session, by user and by room.
+//! The tables behind [`Seats`](super::Seats), which index this node's seats by session, user and room.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// The seats and their indexes. `by_room` has each seat in exactly the rooms in which it receives.
+/// Invariant: `by_room` lists each seat in exactly the rooms whose events it receives.
 #[derive(Default)]
 pub struct SeatTables {
     /// Sessions that are being attached to this node.
@@ -31,36 +31,36 @@ pub struct SeatTables {
     pub socket_rooms: SocketRoomIndex<Sid>,
 }
 
-/// A session that is being attached to this node.
 pub struct PendingAttach {
     pub rights: Arc<Rights>,
-    /// Number of connections that wait for the session.
+    /// The number of connections waiting for the session.
     pub waiting: usize,
-    /// The seat, if an operator has disconnected the user before the client got it. The client has to be notified.
+    /// The seat, if an operator disconnected the user before the client claimed it. The client must still be notified.
     pub disconnected: Option<Arc<Seat>>,
 }
 
 pub struct SeatWithRooms {
     pub seat: Arc<Seat>,
     pub rooms: SeatRooms,
-    /// The rooms that handlers have given the socket, at the played position.
+    /// The rooms that handlers have added the socket to, at the played position.
     pub socket_rooms: JoinedRooms,
 }
 
-/// The rooms of a seat: those of its user, and those that only this session has entered.
+/// A seat's rooms: its user's memberships, and the rooms that only this session has entered.
 pub struct SeatRooms {
     pub member_of: HashSet<Room>,
     pub entered: HashSet<Room>,
     /// Rooms of the user that only this session has left.
     pub silenced: HashSet<Room>,
-    /// Rooms that need no right: those of which an operator made its user a member, and direct conversations.
+    /// Rooms that need no right from the token: direct conversations, and rooms that an operator added the user to.
     pub granted: HashSet<Room>,
     pub rights: Arc<Rights>,
     pub user_patterns: UserPatternScope,
 }
 
 impl SeatRooms {
-    /// The facts at the played position. A conversation counts as a granted room, which is the same for reading.
+    /// The access facts at the played position. A conversation is treated as a granted room, which is equivalent for
+    /// reading.
     pub fn access_facts(&self, room: &Room) -> AccessFacts {
         let membership = Membership {
             is_member: self.member_of.contains(room),

@@ -4,7 +4,7 @@ use moim_raft::command::{AttachedSession, Effect, Position, UnseatReason};
 
 use super::*;
 
-/// The user is disconnected after the session was committed, and before the connection that opened it gets the seat.
+/// The user is disconnected after the session is committed, but before its connection picks up the seat.
 #[test]
 fn disconnected_seat_stays_visible_to_a_pending_attach() {
     let metrics = Metrics::default();

@@ -1,4 +1,4 @@
-//! Builds the acks of `history`.
+//! Answers `history`: reads a page of messages from a room or a direct conversation.
 
 use moim_raft::{
     access::Action,
@@ -22,12 +22,13 @@ use crate::{
     session::seat::Seat,
 };
 
-/// Size at which a page ends, even if it has fewer messages than were requested.
+/// A page ends at this size, even if it has fewer messages than requested.
 const PAGE_BYTES_MAX: usize = 8 << 20;
-/// Largest page whose size is not checked. The default `limits.text` keeps it within [`PAGE_BYTES_MAX`].
+/// Pages of up to this many messages skip the size check. The default `limits.text` keeps them within
+/// [`PAGE_BYTES_MAX`].
 const UNCHECKED_PAGE_SIZE_MAX: usize = 128;
 
-/// The range of a history that a client requests.
+/// The part of the history that a client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HistoryRange {
     Between { after: Option<Position>, before: Option<Position> },
@@ -48,7 +49,7 @@ impl HistoryRange {
             Self::Between { after: Some(after), .. } => &[PageStart::After(after)],
             Self::Between { after: None, before } => &[PageStart::Before(before.unwrap_or(END))],
             Self::Around(id) => &[PageStart::Before(id), PageStart::After(id)],
-            // The page has the newest messages if some changes are no longer kept.
+            // If some changes are no longer stored, the page falls back to the newest messages.
             Self::Since(since) => &[PageStart::After(since), PageStart::ChangedAfter(since), PageStart::Before(END)],
         };
         starts.iter().fold(limit, |limit, start| state.page_size_within((ns, room), *start, limit, PAGE_BYTES_MAX))
@@ -57,7 +58,7 @@ impl HistoryRange {
     fn parse(payload: &EventPayload) -> Result<Self, ChatRefusal> {
         let after = payload.message_id("after")?;
         let before = payload.message_id("before")?;
-        // A cache that is still empty has no id, and sends `null`.
+        // A client with an empty cache has no id, and sends `null`.
         let since =
             if payload.has_field("since") { Some(payload.message_id("since")?.unwrap_or_default()) } else { None };
         let id = payload.message_id("id")?;
@@ -76,7 +77,6 @@ impl HistoryRange {
     }
 }
 
-/// The page that a client requests.
 #[derive(Clone, Copy)]
 struct HistoryRequest {
     range: HistoryRange,
@@ -85,7 +85,7 @@ struct HistoryRequest {
 
 #[derive(Default, Serialize)]
 struct HistoryPage {
-    /// The room of a direct conversation, which is `null` before its first message.
+    /// Present only for a direct conversation: its room, which is `null` before the first message.
     #[serde(skip_serializing_if = "Option::is_none")]
     room: Option<Option<Room>>,
     messages: Vec<Box<RawValue>>,
@@ -93,16 +93,16 @@ struct HistoryPage {
     deleted: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
-    /// Id up to which the room has dropped its messages. Only the response to `since` has it.
+    /// The room has dropped all messages up to this id. Present only in response to `since`.
     #[serde(skip_serializing_if = "Option::is_none")]
     expired: Option<String>,
     more: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     newer: Option<bool>,
-    /// True if something after `after` or `since` is not stored any more. Left out if false.
+    /// True if something after `after` or `since` is no longer stored. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     trimmed: bool,
-    /// Position of the log at which the page was read.
+    /// The log position when the page was read.
     #[serde(skip_serializing_if = "Option::is_none")]
     position: Option<String>,
 }
@@ -128,7 +128,7 @@ impl Query<'_> {
         Ok(self.history_ack(page.encode().await))
     }
 
-    /// The history of the conversation with another user. The client needs the right to read it, but need not be in it.
+    /// The history of the conversation with another user. The client needs read access, but need not have joined it.
     pub(super) async fn direct_history(&mut self) -> QueryResult {
         let worker = self.worker;
         let seat = &worker.seat;
@@ -154,7 +154,7 @@ impl Query<'_> {
     async fn history_request(&self) -> Result<HistoryRequest, ChatRefusal> {
         let store = &self.worker.chat.store;
         let range = HistoryRange::parse(self.payload)?;
-        // Another tab may have got the id from a node that is ahead. An id that is still unknown after this read index
+        // Another tab may have the id from a node that is ahead, so catch up first. An id that is still unknown then
         // belongs to another cluster.
         if matches!(range, HistoryRange::Since(since) if since > store.read(State::position)) {
             _ = store.linearizable().await;
@@ -162,7 +162,7 @@ impl Query<'_> {
         Ok(HistoryRequest { range, limit: self.payload.page_size()? })
     }
 
-    /// The position is sent only on request, because strict decoders refuse a field that they do not know.
+    /// Builds the ack. The position is sent only on request, because strict decoders reject unknown fields.
     fn history_ack(&self, mut page: HistoryPage) -> Box<RawValue> {
         if !self.payload.is_field_true("position") {
             page.position = None;
@@ -177,7 +177,7 @@ enum Conversation {
     Missing { position: Position },
 }
 
-/// A page as it is read. Its messages are encoded afterwards, because apply waits during a read.
+/// A page whose messages are not yet encoded. Encoding happens after the read, because a read blocks `apply`.
 struct UnencodedPage {
     room: Room,
     messages: Vec<(Reactions, RoomEntry)>,
@@ -196,7 +196,7 @@ impl UnencodedPage {
         }
     }
 
-    /// Encodes the messages, and yields to other clients in between.
+    /// Encodes the messages, yielding periodically to other tasks.
     async fn encode(mut self) -> HistoryPage {
         let mut bytes_since_yield = 0;
         for (reactions, entry) in self.messages {
@@ -269,7 +269,7 @@ impl PageReader<'_> {
         self.state.history(self.ns, self.room, after, before, self.limit, EntryKind::Message)
     }
 
-    /// The id up to which the room has dropped its messages.
+    /// The id of the newest message that the room has dropped.
     fn floor(&self) -> Position {
         self.state.room(self.ns, self.room).map_or(Position(0), |record| record.floor)
     }

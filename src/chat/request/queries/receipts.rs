@@ -1,4 +1,4 @@
-//! Builds the acks of `receipts` and `reactions`: how far the other members have read, and who has reacted.
+//! Answers `receipts` (how far the other members have read) and `reactions` (who has reacted to a message).
 
 use moim_raft::{
     command::{Room, User},
@@ -39,6 +39,7 @@ impl Query<'_> {
         Ok(server_events::ok_ack(&json!({ "id": id.to_string(), "reactions": reactions })))
     }
 
+    /// Like `read_room`, but refuses a room that is too large for receipts.
     fn read_small_room<T>(&mut self, read: impl FnOnce(&State, &Room) -> T) -> Result<T, ChatRefusal> {
         let ns = &self.worker.seat.ns;
         self.read_room(|state, room| {

@@ -1,14 +1,14 @@
-//! The order of a client's list of rooms, and its pages. `sortRooms` in `moim-store.mjs` has the same order.
+//! Sorts and paginates a client's room list. `sortRooms` in `moim-store.mjs` uses the same order.
 //!
-//! The list merges two sorted lists. Rooms with messages are sorted by the time of the last one, because an imported message
-//! has a new position and an old time. Rooms without messages are sorted by the position of the join, whose time is not
-//! always stored.
+//! The list merges two sorted lists. Rooms with messages are sorted by the time of their last message, because an
+//! imported message has a new position but an old time. Empty rooms are sorted by the position of the join, whose time
+//! is not always stored.
 
 use std::{fmt, str::FromStr};
 
 use moim_raft::command::{Position, Stamp};
 
-/// The event by which a room is sorted. The derived order is valid among events of the same kind.
+/// A room's sort key. The derived order is meaningful only within one variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Activity {
     Message { at: Stamp, position: Position },
@@ -29,10 +29,10 @@ impl Activity {
     }
 }
 
-/// Exclusive upper bounds of the rooms that are not listed yet.
+/// Exclusive upper bounds on the rooms that have not been listed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoomCursor {
-    /// Bound for all rooms. Where it suffices, the cursor is written as a position, which nodes of every version read.
+    /// Bounds all rooms. If it suffices, the cursor is written as a plain position, which every version can parse.
     position: Position,
     message: (Stamp, Position),
     join: Position,
@@ -99,7 +99,7 @@ impl FromStr for RoomCursor {
     }
 }
 
-/// Up to `limit` rooms from a cursor on, newest first, and the cursor of the next page.
+/// Returns up to `limit` rooms after `cursor`, newest first, and the cursor of the next page.
 pub fn page_of_rooms<T>(
     mut rooms: Vec<(Activity, T)>,
     cursor: RoomCursor,

@@ -1,4 +1,4 @@
-//! Builds the acks of `rooms`: the names alone, or each room with its last message and its unread count.
+//! Answers `rooms`, with either the names alone, or each room's last message and unread count as well.
 
 use std::time::Instant;
 
@@ -24,11 +24,11 @@ use crate::chat::{
     },
 };
 
-/// Batch sizes: the number of rooms for which one read of the state gets the sort key, or the details. Apply is
-/// blocked during a read, and each count of unread messages may read 100 rows.
+/// How many rooms' sort keys or details are fetched per read of the state. A read blocks `apply`, and each unread count
+/// may scan 100 rows.
 const ROOM_SORT_BATCH: usize = 250;
 const ROOM_DETAILS_BATCH: usize = 5;
-/// Bytes that are charged for each name whose details are not read. It comes from the seats, so the store does not measure it.
+/// The charge for each room listed without details. Names come from the seats, so the store does not measure them.
 const LISTED_ROOM_BYTES: u64 = 256;
 
 #[derive(Serialize)]
@@ -54,26 +54,26 @@ struct RoomListEntry {
     join: Option<RoomJoin>,
 }
 
-/// The facts of `ready`, for code that has begun to listen later. Like [`RoomJoin`], they are sent only on request, because
-/// strict decoders refuse a field that they do not know.
+/// The contents of `ready`, for client code that started listening too late. Like [`RoomJoin`], it is sent only on
+/// request, because strict decoders reject unknown fields.
 #[derive(Serialize)]
 struct SessionFacts {
     user: User,
     #[serde(skip_serializing_if = "Option::is_none")]
     can: Option<Vec<&'static str>>,
-    /// [`RoomJoin::at`] of each room of the page, with which a client can keep the list's order.
+    /// [`RoomJoin::at`] for each room in the page, so that the client can keep the list sorted.
     #[serde(rename = "joinTimes")]
     join_times: Vec<Option<Stamp>>,
 }
 
-/// The join by which a session has a room.
+/// How and when the session joined a room.
 #[derive(Serialize)]
 struct RoomJoin {
     joined: Option<String>,
     /// Time of the join, if the room has stored it.
     #[serde(skip)]
     at: Option<Stamp>,
-    /// `session` if the user is no member, so that no message counts as unread.
+    /// `session` if the user is not a member, in which case no message counts as unread.
     #[serde(skip_serializing_if = "Option::is_none")]
     only: Option<&'static str>,
 }
@@ -103,9 +103,10 @@ impl Query<'_> {
         Ok(server_events::ok_ack(&json!({ "rooms": chat.non_direct_room_names(&seat.ns, &rooms) })))
     }
 
-    /// Defers the seat's later events, because the list comes from the seats and from several reads. So it may be newer than
-    /// events that follow it, but is never older than one before it.
+    /// Defers the seat's later events, because the list is built from the seats and several reads. The list may then be
+    /// newer than the events after it, but is never older than the events before it.
     async fn pause_seat(&mut self) {
+        // An empty read places the barrier.
         self.read(|_| {});
         self.reach_barrier().await;
     }
@@ -153,7 +154,7 @@ impl Query<'_> {
 }
 
 impl EventWorker {
-    /// The event by which a room is sorted. `None` for a conversation that only this session has joined: it is not in the list.
+    /// A room's sort key. `None` for a conversation that only this session has joined, which is not listed.
     fn room_activity(&self, state: &State, room: &Room) -> Option<Activity> {
         let ns = &self.seat.ns;
         let joined = self.join_position(state, room)?;
@@ -176,7 +177,7 @@ impl EventWorker {
         state.joined_at(ns, user, room).or_else(entered)
     }
 
-    /// A room's entry in the list. `None` if the client has lost the room since the list was read.
+    /// A room's entry in the list. `None` if the client has since lost access to the room.
     fn describe_room(&self, state: &State, room: &Room, with_join: bool) -> Option<RoomListEntry> {
         let ns = &self.seat.ns;
         let user = &self.seat.user;

@@ -9,8 +9,8 @@ use crate::{
     socketio::EncodedEvent,
 };
 
-/// The member `moim` of a message: everything that the server adds after it was sent. Clients could never send this name, so
-/// none of them can forge it.
+/// A message's `moim` field: everything that the server adds after it was sent. No version has let clients send this
+/// name, so it cannot be forged.
 #[derive(Serialize)]
 pub struct MessageMetadata<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -23,13 +23,13 @@ pub struct MessageMetadata<'a> {
     for_backend: BackendMetadata<'a>,
 }
 
-/// The part of the member `moim` that only backends get.
+/// The part of the `moim` field that only backends receive.
 #[derive(Clone, Copy, Default, Serialize)]
 pub struct BackendMetadata<'a> {
     /// The users of a conversation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub direct: Option<&'a [User]>,
-    /// The party that has made the change, if it is no client.
+    /// Who made the change, unless it was a client.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<&'static str>,
 }
@@ -53,7 +53,7 @@ impl<'a> MessageMetadata<'a> {
     }
 }
 
-/// Emojis with their numbers of users, as one object.
+/// The number of users per emoji, serialized as one object.
 pub struct EmojiCounts<'a>(pub &'a [(String, u64)]);
 
 impl Serialize for EmojiCounts<'_> {
@@ -62,7 +62,7 @@ impl Serialize for EmojiCounts<'_> {
     }
 }
 
-/// The fields of the ack of `react`.
+/// The ack of `react`.
 #[derive(Serialize)]
 pub struct ReactionAck<'a> {
     pub id: String,
@@ -87,7 +87,8 @@ struct UserReactionChange<'a> {
     removed: bool,
 }
 
-/// Name and body of the event for a change. `with_mine` is true for the user for whom its reactions were read.
+/// The name and body of the event for a change. `with_mine` adds `mine`, and is only for the user whose reactions it
+/// lists.
 pub fn message_change_event(
     room: &Room,
     change: &MessageChange,

@@ -14,7 +14,7 @@ use crate::{
     socketio::EncodedEvent,
 };
 
-/// Maximum size of a last message's text, as JSON.
+/// A last message whose text exceeds this size as JSON is sent without its text.
 const PREVIEW_BYTES_MAX: usize = 1024;
 
 #[derive(Clone, Serialize)]
@@ -27,8 +27,8 @@ pub(crate) struct LastMessage {
 }
 
 impl LastMessage {
-    /// The room's last message up to a position. A text from after that position is left out, because the client may have lost
-    /// the room in between. Otherwise `moim:edited` brings it.
+    /// The room's last message at position `upto`. Text edited after that is omitted, because the client may have lost
+    /// access to the room in between. If it has not, `moim:edited` delivers the text.
     pub fn read(state: &State, ns: &Namespace, room: &Room, upto: Position) -> Option<Self> {
         let entry = state.last_message_at(ns, room, upto)?;
         let is_later_text = state.is_edited_after(ns, room, &entry, upto);
@@ -54,7 +54,7 @@ impl RoomSummary {
     }
 }
 
-/// An event that changes a room's summary in a way that a client cannot calculate.
+/// An event that changes a room's summary in a way that clients cannot compute themselves.
 #[derive(Clone, Copy)]
 pub(crate) struct SummaryEvent<'a> {
     kind: SummaryEventKind,

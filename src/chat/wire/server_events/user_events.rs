@@ -1,4 +1,4 @@
-//! Wire format of the changes of a user's own memberships, conversations and blocks.
+//! Encodes the events about a user's own memberships, conversations and blocks.
 
 use moim_raft::command::{MemberRoom, Room, User, UserChange, UserEvent};
 use serde_json::json;
@@ -7,8 +7,8 @@ use super::{membership_json, to_raw_json};
 use crate::session::offsets::{EventEncoder, EventEncodings};
 
 impl EventEncoder {
-    /// Encodes an event for the sessions of `user`. A conversation has its own event, because clients of earlier versions show the
-    /// room of each `joined` by its name.
+    /// Encodes an event for the sessions of `user`. Conversations use a separate event, because older clients display
+    /// the room name of every `joined`.
     pub fn encode_user_event(&self, user: &User, UserEvent { position, change }: &UserEvent) -> EventEncodings {
         let membership = |name, room| (name, membership_json(room, user, *position));
         let conversation = |room: &Room, with: &Option<User>, listed: bool| {

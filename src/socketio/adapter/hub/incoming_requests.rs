@@ -1,4 +1,4 @@
-//! Broadcasts and requests that arrive from the adapters of other nodes.
+//! Handles the broadcasts and requests that arrive from other nodes' adapters.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Hub {
-    /// Delivers a broadcast of another node's adapter to the sockets of this node.
+    /// Delivers another node's broadcast to the local sockets.
     pub fn broadcast(&self, ns: &str, to: SocketSelection, volatile: bool, event: PeerEvent) {
         let Some(adapter) = self.adapter(ns) else { return };
         let mut opts = to.into_options();
@@ -26,7 +26,7 @@ impl Hub {
         }
     }
 
-    /// Responds to a request of another node's adapter.
+    /// Responds to a request from another node's adapter.
     pub(crate) async fn handle_adapter_request(&self, request: PeerRequest) -> PeerResponse {
         match request {
             PeerRequest::Acks { id } => self.0.ack_collectors.next_batch(id).await,
@@ -45,7 +45,7 @@ impl Hub {
         }
     }
 
-    /// The same as `respond`, for an encoded request.
+    /// Like `handle_adapter_request`, for an encoded request.
     pub async fn answer(&self, request: &[u8]) -> Bytes {
         peer::respond_to_peer_request(request, |request| self.handle_adapter_request(request)).await
     }
@@ -93,8 +93,8 @@ impl Hub {
         }
     }
 
-    /// Calls `handle` with a namespace's adapter. A node without clients in a dynamic namespace has no adapter for it,
-    /// and responds with `fallback`.
+    /// Calls `handle` with a namespace's adapter, or returns `fallback` if there is none, as for a dynamic namespace
+    /// without clients on this node.
     fn with_adapter(
         &self,
         ns: &str,
