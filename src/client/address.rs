@@ -76,7 +76,7 @@ impl TrustedProxies {
         let mut hops = text.rsplit(',').filter(|hop| !hop.trim().is_empty());
         while self.trusts(client.ip()) {
             match hops.next().and_then(|hop| self.parse_hop(hop)) {
-                Some(before) => client = before,
+                Some(previous_hop) => client = previous_hop,
                 None => break,
             }
         }
@@ -89,8 +89,9 @@ impl TrustedProxies {
             return parse_forwarded_address(text);
         }
         let pairs = text.split(';').filter_map(|pair| pair.split_once('='));
-        let mut named = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case("for"));
-        parse_forwarded_address(named.next()?.1)
+        let mut for_pairs = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case("for"));
+        let (_, address) = for_pairs.next()?;
+        parse_forwarded_address(address)
     }
 }
 
@@ -133,7 +134,7 @@ mod tests {
         let resolve = |peer, values| resolve_client_address(&proxies, peer, "x-forwarded-for", values);
         assert_eq!(resolve("203.0.113.9", &["1.1.1.1"]), "203.0.113.9:7", "the peer is not trusted");
         assert_eq!(resolve("10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0");
-        assert_eq!(resolve("::ffff:10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0", "IPv4 on a port for both");
+        assert_eq!(resolve("::ffff:10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0", "IPv4 on a dual-stack port");
         assert_eq!(
             resolve("10.0.0.1", &["6.6.6.6, 1.1.1.1, 192.0.2.1"]),
             "1.1.1.1:0",
@@ -143,8 +144,8 @@ mod tests {
         assert_eq!(resolve("fd00::1", &["[2001:db8::1]:443"]), "[2001:db8::1]:443");
         assert_eq!(resolve("10.0.0.1", &["2001:db8::1"]), "[2001:db8::1]:0");
         assert_eq!(resolve("10.0.0.1", &["10.2.2.2,10.1.1.1"]), "10.2.2.2:0", "a client in a trusted network");
-        for nothing in [&[][..], &[""], &["unknown"], &["6.6.6.6, unknown"], &["1.1.1.1.1"]] {
-            assert_eq!(resolve("10.0.0.1", nothing), "10.0.0.1:7", "{nothing:?}");
+        for unusable in [&[][..], &[""], &["unknown"], &["6.6.6.6, unknown"], &["1.1.1.1.1"]] {
+            assert_eq!(resolve("10.0.0.1", unusable), "10.0.0.1:7", "{unusable:?}");
         }
     }
 

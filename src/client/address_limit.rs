@@ -143,7 +143,7 @@ pub(crate) fn is_private_address(client: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn acquire_test_address_slot(
+    fn acquire(
         limit: &AddressConnectionLimit,
         client: &str,
         proxies: &TrustedProxies,
@@ -155,16 +155,16 @@ mod tests {
     fn each_client_address_has_its_own_limit() {
         let limit = AddressConnectionLimit::new(2, LimitHits::default());
         let proxies = TrustedProxies::default();
-        let first = acquire_test_address_slot(&limit, "203.0.113.9", &proxies).unwrap();
-        let _second = acquire_test_address_slot(&limit, "::ffff:203.0.113.9", &proxies).unwrap();
-        assert!(acquire_test_address_slot(&limit, "203.0.113.9", &proxies).is_err());
-        assert!(acquire_test_address_slot(&limit, "203.0.113.8", &proxies).is_ok());
+        let first = acquire(&limit, "203.0.113.9", &proxies).unwrap();
+        let _second = acquire(&limit, "::ffff:203.0.113.9", &proxies).unwrap();
+        assert!(acquire(&limit, "203.0.113.9", &proxies).is_err());
+        assert!(acquire(&limit, "203.0.113.8", &proxies).is_ok());
         drop(first);
-        assert!(acquire_test_address_slot(&limit, "203.0.113.9", &proxies).is_ok());
-        let _of_one_network = ["2001:db8::1", "2001:db8::ffff:2"]
-            .map(|client| acquire_test_address_slot(&limit, client, &proxies).unwrap());
-        assert!(acquire_test_address_slot(&limit, "2001:db8::3", &proxies).is_err());
-        assert!(acquire_test_address_slot(&limit, "2001:db8:0:1::3", &proxies).is_ok());
+        assert!(acquire(&limit, "203.0.113.9", &proxies).is_ok());
+        let _same_network =
+            ["2001:db8::1", "2001:db8::ffff:2"].map(|client| acquire(&limit, client, &proxies).unwrap());
+        assert!(acquire(&limit, "2001:db8::3", &proxies).is_err());
+        assert!(acquire(&limit, "2001:db8:0:1::3", &proxies).is_ok());
         assert_eq!(limit.0.lock().len(), 2, "addresses without connections are removed");
     }
 
@@ -172,13 +172,10 @@ mod tests {
     fn possible_balancer_is_exempt_from_the_limit() {
         let limit = AddressConnectionLimit::new(0, LimitHits::default());
         for private in ["127.0.0.1", "10.0.0.1", "192.168.1.1", "100.64.0.1", "::1", "fd00::1"] {
-            assert!(
-                acquire_test_address_slot(&limit, private, &TrustedProxies::default()).is_ok(),
-                "{private} may be a balancer"
-            );
+            assert!(acquire(&limit, private, &TrustedProxies::default()).is_ok(), "{private} may be a balancer");
         }
-        let named = TrustedProxies::new(&["10.0.0.0/24".parse().unwrap()], "x-forwarded-for", false).unwrap();
-        assert!(acquire_test_address_slot(&limit, "10.0.0.1", &named).is_ok());
-        assert!(acquire_test_address_slot(&limit, "10.0.1.1", &named).is_err(), "known not to be a balancer");
+        let configured = TrustedProxies::new(&["10.0.0.0/24".parse().unwrap()], "x-forwarded-for", false).unwrap();
+        assert!(acquire(&limit, "10.0.0.1", &configured).is_ok());
+        assert!(acquire(&limit, "10.0.1.1", &configured).is_err(), "known not to be a balancer");
     }
 }

@@ -121,7 +121,8 @@ impl AdmissionControl {
             _ = timeout(PERMIT_TTL, wait_for_handshake(progress)).await;
             drop(permit);
             let mut average = handshake_time.lock();
-            *average = (*average * (AVERAGED_HANDSHAKES - 1) + began.elapsed().min(PERMIT_TTL)) / AVERAGED_HANDSHAKES;
+            let held_for = began.elapsed().min(PERMIT_TTL);
+            *average = (*average * (AVERAGED_HANDSHAKES - 1) + held_for) / AVERAGED_HANDSHAKES;
         });
         if self.is_crowded() {
             self.crowded.notify_one();

@@ -60,7 +60,7 @@ use super::{
     },
     transport,
     transport::{
-        CloseSessionFn, PollingError, PollingIds, TransportGuard,
+        CloseSessionFn, PollingError, PollingIds, Transport, TransportGuard,
         connection::Connection,
         table::{InitialTransport, Transports},
     },
@@ -101,18 +101,9 @@ where
     B::Error: Into<axum::BoxError>,
 {
     pub fn new(inner: S, pages: Router, transports: Transports, proxy: Proxy, max_payload: usize) -> Self {
-        let closing = inner.clone();
-        let hangup = Arc::new(move |sid| post_close_packet(closing.clone(), sid));
-        Self {
-            inner,
-            pages,
-            transports,
-            proxy,
-            max_payload,
-            close_session: hangup,
-            cors_check: None,
-            handshake_check: None,
-        }
+        let service = inner.clone();
+        let close_session = Arc::new(move |sid| post_close_packet(service.clone(), sid));
+        Self { inner, pages, transports, proxy, max_payload, close_session, cors_check: None, handshake_check: None }
     }
 
     pub(crate) fn with_cors_check(self, cors_check: Option<CorsCheck>) -> Self {
@@ -167,21 +158,22 @@ where
             }
             Ok(EngineIoRequest::Existing { id, node, sid, operation }) => (id.to_owned(), node, sid, operation),
         };
+
         let proxied = parts.extensions.get::<ProxiedMarker>().is_some();
-        let elsewhere = node != self.proxy.node_id();
-        let found =
-            self.transports.find_polling_session(secret).filter(|(_, transport)| !elsewhere && !transport.is_closed());
+        let is_remote = node != self.proxy.node_id();
+        let session =
+            self.transports.find_polling_session(secret).filter(|(_, transport)| !is_remote && !transport.is_closed());
         // A request that another node forwarded is never forwarded again.
-        if found.is_none() && (!elsewhere || proxied) {
+        if session.is_none() && (!is_remote || proxied) {
             return UNKNOWN_SID_ERROR.response();
         }
-        if let Some((_, transport)) = &found {
+        if let Some((_, transport)) = &session {
             transport.wait_until_restored(operation == EngineIoOperation::Wait).await;
         }
-        // This guard marks the session as busy with a post until the request has its response.
-        let _posting = match found.as_ref().filter(|_| operation == EngineIoOperation::Post) {
-            None => None,
-            Some((_, transport)) => match transport.begin_post() {
+
+        // This guard marks the session as busy until the post has been answered.
+        let _posting = match &session {
+            Some((_, transport)) if operation == EngineIoOperation::Post => match transport.begin_post() {
                 Ok(posting) => Some(posting),
                 Err(PollingError::Paused) if proxied => return empty_response(NODE_UPGRADING_HTTP_STATUS),
                 // A client does not retry a post, and later packets would follow a gap.
@@ -194,25 +186,15 @@ where
                     };
                 }
             },
+            _ => None,
         };
-        let bytes_max = found.as_ref().map_or(self.max_payload, |(_, transport)| transport.packet_bytes_max());
+        let bytes_max = session.as_ref().map_or(self.max_payload, |(_, transport)| transport.packet_bytes_max());
         let body = match operation {
             EngineIoOperation::Post => match post_body::read_post_body(body, bytes_max, POST_TIMEOUTS).await {
                 Ok(body) => body,
                 Err(why) => {
-                    // The packets of this post are lost, so the transport ends: later packets would follow a gap.
-                    match (&why, found) {
-                        (&PostError::TooLong(bytes), Some((_, transport))) => {
-                            transport.record_oversized(bytes);
-                            // A poll may still be on its way. It must get the reason too, not "session unknown".
-                            transport.close_gracefully().await;
-                        }
-                        (&PostError::TooLong(bytes), None) => {
-                            transport::log_oversized_packet("unknown", client, bytes, bytes_max)
-                        }
-                        (_, Some((_, transport))) => transport.cut(),
-                        (_, None) => {}
-                    }
+                    end_transport_after_failed_post(session.map(|(_, transport)| transport), &why, client, bytes_max)
+                        .await;
                     return why.response(bytes_max);
                 }
             },
@@ -221,7 +203,8 @@ where
             | EngineIoOperation::Release
             | EngineIoOperation::Wait => Bytes::new(),
         };
-        let Some((sid, transport)) = found else {
+
+        let Some((sid, transport)) = session else {
             return self.proxy.forward(node, &id, Request::from_parts(parts, Full::new(body)), client).await;
         };
         if operation == EngineIoOperation::Upgrade && !transport.is_websocket() {
@@ -277,9 +260,9 @@ where
         let Some(permit) = self.transports.try_admit_polling(client.ip()) else {
             return empty_response(StatusCode::SERVICE_UNAVAILABLE);
         };
-        let cors = match self.cors_check.as_ref().filter(|_| is_cross_origin_handshake(&parts)) {
-            Some(check) => check(&parts, client).await,
-            None => None,
+        let cors = match &self.cors_check {
+            Some(check) if is_cross_origin_handshake(&parts) => check(&parts, client).await,
+            _ => None,
         };
         if let Some(decision) = cors {
             parts.extensions.insert(decision);
@@ -325,12 +308,32 @@ where
     }
 }
 
-/// Accepts the handshake of a new WebSocket. Its response is held until the first frame. `None` if the request is no
-/// valid handshake.
+/// Ends the transport, because later packets would follow a gap. `transport` is `None` if another node holds it.
+async fn end_transport_after_failed_post(
+    transport: Option<Transport>,
+    why: &PostError,
+    client: SocketAddr,
+    bytes_max: usize,
+) {
+    match (why, transport) {
+        (&PostError::TooLong(bytes), Some(transport)) => {
+            transport.record_oversized(bytes);
+            // A poll on its way must get the reason too, rather than "session unknown".
+            transport.close_gracefully().await;
+        }
+        (&PostError::TooLong(bytes), None) => transport::log_oversized_packet("unknown", client, bytes, bytes_max),
+        (_, Some(transport)) => transport.cut(),
+        (_, None) => {}
+    }
+}
+
+/// Accepts a new WebSocket's handshake, and holds the response back until the first frame. Returns `None` if the
+/// handshake is invalid.
 fn accept_websocket(parts: &mut Parts, connection: &Connection) -> Option<(Response<Body>, OnUpgrade)> {
-    let accepted = (websocket_handshake::websocket_accept_response(&parts.headers)?, parts.extensions.remove()?);
+    let response = websocket_handshake::websocket_accept_response(&parts.headers)?;
+    let upgrade = parts.extensions.remove()?;
     connection.hold_handshake_response();
-    Some(accepted)
+    Some((response, upgrade))
 }
 
 fn empty_response(status: StatusCode) -> Response<Body> {

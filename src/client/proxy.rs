@@ -141,26 +141,20 @@ impl Proxy {
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
         let tunnels = TunnelPool::new(open_tunnel, tasks.clone(), stop.clone());
-        let in_flight = Mutex::default();
-        let watched = Mutex::default();
-        let next_key = AtomicU64::new(0);
-        let detach_signal = CancellationToken::new();
-        let detached_tx = OnceLock::new();
-        let is_upgrading = OnceLock::new();
         Self(Arc::new(ProxyInner {
             node_id,
             is_up,
             close_transport,
             tunnels,
-            in_flight,
-            watched,
-            next_key,
+            in_flight: Mutex::default(),
+            watched: Mutex::default(),
+            next_key: AtomicU64::new(0),
             tasks,
             stop,
-            is_upgrading,
+            is_upgrading: OnceLock::new(),
             store_responds: OnceLock::new(),
-            detach_signal,
-            detached_tx,
+            detach_signal: CancellationToken::new(),
+            detached_tx: OnceLock::new(),
         }))
     }
 
@@ -224,7 +218,7 @@ impl Proxy {
     ) -> Result<Response<Body>, axum::BoxError> {
         let to = in_flight.target_node;
         let mut tunnel = self.0.tunnels.get(to).await?;
-        let from = request.extensions_mut().remove::<OnUpgrade>();
+        let downstream = request.extensions_mut().remove::<OnUpgrade>();
         let is_plain = request.extensions().get().is_some_and(Connection::is_unencrypted);
         let mut response = tokio::select! {
             response = tunnel.send_request(prepare_tunnel_request(request, client)) => response?,
@@ -235,7 +229,7 @@ impl Proxy {
             let body = TunnelBody::new(body, self.0.tunnels.clone(), to, tunnel, in_flight);
             return Ok(Response::from_parts(strip_tunnel_headers(parts), Body::new(body)));
         }
-        let from = from.ok_or("it was not an upgrade")?;
+        let downstream = downstream.ok_or("it was not an upgrade")?;
         let upstream = hyper::upgrade::on(&mut response);
         let proxy = self.clone();
         let stop = self.0.stop.clone();
@@ -245,7 +239,7 @@ impl Proxy {
             ProxiedTrafficKind::TlsWebSocket
         });
         let proxying = async move {
-            if let (Ok(downstream), Ok(upstream)) = tokio::join!(from, upstream)
+            if let (Ok(downstream), Ok(upstream)) = tokio::join!(downstream, upstream)
                 && let Err(error) = proxy.serve_upgraded_websocket(downstream, upstream, in_flight).await
             {
                 tracing::debug!(%error, "a proxied WebSocket ended during setup");
@@ -338,7 +332,9 @@ impl Drop for ProxiedRequestGuard {
         let mut watched = self.proxy.0.watched.lock();
         // The watch of this entry has ended if its node did not respond. Another watch may be in the table by now,
         // which does not count this entry.
-        if let Some(watch) = watched.get_mut(&self.target_node).filter(|_| !self.watch_ended.is_cancelled()) {
+        if let Some(watch) = watched.get_mut(&self.target_node)
+            && !self.watch_ended.is_cancelled()
+        {
             watch.in_flight_count -= 1;
             if watch.in_flight_count == 0 {
                 watch.watch_ended.cancel();

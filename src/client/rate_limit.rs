@@ -83,12 +83,15 @@ impl ClientRateLimiter {
             let delay = meter
                 .spend_and_get_delay(amount as u64, rate, READ_THROTTLE_DELAY_MAX, now)
                 .unwrap_or(READ_THROTTLE_DELAY_MAX);
-            let delay = Some(delay).filter(|delay| *delay >= READ_THROTTLE_DELAY_MIN)?;
+            if delay < READ_THROTTLE_DELAY_MIN {
+                return None;
+            }
             rates.limit_hits.record(limit);
             Some(delay)
         };
-        let packets = delay(&self.packets, packets, rates.packets, ClientLimit::Events);
-        packets.max(delay(&self.bytes, bytes, rates.bytes, ClientLimit::Bytes))
+        let packet_delay = delay(&self.packets, packets, rates.packets, ClientLimit::Events);
+        let byte_delay = delay(&self.bytes, bytes, rates.bytes, ClientLimit::Bytes);
+        packet_delay.max(byte_delay)
     }
 
     /// Counts an event. Returns false if it exceeds the rate and must be refused.
@@ -113,15 +116,18 @@ mod tests {
         let delay = |limiter: &ClientRateLimiter, packets, bytes| {
             limiter.record_read(packets, bytes, now).map(|delay| delay.as_millis())
         };
-        assert_eq!([delay(&limiter, 500, 0), delay(&limiter, 40, 0)], [None, Some(1000)], "40 a second");
-        assert_eq!((0..1100).filter(|_| limiter.admit_event(now)).count(), 1000, "whatever the rate");
-        assert!(
-            !limiter.admit_event(now + Duration::from_millis(99))
-                && limiter.admit_event(now + Duration::from_millis(200))
+        assert_eq!(
+            [delay(&limiter, 500, 0), delay(&limiter, 40, 0)],
+            [None, Some(1000)],
+            "40 per second after the burst"
         );
+        let admitted = (0..1100).map(|_| limiter.admit_event(now)).filter(|is_admitted| *is_admitted).count();
+        assert_eq!(admitted, 1000, "the minimum burst");
+        assert!(!limiter.admit_event(now + Duration::from_millis(99)));
+        assert!(limiter.admit_event(now + Duration::from_millis(200)));
         let limiter = ClientRateLimiter::new(limiter.rates);
         assert_eq!([delay(&limiter, 0, 900), delay(&limiter, 0, 600)], [None, Some(500)]);
-        assert_eq!(limiter.record_read(0, 1 << 30, now), Some(READ_THROTTLE_DELAY_MAX), "never longer");
+        assert_eq!(limiter.record_read(0, 1 << 30, now), Some(READ_THROTTLE_DELAY_MAX), "the delay is capped");
         assert_eq!(limiter.rates.0.limit_hits.prometheus_counter().with_label_values(&["bytes"]).get(), 2);
     }
 }

@@ -120,15 +120,21 @@ pub(super) fn parse_engineio_request(parts: &Parts) -> Result<EngineIoRequest<'_
 }
 
 fn parse_session_open_request(parts: &Parts, websocket: bool) -> Result<EngineIoRequest<'_>, EngineIoError> {
-    match () {
-        () if parts.method != Method::GET => Err(BAD_HANDSHAKE_METHOD_ERROR),
-        () if websocket && !is_websocket_handshake(&parts.headers) => Err(ENGINEIO_BAD_REQUEST_ERROR),
-        // Version 4 is the one that stock clients have spoken since 2020.
-        () if query_param(&parts.uri, "EIO") != Some("4") => Err(BAD_PROTOCOL_VERSION_ERROR),
-        // Nodes forward only requests of existing sessions.
-        () if parts.extensions.get::<ProxiedMarker>().is_some() => Err(ENGINEIO_BAD_REQUEST_ERROR),
-        () => Ok(EngineIoRequest::Open { websocket }),
+    if parts.method != Method::GET {
+        return Err(BAD_HANDSHAKE_METHOD_ERROR);
     }
+    if websocket && !is_websocket_handshake(&parts.headers) {
+        return Err(ENGINEIO_BAD_REQUEST_ERROR);
+    }
+    // Stock clients have spoken version 4 since 2020.
+    if query_param(&parts.uri, "EIO") != Some("4") {
+        return Err(BAD_PROTOCOL_VERSION_ERROR);
+    }
+    // Nodes only forward requests for existing sessions.
+    if parts.extensions.get::<ProxiedMarker>().is_some() {
+        return Err(ENGINEIO_BAD_REQUEST_ERROR);
+    }
+    Ok(EngineIoRequest::Open { websocket })
 }
 
 /// True if a request is a WebSocket handshake.

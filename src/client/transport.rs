@@ -172,7 +172,7 @@ impl Transport {
         packet_max: usize,
         rates: ClientRateLimits,
         namespaces: DynamicNamespaces,
-        hangup: CloseSessionFn,
+        close_session: CloseSessionFn,
         registry: WeakTransportTables,
     ) -> Self {
         Self(Arc::new(TransportInner {
@@ -189,7 +189,7 @@ impl Transport {
             work: ClientAppWork::default(),
             progress: Notify::new(),
             reader_waker: AtomicWaker::new(),
-            close_session: hangup,
+            close_session,
             state: Mutex::new(TransportState {
                 peer,
                 user: None,
@@ -334,10 +334,10 @@ impl Transport {
     /// Ends the transport before this function returns, in a way after which a client reconnects: see the module.
     /// Idempotent.
     pub fn cut(&self) {
-        let first = self.mark_ended_and_unregister();
-        // Done even if another caller has begun to end the transport, because that one may not have come this far yet.
-        // Each caller relies on nothing going out after `cut` has returned. (Example: the CONNECTs of two namespaces of
-        // one client fail at once, and one of them then writes its 44.)
+        let is_first_caller = self.mark_ended_and_unregister();
+        // Another caller may have begun to end the transport without getting this far, and every caller relies on
+        // nothing going out after `cut` returns. For example, a client's CONNECTs to two namespaces may fail at once,
+        // and one of them then writes its CONNECT_ERROR.
         self.0.close();
         let (ids, websocket) = {
             let state = self.lock();
@@ -347,7 +347,7 @@ impl Transport {
             websocket.cut();
         }
         // Needed even for a session that has just upgraded: socketioxide may not know of the upgrade yet.
-        if let Some(ids) = ids.filter(|_| first) {
+        if is_first_caller && let Some(ids) = ids {
             (self.0.close_session)(ids.internal);
         }
     }

@@ -29,7 +29,8 @@ impl Node {
                 self.store.read(|state| (state.first_uncompacted_deletion(), state.drain_token()));
             // The difference is absolute, so that a clock which was set back postpones nothing.
             let age = deleted_at.map(|at| Duration::from_millis(self.store.time().abs_diff(at)));
-            let is_due = age >= Some(compaction_delay(self.store.state_bytes(), drain.is_some()));
+            let delay = compaction_delay(self.store.state_bytes(), drain.is_some());
+            let is_due = age.is_some_and(|age| age >= delay);
             if is_due && self.store.status().leader == Some(self.store.node()) {
                 self.store.propose(Command::Compact, Ticket::fire_and_forget());
             }

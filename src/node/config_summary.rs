@@ -50,7 +50,7 @@ fn describe_namespaces(config: &FullConfig, auth: Auth) -> String {
     let clients = clients_without(config, auth, &config.jwt.namespaces_claim, "namespaces");
     let namespaces = match &config.rights.namespaces[..] {
         [] => "every namespace".to_owned(),
-        some => some.join(", "),
+        listed => listed.join(", "),
     };
     format!("Namespaces: {clients} can connect to {namespaces} (rights.namespaces).")
 }
@@ -60,7 +60,7 @@ fn describe_rooms(config: &FullConfig, auth: Auth) -> String {
     let rooms = match describe_room_patterns(config, &config.rights.rooms).as_deref() {
         None => format!("only {ADDED_ROOMS}"),
         Some(EVERY_ROOM) => EVERY_ROOM.to_owned(),
-        Some(some) => format!("{some}, and {ADDED_ROOMS}"),
+        Some(rooms) => format!("{rooms}, and {ADDED_ROOMS}"),
     };
     let is_checked = config.backend.check.iter().any(|event| event == "join");
     let check = if is_checked { " Your backend checks each join (backend.check)." } else { "" };
@@ -82,17 +82,19 @@ fn is_user_pattern(config: &FullConfig, pattern: &str) -> bool {
 fn describe_room_patterns(config: &FullConfig, patterns: &[String]) -> Option<String> {
     let rooms: Vec<_> =
         patterns.iter().map(String::as_str).filter(|pattern| !is_user_pattern(config, pattern)).collect();
-    match &rooms[..] {
-        [] => None,
-        some if some.iter().any(|pattern| pattern.chars().all(|c| c == '*')) => Some(EVERY_ROOM.to_owned()),
-        some => Some(format!("the rooms {}", some.join(", "))),
+    if rooms.is_empty() {
+        None
+    } else if rooms.iter().any(|pattern| pattern.chars().all(|c| c == '*')) {
+        Some(EVERY_ROOM.to_owned())
+    } else {
+        Some(format!("the rooms {}", rooms.join(", ")))
     }
 }
 
 fn describe_abilities(config: &FullConfig, auth: Auth) -> String {
     let abilities = value::abilities::show(&config.can).replace(',', ", ");
     let users: Vec<_> =
-        config.rights.rooms.iter().map(String::as_str).filter(|it| is_user_pattern(config, it)).collect();
+        config.rights.rooms.iter().map(String::as_str).filter(|pattern| is_user_pattern(config, pattern)).collect();
     if users.is_empty() {
         return format!("Abilities: {abilities} (can).");
     }

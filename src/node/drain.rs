@@ -108,7 +108,10 @@ impl Drainer {
         }
         let me = self.store().node();
         // The log decides who gets the token. This check only gives a better error in the usual case.
-        if let Some(held) = self.store().read(|state| state.drain_token()).filter(|held| held.node != me && !force) {
+        if let Some(held) = self.store().read(|state| state.drain_token())
+            && held.node != me
+            && !force
+        {
             return Err(DrainRefused(self.token_held_message(held.node)));
         }
         let voters = self.store().status().voters.len();
@@ -191,20 +194,26 @@ impl Drainer {
             self.warn_if_stop_ends_quorum();
         }
         tokio::select! {
-                    biased;
-                    () = self.wait_until_isolated() => if self.health.was_ever_ready() {
-        tracing::warn!("stopping without a quorum. The next start records which sessions have lost their connection")
-        } else {
-        tracing::info!("stopping before this node had any clients")
-        },
-                    () = self.transfer_and_close_clients() => {}
-                }
+            biased;
+            () = self.wait_until_isolated() => self.log_isolated_stop(),
+            () = self.transfer_and_close_clients() => {}
+        }
         self.sessions.transports.wait_for_websocket_probes().await;
         self.routes.close.cancel();
         self.routes.in_flight.wait_until_idle().await;
         self.wait_for_handlers().await;
         if let Some(hooks) = &self.chat.hooks {
             hooks.queued.wait_for_current_jobs().await;
+        }
+    }
+
+    fn log_isolated_stop(&self) {
+        if self.health.was_ever_ready() {
+            tracing::warn!(
+                "stopping without a quorum. The next start records which sessions have lost their connection"
+            );
+        } else {
+            tracing::info!("stopping before this node had any clients");
         }
     }
 
@@ -256,11 +265,12 @@ impl Drainer {
     /// needs to: the start of the node's next incarnation ends all of its sessions. This makes a stop of all nodes
     /// quick. A node that has stalled, or has yielded its address, counts as one without a quorum.
     async fn wait_until_isolated(&self) {
-        let silent =
+        let has_lost_leader =
             || self.health.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
         let has_given_up =
             || self.store().has_released_clients(self.store().node()) || self.store().has_yielded_address();
-        while !((silent() || has_given_up()) && self.sessions.transports.is_empty()) {
+        let is_isolated = || (has_lost_leader() || has_given_up()) && self.sessions.transports.is_empty();
+        while !is_isolated() {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
@@ -284,8 +294,8 @@ impl Drainer {
     async fn wait_for_balancers(&self) {
         let config::Drain { delay, window, deadline } = self.settings;
         let needed = self.balancers.time_to_detect_unready().min(deadline.saturating_sub(window));
-        let since = |time| self.health.draining_since().is_some_and(|since| since.elapsed() < time);
-        while since(needed) || since(delay) && !self.sessions.transports.is_empty() {
+        let is_within = |time| self.health.draining_since().is_some_and(|since| since.elapsed() < time);
+        while is_within(needed) || (is_within(delay) && !self.sessions.transports.is_empty()) {
             tokio::time::sleep(DRAIN_POLL_INTERVAL.min(delay.max(needed))).await;
         }
     }
@@ -362,10 +372,10 @@ impl Drainer {
     /// drain late or never, and still send some. A WebSocket may stay until `handler_timeout`, for the handlers on its node.
     async fn wait_for_proxied_clients(&self) {
         let deadline = Instant::now() + self.settings.delay + DRAIN_NOTICE_PERIOD + SOCKET_FLUSH_TIMEOUT;
-        let for_work = self.handler_deadline();
-        let may_work =
-            || self.owners.run_application() && self.proxy.websocket_count() > 0 && Instant::now() < for_work;
-        while self.is_still_draining() && !self.proxy.is_empty() && (Instant::now() < deadline || may_work()) {
+        let handler_deadline = self.handler_deadline();
+        let handlers_may_run =
+            || self.owners.run_application() && self.proxy.websocket_count() > 0 && Instant::now() < handler_deadline;
+        while self.is_still_draining() && !self.proxy.is_empty() && (Instant::now() < deadline || handlers_may_run()) {
             self.proxy.drain(iter::repeat_with(Instant::now)).await;
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }

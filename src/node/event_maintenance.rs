@@ -33,15 +33,18 @@ impl Node {
         let events = self.store.events();
         let mut backfill = events.due_backfill();
         let mut compaction = self.store.compaction_status();
-        // A node that was down during the backfill may return with older events, so it is repeated then.
-        let mut asked = Vec::new();
+        // Backfill again whenever the live peers change, because a node that was down may return with older events.
+        let mut backfilled_from = Vec::new();
         loop {
             let due = *backfill.borrow_and_update();
             let peers: Vec<_> = peer::live_peers(&self.store).iter().map(|node| (node.id, node.incarnation)).collect();
-            let is_done = due.is_none() && peers == asked
-                || self.backfill(EventScope::All).await && self.backfill(EventScope::Nodes).await;
+            let is_done = if due.is_none() && peers == backfilled_from {
+                true
+            } else {
+                self.backfill(EventScope::All).await && self.backfill(EventScope::Nodes).await
+            };
             if is_done {
-                asked = peers;
+                backfilled_from = peers;
             }
             let compacted = compaction.borrow_and_update().position;
             if compacted > events.erased_position() {

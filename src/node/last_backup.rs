@@ -28,9 +28,9 @@ impl LastBackup {
     /// was ahead does not hide later backups.
     pub fn merge(&self, times: impl IntoIterator<Item = Stamp>, now: Stamp) {
         let rank = |at: &Stamp| (at.saturating_sub(now) <= CLOCK_SKEW_MAX_MS, *at);
-        self.0.send_if_modified(|known| {
-            let latest = times.into_iter().chain(*known).max_by_key(rank);
-            mem::replace(known, latest) != latest
+        self.0.send_if_modified(|current| {
+            let latest = times.into_iter().chain(*current).max_by_key(rank);
+            mem::replace(current, latest) != latest
         });
     }
 

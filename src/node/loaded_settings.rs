@@ -44,12 +44,15 @@ pub(crate) struct TlsOfPorts {
 
 impl TlsOfPorts {
     pub fn expiries(&self) -> Vec<PortCertificateExpiry> {
-        let all = [
+        let expiries = [
             ("client", self.client.as_ref().map(PortTls::expiry)),
             ("admin", self.admin.as_ref().map(PortTls::expiry)),
             ("peer", self.peer.as_ref().map(PeerTls::expiry)),
         ];
-        all.into_iter().filter_map(|(port, expiry)| Some(PortCertificateExpiry { port, expiry: expiry? })).collect()
+        expiries
+            .into_iter()
+            .filter_map(|(port, expiry)| Some(PortCertificateExpiry { port, expiry: expiry? }))
+            .collect()
     }
 }
 
@@ -82,14 +85,14 @@ impl LoadedSettings {
 
 /// The namespaces of the chat, of the application's handlers and of workers.
 fn served_namespaces(config: &FullConfig, handlers: &Handlers) -> Result<ServedNamespaces, String> {
-    let of_chat = config.chat_namespaces();
-    let of_workers = config.worker_namespaces();
-    let others = || handlers.app_handlers().served_namespaces(&of_chat);
-    ServedNamespaces::new(others()).map_err(|why| format!("namespaces: {why}"))?;
-    if let Some(ns) = others().find(|ns| of_workers.iter().any(|own| own == ns)) {
+    let chat_namespaces = config.chat_namespaces();
+    let worker_namespaces = config.worker_namespaces();
+    let in_process = || handlers.app_handlers().served_namespaces(&chat_namespaces);
+    ServedNamespaces::new(in_process()).map_err(|why| format!("namespaces: {why}"))?;
+    if let Some(ns) = in_process().find(|ns| worker_namespaces.iter().any(|worker_ns| worker_ns == ns)) {
         return Err(format!("workers.namespaces: {ns} has handlers in this app; choose another namespace"));
     }
-    ServedNamespaces::new(others().chain(of_workers.iter().map(String::as_str)))
+    ServedNamespaces::new(in_process().chain(worker_namespaces.iter().map(String::as_str)))
         .map_err(|why| format!("workers.namespaces: {why}"))
 }
 
@@ -104,11 +107,11 @@ pub fn check_config_and_files(config: &FullConfig) -> Result<(), Problem> {
 /// Reads the cluster's secrets. Commas separate several files, unless one file has that very name.
 pub(super) fn read_cluster_secrets(files: Option<&Path>) -> Result<Secret> {
     let Some(files) = files else { return Ok(Secret::default()) };
-    let several = files.to_str().filter(|_| !files.exists());
-    Secret::open(match several {
-        Some(names) => {
-            value::list::parse(names).map_err(moim_raft::Error::refused)?.into_iter().map(PathBuf::from).collect()
+    let paths = match files.to_str() {
+        Some(list) if !files.exists() => {
+            value::list::parse(list).map_err(moim_raft::Error::refused)?.into_iter().map(PathBuf::from).collect()
         }
-        None => vec![files.to_owned()],
-    })
+        _ => vec![files.to_owned()],
+    };
+    Secret::open(paths)
 }

@@ -25,10 +25,10 @@ impl Node {
             let _in_use = self.peer_hosts();
             resolver::refresh();
             failing = self.report_lookup_problems(&failing);
-            let known = resolver::known_addresses();
-            if known.iter().any(|(name, addresses)| saved.get(name) != Some(addresses)) {
-                self.save_addresses(known.clone()).await;
-                saved = known;
+            let resolved = resolver::known_addresses();
+            if resolved.iter().any(|(name, addresses)| saved.get(name) != Some(addresses)) {
+                self.save_addresses(resolved.clone()).await;
+                saved = resolved;
             }
             ticker.tick().await;
         }
@@ -54,8 +54,10 @@ impl Node {
         static LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
         let problems = resolver::problems();
         self.sessions.metrics.failing_names.set(problems.len() as i64);
-        for problem in problems.iter().filter(|it| !before.contains(&it.name) && LOG_THROTTLE.is_due(&it.name)) {
-            tracing::warn!("{problem}");
+        for problem in &problems {
+            if !before.contains(&problem.name) && LOG_THROTTLE.is_due(&problem.name) {
+                tracing::warn!("{problem}");
+            }
         }
         if problems.is_empty() && !before.is_empty() && LOG_THROTTLE.is_due("") {
             tracing::info!("name resolution works again");
@@ -63,9 +65,9 @@ impl Node {
         problems.into_iter().map(|problem| problem.name).collect()
     }
 
-    async fn save_addresses(&self, known: KnownAddresses) {
+    async fn save_addresses(&self, resolved: KnownAddresses) {
         let data = self.config.data.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || address_file::write(&data, &known)).await {
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || address_file::write(&data, &resolved)).await {
             tracing::warn!("this node will need DNS on its next start: {}", error.why());
         }
     }

@@ -90,10 +90,16 @@ fn port_open_error(name: &str, address: SocketAddr, error: &io::Error) -> Error 
 pub fn open_ipv6_localhost(client: &tokio::net::TcpListener) -> Option<tokio::net::TcpListener> {
     let address = client.local_addr().ok()?;
     let is_local = matches!(address.ip(), IpAddr::V4(ip) if ip.is_unspecified() || ip.is_loopback());
-    let port = is_local.then(|| listen_once((Ipv6Addr::LOCALHOST, address.port()).into()))?;
-    port.inspect_err(|error| tracing::debug!(%error, "the client port does not listen on ::1"))
-        .ok()
-        .and_then(|port| into_tokio_listener(port).ok())
+    if !is_local {
+        return None;
+    }
+    match listen_once((Ipv6Addr::LOCALHOST, address.port()).into()) {
+        Ok(listener) => into_tokio_listener(listener).ok(),
+        Err(error) => {
+            tracing::debug!(%error, "the client port does not listen on ::1");
+            None
+        }
+    }
 }
 
 /// Opens a port, and retries briefly if it is in use: the previous process may still hold it, and so does each process

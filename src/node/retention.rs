@@ -50,10 +50,14 @@ impl RetentionLogger {
         if let Some(falls) = LimitFalls::cancelled(before, &after) {
             tracing::info!("{}", falls.list("no longer falls"));
         }
-        if let Some(falls) = LimitFalls::between(before, &after).filter(|_| before.limits != Limits::UNBOUNDED) {
+        if let Some(falls) = LimitFalls::between(before, &after)
+            && before.limits != Limits::UNBOUNDED
+        {
             tracing::warn!("{}. Any messages beyond the limits are deleted now", falls.list("has fallen"));
         }
-        if let Some(pending) = pending.filter(|_| self.logged.as_ref() != Some(&after)) {
+        if let Some(pending) = pending
+            && self.logged.as_ref() != Some(&after)
+        {
             tracing::warn!("{}", pending.warning);
         }
         self.logged = Some(after);

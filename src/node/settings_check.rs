@@ -24,12 +24,12 @@ pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> O
     // A longer grace period is not reported, because a new or mixed cluster cannot store it yet.
     cluster.grace_ms = cluster.grace_ms.max(config.limit_settings(explicit_defaults).grace_ms.unwrap_or_default());
     let differences = config.limit_differences(explicit_defaults, &cluster).join(", ");
-    let rule = match store.cluster_supports(level::DECLARED_LIMITS) {
-        true if awaits_upgrade => "With history.grace, no history limit falls until all nodes run this version",
-        true => {
-            "A limit rises within seconds if any voter has a higher value, and falls only when every voter has a lower value"
-        }
-        false => "A node running an earlier version applies its own values when it is the leader",
+    let rule = if !store.cluster_supports(level::DECLARED_LIMITS) {
+        "A node running an earlier version applies its own values when it is the leader"
+    } else if awaits_upgrade {
+        "With history.grace, no history limit falls until all nodes run this version"
+    } else {
+        "A limit rises within seconds if any voter has a higher value, and falls only when every voter has a lower value"
     };
     (!differences.is_empty()).then(|| {
         format!(
@@ -51,8 +51,11 @@ impl ClusterLimitsChecker {
     /// Logs new differences. Called periodically, once the node has caught up.
     pub fn log_differences(&mut self, node: &Node) {
         let warning = limits_warning(node);
-        *self = Self { checks: if warning == self.warning { self.checks + 1 } else { 0 }, warning };
-        if let Some(warning) = self.warning.as_ref().filter(|_| self.checks == DEBOUNCE_CHECKS) {
+        self.checks = if warning == self.warning { self.checks + 1 } else { 0 };
+        self.warning = warning;
+        if self.checks == DEBOUNCE_CHECKS
+            && let Some(warning) = &self.warning
+        {
             tracing::warn!("{warning}");
         }
     }

@@ -232,7 +232,7 @@ impl InPlaceUpgradeState {
 
 /// Waits until the channel holds a value, and returns it.
 async fn wait_for_watch_value<T: Clone + Default>(value: &watch::Sender<Option<T>>) -> T {
-    let known = value.subscribe().wait_for(Option::is_some).await.map(|value| value.clone());
-    // No error is possible, because the caller has the sender.
-    known.ok().flatten().unwrap_or_default()
+    let result = value.subscribe().wait_for(Option::is_some).await.map(|value| value.clone());
+    // This cannot fail, because the caller holds the sender.
+    result.ok().flatten().unwrap_or_default()
 }

@@ -71,7 +71,8 @@ impl Webhook {
 
     /// The warning, if the last request of this node has failed.
     pub fn failure_warning(&self) -> Option<String> {
-        self.warning().filter(|_| self.failure().is_some())
+        let warning = self.warning()?;
+        self.failure().is_some().then_some(warning)
     }
 
     fn failure(&self) -> Option<WebhookFailure> {
@@ -83,7 +84,7 @@ impl Webhook {
 fn webhook_sender(state: &State, leader: NodeId) -> Option<NodeId> {
     let subscriptions = &state.outbox().subscriptions;
     let first_live = || subscriptions.keys().copied().find(|id| state.node(*id).is_some_and(|node| node.live));
-    subscriptions.contains_key(&leader).then_some(leader).or_else(first_live)
+    if subscriptions.contains_key(&leader) { Some(leader) } else { first_live() }
 }
 
 impl Node {
@@ -110,15 +111,11 @@ impl Node {
     pub(crate) fn report_webhook_backlog(&self) {
         static DROP_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
         let (outbox, age) = self.webhook_backlog();
-        let dropped = self
-            .webhook
-            .dropped
-            .lock()
-            .replace(outbox.dropped)
-            .map_or(0, |before| outbox.dropped.saturating_sub(before));
+        let dropped_before = self.webhook.dropped.lock().replace(outbox.dropped);
+        let dropped = dropped_before.map_or(0, |before| outbox.dropped.saturating_sub(before));
         let failure = self.webhook.failure();
         self.sessions.metrics.backend.record_backlog(&outbox, age, dropped);
-        self.sessions.metrics.backend.set_event_failures(failure.as_ref().map_or(0, |it| it.event_failures));
+        self.sessions.metrics.backend.set_event_failures(failure.as_ref().map_or(0, |failure| failure.event_failures));
         if dropped > 0 && outbox.bytes_max() > 0 && DROP_LOG_THROTTLE.is_due("") {
             tracing::error!("webhook.backlog is full, so its oldest events are dropped. The webhook gets a gap");
         }
@@ -129,7 +126,7 @@ impl Node {
             }
             Some(_) => {
                 let is_slow = is_late && self.is_webhook_sender();
-                failure.map(|it| it.why).or_else(|| is_slow.then(|| "it is too slow".to_owned()))
+                failure.map(|failure| failure.why).or_else(|| is_slow.then(|| "it is too slow".to_owned()))
             }
             None => is_late.then(|| "it is not set here, and the nodes that have it do not keep up".to_owned()),
         };

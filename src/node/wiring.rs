@@ -64,17 +64,15 @@ impl Node {
         let NodeParts { config, explicit_defaults, handlers, services, certificates, client_tls, store, upgrade } =
             parts;
         let LoadedServices { auth, credentials, hooks, webhook, operators, namespaces } = services;
+
         let sessions = Arc::new(new_sessions(&config, &store, &handlers, namespaces));
         let chat = new_chat(&config, &sessions, &handlers, auth, hooks);
         let workers = Workers::new(sessions.clone(), &config, config.program_decides_origins(&explicit_defaults));
         let owners = Owners::new(vec![workers.clone(), chat.0.clone()]);
+
         let capacity = ConnectionCapacity::new(config.limits.connections, sessions.metrics.limit_hits.clone());
         let health = NodeHealth::new(store.clone(), capacity.clone(), config.node.isolation);
-        let reading = store.clone();
-        let probing = store.clone();
-        let proxy = new_proxy(sessions.clone(), owners.clone(), config.drain.handler_timeout())
-            .with_upgrade_check(move |node| reading.is_upgrading(node))
-            .with_store_check(move |node| probing.responds(node));
+        let proxy = new_proxy(sessions.clone(), owners.clone(), config.drain.handler_timeout());
         let drain = Drainer {
             sessions: sessions.clone(),
             chat: chat.clone(),
@@ -89,6 +87,7 @@ impl Node {
             stop_began: Default::default(),
             quorum_warning: std::sync::Once::new(),
         };
+
         let started_at = health.started_at();
         Self {
             admission: Arc::new(AdmissionControl::new(sessions.metrics.handshakes_shed.clone())),
@@ -141,14 +140,14 @@ impl Node {
     }
 
     pub(crate) fn admission_gate(&self) -> AdmissionGate {
-        let admit = self.health.clone();
-        let ready = self.health.clone();
+        let admission_health = self.health.clone();
+        let readiness_health = self.health.clone();
         let outcomes = self.sessions.metrics.outcomes.clone();
         AdmissionGate {
             admit: Arc::new(move || {
-                admit.check_admission().inspect_err(|_| outcomes.count_refused_client(ClientCause::NotReady))
+                admission_health.check_admission().inspect_err(|_| outcomes.count_refused_client(ClientCause::NotReady))
             }),
-            ready: Arc::new(move || ready.check_ready()),
+            ready: Arc::new(move || readiness_health.check_ready()),
             is_full: false,
             live: Arc::new(|| Ok(())),
             balancers: self.drain.balancers.clone(),
@@ -158,13 +157,15 @@ impl Node {
 
 fn new_sessions(config: &FullConfig, store: &Store, handlers: &Handlers, namespaces: ServedNamespaces) -> Sessions {
     let metrics = Arc::new(Metrics::default());
-    let observing = metrics.clone();
-    store.set_observer(Box::new(move |observation| observing.record_store_observation(observation)));
+    store.set_observer(Box::new({
+        let metrics = metrics.clone();
+        move |observation| metrics.record_store_observation(observation)
+    }));
     let queue_limit =
         SendQueueLimit { queue_bytes_max: config.limits.queue_bytes, slow: metrics.slow_consumers_counter() };
     let app = handlers.app_handlers().clone();
-    let keep = config.broadcast_retention();
-    let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(keep));
+    let retention = config.broadcast_retention();
+    let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(retention));
     let hub = Hub::new(store.clone(), queue_limit, namespaces, keeps_events);
     Sessions::new(config, store.clone(), hub, metrics)
 }
@@ -193,8 +194,10 @@ fn new_chat(
     };
     let budgets =
         UserBudgets::with_limits(config.limits.history_per_user, config.limits.bytes, metrics.limit_hits.clone());
-    let charged = budgets.clone();
-    store.set_cost_observer(move |user, cost| charged.of(user).charge_command(cost, std::time::Instant::now()));
+    store.set_cost_observer({
+        let budgets = budgets.clone();
+        move |user, cost| budgets.of(user).charge_command(cost, std::time::Instant::now())
+    });
     Chat(Arc::new(chat::ChatState {
         sessions: sessions.clone(),
         auth,
@@ -221,20 +224,31 @@ fn new_chat(
 }
 
 /// Builds the proxy, which reaches other nodes through the store's tunnels.
-fn new_proxy(sessions: Arc<Sessions>, owners: Owners, for_work: Duration) -> Proxy {
+fn new_proxy(sessions: Arc<Sessions>, owners: Owners, handler_timeout: Duration) -> Proxy {
     let node_id = sessions.store.node();
-    let dialing = sessions.store.clone();
-    let reading = sessions.store.clone();
+    let store = sessions.store.clone();
     let open_tunnel = move |node| {
-        let store = dialing.clone();
+        let store = store.clone();
         async move { store.open_tunnel(node).await.map_err(std::io::Error::other) }.boxed()
     };
-    // The disconnect from a stalled node may be stuck in the tunnel.
+
+    let store = sessions.store.clone();
+    // A stalled node that has released its clients counts as down, because its disconnect may be stuck in the tunnel.
     let is_up = move |node| {
-        reading.read(|state| state.node(node)).is_some_and(|node| node.live) && !reading.has_released_clients(node)
+        store.read(|state| state.node(node)).is_some_and(|node| node.live) && !store.has_released_clients(node)
     };
-    let close_transport = move |transport| sessions.move_client(&owners, &transport, Instant::now() + for_work).boxed();
+
+    let store = sessions.store.clone();
+    let is_upgrading = move |node| store.is_upgrading(node);
+
+    let store = sessions.store.clone();
+    let store_responds = move |node| store.responds(node);
+
+    let close_transport =
+        move |transport| sessions.move_client(&owners, &transport, Instant::now() + handler_timeout).boxed();
     Proxy::from_parts(node_id, Arc::new(open_tunnel), Arc::new(is_up), Arc::new(close_transport))
+        .with_upgrade_check(is_upgrading)
+        .with_store_check(store_responds)
 }
 
 /// Settings of the store.

@@ -15,8 +15,11 @@ pub const REWRITTEN_ACK_IDS: Range<i64> = 1_000_000_000..2_000_000_000;
 /// Decides how an ack is rewritten. `rest` is the part of `packet` after its namespace.
 pub(super) fn plan_ack_rewrite(packet: &[u8], rest: &[u8]) -> Result<EventNameRewrite, EventNameRewrite> {
     let list = skip_while(rest, u8::is_ascii_digit)?;
-    let id = std::str::from_utf8(&rest[..rest.len() - list.len()]).ok().and_then(|digits| digits.parse().ok());
-    id.filter(|id| REWRITTEN_ACK_IDS.contains(id)).ok_or(EventNameRewrite::Unchanged)?;
+    let id: Option<i64> =
+        std::str::from_utf8(&rest[..rest.len() - list.len()]).ok().and_then(|digits| digits.parse().ok());
+    if !id.is_some_and(|id| REWRITTEN_ACK_IDS.contains(&id)) {
+        return Err(EventNameRewrite::Unchanged);
+    }
     let first = skip_while(list.strip_prefix(b"[").ok_or(EventNameRewrite::Unchanged)?, u8::is_ascii_whitespace)?;
     let comma: &[u8] = if first[0] == b']' { b"" } else { b"," };
     let mut replacement = [&packet[..packet.len() - list.len()], ACK_EVENT_PREFIX.as_bytes(), comma].concat();

@@ -58,23 +58,23 @@ impl ConnectTracker {
         else {
             return true;
         };
-        let mut all = self.lock();
-        let known = all.iter().position(|each| *each.name == *ns);
-        match (kind == PacketKind::Connect, known) {
-            (true, Some(nth)) => {
-                head.len() < CONNECT_PACKET_SCAN_BYTES && all[nth].pending_connect.as_deref() == Some(head)
+        let mut namespaces = self.lock();
+        let index = namespaces.iter().position(|each| *each.name == *ns);
+        match (kind, index) {
+            (PacketKind::Connect, Some(index)) => {
+                head.len() < CONNECT_PACKET_SCAN_BYTES && namespaces[index].pending_connect.as_deref() == Some(head)
             }
-            (true, None) => {
-                // The list grows by one, because most clients have one namespace.
-                all.reserve_exact(1);
-                all.push(NamespaceConnectState { name: ns.into(), pending_connect: Some(head.into()) });
-                all.len() <= NAMESPACES_PER_TRANSPORT_MAX
+            (PacketKind::Connect, None) => {
+                // Grow by one, because most clients use a single namespace.
+                namespaces.reserve_exact(1);
+                namespaces.push(NamespaceConnectState { name: ns.into(), pending_connect: Some(head.into()) });
+                namespaces.len() <= NAMESPACES_PER_TRANSPORT_MAX
             }
-            (false, Some(nth)) => {
-                all.swap_remove(nth);
+            (_, Some(index)) => {
+                namespaces.swap_remove(index);
                 true
             }
-            (false, None) => true,
+            (_, None) => true,
         }
     }
 
@@ -85,11 +85,12 @@ impl ConnectTracker {
         else {
             return;
         };
-        let mut all = self.lock();
-        let Some(nth) = all.iter().position(|each| *each.name == *ns) else { return };
-        match kind {
-            PacketKind::Connect => all[nth].pending_connect = None,
-            _ => _ = all.swap_remove(nth),
+        let mut namespaces = self.lock();
+        let Some(index) = namespaces.iter().position(|each| *each.name == *ns) else { return };
+        if kind == PacketKind::Connect {
+            namespaces[index].pending_connect = None;
+        } else {
+            namespaces.swap_remove(index);
         }
     }
 

@@ -53,7 +53,8 @@ impl DynamicNamespaces {
         let mut registry = self.0.lock();
         let factory = registry.patterns.at(ns).ok()?.value.clone();
         let ns = Namespace::new(ns)?;
-        if !factory.create(ns.as_str()) && !registry.leased.contains_key(&ns) {
+        let was_created = factory.create(ns.as_str());
+        if !was_created && !registry.leased.contains_key(&ns) {
             return None;
         }
         let entry = registry.leased.entry(ns.clone()).or_default();

@@ -21,10 +21,10 @@ use crate::json::readable_json;
 /// # Errors
 /// If an argument has another type, or is missing and cannot be `null`.
 pub fn read<T: DeserializeOwned>(event: &Value) -> Result<T, ParserError> {
-    CommonParser.decode_value(&mut event.clone(), true).or_else(|wrong| {
+    CommonParser.decode_value(&mut event.clone(), true).or_else(|error| {
         match adapt_arguments(event, argument_count_of::<T>()) {
             Some(mut adapted) => CommonParser.decode_value(&mut adapted, true),
-            None => Err(wrong),
+            None => Err(error),
         }
     })
 }
@@ -33,8 +33,10 @@ pub fn read<T: DeserializeOwned>(event: &Value) -> Result<T, ParserError> {
 fn adapt_arguments(event: &Value, count: usize) -> Option<Value> {
     let Value::Str(json, attachments) = event else { return None };
     let readable = readable_json(json)?;
-    let parts = serde_json::from_str::<Vec<&RawValue>>(readable.get()).ok();
-    let mut parts = parts.filter(|parts| parts.len() != 1 + count || readable.get() != json.as_str())?;
+    let mut parts = serde_json::from_str::<Vec<&RawValue>>(readable.get()).ok()?;
+    if parts.len() == 1 + count && readable.get() == json.as_str() {
+        return None;
+    }
     parts.resize(1 + count, RawValue::NULL);
     Some(Value::Str(serde_json::to_string(&parts).ok()?.into(), attachments.clone()))
 }

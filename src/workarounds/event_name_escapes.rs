@@ -41,31 +41,33 @@ pub enum EventNameRewrite {
     /// The packet is forwarded unchanged.
     Unchanged,
     /// The first `bytes` bytes are replaced by `replacement`.
-    Replace { bytes: usize, replacement: Vec<u8> },
+    Replace {
+        bytes: usize,
+        replacement: Vec<u8>,
+    },
     /// More of the packet is needed to decide. If there is no more, the packet is forwarded unchanged.
     Incomplete,
 }
 
 /// Decides how an Engine.IO packet is rewritten, from the whole packet or from a prefix of it.
 pub fn plan_name_rewrite(packet: &[u8]) -> EventNameRewrite {
-    let is_enough = packet.len() >= NAME_SCAN_BYTES;
-    let (open, name) = match find_event_arguments(packet) {
-        Ok(found) => found,
-        Err(EventNameRewrite::Incomplete) if is_enough => return EventNameRewrite::Unchanged,
-        Err(unknown) => return unknown,
+    let is_at_scan_limit = packet.len() >= NAME_SCAN_BYTES;
+    let (after_bracket, name_start) = match find_event_arguments(packet) {
+        Ok(offsets) => offsets,
+        Err(EventNameRewrite::Incomplete) if is_at_scan_limit => return EventNameRewrite::Unchanged,
+        Err(rewrite) => return rewrite,
     };
-    match ParsedEventName::read(&packet[name..]) {
+    match ParsedEventName::read(&packet[name_start..]) {
         ParsedEventName::Readable => EventNameRewrite::Unchanged,
-        ParsedEventName::Incomplete if !is_enough => EventNameRewrite::Incomplete,
+        ParsedEventName::Incomplete if !is_at_scan_limit => EventNameRewrite::Incomplete,
         ParsedEventName::Rewritable { bytes, text } => {
-            let replacement = [&packet[..open], b"\"", text.as_bytes(), b"\""].concat();
-            EventNameRewrite::Replace { bytes: name + bytes, replacement }
+            let replacement = [&packet[..after_bracket], b"\"", text.as_bytes(), b"\""].concat();
+            EventNameRewrite::Replace { bytes: name_start + bytes, replacement }
         }
         ParsedEventName::Incomplete | ParsedEventName::Unreadable => {
-            let comma: &[u8] = if packet[name] == b']' { b"" } else { b"," };
-            let list = packet[..open].len() - 1;
-            let replacement = [&packet[..list], MARKED_EVENT_PREFIX.as_bytes(), comma].concat();
-            EventNameRewrite::Replace { bytes: name, replacement }
+            let comma: &[u8] = if packet[name_start] == b']' { b"" } else { b"," };
+            let replacement = [&packet[..after_bracket - 1], MARKED_EVENT_PREFIX.as_bytes(), comma].concat();
+            EventNameRewrite::Replace { bytes: name_start, replacement }
         }
     }
 }

@@ -84,14 +84,7 @@ enum ReadStopReason {
     Malformed,
 }
 
-impl ReadStopReason {
-    fn precedes_connect_reply(&self) -> bool {
-        matches!(self, Self::Early)
-    }
-}
-
-/// Result of reading the start of a frame or message: the number of bytes read, and the bytes that replace them, if
-/// any.
+/// The number of bytes read at the start of a frame or message, and their replacement, if any.
 type FrameStartResult = (usize, Option<Vec<u8>>);
 
 impl InboundFrameFilter {
@@ -135,17 +128,16 @@ impl InboundFrameFilter {
                     }
                     at += length;
                 }
-                Err(stop @ (ReadStopReason::Incomplete | ReadStopReason::Early))
-                    if stop.precedes_connect_reply() || bytes.len() - at < HELD_MESSAGE_HEAD_BYTES_MAX =>
-                {
-                    self.is_early = stop.precedes_connect_reply();
+                Err(ReadStopReason::TooLong) => return FilteredInboundBytes::TooLong(self.packet_bytes),
+                Err(ReadStopReason::Malformed) => self.is_malformed = true,
+                Err(ReadStopReason::Incomplete) if bytes.len() - at >= HELD_MESSAGE_HEAD_BYTES_MAX => {
+                    self.is_malformed = true
+                }
+                Err(stop @ (ReadStopReason::Incomplete | ReadStopReason::Early)) => {
+                    self.is_early = matches!(stop, ReadStopReason::Early);
                     self.held = bytes[at..].to_vec();
                     edited.replace(at..bytes.len(), &[]);
                     at = bytes.len();
-                }
-                Err(ReadStopReason::TooLong) => return FilteredInboundBytes::TooLong(self.packet_bytes),
-                Err(ReadStopReason::Incomplete | ReadStopReason::Early | ReadStopReason::Malformed) => {
-                    self.is_malformed = true
                 }
             }
         }
@@ -196,26 +188,28 @@ impl InboundFrameFilter {
     ) -> Result<FrameStartResult, ReadStopReason> {
         let (mut frame, header) = ClientFrame::parse(bytes)?;
         let is_text = frame.header.opcode == OpCode::Data(Data::Text);
-        let (peeked, length) = frame.peek(&bytes[header..]);
-        self.has_foreign_text |= is_text && is_foreign_packet(&peeked[..length]);
-        if is_text && is_early(&peeked[..length]) {
+        let (buffer, length) = frame.peek(&bytes[header..]);
+        let peeked = &buffer[..length];
+        self.has_foreign_text |= is_text && is_foreign_packet(peeked);
+        if is_text && is_early(peeked) {
             return Err(ReadStopReason::Early);
         }
-        if is_text && !frame.can_pass_unchanged(&peeked[..length]) {
+        if is_text && !frame.can_pass_unchanged(peeked) {
             return self.read_message_head(bytes, packet_max, on_tracked);
         }
         if frame.is_data() {
             self.is_unfinished = !frame.header.is_final;
             match frame.header.opcode {
-                OpCode::Data(Data::Text) => self.attachments = attachment_count(&peeked[..length]),
+                OpCode::Data(Data::Text) => {
+                    self.count_packet(peeked);
+                    self.attachments = attachment_count(peeked);
+                }
                 OpCode::Data(Data::Binary) => match self.attachments.checked_sub(1) {
                     Some(left) => self.attachments = left,
                     None => self.has_stray_binary = true,
                 },
                 _ => {}
             }
-            self.packets += usize::from(is_text);
-            self.acks += usize::from(is_text && is_ack_packet(&peeked[..length]));
             let before = if is_text { 0 } else { self.packet_bytes };
             self.check_packet_size(before.saturating_add(frame.remaining), packet_max)?;
         }
@@ -241,8 +235,9 @@ impl InboundFrameFilter {
             if !frame.is_data() {
                 // A control frame between the frames of this message is forwarded before them.
                 let end = usize::try_from(frame.remaining).ok().and_then(|left| left.checked_add(at + header));
-                out.extend(bytes.get(at..end.ok_or(ReadStopReason::Malformed)?).ok_or(ReadStopReason::Incomplete)?);
-                at = end.unwrap_or(at);
+                let end = end.ok_or(ReadStopReason::Malformed)?;
+                out.extend(bytes.get(at..end).ok_or(ReadStopReason::Incomplete)?);
+                at = end;
                 continue;
             }
             length = length.saturating_add(frame.remaining);
@@ -257,8 +252,7 @@ impl InboundFrameFilter {
                 return Err(ReadStopReason::Incomplete);
             }
         };
-        self.packets += 1;
-        self.acks += usize::from(is_ack_packet(&head));
+        self.count_packet(&head);
         self.is_unfinished = !frame.header.is_final;
         self.attachments = attachment_count(&head);
         if is_connect_or_disconnect(&head) {
@@ -281,6 +275,13 @@ impl InboundFrameFilter {
             self.frame = Some(frame);
         }
         Ok((at, Some(out)))
+    }
+
+    fn count_packet(&mut self, head: &[u8]) {
+        self.packets += 1;
+        if is_ack_packet(head) {
+            self.acks += 1;
+        }
     }
 
     fn check_packet_size(&mut self, packet_bytes: u64, packet_max: u64) -> Result<(), ReadStopReason> {

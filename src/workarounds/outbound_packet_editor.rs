@@ -125,9 +125,12 @@ impl OutboundEditor {
     fn take_replacement(&self, packet: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
         self.connects.record_outbound(packet);
         let mut substitutions = self.substitutions.lock();
-        let found = substitutions.iter().enumerate().find_map(|(n, each)| Some((n, each.apply(packet)?)));
-        if let Some((n, _)) = &found {
-            substitutions.swap_remove(*n);
+        let matched = substitutions
+            .iter()
+            .enumerate()
+            .find_map(|(index, substitution)| Some((index, substitution.apply(packet)?)));
+        if let Some((index, _)) = &matched {
+            substitutions.swap_remove(*index);
         }
         if substitutions.is_empty() {
             // The buffer is freed, because most clients need none after their CONNECT reply.
@@ -135,7 +138,7 @@ impl OutboundEditor {
         }
         drop(substitutions);
         wake();
-        found.map(|(_, to)| to)
+        matched.map(|(_, replacement)| replacement)
     }
 }
 

@@ -8,13 +8,13 @@ use crate::packet::{frame::unmasked_frame_bytes, head::NamespacePrefix};
 
 /// Size of an event with its attachments on a WebSocket.
 pub fn predict_event_wire_size(ns: &str, json: &str, attachments: Option<&VecDeque<Bytes>>) -> usize {
-    let Some(attachments) = attachments.filter(|all| !all.is_empty()) else {
+    let Some(attachments) = attachments.filter(|attachments| !attachments.is_empty()) else {
         return predict_packet_wire_size(ns, 0, json.len());
     };
     // A binary event begins with `451-` instead of `42`.
     let digits = 1 + attachments.len().to_string().len();
     predict_packet_wire_size(ns, digits, json.len())
-        + attachments.iter().map(|one| unmasked_frame_bytes(one.len())).sum::<usize>()
+        + attachments.iter().map(|attachment| unmasked_frame_bytes(attachment.len())).sum::<usize>()
 }
 
 /// Size of a frame with `4`, packet type, namespace, ack id and data.

@@ -117,8 +117,8 @@ impl BurstQueue {
     /// Removes and returns the burst with this number. `None` if its placeholder was reported as not queued.
     pub fn remove(&self, number: u64) -> Option<FramedEventBurst> {
         let waiting = &mut self.0.lock().waiting;
-        let nth = waiting.iter().position(|(known, _)| *known == number)?;
-        waiting.remove(nth).map(|(_, burst)| burst)
+        let index = waiting.iter().position(|(queued, _)| *queued == number)?;
+        waiting.remove(index).map(|(_, burst)| burst)
     }
 }
 

@@ -55,13 +55,13 @@ impl<T: Send + 'static> PublicSidMap<T> {
     /// The public sids of those sockets that are registered.
     pub fn public_sids(&self, sockets: impl IntoIterator<Item = Sid>) -> Vec<Sid> {
         let maps = self.0.lock();
-        sockets.into_iter().filter_map(|socket| Some(maps.by_socket.get(&socket)?.0)).collect()
+        sockets.into_iter().filter_map(|socket| maps.by_socket.get(&socket).map(|(public, _)| *public)).collect()
     }
 
     /// Reads the values of these sockets.
     pub fn filter_map_values<U>(&self, sockets: Vec<Sid>, read: impl Fn(&T) -> Option<U>) -> Vec<U> {
         let maps = self.0.lock();
-        sockets.iter().filter_map(|socket| read(&maps.by_socket.get(socket)?.1)).collect()
+        sockets.iter().filter_map(|socket| maps.by_socket.get(socket).and_then(|(_, value)| read(value))).collect()
     }
 }
 

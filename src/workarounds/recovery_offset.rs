@@ -62,8 +62,8 @@ impl OffsetTracker {
     /// Sets the offset with which a client begins in a namespace.
     pub fn set_initial(&self, ns: &str, offset: &str) {
         let mut state = self.0.lock();
-        state.namespaces.retain(|known| *known.name != *ns.as_bytes());
-        // The list grows by one, because most clients have one namespace.
+        state.namespaces.retain(|namespace| *namespace.name != *ns.as_bytes());
+        // Grow by one, because most clients use a single namespace.
         state.namespaces.reserve_exact(1);
         state.namespaces.push(NamespaceRecoveryOffset { name: ns.as_bytes().into(), offset: offset.as_bytes().into() });
     }
@@ -84,14 +84,14 @@ impl OffsetTracker {
             return None;
         }
         let mut state = self.0.lock();
-        let offset = &mut state.namespaces.iter_mut().find(|known| *known.name == *ns)?.offset;
+        let offset = &mut state.namespaces.iter_mut().find(|namespace| *namespace.name == *ns)?.offset;
         if is_offset {
             let json = &json[..json.len() - EVENT_OFFSET_SUFFIX.len()];
             let start = json.iter().rposition(|byte| *byte == b'"')? + 1;
             if offset.len() == json.len() - start {
-                offset.copy_from_slice(&json[start..])
+                offset.copy_from_slice(&json[start..]);
             } else {
-                *offset = json[start..].into()
+                *offset = json[start..].into();
             }
             return None;
         }
@@ -107,8 +107,9 @@ impl OffsetTracker {
     /// Records an attachment that is written to the client. Returns the packet that has to follow it.
     pub fn record_attachment(&self) -> Option<Vec<u8>> {
         let mut state = self.0.lock();
-        state.after_attachments.as_mut()?.0 -= 1;
-        state.after_attachments.take_if(|(due, _)| *due == 0).map(|(_, next)| next)
+        let (remaining, _) = state.after_attachments.as_mut()?;
+        *remaining -= 1;
+        state.after_attachments.take_if(|(remaining, _)| *remaining == 0).map(|(_, next)| next)
     }
 }
 

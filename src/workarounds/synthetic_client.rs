@@ -17,13 +17,14 @@ use crate::packet::{SOCKET_IO_PATH, head::NamespacePrefix, polling_body::CLOSE_P
 /// URI under which socketioxide knows a session. `transport` is `polling` or `websocket`.
 pub fn engineio_session_uri(transport: &str, sid: Sid) -> Uri {
     let uri = format!("{SOCKET_IO_PATH}/?EIO=4&transport={transport}&sid={sid}");
-    uri.try_into().expect("letters, digits and what is allowed between them")
+    uri.try_into().expect("all parts consist of valid URI characters")
 }
 
 /// Builds a poll or a post of a session.
 pub fn synthetic_polling_request(method: Method, sid: Sid, body: Bytes) -> Request<Full<Bytes>> {
     let mut request = Request::new(Full::new(body));
-    (*request.method_mut(), *request.uri_mut()) = (method, engineio_session_uri("polling", sid));
+    *request.method_mut() = method;
+    *request.uri_mut() = engineio_session_uri("polling", sid);
     request
 }
 
@@ -37,11 +38,9 @@ pub fn post_close_packet<S, B>(mut service: S, sid: Sid)
 where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible>,
 {
-    if service
-        .call(synthetic_polling_request(Method::POST, sid, Bytes::from_static(CLOSE_PACKET)))
-        .now_or_never()
-        .is_none()
-    {
+    let request = synthetic_polling_request(Method::POST, sid, Bytes::from_static(CLOSE_PACKET));
+    let response = service.call(request).now_or_never();
+    if response.is_none() {
         tracing::error!("a closed session could not be removed at once. It ends when its next ping times out");
     }
 }

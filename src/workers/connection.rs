@@ -33,7 +33,8 @@ impl Workers {
         let (reader, mut writer) = tokio::io::split(stream);
         let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
         let Ok(Ok((mut hello, _))) = timeout(HELLO_TIMEOUT, read_frame::<Hello>(&mut reader)).await else {
-            return tracing::debug!("a worker's connection ended without a hello");
+            tracing::debug!("a worker's connection ended without a hello");
+            return;
         };
         for label in hello.move_version.iter_mut().chain(&mut hello.handover_version).chain([&mut hello.name]) {
             *label = label.chars().filter(|c| !c.is_control()).take(LABEL_CHARS_MAX).collect();
@@ -46,6 +47,7 @@ impl Workers {
                  option. Set origins on the nodes, or install the package from \"moim worker package\""
             );
         }
+
         let worker = hello.worker;
         let applied = self.sessions.store.read(|state| state.worker_sequence(worker)).unwrap_or(0);
         let opened = self.router().open_link(hello, applied);
@@ -64,6 +66,7 @@ impl Workers {
                 return;
             }
         };
+
         let error = tokio::select! {
             biased;
             Err(error) = self.write_frames(worker, &signals, writer) => error,
@@ -87,8 +90,8 @@ impl Workers {
     async fn finish_input(&self, worker: WorkerId, signals: &LinkSignals) {
         {
             let mut router = self.router();
-            let link = router.tables.links.get(&worker).filter(|_| !signals.closed.is_cancelled());
-            if !link.is_some_and(|link| link.has_input()) {
+            let has_input = router.tables.links.get(&worker).is_some_and(|link| link.has_input());
+            if !has_input || signals.closed.is_cancelled() {
                 return;
             }
             router.begin_stop(worker);

@@ -29,7 +29,11 @@ impl Workers {
         let check = move |request: &Parts, address| {
             let request = workers.encode_request(request, address, true);
             let decision = workers.router().request_cors_decision(request);
-            async move { timeout(CORS_CHECK_TIMEOUT, decision?).await.ok()?.ok()? }.boxed()
+            async move {
+                let Ok(Ok(decision)) = timeout(CORS_CHECK_TIMEOUT, decision?).await else { return None };
+                decision
+            }
+            .boxed()
         };
         (self.is_enabled() && self.program_decides_origins && !has_other_namespaces).then(|| Arc::new(check) as _)
     }

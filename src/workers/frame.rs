@@ -35,8 +35,9 @@ pub fn to_json(value: &impl Serialize) -> String {
 
 pub fn encode_frame(message: &impl Serialize, payload: &Payload) -> Vec<u8> {
     let head = to_json(message);
-    let parts =
-        [head.as_bytes(), payload.json.as_bytes()].into_iter().chain(payload.attachments.iter().map(|it| &it[..]));
+    let parts = [head.as_bytes(), payload.json.as_bytes()]
+        .into_iter()
+        .chain(payload.attachments.iter().map(|attachment| &attachment[..]));
     let length: usize = parts.clone().map(|part| LENGTH_BYTES + part.len()).sum();
     let mut frame = Vec::with_capacity(LENGTH_BYTES + length);
     frame.extend((length as u32).to_be_bytes());

@@ -160,10 +160,10 @@ impl Link {
     /// The worker's next message, unless it waits for an operation that this node has not played.
     pub fn pop_input(&mut self) -> Option<(WorkerMessage, Payload)> {
         let is_blocked =
-            |it: &WorkerMessage| matches!(it, WorkerMessage::Barrier { sequence } if *sequence > self.played);
-        let next = self.input.pop_front_if(|(message, _)| !is_blocked(message))?;
-        self.input_bytes -= MESSAGE_BASE_BYTES + next.1.bytes();
-        Some(next)
+            |message: &WorkerMessage| matches!(message, WorkerMessage::Barrier { sequence } if *sequence > self.played);
+        let (message, payload) = self.input.pop_front_if(|(message, _)| !is_blocked(message))?;
+        self.input_bytes -= MESSAGE_BASE_BYTES + payload.bytes();
+        Some((message, payload))
     }
 
     /// Sends `pause` as the last message of this connection.
@@ -178,7 +178,9 @@ impl Link {
     /// Begins a connection with `welcome`, followed by the frames that were held for it.
     pub fn begin_connection(&mut self, welcome: &NodeMessage) {
         let held = self.held.take().unwrap_or_default();
-        (self.is_paused, self.awaited_since, self.heard_at) = (false, None, Instant::now());
+        self.is_paused = false;
+        self.awaited_since = None;
+        self.heard_at = Instant::now();
         self.send(welcome);
         self.send_frame(&held);
     }

@@ -77,7 +77,7 @@ impl Feature {
 
 impl Hello {
     pub fn has(&self, feature: Feature) -> bool {
-        self.features.iter().any(|own| own == feature.name())
+        self.features.iter().any(|name| name == feature.name())
     }
 
     pub fn moves_sockets(&self) -> bool {

@@ -12,6 +12,6 @@ pub struct WorkerNamespaces {
 impl WorkerNamespaces {
     pub fn contains(&self, ns: &str) -> bool {
         let entry = self.hub.namespace_pattern_of(ns).unwrap_or(ns);
-        self.entries.iter().any(|own| own == entry)
+        self.entries.iter().any(|configured| configured == entry)
     }
 }

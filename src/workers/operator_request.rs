@@ -138,7 +138,8 @@ pub(super) fn smallest_keys<K: Ord, V>(
             Some(earlier) => combine(earlier, value),
             None => _ = smallest.insert(key, value),
         }
-        if smallest.len() - 1 > limit {
+        let beyond_limit = smallest.len().saturating_sub(limit);
+        if beyond_limit > 1 {
             smallest.pop_last();
         }
     }

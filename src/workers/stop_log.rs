@@ -55,7 +55,9 @@ impl StopLog {
         match outcome {
             MoveOutcome::Moved { gap } => {
                 stop.moved += 1;
-                stop.moved_with_gap += u64::from(gap);
+                if gap {
+                    stop.moved_with_gap += 1;
+                }
             }
             MoveOutcome::Reconnected(why) => count_reason(&mut stop.reconnected, why),
         }
@@ -69,7 +71,10 @@ impl StopLog {
     }
 
     pub fn report(&self, now: Stamp) -> Vec<WorkerStop> {
-        self.0.iter().map(|it| WorkerStop { age_ms: now.saturating_sub(it.began_at), ..it.stop.clone() }).collect()
+        self.0
+            .iter()
+            .map(|entry| WorkerStop { age_ms: now.saturating_sub(entry.began_at), ..entry.stop.clone() })
+            .collect()
     }
 
     fn stop_of(&mut self, worker: WorkerId) -> Option<&mut WorkerStop> {

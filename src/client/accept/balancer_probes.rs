@@ -82,12 +82,12 @@ impl BalancerProbes {
     }
 
     fn record_probe_at(&self, from: IpAddr, now: Instant) {
-        let mut all = self.probes.lock();
-        if all.len() >= BALANCER_ADDRESSES_MAX {
-            all.retain(|_, history| history.is_recent(now));
+        let mut probes = self.probes.lock();
+        if probes.len() >= BALANCER_ADDRESSES_MAX {
+            probes.retain(|_, history| history.is_recent(now));
         }
-        if all.len() < BALANCER_ADDRESSES_MAX {
-            let history = all.entry(from).or_insert(ProbeHistory { last: now, interval: Duration::ZERO });
+        if probes.len() < BALANCER_ADDRESSES_MAX {
+            let history = probes.entry(from).or_insert(ProbeHistory { last: now, interval: Duration::ZERO });
             let interval = now.saturating_duration_since(history.last);
             // A single long interval is forgotten after a few probes.
             history.interval = if interval > BALANCER_PROBE_INTERVAL_MAX {
@@ -100,8 +100,8 @@ impl BalancerProbes {
     }
 
     fn time_to_detect_unready_at(&self, now: Instant) -> Duration {
-        let all = self.probes.lock();
-        let intervals = all.values().filter(|history| history.is_recent(now)).map(|history| history.interval);
+        let probes = self.probes.lock();
+        let intervals = probes.values().filter(|history| history.is_recent(now)).map(|history| history.interval);
         intervals.max().unwrap_or_default() * UNREADY_DETECTION_TENTHS / 10
     }
 }
@@ -121,17 +121,17 @@ mod tests {
         let balancers = BalancerProbes::default();
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
-        let [a, b, c] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
-        assert_eq!(balancers.time_to_detect_unready_at(start), Duration::ZERO, "there is none");
+        let [slow, monitor, fast] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
+        assert_eq!(balancers.time_to_detect_unready_at(start), Duration::ZERO, "no balancer has probed yet");
         for n in 0..10 {
-            balancers.record_probe_at(a, at(n * 2000));
-            // This address is a monitor or a person, not a balancer.
-            balancers.record_probe_at(b, at(n * 30_000));
+            balancers.record_probe_at(slow, at(n * 2000));
+            // This address probes too rarely to be a balancer.
+            balancers.record_probe_at(monitor, at(n * 30_000));
         }
         assert_eq!(balancers.time_to_detect_unready_at(at(18_500)).as_millis(), 6200);
-        (0..100).for_each(|n| balancers.record_probe_at(c, at(18_500 + n * 10)));
+        (0..100).for_each(|n| balancers.record_probe_at(fast, at(18_500 + n * 10)));
         assert_eq!(balancers.time_to_detect_unready_at(at(19_500)).as_millis(), 6200, "the slower one counts");
-        assert_eq!(balancers.time_to_detect_unready_at(at(60_000)), Duration::ZERO, "they have gone");
+        assert_eq!(balancers.time_to_detect_unready_at(at(60_000)), Duration::ZERO, "all stopped probing");
     }
 
     #[test]

@@ -84,12 +84,12 @@ pub(super) async fn accept_proxy_header_and_tls(
     };
     let (peer, peer_kind, read) = if proxies.proxy_protocol && proxies.trusts(peer.ip()) {
         match read_proxy_header(&mut tcp).await? {
-            (Some(client), read) => {
+            (Preamble::ProxyHeader { client }, read) => {
                 // The balancer was reconfigured together with this node.
                 outcomes.handshakes().dismiss(&HandshakeProperty::NoProxyHeader);
                 (client.unwrap_or(peer), ConnectionOpenerKind::Client, read)
             }
-            (None, read) => (peer, ConnectionOpenerKind::HeaderlessBalancer, read),
+            (Preamble::Missing, read) => (peer, ConnectionOpenerKind::HeaderlessBalancer, read),
         }
     } else {
         (peer, ConnectionOpenerKind::Client, Bytes::new())
@@ -108,20 +108,20 @@ pub(super) async fn accept_proxy_header_and_tls(
     };
     let (socket, read) = match tls {
         Some(tls) => {
-            // A connection that ends without a byte is a balancer's check, and no client.
-            let count = |error: &io::Error| {
+            // Only invalid data counts, because a connection that closes without a byte is a balancer's check.
+            let count_refusal = |error: &io::Error| {
                 if error.kind() == InvalidData {
                     outcomes.count_refused_client(ClientCause::Tls);
                     outcomes.handshakes().count_refusal(&HandshakeProperty::NoTls);
                 }
             };
-            reject_plain_http(&tcp, &read).await.inspect_err(count)?;
+            reject_plain_http(&tcp, &read).await.inspect_err(count_refusal)?;
             tls_queue.wait(peer.ip()).await;
             // The client may have given up meanwhile. A new connection is writable, so this does not wait.
             if tcp.ready(Interest::READABLE | Interest::WRITABLE).await?.is_read_closed() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            let socket = MaybeTlsSocket::accept_tls(tcp, &read, tls.config.clone()).await.inspect_err(count)?;
+            let socket = MaybeTlsSocket::accept_tls(tcp, &read, tls.config.clone()).await.inspect_err(count_refusal)?;
             outcomes.handshakes().dismiss(&HandshakeProperty::NoTls);
             (socket, Bytes::new())
         }
@@ -150,17 +150,24 @@ async fn reject_plain_http(tcp: &TcpStream, read: &[u8]) -> io::Result<()> {
 const TLS_REQUIRED_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 41\r\n\r\n\
                        this port speaks TLS: ask it by https://\n";
 
-/// Reads the PROXY header. Returns the client that it names, and the bytes that were read after it. The outer `None`
-/// means that there is no header, so all bytes are returned; the inner `None`, that the header names no client.
-async fn read_proxy_header(tcp: &mut TcpStream) -> io::Result<(Option<Option<SocketAddr>>, Bytes)> {
+/// What a trusted balancer sent ahead of the client's bytes.
+enum Preamble {
+    ProxyHeader { client: Option<SocketAddr> },
+    Missing,
+}
+
+/// Reads the PROXY header, if there is one. Also returns the bytes that were read but are not part of it.
+async fn read_proxy_header(tcp: &mut TcpStream) -> io::Result<(Preamble, Bytes)> {
     let mut read = BytesMut::with_capacity(256);
     loop {
         match parse_proxy_header(&read) {
-            Ok(Some((client, length))) => return Ok((Some(client), read.split_off(length).freeze())),
+            Ok(Some((client, length))) => {
+                return Ok((Preamble::ProxyHeader { client }, read.split_off(length).freeze()));
+            }
             Ok(None) if read.len() >= PROXY_HEADER_BYTES_MAX => return Err(InvalidData.into()),
             Ok(None) => {}
             Err(()) if read.starts_with(b"PROXY ") || read.starts_with(b"\r\n") => return Err(InvalidData.into()),
-            Err(()) => return Ok((None, read.freeze())),
+            Err(()) => return Ok((Preamble::Missing, read.freeze())),
         }
         if tcp.read_buf(&mut read).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());

@@ -29,7 +29,12 @@ struct IdleConnectionsInner {
     last_key: AtomicU64,
     /// True while every connection is closed as soon as it is idle.
     closes_all: AtomicBool,
-    all: Mutex<BTreeMap<u64, (Instant, Arc<Notify>)>>,
+    connections: Mutex<BTreeMap<u64, IdleConnection>>,
+}
+
+struct IdleConnection {
+    since: Instant,
+    close_signal: Arc<Notify>,
 }
 
 impl IdleConnections {
@@ -41,19 +46,19 @@ impl IdleConnections {
     /// Closes all idle connections, and from now on each one that becomes idle. `false` switches that off. A client
     /// that has a further request opens a new connection for it.
     pub fn set_close_all(&self, closes: bool) {
-        let all = self.0.all.lock();
+        let connections = self.0.connections.lock();
         self.0.closes_all.store(closes, Relaxed);
         if closes {
-            all.values().for_each(|(_, connection)| connection.notify_one());
+            connections.values().for_each(|connection| connection.close_signal.notify_one());
         }
     }
 
     fn close_oldest_at(&self, now: Instant) {
-        let mut all = self.0.all.lock();
-        let longest =
-            all.first_entry().filter(|entry| now.saturating_duration_since(entry.get().0) >= EVICTION_IDLE_TIME_MIN);
-        if let Some(entry) = longest {
-            entry.remove().1.notify_one();
+        let mut connections = self.0.connections.lock();
+        if let Some(oldest) = connections.first_entry()
+            && now.saturating_duration_since(oldest.get().since) >= EVICTION_IDLE_TIME_MIN
+        {
+            oldest.remove().close_signal.notify_one();
         }
     }
 }
@@ -74,8 +79,8 @@ impl ConnectionIdleState {
     pub fn mark_idle(&self) {
         let key = self.idle.0.last_key.fetch_add(1, Relaxed) + 1;
         self.key.store(key, Relaxed);
-        let mut all = self.idle.0.all.lock();
-        all.insert(key, (Instant::now(), self.close_signal.clone()));
+        let mut connections = self.idle.0.connections.lock();
+        connections.insert(key, IdleConnection { since: Instant::now(), close_signal: self.close_signal.clone() });
         if self.idle.0.closes_all.load(Relaxed) {
             self.close_signal.notify_one();
         }
@@ -88,7 +93,7 @@ impl ConnectionIdleState {
 
     /// Marks the connection as busy, because a request has come.
     pub fn mark_busy(&self) {
-        self.idle.0.all.lock().remove(&self.key.load(Relaxed));
+        self.idle.0.connections.lock().remove(&self.key.load(Relaxed));
     }
 
     /// Completes when the connection is evicted and has to close.
@@ -119,7 +124,7 @@ mod tests {
         states[0].mark_idle();
         idle.close_oldest();
         let evicted = || states.each_ref().map(|state| state.evicted().now_or_never().is_some());
-        assert_eq!(evicted(), [false; 3], "they have only just begun");
+        assert_eq!(evicted(), [false; 3], "none has been idle long enough");
         idle.close_oldest_at(Instant::now() + EVICTION_IDLE_TIME_MIN);
         assert_eq!(evicted(), [false, true, false]);
         states[2].mark_busy();
@@ -132,6 +137,6 @@ mod tests {
         states[0].mark_idle();
         assert_eq!(evicted(), [false; 3]);
         drop(states);
-        assert!(idle.0.all.lock().is_empty());
+        assert!(idle.0.connections.lock().is_empty());
     }
 }

@@ -194,6 +194,7 @@ pub async fn serve_client_port<S>(
         idle_timeout: INBOUND_TUNNEL_IDLE_TIMEOUT,
         ..limits.clone()
     };
+
     // Tunnels wait like clients until the predecessor's sessions are known.
     let mut has_opened = false;
     loop {
@@ -201,7 +202,10 @@ pub async fn serve_client_port<S>(
         has_opened |= is_open;
         let (stream, is_tunnel) = tokio::select! {
             () = token.cancelled() => break,
-            () = routes.close.cancelled() => break idle.set_close_all(true),
+            () = routes.close.cancelled() => {
+                idle.set_close_all(true);
+                break;
+            }
             Some(tcp) = async { accepted.pop() }, if is_open => (ByteStream::Tcp(tcp), false),
             Ok(()) = accept_control.enabled.changed() => {
                 idle.set_close_all(!*accept_control.enabled.borrow());
@@ -215,9 +219,11 @@ pub async fn serve_client_port<S>(
                 continue;
             }
         };
-        let slot = stream.tcp().filter(|_| !is_tunnel).and_then(|tcp| limits.capacity.try_admit(tcp));
-        let is_admitted = slot.is_some() || is_tunnel && limits.capacity.admit_tunnel(&stream);
-        let overflow_permit = (!is_admitted).then(|| overflow.try_acquire(stream.peer_addr().ok()?.ip())).flatten();
+
+        let slot = if is_tunnel { None } else { stream.tcp().and_then(|tcp| limits.capacity.try_admit(tcp)) };
+        let is_admitted = slot.is_some() || (is_tunnel && limits.capacity.admit_tunnel(&stream));
+        let overflow_permit =
+            if is_admitted { None } else { stream.peer_addr().ok().and_then(|peer| overflow.try_acquire(peer.ip())) };
         if !is_admitted && overflow_permit.is_none() {
             stream.try_write(FULL_RESPONSE).ok();
             continue;
@@ -234,6 +240,7 @@ pub async fn serve_client_port<S>(
         if limits.capacity.is_over_half_full() {
             idle.close_oldest();
         }
+
         let gate = AdmissionGate { is_full: overflow_permit.is_some(), ..gate.clone() };
         let service = service.clone();
         let limits = limits.clone();

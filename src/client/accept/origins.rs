@@ -127,11 +127,11 @@ fn with_http_scheme(origin: &str) -> String {
 
 /// True for a host, with or without a port. False for a pattern.
 fn is_url_authority(text: &str) -> bool {
-    let (host, port) = match text.rsplit_once(':') {
+    let (host, is_port_valid) = match text.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, port.parse::<u16>().is_ok()),
         _ => (text, true),
     };
-    port && !host.is_empty() && !host.contains(['/', '*', '?', '#', '@', ' '])
+    is_port_valid && !host.is_empty() && !host.contains(['/', '*', '?', '#', '@', ' '])
 }
 
 /// Removes the default port of a scheme. Browsers leave it out, but people and proxies write it.
@@ -152,7 +152,7 @@ fn is_same_origin(origin: &str, headers: &HeaderMap, context: SameOriginCheckCon
     if context.is_tls && !context.via_balancer && scheme != "https" {
         return false;
     }
-    let forwarded = headers.get("x-forwarded-host").filter(|_| context.via_balancer);
+    let forwarded = if context.via_balancer { headers.get("x-forwarded-host") } else { None };
     let hosts = headers.get(header::HOST).into_iter().chain(forwarded).filter_map(|host| host.to_str().ok());
     !authority.is_empty()
         && hosts.into_iter().any(|host| authority.eq_ignore_ascii_case(strip_default_port(scheme, host)))
@@ -302,15 +302,13 @@ mod tests {
             let headers = [(header::HOST, HeaderValue::from_static("chat.example")), (header::ORIGIN, origin)];
             AllowedOrigins::Listed(Vec::new()).check(&headers.into_iter().collect(), context) != OriginVerdict::Refused
         };
-        let page = |is_tls, via_balancer| {
-            ["http://chat.example", "https://chat.example", "wss://chat.example"].map(|origin| {
-                is_allowed(HeaderValue::from_static(origin), SameOriginCheckContext { via_balancer, is_tls })
-            })
+        let allowed_pages = |context: SameOriginCheckContext| {
+            ["http://chat.example", "https://chat.example", "wss://chat.example"]
+                .map(|origin| is_allowed(HeaderValue::from_static(origin), context))
         };
-        assert_eq!(
-            [page(true, false), page(true, true), page(false, false)],
-            [[false, true, true], [true; 3], [true; 3]]
-        );
+        assert_eq!(allowed_pages(SameOriginCheckContext { is_tls: true, via_balancer: false }), [false, true, true]);
+        assert_eq!(allowed_pages(SameOriginCheckContext { is_tls: true, via_balancer: true }), [true; 3]);
+        assert_eq!(allowed_pages(SameOriginCheckContext { is_tls: false, via_balancer: false }), [true; 3]);
     }
 
     #[test]

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn health_check_within_a_crowd_and_connection_after_it_go_first() {
+    async fn health_check_and_newest_connection_overtake_a_storm() {
         const BALANCER: u32 = 500;
         const LAST: u32 = 1000;
         let address = |nth: u32| IpAddr::from(nth.to_be_bytes());

@@ -28,7 +28,7 @@ const DELAY_HEADER: HeaderName = HeaderName::from_static("moim-queueing-delay");
 #[derive(Default)]
 pub struct QueueingDelay {
     own: LatestMeasurement,
-    of_proxy: LatestMeasurement,
+    proxying_node: LatestMeasurement,
 }
 
 impl QueueingDelay {
@@ -47,7 +47,7 @@ impl QueueingDelay {
         let waited = began.elapsed().saturating_sub(PROBE_INTERVAL * probes);
         let delay = waited.min(busy_time().saturating_sub(busy_before)) / probes;
         self.own.set(delay);
-        delay.max(self.of_proxy.get().unwrap_or_default())
+        delay.max(self.proxying_node.get().unwrap_or_default())
     }
 
     /// Reports this node's delay in a client's request, in case that is proxied.
@@ -61,7 +61,7 @@ impl QueueingDelay {
     /// Records the report in a request that another node has proxied.
     pub fn read_report(&self, headers: &HeaderMap) {
         if let Some(millis) = headers.get(DELAY_HEADER).and_then(|value| value.to_str().ok()?.parse().ok()) {
-            self.of_proxy.set(Duration::from_millis(millis));
+            self.proxying_node.set(Duration::from_millis(millis));
         }
     }
 }
@@ -81,8 +81,9 @@ impl LatestMeasurement {
     }
 
     fn get(&self) -> Option<Duration> {
-        let (delay, at) = (*self.0.lock())?;
-        (at.elapsed() < MEASUREMENT_TTL).then_some(delay)
+        let latest = *self.0.lock();
+        let (delay, measured_at) = latest?;
+        (measured_at.elapsed() < MEASUREMENT_TTL).then_some(delay)
     }
 }
 
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stall_of_an_idle_node_is_no_delay() {
+    async fn stall_of_an_idle_node_does_not_count_as_delay() {
         // Nothing runs this runtime's tasks, so a probe waits until it is shut down.
         let stalled = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let store = stalled.handle().clone();

@@ -1,3 +1,5 @@
+//! Tests how handshake permits are shared and released, and when clients are shed.
+
 use std::{net::Ipv4Addr, pin::pin};
 
 use futures_util::{FutureExt, future::join_all};
@@ -27,8 +29,8 @@ async fn crowd_of_websockets_lets_other_tasks_run() {
         let admission = admission.clone();
         handshakes.spawn(waiting.track_future(async move { admission.admit_websocket(USER).await }));
     }
-    let waiting = tokio::spawn(async move { waiting.len() }).await.unwrap();
-    assert!(waiting > CROWD * 3 / 4, "only {waiting} still wait");
+    let still_waiting = tokio::spawn(async move { waiting.len() }).await.unwrap();
+    assert!(still_waiting > CROWD * 3 / 4, "only {still_waiting} are still waiting");
     assert!(handshakes.join_all().await.iter().all(Result::is_ok));
 }
 

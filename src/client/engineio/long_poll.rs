@@ -55,7 +55,9 @@ where
         () = connection.closed() => cut_transport_and_respond(guard),
         response = inner => {
             let (parts, body) = response.unwrap_or_else(|never| match never {}).into_parts();
-            let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else { return cut_transport_and_respond(guard) };
+            let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else {
+                return cut_transport_and_respond(guard);
+            };
             if parts.status != StatusCode::OK {
                 guard.done();
                 return rejected_poll_response(&transport);
@@ -66,9 +68,9 @@ where
                     return cut_transport_and_respond(guard);
                 }
             }
-            // socketioxide ends a session with a close packet, or with an empty body for the poll.
-            // A noop is its response to a cut, and gets here if another thread has cut the transport after the check above.
-            let is_end = |body: &Bytes| body.is_empty() || body == polling_body::NOOP_PACKET && transport.is_closed();
+            // socketioxide ends a session with a close packet or an empty body. It responds to a cut with a noop, which
+            // gets here if another thread cut the transport after the check above.
+            let is_end = |body: &Bytes| body.is_empty() || (body == polling_body::NOOP_PACKET && transport.is_closed());
             match strip_close_packet(body).filter(|body| !is_end(body)) {
                 Some(body) => poll_response_with_packets(guard, body, accepts_gzip),
                 None => cut_transport_and_respond(guard),
@@ -76,16 +78,19 @@ where
         }
         // No packets are lost in the cases below: `inner` is still waiting, and has taken none from socketioxide.
         () = transport.wait_until_closing() => cut_transport_and_respond(guard),
-        () = transport.wait_for_poll_release() => guarded_poll_response(guard, Bytes::from_static(polling_body::NOOP_PACKET)),
+        () = transport.wait_for_poll_release() => {
+            guarded_poll_response(guard, Bytes::from_static(polling_body::NOOP_PACKET))
+        }
     }
 }
 
 fn poll_response_with_packets(guard: PollGuard, body: Bytes, accepts_gzip: bool) -> Response<Body> {
     let body = guard.transport().defer_excess_packets(body);
     let transport = guard.transport().clone();
-    let count = polling_body::body_size_as_frames(&body);
+    let queued_bytes = polling_body::body_size_as_frames(&body);
     let body = transport.edit_poll_response_body(&body).map_or(body, Bytes::from);
-    let response = match accepts_gzip.then(|| gzip::compress(&body)).flatten() {
+    let compressed = if accepts_gzip { gzip::compress(&body) } else { None };
+    let response = match compressed {
         Some(compressed) => {
             let mut response = guarded_poll_response(guard, compressed.into());
             response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
@@ -93,7 +98,7 @@ fn poll_response_with_packets(guard: PollGuard, body: Bytes, accepts_gzip: bool)
         }
         None => guarded_poll_response(guard, body),
     };
-    transport.subtract_queued_bytes(count);
+    transport.subtract_queued_bytes(queued_bytes);
     response
 }
 

@@ -74,18 +74,21 @@ where
             transport.cut();
             return UNKNOWN_SID_ERROR.response();
         }
-        if body.starts_with(b"b") && transport.outbound_editor().connects.is_empty() {
+        let is_binary = |packet: &[u8]| packet.starts_with(b"b");
+        if is_binary(&body) && transport.outbound_editor().connects.is_empty() {
             protocol_mismatch_warnings::warn_wrong_socketio_parser(transport.client_address());
         }
-        if polling_body::body_packets(&body).any(|packet| !packet.starts_with(b"b") && is_foreign_packet(packet)) {
+        if polling_body::body_packets(&body).any(|packet| !is_binary(packet) && is_foreign_packet(packet)) {
             transport.report_malformed_packet(MalformedPacket::Protocol);
         }
-        if !transport.is_websocket()
-            && !polling_body::body_packets(&body)
-                .all(|packet| transport.record_inbound(packet_start_for_tracker(packet)))
-        {
-            transport.cut();
-            return UNKNOWN_SID_ERROR.response();
+        if !transport.is_websocket() {
+            for packet in polling_body::body_packets(&body) {
+                let is_allowed = transport.record_inbound(packet_start_for_tracker(packet));
+                if !is_allowed {
+                    transport.cut();
+                    return UNKNOWN_SID_ERROR.response();
+                }
+            }
         }
         let has_close = polling_body::body_packets(&body).any(|packet| packet == polling_body::CLOSE_PACKET);
         let delay = transport.count_received(polling_body::body_packets(&body).count(), body.len());
@@ -140,7 +143,7 @@ where
         let mut inner = self.inner.clone();
         let probe = self.transports.begin_websocket_probe();
         self.transports.spawn_websocket_upgrade(async move {
-            let chosen = async {
+            let websocket = async {
                 let io = tokio::select! {
                     biased;
                     () = transport.wait_until_ending() => return None,
@@ -156,12 +159,12 @@ where
             }
             .await;
             drop((guard, probe));
-            if let Some(chosen) = chosen {
+            if let Some(websocket) = websocket {
                 let mut request = Request::new(());
                 *request.uri_mut() = engineio_session_uri("websocket", sid);
-                // socketioxide serves the WebSocket in a task of its own. The result is not needed, because the stream
-                // shows when the WebSocket ends.
-                _ = inner.call((Box::new(chosen), request)).await;
+                // socketioxide serves the WebSocket in its own task. The result can be ignored, because the stream
+                // reports when the WebSocket ends.
+                _ = inner.call((Box::new(websocket), request)).await;
             }
         });
         response

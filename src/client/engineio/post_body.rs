@@ -51,18 +51,20 @@ where
         let Ok(piece) = frame.map_err(|_| PostError::Broken)?.into_data() else { continue };
         length += piece.len() as u64;
         if length <= max as u64 {
-            pieces.push(piece)
+            pieces.push(piece);
         } else {
-            pieces.clear()
+            pieces.clear();
         }
         if length > POST_DISCARD_BYTES_MAX.max(max as u64) {
             break;
         }
     }
-    match (length > max as u64, pieces.len()) {
-        (true, _) => Err(PostError::TooLong(length)),
-        (false, 1) => Ok(pieces.remove(0)),
-        (false, _) => Ok(pieces.concat().into()),
+    if length > max as u64 {
+        Err(PostError::TooLong(length))
+    } else if pieces.len() == 1 {
+        Ok(pieces.remove(0))
+    } else {
+        Ok(pieces.concat().into())
     }
 }
 
@@ -116,15 +118,17 @@ mod tests {
     #[tokio::test]
     async fn slow_post_is_read_within_the_idle_and_total_timeouts() {
         let step = Duration::from_millis(100);
-        let sent = async |pauses: u32, count| {
+        let send_bytes = async |steps_per_byte: u32, count| {
             let piece = move |n| async move {
-                tokio::time::sleep(step * pauses).await;
+                tokio::time::sleep(step * steps_per_byte).await;
                 (n < count).then(|| (Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"0"))), n + 1))
             };
             let timeouts = PostTimeouts { idle: step * 3, total: step * 10 };
             read_post_body(StreamBody::new(stream::unfold(0, piece)), 100, timeouts).await.map(|body| body.len())
         };
-        let all = tokio::join!(sent(1, 5), sent(6, 1), sent(1, 100));
-        assert_eq!(all, (Ok(5), Err(PostError::TimedOut), Err(PostError::TimedOut)));
+        let (in_time, stalled, endless) = tokio::join!(send_bytes(1, 5), send_bytes(6, 1), send_bytes(1, 100));
+        assert_eq!(in_time, Ok(5));
+        assert_eq!(stalled, Err(PostError::TimedOut));
+        assert_eq!(endless, Err(PostError::TimedOut));
     }
 }

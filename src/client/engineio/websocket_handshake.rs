@@ -43,8 +43,8 @@ pub(super) fn websocket_accept_response(request: &HeaderMap) -> Option<Response<
 
 /// Chooses the first of the protocols that the client names, if any. Browsers close the connection if none is chosen.
 fn choose_subprotocol(request: &HeaderMap, response: &mut HeaderMap) {
-    let named = request.get(SEC_WEBSOCKET_PROTOCOL).and_then(|names| names.to_str().ok());
-    let first = named.and_then(|names| names.split(',').next()).map(str::trim).filter(|name| !name.is_empty());
+    let offered = request.get(SEC_WEBSOCKET_PROTOCOL).and_then(|names| names.to_str().ok());
+    let first = offered.and_then(|names| names.split(',').next()).map(str::trim).filter(|name| !name.is_empty());
     if let Some(Ok(name)) = first.map(HeaderValue::from_str) {
         response.insert(SEC_WEBSOCKET_PROTOCOL, name);
     }
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_first_protocol_is_chosen() {
-        for (named, chosen) in [
+        for (offered, chosen) in [
             (None, None),
             (Some("v1.token"), Some("v1.token")),
             (Some(" a , b"), Some("a")),
@@ -79,8 +79,8 @@ mod tests {
         ] {
             let mut request = HeaderMap::new();
             request.insert(SEC_WEBSOCKET_KEY, HeaderValue::from_static("dGhlIHNhbXBsZSBub25jZQ=="));
-            if let Some(named) = named {
-                request.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(named));
+            if let Some(offered) = offered {
+                request.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(offered));
             }
             let response = websocket_accept_response(&request).unwrap();
             // The example of RFC 6455, section 1.3.

@@ -63,72 +63,78 @@ where
 {
     // Number of the poll that was due halfway to the timeout. If it is still due then, the client has stopped polling.
     let mut late_poll = None;
-    let chosen = timeout(WEBSOCKET_UPGRADE_TIMEOUT, async {
-        let probed = async {
-            let first = read_packet(&mut io, &[UPGRADE_PACKET, UPGRADE_PROBE_PING]).await?;
-            // The client polls until it receives `3probe`, and perhaps not after that. So it must first poll its whole
-            // backlog.
-            transport.wait_for_empty_backlog().await;
-            io::Result::Ok(first)
-        };
-        let first = tokio::select! {
-            biased;
-            () = transport.wait_until_ending() => Err(io::ErrorKind::NotConnected.into()),
-            first = probed => first,
-        }?;
+    let upgrade = timeout(WEBSOCKET_UPGRADE_TIMEOUT, async {
+        let first = read_first_packet(&mut io, transport).await?;
         if first == UPGRADE_PACKET {
             transport.end_poll_with_noop();
             return Ok(());
         }
-        let choice = async {
-            io.write_all(&frame::text_frame(UPGRADE_PROBE_PONG)).await?;
-            io.flush().await?;
-            let mut choice = pin!(read_packet(&mut io, &[UPGRADE_PACKET]));
-            let mut backoff = POLL_RELEASE_BACKOFF_MIN;
-            loop {
-                transport.end_poll_with_noop();
-                tokio::select! {
-                    choice = &mut choice => return choice,
-                    () = sleep(backoff) => backoff = (backoff * 2).min(POLL_RELEASE_BACKOFF_MAX),
-                }
-            }
-        };
         let record_late_poll = async {
             sleep(WEBSOCKET_UPGRADE_TIMEOUT / 2).await;
             late_poll = Some(transport.next_poll_to_respond());
             pending().await
         };
-        let choice = async {
-            tokio::select! {
-                choice = choice => choice,
-                never = record_late_poll => never,
-                // The client may be about to choose: see the module.
-                () = async { transport.wait_until_ending().await; sleep(GRACEFUL_CLOSE_TIMEOUT).await } => Err(io::ErrorKind::TimedOut.into()),
-            }
+        let session_ended = async {
+            transport.wait_until_ending().await;
+            sleep(GRACEFUL_CLOSE_TIMEOUT).await;
         };
-        match choice.await {
-            Ok(_) => Ok(()),
-            Err(e) => {
-                // The client may be waiting for its poll to end: see the module.
-                if e.kind() != io::ErrorKind::InvalidData && transport.has_waiting_poll() {
-                    transport.cut();
-                }
-                Err(e)
-            }
+        let switched = tokio::select! {
+            result = answer_probe(&mut io, transport) => result,
+            never = record_late_poll => never,
+            // The client may be about to switch: see the module docs.
+            () = session_ended => Err(io::ErrorKind::TimedOut.into()),
+        };
+        // The client may be waiting for its poll to end: see the module docs.
+        if let Err(error) = &switched
+            && error.kind() != io::ErrorKind::InvalidData
+            && transport.has_waiting_poll()
+        {
+            transport.cut();
         }
+        switched
     });
-    let Ok(chosen) = chosen.await else {
+    let Ok(result) = upgrade.await else {
         if late_poll == Some(transport.next_poll_to_respond()) {
             transport.cut();
         }
         return Err(io::ErrorKind::TimedOut.into());
     };
-    chosen?;
+    result?;
     let received = [UPGRADE_PROBE_PING, UPGRADE_PACKET].map(frame::masked_text_frame).concat();
     Ok(ProbeReplayingWebSocket::new(io, received.into(), frame::text_frame(UPGRADE_PROBE_PONG).len()))
 }
 
-/// Reads the next message, and no byte beyond it. It must be one of the `expected` packets.
+/// Reads the probe or the upgrade packet, unless the session ends first.
+async fn read_first_packet<I: AsyncRead + Unpin>(io: &mut I, transport: &Transport) -> io::Result<&'static [u8]> {
+    let read = async {
+        let first = read_packet(io, &[UPGRADE_PACKET, UPGRADE_PROBE_PING]).await?;
+        // The client may stop polling once it receives `3probe`, so it must poll its whole backlog first.
+        transport.wait_for_empty_backlog().await;
+        io::Result::Ok(first)
+    };
+    tokio::select! {
+        biased;
+        () = transport.wait_until_ending() => Err(io::ErrorKind::NotConnected.into()),
+        first = read => first,
+    }
+}
+
+/// Sends `3probe`, and keeps releasing the client's polls until its upgrade packet arrives.
+async fn answer_probe<I: AsyncRead + AsyncWrite + Unpin>(io: &mut I, transport: &Transport) -> io::Result<()> {
+    io.write_all(&frame::text_frame(UPGRADE_PROBE_PONG)).await?;
+    io.flush().await?;
+    let mut upgrade_packet = pin!(read_packet(io, &[UPGRADE_PACKET]));
+    let mut backoff = POLL_RELEASE_BACKOFF_MIN;
+    loop {
+        transport.end_poll_with_noop();
+        tokio::select! {
+            result = &mut upgrade_packet => return result.map(drop),
+            () = sleep(backoff) => backoff = (backoff * 2).min(POLL_RELEASE_BACKOFF_MAX),
+        }
+    }
+}
+
+/// Reads exactly one message, which must be one of the `expected` packets.
 async fn read_packet<I: AsyncRead + Unpin>(io: &mut I, expected: &[&'static [u8]]) -> io::Result<&'static [u8]> {
     let mut packet = Vec::new();
     for fragment in 0..FRAGMENTS_MAX {
@@ -144,7 +150,11 @@ async fn read_packet<I: AsyncRead + Unpin>(io: &mut I, expected: &[&'static [u8]
         frame[0] = frame::TEXT_FRAME_FIRST_BYTE;
         packet.extend(frame::unmask_text_frame(&frame).unwrap_or_default());
         if is_last {
-            return expected.iter().copied().find(|known| *known == packet).ok_or(io::ErrorKind::InvalidData.into());
+            return expected
+                .iter()
+                .copied()
+                .find(|candidate| *candidate == packet)
+                .ok_or(io::ErrorKind::InvalidData.into());
         }
     }
     Err(io::ErrorKind::InvalidData.into())

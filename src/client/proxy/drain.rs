@@ -82,16 +82,15 @@ impl Proxy {
 
     /// Releases a client at the request of the node that proxies it: see [`drain`](Self::drain).
     pub(in crate::client) fn handle_release(&self, transport: Transport) -> Response<Body> {
-        match transport.is_websocket() {
-            // The draining node repeats its request until it proxies nothing any more, but a client is closed only
-            // once.
-            true if transport.begin_proxy_drain() => {
-                // The response does not wait for the close, because each request in flight needs a tunnel of its own.
-                let close = self.0.stop.clone().run_until_cancelled_owned((self.0.close_transport)(transport));
-                self.0.tasks.spawn(close);
-            }
-            true => {}
-            false => transport.end_poll_with_noop(),
+        if !transport.is_websocket() {
+            transport.end_poll_with_noop();
+            return Response::new(Body::empty());
+        }
+        // The draining node repeats its request until it proxies nothing, but a client is closed only once.
+        if transport.begin_proxy_drain() {
+            // The response does not wait for the close, because each request in flight occupies a tunnel.
+            let close = self.0.stop.clone().run_until_cancelled_owned((self.0.close_transport)(transport));
+            self.0.tasks.spawn(close);
         }
         Response::new(Body::empty())
     }

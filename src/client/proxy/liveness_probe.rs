@@ -45,14 +45,18 @@ impl Proxy {
             let result = self.probe(node).await;
             if self.is_upgrading(node) {
                 tracing::debug!("ignoring a liveness probe of a node that is upgrading in place");
-                (failed, busy) = (0, 0);
+                failed = 0;
+                busy = 0;
                 continue;
             }
-            (failed, busy) = match result {
-                ProbeResult::Alive => (0, 0),
-                ProbeResult::Busy => (failed, busy + 1),
-                ProbeResult::Failed => (failed + 1, busy),
-            };
+            match result {
+                ProbeResult::Alive => {
+                    failed = 0;
+                    busy = 0;
+                }
+                ProbeResult::Busy => busy += 1,
+                ProbeResult::Failed => failed += 1,
+            }
             let gone = failed == PROXY_FAILED_PROBES_MAX || busy == PROXY_BUSY_PROBES_MAX || self.is_down(node);
             let mut watched = self.0.watched.lock();
             if gone && !watch_ended.is_cancelled() {
@@ -61,7 +65,8 @@ impl Proxy {
                     "a node does not respond. Connections that this node proxies to it are closed"
                 );
                 watched.remove(&node);
-                return watch_ended.cancel();
+                watch_ended.cancel();
+                return;
             }
         }
     }
@@ -76,10 +81,13 @@ impl Proxy {
         if !self.0.store_responds.get().is_some_and(|responds| responds(node)) {
             return ProbeResult::Failed;
         }
-        match tokio::join!(large(), self.is_live(node, 0)) {
-            (true, _) => ProbeResult::Alive,
-            (false, true) => ProbeResult::Failed,
-            (false, false) => ProbeResult::Busy,
+        let (large_passed, small_passed) = tokio::join!(large(), self.is_live(node, 0));
+        if large_passed {
+            ProbeResult::Alive
+        } else if small_passed {
+            ProbeResult::Failed
+        } else {
+            ProbeResult::Busy
         }
     }
 

@@ -110,12 +110,12 @@ impl TunnelPool {
 /// address.
 pub(super) fn prepare_tunnel_request(mut request: Request<Full<Bytes>>, client: SocketAddr) -> Request<Full<Bytes>> {
     let headers = request.headers_mut();
-    let upgrade = headers.contains_key(header::UPGRADE);
+    let is_upgrade = headers.contains_key(header::UPGRADE);
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::CONTENT_LENGTH, header::EXPECT] {
         headers.remove(name);
     }
     headers.remove("keep-alive");
-    if upgrade {
+    if is_upgrade {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
     }
     if let Ok(client) = HeaderValue::try_from(client.to_string()) {

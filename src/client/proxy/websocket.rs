@@ -77,14 +77,21 @@ impl Proxy {
         time_max: Duration,
     ) -> Vec<DetachedProxiedWebSocket<DetachedConnection>> {
         let (detached_tx, mut detached_rx) = mpsc::unbounded_channel();
-        let mut all = Vec::new();
+        let mut detached = Vec::new();
         let count = self.count_in_flight_by_kind(|kind| kind == ProxiedTrafficKind::PlainWebSocket);
         self.0.detached_tx.get_or_init(|| detached_tx);
         self.0.detach_signal.cancel();
-        // The count is too high if a client leaves at this moment. The timeout ends the wait then.
-        _ = timeout(time_max, async { while all.len() < count && detached_rx.recv_many(&mut all, count).await > 0 {} })
-            .await;
-        all
+        // The count is too high if a client is leaving right now, in which case the timeout ends the wait.
+        _ = timeout(time_max, async {
+            while detached.len() < count {
+                let received = detached_rx.recv_many(&mut detached, count).await;
+                if received == 0 {
+                    break;
+                }
+            }
+        })
+        .await;
+        detached
     }
 
     async fn serve_websocket(&self, mut client: ClientStream, tunnel: ByteStream, in_flight: ProxiedRequestGuard) {
@@ -93,7 +100,8 @@ impl Proxy {
             () = in_flight.watch_ended.cancelled() => false,
         };
         let connection = client.connection();
-        if let Some(detached_tx) = self.0.detached_tx.get().filter(|_| has_stopped)
+        if has_stopped
+            && let Some(detached_tx) = self.0.detached_tx.get()
             && let Some(client) = connection.detach_proxied()
         {
             let peer = connection.peer();

@@ -61,7 +61,8 @@ mod tests {
         admitted.record_arrival();
         silent.cut();
         cut.cut();
-        let counts = [Duration::MAX, Duration::ZERO, Duration::ZERO].map(|it| transports.take_unsettled_arrivals(it));
+        let counts =
+            [Duration::MAX, Duration::ZERO, Duration::ZERO].map(|timeout| transports.take_unsettled_arrivals(timeout));
         assert_eq!(counts, [1, 1, 0]);
     }
 }

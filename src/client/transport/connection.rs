@@ -118,13 +118,17 @@ impl ConnectionPhase {
 
 impl Connection {
     pub(super) fn new(socket: &Arc<MaybeTlsSocket>, peer: SocketAddr) -> Self {
-        let phase = ConnectionPhase::Open;
-        let handshake = UpgradeResponseState::Done;
-        let out = ConnectionWriteState { phase, unsent: Vec::new(), handshake, unread: None, has_ended: false };
+        let state = ConnectionWriteState {
+            phase: ConnectionPhase::Open,
+            unsent: Vec::new(),
+            handshake: UpgradeResponseState::Done,
+            unread: None,
+            has_ended: false,
+        };
         Self(Arc::new(ConnectionState {
             socket: Arc::downgrade(socket),
             peer,
-            write_state: Mutex::new(out),
+            write_state: Mutex::new(state),
             opened: Instant::now(),
             last_read_ms: AtomicU64::new(0),
             transport: OnceLock::new(),
@@ -137,12 +141,12 @@ impl Connection {
     /// TCP is shut down. Idempotent. The client sees a closed transport and reconnects.
     pub fn cut(&self) {
         {
-            let mut out = self.lock();
-            if matches!(out.phase, ConnectionPhase::Cut | ConnectionPhase::Detached) {
+            let mut state = self.lock();
+            if matches!(state.phase, ConnectionPhase::Cut | ConnectionPhase::Detached) {
                 return;
             }
-            out.phase = ConnectionPhase::Cut;
-            out.unsent = Vec::new();
+            state.phase = ConnectionPhase::Cut;
+            state.unsent = Vec::new();
         }
         self.wake_reader();
         if let Some(socket) = self.0.socket.upgrade() {
@@ -181,17 +185,17 @@ impl Connection {
     /// Stops new writes. Only the bytes accepted so far still go out, followed by `frame` if this is a WebSocket.
     /// Returns false if the connection was already ending.
     fn begin_close(&self, frame: &[u8]) -> bool {
-        let mut out = self.lock();
-        if !out.phase.is_open() {
+        let mut state = self.lock();
+        if !state.phase.is_open() {
             return false;
         }
-        out.phase = ConnectionPhase::Closing;
-        match std::mem::take(&mut out.handshake) {
-            UpgradeResponseState::Done if self.is_upgraded() => out.unsent.extend(frame),
+        state.phase = ConnectionPhase::Closing;
+        match std::mem::take(&mut state.handshake) {
+            UpgradeResponseState::Done if self.is_upgraded() => state.unsent.extend(frame),
             UpgradeResponseState::Done | UpgradeResponseState::Due => {}
-            UpgradeResponseState::Held => out.unsent.clear(),
+            UpgradeResponseState::Held => state.unsent.clear(),
         }
-        drop(out);
+        drop(state);
         self.wake_reader();
         true
     }
@@ -220,11 +224,11 @@ impl Connection {
 
     /// Passes the accepted bytes to the kernel without waiting. Returns true if nothing is left.
     fn try_flush(&self, socket: &MaybeTlsSocket) -> std::io::Result<bool> {
-        let mut out = self.lock();
-        while !out.unsent.is_empty() {
-            match socket.try_write(&out.unsent) {
+        let mut state = self.lock();
+        while !state.unsent.is_empty() {
+            match socket.try_write(&state.unsent) {
                 Ok(taken) => {
-                    out.unsent.drain(..taken);
+                    state.unsent.drain(..taken);
                     self.record_written(taken);
                 }
                 Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => return Ok(false),

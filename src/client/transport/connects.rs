@@ -26,7 +26,8 @@ impl Transport {
     /// Takes the lease of a CONNECT that has reached its middleware. `None` if the namespace is not dynamic.
     pub(crate) fn take_connect_lease(&self, ns: &str) -> Option<NamespaceLease> {
         let leases = &mut self.lock().connect_leases;
-        let lease = leases.swap_remove(leases.iter().position(|lease| lease.ns() == ns)?);
+        let index = leases.iter().position(|lease| lease.ns() == ns)?;
+        let lease = leases.swap_remove(index);
         if leases.is_empty() {
             leases.shrink_to_fit();
         }

@@ -24,7 +24,10 @@ impl Transport {
     /// Id by which requests name the session, if it polls and has no WebSocket on offer.
     pub(crate) fn polling_secret(&self) -> Option<Sid> {
         let state = self.lock();
-        state.ids.filter(|_| state.websocket.is_none() && !state.is_websocket_offered).map(|ids| ids.secret)
+        if state.websocket.is_some() || state.is_websocket_offered {
+            return None;
+        }
+        state.ids.map(|ids| ids.secret)
     }
 
     /// Accepts no further request, ends the waiting poll with a noop, and waits until a post in progress has its
@@ -56,8 +59,10 @@ impl Transport {
 
     /// Waits while the session is being restored. If `until_resumed` is true, also waits while it is detaching.
     pub(in crate::client) async fn wait_until_restored(&self, until_resumed: bool) {
-        self.wait_until(|| {
-            self.lock().pause.is_none_or(|reason| reason == PollingPauseReason::Detaching && !until_resumed)
+        self.wait_until(|| match self.lock().pause {
+            None => true,
+            Some(PollingPauseReason::Detaching) => !until_resumed,
+            Some(PollingPauseReason::Restoring) => false,
         })
         .await;
     }

@@ -88,7 +88,8 @@ impl Transport {
 
     /// Id by which requests name the session, if another node proxies its WebSocket. That node needs it when it stops.
     pub(crate) fn proxied_session_id(&self) -> Option<Sid> {
-        self.lock().ids.filter(|_| self.is_proxied()).map(|ids| ids.secret)
+        let ids = self.lock().ids?;
+        self.is_proxied().then_some(ids.secret)
     }
 
     /// Storage for this client's bursts. `None` as long as a poll may get the next packets.
@@ -121,11 +122,14 @@ impl Transport {
 impl TransportState {
     /// Checks that the session accepts polls and an upgrade to a WebSocket.
     fn ensure_polling(&self) -> Result<(), PollingError> {
-        match () {
-            () if self.ended => Err(PollingError::Ended),
-            () if self.websocket.is_some() => Err(PollingError::Upgraded),
-            () if self.pause.is_some() => Err(PollingError::Paused),
-            () => Ok(()),
+        if self.ended {
+            Err(PollingError::Ended)
+        } else if self.websocket.is_some() {
+            Err(PollingError::Upgraded)
+        } else if self.pause.is_some() {
+            Err(PollingError::Paused)
+        } else {
+            Ok(())
         }
     }
 }

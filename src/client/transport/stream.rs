@@ -118,17 +118,17 @@ impl ClientStream {
         }
     }
 
-    /// Gives the kernel all unsent bytes, unless they are a handshake response that is [held back](UpgradeResponseState).
-    fn poll_flush_unsent(&self, cx: &mut Context<'_>, out: &mut ConnectionWriteState) -> Poll<io::Result<()>> {
-        if out.handshake == UpgradeResponseState::Held {
+    /// Writes all unsent bytes, unless they are a handshake response that is [held back](UpgradeResponseState).
+    fn poll_flush_unsent(&self, cx: &mut Context<'_>, state: &mut ConnectionWriteState) -> Poll<io::Result<()>> {
+        if state.handshake == UpgradeResponseState::Held {
             return Poll::Ready(Ok(()));
         }
-        while !out.unsent.is_empty() {
-            let taken = ready!(self.poll_write_socket(cx, &out.unsent))?;
-            out.unsent.drain(..taken);
+        while !state.unsent.is_empty() {
+            let taken = ready!(self.poll_write_socket(cx, &state.unsent))?;
+            state.unsent.drain(..taken);
         }
         // The buffer is freed, because most connections are idle most of the time.
-        out.unsent = Vec::new();
+        state.unsent = Vec::new();
         loop {
             match self.socket.try_flush() {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => ready!(self.socket.io.poll_write_ready(cx))?,
@@ -140,7 +140,10 @@ impl ClientStream {
     /// Waits until a write of so many bytes may begin. Returns how many may leave: the writer may have added frames meanwhile.
     fn poll_pending_commits(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<usize> {
         let commits = self.connection.transport().map(|transport| &transport.app_work().commits);
-        if let Some(commits) = commits.filter(|commits| self.held.is_none() && !commits.is_idle()) {
+        if self.held.is_none()
+            && let Some(commits) = commits
+            && !commits.is_idle()
+        {
             self.held = Some(WriteAwaitingCommit { bytes, committed: Box::pin(commits.wait_for_current_jobs()) });
         }
         if let Some(held) = &mut self.held {
@@ -153,24 +156,24 @@ impl ClientStream {
     fn poll_write_locked(
         &self,
         cx: &mut Context<'_>,
-        out: &mut ConnectionWriteState,
+        state: &mut ConnectionWriteState,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if !out.phase.is_open() || bytes.is_empty() {
+        if !state.phase.is_open() || bytes.is_empty() {
             return Poll::Ready(Ok(bytes.len()));
         }
-        ready!(self.poll_flush_unsent(cx, out))?;
+        ready!(self.poll_flush_unsent(cx, state))?;
         let edited = self.connection.transport().and_then(|transport| transport.edit_outbound_frames(bytes));
-        if edited.is_none() && out.handshake == UpgradeResponseState::Done {
+        if edited.is_none() && state.handshake == UpgradeResponseState::Done {
             let taken = ready!(self.poll_write_socket(cx, bytes))?;
-            out.unsent.extend_from_slice(&bytes[taken..]);
+            state.unsent.extend_from_slice(&bytes[taken..]);
         } else {
             match edited {
-                Some(edited) if out.unsent.is_empty() => out.unsent = edited,
-                edited => out.unsent.extend_from_slice(edited.as_deref().unwrap_or(bytes)),
+                Some(edited) if state.unsent.is_empty() => state.unsent = edited,
+                edited => state.unsent.extend_from_slice(edited.as_deref().unwrap_or(bytes)),
             }
-            out.handshake = out.handshake.after_write();
-            if let Poll::Ready(Err(e)) = self.poll_flush_unsent(cx, out) {
+            state.handshake = state.handshake.after_write();
+            if let Poll::Ready(Err(e)) = self.poll_flush_unsent(cx, state) {
                 return Poll::Ready(Err(e));
             }
         }
@@ -180,7 +183,8 @@ impl ClientStream {
 
 impl AsyncWrite for ClientStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let bytes = &bytes[..ready!(self.poll_pending_commits(cx, bytes.len()))];
+        let sendable = ready!(self.poll_pending_commits(cx, bytes.len()));
+        let bytes = &bytes[..sendable];
         let result = self.poll_write_locked(cx, &mut self.connection.lock(), bytes);
         if let Poll::Ready(Err(_)) = &result {
             self.connection.mark_ended();
@@ -189,19 +193,19 @@ impl AsyncWrite for ClientStream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut out = self.connection.lock();
-        match out.phase {
-            ConnectionPhase::Open | ConnectionPhase::Paused => self.poll_flush_unsent(cx, &mut out),
+        let mut state = self.connection.lock();
+        match state.phase {
+            ConnectionPhase::Open | ConnectionPhase::Paused => self.poll_flush_unsent(cx, &mut state),
             ConnectionPhase::Closing | ConnectionPhase::Cut | ConnectionPhase::Detached => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut out = self.connection.lock();
-        if out.phase == ConnectionPhase::Detached {
+        let mut state = self.connection.lock();
+        if state.phase == ConnectionPhase::Detached {
             return Poll::Ready(Ok(()));
         }
-        ready!(self.poll_flush_unsent(cx, &mut out))?;
+        ready!(self.poll_flush_unsent(cx, &mut state))?;
         Poll::Ready(self.socket.shutdown_write())
     }
 }

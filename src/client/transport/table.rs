@@ -52,6 +52,9 @@ pub struct TransportCounts {
     pub queued_bytes: u64,
 }
 
+const WEBSOCKET_INDEX: usize = 0;
+const POLLING_INDEX: usize = 1;
+
 /// The Engine.IO sessions of this node. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Transports {
@@ -109,12 +112,14 @@ impl Transports {
         initial: InitialTransport,
         peer: SocketAddr,
         packet_max: usize,
-        hangup: CloseSessionFn,
+        close_session: CloseSessionFn,
     ) -> Transport {
         let mut tables = self.lock();
         tables.last_id += 1;
-        if let Some(opened) = tables.opened.get_mut(initial as usize) {
-            *opened += 1;
+        match initial {
+            InitialTransport::WebSocket => tables.opened[WEBSOCKET_INDEX] += 1,
+            InitialTransport::Polling => tables.opened[POLLING_INDEX] += 1,
+            InitialTransport::Inherited => {}
         }
         let transport = Transport::new(
             tables.last_id,
@@ -122,7 +127,7 @@ impl Transports {
             packet_max,
             self.rates.clone(),
             self.dynamic_namespaces.clone(),
-            hangup,
+            close_session,
             Arc::downgrade(&self.tables),
         );
         tables.all.insert(transport.id(), transport.clone());
@@ -177,7 +182,8 @@ impl Transports {
         let opened = self.lock().opened;
         let mut counts = TransportCounts { opened, ..TransportCounts::default() };
         for transport in self.all() {
-            counts.open[usize::from(!transport.is_websocket())] += 1;
+            let index = if transport.is_websocket() { WEBSOCKET_INDEX } else { POLLING_INDEX };
+            counts.open[index] += 1;
             counts.queued_bytes += transport.queued_bytes() as u64;
         }
         counts
@@ -252,9 +258,9 @@ mod tests {
             transport.set_pending_session_permit(permit);
             Some(transport)
         };
-        let all: Vec<Transport> = std::iter::from_fn(open).collect();
-        assert_eq!(all.len(), PENDING_POLLING_SESSIONS_MAX / 2, "the other half is for other addresses");
-        all[0].cut();
+        let pending: Vec<Transport> = std::iter::from_fn(open).collect();
+        assert_eq!(pending.len(), PENDING_POLLING_SESSIONS_MAX / 2, "the other half is for other addresses");
+        pending[0].cut();
         assert!(open().is_some(), "one has ended");
         assert!(open().is_none());
     }

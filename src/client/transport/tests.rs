@@ -1,3 +1,5 @@
+//! Tests how transports end, and how connects in progress are counted.
+
 use std::{task::Poll, time::Duration};
 
 use futures_util::FutureExt;

@@ -121,14 +121,13 @@ impl MaybeTlsSocket {
 
 /// Processes the TLS bytes that were read.
 fn process_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
-    let taken = tls.process_new_packets();
-    // Sends a response, or an alert that names the error. If the kernel's buffer is full, it goes out with the next
-    // bytes.
+    let processed = tls.process_new_packets();
+    // Send the response, or an alert with the error. If the kernel's buffer is full, it goes out with the next write.
     match flush_tls_records(tls, tcp) {
         Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
         _ => {}
     }
-    taken.map(|_| ()).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
+    processed.map(|_| ()).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
 /// Gives the encrypted bytes to the kernel.

@@ -27,19 +27,22 @@ const DIFFERENCES_TTL: Duration = SETTINGS_BROADCAST_INTERVAL.saturating_mul(3);
 
 /// Result of the comparison with the last broadcast of another node.
 struct PeerDifferences {
-    found: Vec<String>,
-    /// True if the broadcast before had the same differences. Keys are rotated on one node after the other, so a difference
-    /// that is seen once gets no warning.
+    descriptions: Vec<String>,
+    /// True if the previous broadcast had the same differences. Keys are rotated one node at a time, so a difference
+    /// that is seen only once causes no warning.
     is_repeated: bool,
     received_at: Instant,
 }
 
 impl PeerDifferences {
     fn warning(&self, node: &str) -> Option<String> {
-        let is_current = self.is_repeated && !self.found.is_empty() && self.received_at.elapsed() < DIFFERENCES_TTL;
-        let found = self.found.join(", ");
+        let is_current =
+            self.is_repeated && !self.descriptions.is_empty() && self.received_at.elapsed() < DIFFERENCES_TTL;
+        let descriptions = self.descriptions.join(", ");
         is_current.then(|| {
-            format!("{node} does not admit the same clients as this node: {found}. Give all nodes the same settings")
+            format!(
+                "{node} does not admit the same clients as this node: {descriptions}. Give all nodes the same settings"
+            )
         })
     }
 }
@@ -67,7 +70,7 @@ impl AccessSettingsChecker {
 
     /// True if the last settings of any other node differ from this one's. `None` if none has broadcast its settings yet.
     pub fn has_differences(&self) -> Option<bool> {
-        self.differences.lock().values().map(|peer| !peer.found.is_empty()).max()
+        self.differences.lock().values().map(|peer| !peer.descriptions.is_empty()).max()
     }
 
     /// A warning for each node whose settings differ from this one's.
@@ -84,17 +87,18 @@ impl AccessSettingsChecker {
         theirs: &[(String, String)],
     ) {
         let differs = |(name, own): (String, String)| {
-            let (_, there) = theirs.iter().find(|(known, there)| *known == name && *there != own)?;
+            let (_, there) = theirs.iter().find(|(their_name, value)| *their_name == name && *value != own)?;
             Some(match &*name {
                 JWT_KEYS_SETTING => format!("{name} contains different keys there"),
                 _ => format!("{name} is \"{own}\" here and \"{there}\" there"),
             })
         };
-        let found: Vec<String> = comparable_access_settings(config, auth).into_iter().filter_map(differs).collect();
+        let descriptions: Vec<String> =
+            comparable_access_settings(config, auth).into_iter().filter_map(differs).collect();
         let mut differences = self.differences.lock();
-        let before = differences.get(&node).filter(|before| before.found == found);
+        let before = differences.get(&node).filter(|before| before.descriptions == descriptions);
         let was_logged = before.is_some_and(|before| before.is_repeated);
-        let peer = PeerDifferences { found, is_repeated: before.is_some(), received_at: Instant::now() };
+        let peer = PeerDifferences { descriptions, is_repeated: before.is_some(), received_at: Instant::now() };
         if !was_logged && let Some(warning) = peer.warning(&node) {
             tracing::warn!("{warning}");
         }
@@ -143,7 +147,7 @@ mod tests {
         let auth = Authenticator::open(&own).unwrap();
         other.workers.namespaces = vec!["/app".to_owned()];
         access.compare_with_peer(&own, &auth, "b".to_owned(), &comparable_access_settings(&other, &auth));
-        assert_eq!(access.differences.lock()["b"].found, [r#"workers.namespaces is "" here and "/app" there"#]);
+        assert_eq!(access.differences.lock()["b"].descriptions, [r#"workers.namespaces is "" here and "/app" there"#]);
     }
 
     #[test]
@@ -158,12 +162,17 @@ mod tests {
             }
             (Authenticator::open(&config).unwrap(), config)
         };
-        let (here, config) = open(&[("a", "x"), ("b", "y")]);
+        let (auth, config) = open(&[("a", "x"), ("b", "y")]);
         let access = AccessSettingsChecker::default();
-        let differences = |there: &[(&str, &str)]| {
-            let (there, of_it) = open(there);
-            access.compare_with_peer(&config, &here, "b".to_owned(), &comparable_access_settings(&of_it, &there));
-            access.differences.lock()["b"].found.clone()
+        let differences = |peer_files: &[(&str, &str)]| {
+            let (peer_auth, peer_config) = open(peer_files);
+            access.compare_with_peer(
+                &config,
+                &auth,
+                "b".to_owned(),
+                &comparable_access_settings(&peer_config, &peer_auth),
+            );
+            access.differences.lock()["b"].descriptions.clone()
         };
         assert_eq!(differences(&[("c", "y"), ("d", "x")]), [""; 0]);
         assert_eq!(differences(&[("c", "y")]), ["jwt.keys contains different keys there"]);

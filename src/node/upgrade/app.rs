@@ -48,8 +48,13 @@ impl AppUpgradeState {
     /// If the descriptors are not those that a predecessor leaves.
     pub fn from_env(config: &mut FullConfig) -> io::Result<Self> {
         static UPGRADE_ENV_WAS_READ: AtomicBool = AtomicBool::new(false);
-        let flags =
-            env::var(UPGRADE_ENV_VAR).ok().filter(|_| !UPGRADE_ENV_WAS_READ.swap(true, Relaxed)).unwrap_or_default();
+        let flags = match env::var(UPGRADE_ENV_VAR) {
+            Ok(flags) => {
+                let was_read = UPGRADE_ENV_WAS_READ.swap(true, Relaxed);
+                if was_read { String::new() } else { flags }
+            }
+            Err(_) => String::new(),
+        };
         let descriptor = |name: &str| -> Option<RawFd> {
             let ours = flags.strip_prefix(&format!("{} ", process::id()))?;
             ours.split(' ').find_map(|flag| flag.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
@@ -81,8 +86,9 @@ impl AppUpgradeState {
 
     /// Rolls back to the predecessor. Returns only if there is none, or if that fails.
     pub fn roll_back(&self, why: &str) {
-        if let (Some(program), Some(inheritance)) =
-            (&self.program, self.inheritance.as_ref().filter(|inheritance| inheritance.can_roll_back()))
+        if let Some(program) = &self.program
+            && let Some(inheritance) = &self.inheritance
+            && inheritance.can_roll_back()
         {
             let error = inheritance.exec_predecessor(program, why);
             tracing::error!("the previous binary could not resume: {error}");

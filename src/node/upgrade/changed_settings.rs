@@ -91,7 +91,7 @@ pub(super) fn was_written_since_process_start(file: &Path) -> bool {
         reason = "dates the settings file; a wrong result is a reconnect too many or too few"
     )]
     let age = changed.map(|changed| crate::auth::now().saturating_sub(changed));
-    age.zip(process_age()).is_none_or(|(file, process)| file + START_TIME_PRECISION < process)
+    age.zip(process_age()).is_none_or(|(file_age, process_age)| file_age + START_TIME_PRECISION < process_age)
 }
 
 #[cfg(test)]

@@ -94,24 +94,24 @@ impl<'a> InheritedClientResumer<'a> {
 
     /// Starts resuming polling sessions. Returns when their requests can find them.
     pub async fn resume_polling(&self, sessions: Vec<PollingUpgradeRecord>) {
-        // Nothing is sent on this channel. It ends when each session has dropped its sender.
-        let (unnamed, mut all_named) = mpsc::channel::<()>(1);
+        // Nothing is sent on this channel. It closes when every session has dropped its sender.
+        let (unregistered, mut all_registered) = mpsc::channel::<()>(1);
         for PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats, worker_sockets } in sessions {
             let seats = SeatRecord::merge(seats, worker_sockets);
             let Some(on_resumed) = self.recheck(&seats) else { continue };
-            let opened = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
+            let handshake = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
             let service = self.service.clone();
-            let unnamed = unnamed.clone();
+            let unregistered = unregistered.clone();
             let Some(slots) = self.serving.reserve(client.ip()) else { continue };
             let serve = async move {
-                let (request, namespaces) = opened?;
+                let (request, namespaces) = handshake?;
                 let session = InheritedPollingSession { secret, client, unpolled, namespaces, request };
-                service.take_over_polling(session, slots.address, || drop(unnamed)).await.map(on_resumed)
+                service.take_over_polling(session, slots.address, || drop(unregistered)).await.map(on_resumed)
             };
             self.serving.spawn(serve).await;
         }
-        drop(unnamed);
-        all_named.recv().await;
+        drop(unregistered);
+        all_registered.recv().await;
     }
 
     /// Reserves the slots of all WebSockets, so that new clients cannot displace those that are resumed last.
@@ -155,11 +155,11 @@ impl<'a> InheritedClientResumer<'a> {
             record;
         let seats = SeatRecord::merge(seats, worker_sockets);
         let Some(on_resumed) = self.recheck(&seats) else { return };
-        // The URI stays as the client has sent it. socketioxide takes a WebSocket even if its URI names long-polling.
-        let opened = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
+        // The URI stays as the client sent it. socketioxide accepts a WebSocket even if its URI says long-polling.
+        let handshake = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
         let service = self.service.clone();
         let serve = async move {
-            let (request, namespaces) = opened?;
+            let (request, namespaces) = handshake?;
             let stream = socket.into_byte_stream()?;
             let websocket =
                 InheritedWebSocket { stream, peer, client, unread, namespaces, request, proxied_id: relayed_as };
@@ -204,7 +204,9 @@ fn build_resume_handshake(
     let headers = headers.iter().filter_map(|(name, value)| {
         Some((name.parse::<HeaderName>().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
     });
-    headers.for_each(|(name, value)| _ = request.headers_mut().append(name, value));
+    for (name, value) in headers {
+        request.headers_mut().append(name, value);
+    }
     let namespaces = seats.iter().map(|seat| seat.ns().to_owned()).collect();
     request.extensions_mut().insert(InheritedSeats::new(seats, played, barrier));
     Ok((request, namespaces))

@@ -97,7 +97,8 @@ impl InheritedState {
     pub(crate) fn close_listener(&self) {
         let mut inner = self.0.lock();
         let Some(Inheritance { listener, accepted, .. }) = inner.as_mut() else { return };
-        if let Some(listener) = listener.take().filter(|listener| listener.set_nonblocking(true).is_ok()) {
+        let Some(listener) = listener.take() else { return };
+        if listener.set_nonblocking(true).is_ok() {
             accepted.extend(listener.incoming().map_while(Result::ok));
         }
     }

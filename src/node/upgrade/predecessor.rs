@@ -124,6 +124,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         let rollback_files = rollback_files
             .map_err(|error| UpgradeRefused::NotNow(format!("a rollback cannot be prepared: {error}")))?;
         take_drain_token(node).await?;
+
         let has_pipes = node.config.cluster_secret_file.is_some();
         let keeps_all_kinds =
             next.as_ref().is_some_and(|next| next.keeps_all_kinds && (next.keeps_pipes || !has_pipes))
@@ -141,6 +142,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             webhook_pause: Some(webhook_pause),
             is_final: false,
         };
+
         node.store.transfer_leadership().await;
         // A failure of the checkpoint ends the node by itself.
         _ = timeout(EARLY_CHECKPOINT_TIMEOUT, node.store.checkpoint()).await;
@@ -155,7 +157,8 @@ impl<'a> NodePausedForUpgrade<'a> {
             .await
             .unwrap_or_else(|_| Err(upgrade_too_slow_error()))?;
         paused.step_timeout += started.elapsed() * 2;
-        // Polling clients get their acks only while connections are accepted.
+
+        // Wait while connections are still accepted, because polling clients need that to get their acks.
         let mut working = node.sessions.transports.all();
         working.retain(|transport| !transport.app_work().handlers.is_idle());
         wait_for_app_work(deadline, join_all(working.iter().map(graceful_close::wait_for_handlers_and_acks))).await?;
@@ -164,6 +167,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         wait_for_app_work(deadline, node.drain.routes.in_flight.wait_until_idle()).await?;
         paused.close_unkept_clients(deadline).await;
         wait_for_app_work(deadline, node.drain.wait_for_handlers()).await?;
+
         paused.silent_since = SystemTime::now();
         tracing::info!(
             clients = paused.clients.len(),
@@ -171,12 +175,14 @@ impl<'a> NodePausedForUpgrade<'a> {
         );
         paused.pause_clients(deadline).await?;
         wait_for_app_work(deadline, node.drain.wait_for_handlers()).await?;
-        // The node may have lost its quorum meanwhile. Then no command completes, and the successor could not resume
-        // the clients.
+
+        // If the quorum was lost meanwhile, no command would complete and the successor could not resume the clients.
         ensure_ready_for_upgrade(node)?;
-        let any = |is: fn(&ClientKeptInUpgrade) -> bool| paused.clients.iter().any(is);
-        // A client that waits for a worker or a hook is late on any machine, and this upgrade may be the remedy.
-        if any(|client| client.is_late && !client.transport().is_connecting()) && !any(|client| client.is_paused) {
+        let any_paused = paused.clients.iter().any(|client| client.is_paused);
+        // Clients that are still connecting do not count: one that waits for a worker or hook is late on any machine,
+        // and this upgrade may be the fix.
+        let any_late = paused.clients.iter().any(|client| client.is_late && !client.transport().is_connecting());
+        if any_late && !any_paused {
             return Err(upgrade_too_slow_error());
         }
         Ok(paused)
@@ -192,7 +198,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             // The client port may still accept one more connection.
             sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
             let have_transports = upgrade.new_connections.is_empty() && !sessions.transports.has_websocket_probes();
-            if Instant::now() > deadline || have_transports && !sessions.transports.all().iter().any(is_connecting) {
+            if Instant::now() > deadline || (have_transports && !sessions.transports.all().iter().any(is_connecting)) {
                 return;
             }
         }
@@ -221,9 +227,9 @@ impl<'a> NodePausedForUpgrade<'a> {
         }
         let proxied = async {
             if self.keeps_all_kinds {
-                proxy.drain_non_inheritable().await
+                proxy.drain_non_inheritable().await;
             } else {
-                proxy.drain(iter::repeat_with(Instant::now)).await
+                proxy.drain(iter::repeat_with(Instant::now)).await;
             }
             while proxied_count() > 0 {
                 sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;

@@ -109,7 +109,7 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
     };
     let needs_restart = program.check_can_take_over(&next).err().map(|refused| refused.to_string());
     let ProgramCapabilities { version, build, levels, settings, limits, warnings, .. } = next;
-    let all = settings.as_ref().filter(|settings| !settings.written.is_empty());
+    let full_settings = settings.as_ref().filter(|settings| !settings.written.is_empty());
     let [websockets, polling] = node.sessions.transports.counts().open.map(|count| count as usize);
     let direct = websockets.saturating_sub(node.sessions.transports.proxied_count());
     let connections = needed_connections(direct + node.proxy.websocket_count(), polling);
@@ -120,17 +120,17 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
         },
         max_level: Some(levels.max),
         is_other_build: build.as_deref() != Some(program_fingerprint()),
-        unknown: all.is_none().then(|| "that version does not report all of its settings".to_owned()),
-        changes: match (all, &settings) {
-            (Some(all), _) => setting_changes(&node.config, &all.written, &all.given, connections),
-            (None, Some(few)) => setting_changes(&node.config, &addresses_by_setting(few), &[], connections),
+        unknown: full_settings.is_none().then(|| "that version does not report all of its settings".to_owned()),
+        changes: match (full_settings, &settings) {
+            (Some(full), _) => setting_changes(&node.config, &full.written, &full.given, connections),
+            (None, Some(partial)) => setting_changes(&node.config, &addresses_by_setting(partial), &[], connections),
             (None, None) => Vec::new(),
         },
         needs_restart,
     };
     let mut plan = FullNodePlan { warnings, ..base.into() };
-    if let Some(all) = all {
-        let next = FullConfig::read_known(&all.written);
+    if let Some(full) = full_settings {
+        let next = FullConfig::read_known(&full.written);
         plan.certificate_flaw = certificate_flaw(node, &next);
         let of_earlier_version = || NamedLimits::of(&next.limit_settings(&ExplicitDefaults::default()));
         plan.set_limits(plan_limits(node, limits.unwrap_or_else(of_earlier_version)));
@@ -179,7 +179,7 @@ fn restart_only_plan(why: String) -> FullNodePlan {
 }
 
 fn addresses_by_setting(settings: &SuccessorSettings) -> BTreeMap<String, String> {
-    let all: [(&str, SocketAddr); 3] =
+    let addresses: [(&str, SocketAddr); 3] =
         [("client", settings.client), ("admin", settings.admin), ("peer", settings.peer)];
-    all.into_iter().map(|(name, address)| (name.to_owned(), address.to_string())).collect()
+    addresses.into_iter().map(|(name, address)| (name.to_owned(), address.to_string())).collect()
 }

@@ -118,14 +118,14 @@ impl UpgradableProgram {
     /// # Errors
     /// When the program cannot be found.
     pub fn of_this_process() -> io::Result<Self> {
-        let mut all = std::env::args_os();
-        let called = PathBuf::from(all.next().unwrap_or_default());
+        let mut arguments = std::env::args_os();
+        let called = PathBuf::from(arguments.next().unwrap_or_default());
         let path = match called.components().count() {
             1 => find_program_in_path(&called).map_or_else(std::env::current_exe, Ok)?,
             _ => logical_current_dir()?.join(called),
         };
-        let is_ours = |argument: &OsString| argument.to_string_lossy().starts_with(TAKE_OVER_FLAG);
-        Ok(Self { path, arguments: all.filter(|argument| !is_ours(argument)).collect(), is_app: false })
+        let is_take_over_flag = |argument: &OsString| argument.to_string_lossy().starts_with(TAKE_OVER_FLAG);
+        Ok(Self { path, arguments: arguments.filter(|argument| !is_take_over_flag(argument)).collect(), is_app: false })
     }
 
     /// The path of the program's file.
@@ -180,11 +180,11 @@ impl UpgradableProgram {
 
     /// Makes the program the subject of a refusal.
     fn with_path(&self, refused: UpgradeRefused) -> UpgradeRefused {
-        let named = |why| format!("{} {why}", self.path.display());
+        let prefixed = |why| format!("{} {why}", self.path.display());
         match refused {
-            UpgradeRefused::Settings(why) => UpgradeRefused::Settings(named(why)),
-            UpgradeRefused::NotNow(why) => UpgradeRefused::NotNow(named(why)),
-            UpgradeRefused::NeedsRestart(why) => UpgradeRefused::NeedsRestart(named(why)),
+            UpgradeRefused::Settings(why) => UpgradeRefused::Settings(prefixed(why)),
+            UpgradeRefused::NotNow(why) => UpgradeRefused::NotNow(prefixed(why)),
+            UpgradeRefused::NeedsRestart(why) => UpgradeRefused::NeedsRestart(prefixed(why)),
         }
     }
 
@@ -226,10 +226,10 @@ impl UpgradableProgram {
         let mut command = Command::new(program);
         command.arg0(&self.path).args(&self.arguments);
         if self.is_app {
-            command.env(app::UPGRADE_ENV_VAR, format!("{} {}", std::process::id(), flags.join(" ")))
+            command.env(app::UPGRADE_ENV_VAR, format!("{} {}", std::process::id(), flags.join(" ")));
         } else {
-            command.args(flags)
-        };
+            command.args(flags);
+        }
         command
     }
 }
@@ -246,11 +246,14 @@ fn clear_cloexec<'a>(kept: impl Iterator<Item = BorrowedFd<'a>>) -> io::Result<(
 /// time of an upgrade.
 fn logical_current_dir() -> io::Result<PathBuf> {
     let id = |directory: &Path| directory.metadata().map(|directory| (directory.dev(), directory.ino())).ok();
-    let named = std::env::var_os("PWD").map(PathBuf::from).filter(|named| named.is_absolute());
-    match named.filter(|named| id(named).is_some() && id(named) == id(Path::new("."))) {
-        Some(named) => Ok(named),
-        None => std::env::current_dir(),
+    if let Some(pwd) = std::env::var_os("PWD").map(PathBuf::from)
+        && pwd.is_absolute()
+        && id(&pwd).is_some()
+        && id(&pwd) == id(Path::new("."))
+    {
+        return Ok(pwd);
     }
+    std::env::current_dir()
 }
 
 /// Parses the new program's response to [`TAKE_OVER_CHECK_FLAG`].

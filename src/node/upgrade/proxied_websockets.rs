@@ -80,7 +80,7 @@ impl DetachedProxyState {
     pub async fn detach(node: &Node, local: Vec<&ByteStream>, within: Duration) -> Self {
         let count = node.proxy.websocket_count();
         let websockets = node.proxy.detach_websockets(within).await;
-        let streams: Vec<_> = local.into_iter().chain(websockets.iter().map(|each| &each.tunnel)).collect();
+        let streams: Vec<_> = local.into_iter().chain(websockets.iter().map(|websocket| &websocket.tunnel)).collect();
         let tunnels = node.store.park_streams(&streams, within).await;
         Self { closed: count.saturating_sub(websockets.len()), websockets, tunnels }
     }
@@ -90,10 +90,10 @@ impl DetachedProxyState {
             let [client, tunnel] = [client.stream(), tunnel].map(StreamRecord::of);
             ProxiedSocketUpgradeRecord { client, peer: *peer, tunnel, to: *to, id: id.clone() }
         });
-        let tunnels = self.tunnels.iter().map(|each| TunnelUpgradeRecord {
-            id: each.id,
-            node: each.node,
-            end: match &each.end {
+        let tunnels = self.tunnels.iter().map(|tunnel| TunnelUpgradeRecord {
+            id: tunnel.id,
+            node: tunnel.node,
+            end: match &tunnel.end {
                 ByteStream::Tcp(tcp) => TunnelEndRecord::Socket(tcp.as_raw_fd()),
                 ByteStream::Pipe(pipe) => TunnelEndRecord::Pipe(pipe.unread()),
             },
@@ -103,8 +103,8 @@ impl DetachedProxyState {
 
     /// The connections that have to stay open.
     pub fn streams(&self) -> impl Iterator<Item = &ByteStream> {
-        let websockets = self.websockets.iter().flat_map(|each| [each.client.stream(), &each.tunnel]);
-        websockets.chain(self.tunnels.iter().map(|each| &each.end))
+        let websockets = self.websockets.iter().flat_map(|websocket| [websocket.client.stream(), &websocket.tunnel]);
+        websockets.chain(self.tunnels.iter().map(|tunnel| &tunnel.end))
     }
 }
 
@@ -134,9 +134,8 @@ impl InheritedProxyState {
             state.tunnels.push(InheritedTunnel { id: *id, node: *node, end });
         }
         for websocket in &record.passing {
-            state
-                .websockets
-                .push((websocket.clone(), [pipes.adopt(websocket.client)?, pipes.adopt(websocket.tunnel)?]));
+            let streams = [pipes.adopt(websocket.client)?, pipes.adopt(websocket.tunnel)?];
+            state.websockets.push((websocket.clone(), streams));
         }
         Ok(state)
     }
@@ -148,7 +147,7 @@ impl InheritedProxyState {
 
     /// The connections that have to stay open.
     pub fn streams(&self) -> impl Iterator<Item = &InheritedStream> {
-        self.websockets.iter().flat_map(|(_, streams)| streams).chain(self.tunnels.iter().map(|each| &each.end))
+        self.websockets.iter().flat_map(|(_, streams)| streams).chain(self.tunnels.iter().map(|tunnel| &tunnel.end))
     }
 
     /// Reserves the slots of all WebSockets, so that new clients cannot displace them.
@@ -199,6 +198,7 @@ impl ReservedProxyState {
             serving.spawn(serve).await;
         }
         drop(resumed_tx);
+
         let count = self.tunnels.len();
         let register =
             |InheritedTunnel { id, node, end }| Some(ParkedStream { id, node, end: end.into_byte_stream().ok()? });
@@ -207,6 +207,7 @@ impl ReservedProxyState {
         let errors = node.store.resume_streams(tunnels, outbound, idle_start).await;
         errors.iter().for_each(|error| log_dropped_connection(error));
         let lost = unregistered + errors.len();
-        (stream::poll_fn(|context| resumed_rx.poll_recv(context)).collect().await, lost)
+        let resumed = stream::poll_fn(|context| resumed_rx.poll_recv(context)).collect().await;
+        (resumed, lost)
     }
 }

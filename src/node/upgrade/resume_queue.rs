@@ -119,7 +119,8 @@ mod tests {
         let record = json!({
             "fd": number, "peer": "127.0.0.1:1", "client": "127.0.0.1:1", "unread": [], "uri": "/", "headers": [], "seats": [],
         });
-        let slots = InheritedConnections::new(Default::default()).0.reserve([127, 0, 0, 1].into()).unwrap();
+        let (connections, _) = InheritedConnections::new(Default::default());
+        let slots = connections.reserve([127, 0, 0, 1].into()).unwrap();
         PausedWebSocket {
             slots,
             socket: InheritedStream::Socket(socket.try_clone().unwrap().into()),
@@ -136,9 +137,10 @@ mod tests {
         let mut clients: Vec<_> = (0..IDLE_BATCH_CLIENTS_MIN + 5).map(|n| paused_client(n, socket_of(n))).collect();
         clients[1].record.unread = vec![0x81];
         let mut queue = ResumeQueue::new(clients);
-        let mut next_batch = || Vec::from_iter(queue.next_batch(|record| record.fd == 2).iter().map(|it| it.record.fd));
+        let mut next_batch =
+            || Vec::from_iter(queue.next_batch(|record| record.fd == 2).iter().map(|client| client.record.fd));
 
-        assert_eq!(next_batch(), [1, 2]);
+        assert_eq!(next_batch(), [1, 2], "1 has unread input, and 2 has output");
         active_peer.write_all(b"x").unwrap();
         let second = next_batch();
         assert_eq!((second[0], second.len()), (3, 1 + IDLE_BATCH_CLIENTS_MIN));

@@ -98,7 +98,8 @@ fn rollback_reason(node: &Node, inheritance: &Inheritance) -> Option<String> {
         return None;
     }
     let own_entry = status.peers.iter().find(|(id, _)| *id == status.node);
-    let is_move_pending = own_entry.is_some_and(|(_, known)| known != moim_raft::internal::own_peer(&node.store));
+    let is_move_pending =
+        own_entry.is_some_and(|(_, registered)| registered != moim_raft::internal::own_peer(&node.store));
     let mut reasons = node.health.not_ready_causes().into_iter();
     reasons.find(|reason| is_move_pending || UNREADY_BY_SETTINGS.contains(&reason.cause)).map(|reason| reason.why)
 }

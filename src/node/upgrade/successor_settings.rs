@@ -83,8 +83,8 @@ impl SuccessorSettings {
             node.chat.auth.check_next_key_urls(&config).await.map_err(|why| refused(&why))?;
         }
         let next = self.clone();
-        let now = Self::from_config(&node.config);
-        let opened = tokio::task::spawn_blocking(move || next.probe_new_ports(&now)).await;
+        let current = Self::from_config(&node.config);
+        let opened = tokio::task::spawn_blocking(move || next.probe_new_ports(&current)).await;
         opened.unwrap_or_else(|error| Err(moim_raft::Error::fatal(error))).map_err(|error| refused(error.why()))?;
         let secret = loaded_settings::read_cluster_secrets(self.cluster_secret_file.as_deref())
             .map_err(|error| refused(error.why()))?;
@@ -109,7 +109,8 @@ impl SuccessorSettings {
             return Ok(None);
         }
         for (port, setting, files) in [("client", "tls", &next.tls), ("admin", "admin-tls", &next.admin_tls)] {
-            let was_expired = node.certificates.iter().any(|now| now.port == port && now.expiry.has_expired());
+            let was_expired =
+                node.certificates.iter().any(|current| current.port == port && current.expiry.has_expired());
             if !was_expired && files.open(setting)?.is_some_and(|tls| tls.expiry().has_expired()) {
                 return Err(format!("the certificate in {setting}.cert has expired"));
             }
@@ -121,13 +122,16 @@ impl SuccessorSettings {
         }
     }
 
-    /// Opens each port that these settings change, and closes it again. A port number that this node already uses stays
-    /// taken until the process is replaced, so only the IP address is probed then.
-    fn probe_new_ports(&self, now: &Self) -> moim_raft::Result<()> {
-        let taken = [now.client, now.admin, now.peer];
-        let changes =
-            [("client", self.client, now.client), ("admin", self.admin, now.admin), ("peer", self.peer, now.peer)];
-        for (name, next, _) in changes.into_iter().filter(|(_, next, now)| next != now) {
+    /// Opens and closes each port that these settings change. A port number that this node already uses stays taken
+    /// until the process is replaced, so only its IP address is tested.
+    fn probe_new_ports(&self, current: &Self) -> moim_raft::Result<()> {
+        let taken = [current.client, current.admin, current.peer];
+        let changes = [
+            ("client", self.client, current.client),
+            ("admin", self.admin, current.admin),
+            ("peer", self.peer, current.peer),
+        ];
+        for (name, next, _) in changes.into_iter().filter(|(_, next, current)| next != current) {
             let is_taken = taken.iter().any(|address| address.port() == next.port());
             ports::check_port_can_be_bound(name, next, is_taken)?;
         }

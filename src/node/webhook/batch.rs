@@ -80,7 +80,8 @@ impl WebhookBatch {
                 break;
             }
             items.extend([",", &item]);
-            (len, last) = (len + 1, event.id);
+            len += 1;
+            last = event.id;
         }
         Some(Self {
             id: format!("{}_{}_{last}", store.cluster()?, oldest.id),

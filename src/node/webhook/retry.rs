@@ -72,8 +72,9 @@ impl RetryPolicy {
             self.has_failed_alone |= events == 1;
             self.single_event = (events == 1).then_some((last, earlier.saturating_add(1)));
             if events > 1 && (is_repeated || kind == FailureKind::TooLarge) {
-                // A smaller batch is another request, so its backoff begins anew.
-                (self.events_max, self.delay) = (events / 2, RETRY_DELAY_MIN);
+                // A smaller batch is a new request, so its backoff starts over.
+                self.events_max = events / 2;
+                self.delay = RETRY_DELAY_MIN;
                 return self.delay;
             }
         }

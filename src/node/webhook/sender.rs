@@ -57,7 +57,8 @@ pub(super) struct WebhookFailure {
 
 impl WebhookFailure {
     fn new(why: &str, batch: &WebhookBatch, retry: &RetryPolicy) -> Self {
-        let Some(event_failures) = retry.repeated_failures_of(batch.last).filter(|_| batch.len == 1) else {
+        let repeated_failures = if batch.len == 1 { retry.repeated_failures_of(batch.last) } else { None };
+        let Some(event_failures) = repeated_failures else {
             return Self { why: why.to_owned(), event_failures: 0 };
         };
         let event = &batch.oldest;
@@ -123,10 +124,8 @@ impl WebhookSender {
                 continue;
             };
             let Some(in_flight) = self.deliver(node, &batch, &mut retry).await else { continue };
-            if !matches!(
-                timeout(ACK_COMMIT_TIMEOUT, node.store.propose_and_wait(Command::AckWebhook(batch.last))).await,
-                Ok(Ok(_))
-            ) {
+            let acked = timeout(ACK_COMMIT_TIMEOUT, node.store.propose_and_wait(Command::AckWebhook(batch.last))).await;
+            if !matches!(acked, Ok(Ok(_))) {
                 return;
             }
             drop(in_flight);
@@ -146,7 +145,8 @@ impl WebhookSender {
                 return None;
             }
             let response = self.post(node, batch).await;
-            let retry_after = response.iter().find_map(|it| it.headers().get(header::RETRY_AFTER)?.to_str().ok());
+            let retry_after =
+                response.as_ref().ok().and_then(|response| response.headers().get(header::RETRY_AFTER)?.to_str().ok());
             let (why, kind) = match &response {
                 Ok(response) if response.status().is_success() => {
                     if self.failure.lock().take().is_some() && self.log_throttle.is_due("recovered") {

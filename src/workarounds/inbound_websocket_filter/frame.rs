@@ -36,7 +36,10 @@ impl ClientFrame {
             .map_err(|_| ReadStopReason::Malformed)?
             .ok_or(ReadStopReason::Incomplete)?;
         let is_reserved = header.rsv1 || header.rsv2 || header.rsv3;
-        let mask = header.mask.filter(|_| !is_reserved).ok_or(ReadStopReason::Malformed)?;
+        if is_reserved {
+            return Err(ReadStopReason::Malformed);
+        }
+        let mask = header.mask.ok_or(ReadStopReason::Malformed)?;
         Ok((Self { header, mask, remaining, fragment_remaining: remaining }, cursor.position() as usize))
     }
 
@@ -97,5 +100,5 @@ impl ClientFrame {
 }
 
 pub fn write_frame_header(header: &FrameHeader, length: u64, out: &mut Vec<u8>) {
-    header.format(length, out).expect("a Vec takes everything");
+    header.format(length, out).expect("writing to a Vec cannot fail");
 }

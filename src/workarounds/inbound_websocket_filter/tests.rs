@@ -1,3 +1,5 @@
+//! Feeds client frames through the filter in chunks of various sizes, and checks what tungstenite would read.
+
 use std::io::{self, Read, Write};
 
 use tungstenite::{
@@ -10,6 +12,8 @@ use super::*;
 const FIN_BIT: u8 = 0x80;
 const TEXT_OPCODE: u8 = 1;
 const BINARY_OPCODE: u8 = 2;
+const PING_OPCODE: u8 = 9;
+const PONG_OPCODE: u8 = 10;
 const PACKET_BYTES_MAX: u64 = 1 << 20;
 
 fn masked_client_frame(first: u8, payload: &[u8]) -> Vec<u8> {
@@ -43,7 +47,7 @@ fn filter_frames_in_chunks(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) 
             |head| reported.push(String::from_utf8(head.to_vec()).unwrap()),
         ) {
             FilteredInboundBytes::Unchanged => out.extend(piece),
-            FilteredInboundBytes::Replace(instead) => out.extend(instead),
+            FilteredInboundBytes::Replace(replacement) => out.extend(replacement),
             FilteredInboundBytes::TooLong(bytes) => panic!("{bytes} bytes"),
         }
     }
@@ -88,10 +92,10 @@ fn connect_and_disconnect_are_reported_for_any_fragmentation() {
         masked_client_frame(FIN_BIT | BINARY_OPCODE, b"40/binary,"),
         text_frame(""),
         text_frame(&auth),
-        masked_client_frame(FIN_BIT | 9, b"40/ping,"),
+        masked_client_frame(FIN_BIT | PING_OPCODE, b"40/ping,"),
         // A fragmented text message, with a pong between the fragments.
         masked_client_frame(TEXT_OPCODE, b"4"),
-        masked_client_frame(FIN_BIT | 10, b"40"),
+        masked_client_frame(FIN_BIT | PONG_OPCODE, b"40"),
         masked_client_frame(0, b""),
         masked_client_frame(0, b"1/ch"),
         masked_client_frame(FIN_BIT, b"at,"),
@@ -101,12 +105,12 @@ fn connect_and_disconnect_are_reported_for_any_fragmentation() {
         text_frame("41"),
     ]
     .concat();
-    let all = decode_websocket_messages(&bytes, bytes.len());
-    assert_eq!(all.len(), 9);
+    let messages = decode_websocket_messages(&bytes, bytes.len());
+    assert_eq!(messages.len(), 9);
     for step in [1, 2, 3, 7, 1024, bytes.len()] {
         let (out, reported) = filter_frames_in_chunks(&bytes, step);
         assert_eq!(reported, ["40", &auth, "41/chat,", "41"], "in steps of {step}");
-        assert!(decode_websocket_messages(&out, FORWARDED_FRAME_BYTES_MAX) == all, "in steps of {step}");
+        assert!(decode_websocket_messages(&out, FORWARDED_FRAME_BYTES_MAX) == messages, "in steps of {step}");
     }
 }
 
@@ -142,11 +146,8 @@ fn event_names_are_rewritten_for_any_fragmentation() {
         .collect();
     for bytes in [whole, fragmented] {
         for step in [1, 5, 1024, bytes.len()] {
-            assert!(
-                decode_websocket_messages(&filter_frames_in_chunks(&bytes, step).0, FORWARDED_FRAME_BYTES_MAX)
-                    == wanted,
-                "in steps of {step}"
-            );
+            let (forwarded, _) = filter_frames_in_chunks(&bytes, step);
+            assert!(decode_websocket_messages(&forwarded, FORWARDED_FRAME_BYTES_MAX) == wanted, "in steps of {step}");
         }
     }
 }
@@ -169,29 +170,29 @@ fn an_ordinary_message_is_not_copied() {
 fn a_packet_with_its_attachments_is_bounded() {
     let head = r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
     let after = 1000 - head.len();
-    let tries =
+    let filter =
         |frames: &[Vec<u8>]| InboundFrameFilter::default().filter_bytes(&frames.concat(), 1000, |_| false, |_| {});
     let half = masked_client_frame(FIN_BIT | BINARY_OPCODE, &vec![0; after / 2]);
     assert_eq!(
-        tries(&[text_frame(head), half.clone(), half.clone(), text_frame(head)]),
+        filter(&[text_frame(head), half.clone(), half.clone(), text_frame(head)]),
         FilteredInboundBytes::Unchanged
     );
     assert_eq!(
-        tries(&[text_frame(head), half.clone(), half.clone(), half.clone()]),
+        filter(&[text_frame(head), half.clone(), half.clone(), half.clone()]),
         FilteredInboundBytes::TooLong((head.len() + after / 2 * 3) as u64)
     );
-    assert_eq!(tries(&[text_frame(&"x".repeat(1000))]), FilteredInboundBytes::Unchanged);
+    assert_eq!(filter(&[text_frame(&"x".repeat(1000))]), FilteredInboundBytes::Unchanged);
     assert_eq!(
-        tries(&[text_frame(&"x".repeat(1001))[..20].to_vec()]),
+        filter(&[text_frame(&"x".repeat(1001))[..20].to_vec()]),
         FilteredInboundBytes::TooLong(1001),
-        "before it has come"
+        "detected before the payload arrives"
     );
     assert_eq!(
-        tries(&[masked_client_frame(TEXT_OPCODE, &[b'2'; 600]), masked_client_frame(FIN_BIT, &[b'2'; 600])]),
+        filter(&[masked_client_frame(TEXT_OPCODE, &[b'2'; 600]), masked_client_frame(FIN_BIT, &[b'2'; 600])]),
         FilteredInboundBytes::TooLong(1200)
     );
     assert_eq!(
-        tries(&[masked_client_frame(TEXT_OPCODE, b"4"), masked_client_frame(FIN_BIT, &[b'2'; 1000])]),
+        filter(&[masked_client_frame(TEXT_OPCODE, b"4"), masked_client_frame(FIN_BIT, &[b'2'; 1000])]),
         FilteredInboundBytes::TooLong(1001)
     );
 }

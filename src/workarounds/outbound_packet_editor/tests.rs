@@ -1,3 +1,5 @@
+//! Tests the edits to outbound packets, in both poll bodies and WebSocket frames.
+
 use super::*;
 use crate::packet::frame::text_frame;
 
@@ -8,9 +10,9 @@ const REPLACED_NS_CONNECT_REPLY: &[u8] = br#"40/g,{"sid":"other","pid":"secret"}
 
 fn editor_with_substitutions(list: &[(&[u8], &[u8])]) -> OutboundEditor {
     let editor = OutboundEditor::default();
-    list.iter().for_each(|(from, to)| {
-        _ = editor.add_substitution(PacketSubstitution::Exact { from: from.to_vec(), to: to.to_vec() })
-    });
+    for (from, to) in list {
+        editor.add_substitution(PacketSubstitution::Exact { from: from.to_vec(), to: to.to_vec() });
+    }
     editor
 }
 
@@ -52,12 +54,13 @@ fn substitutions_apply_for_any_split_into_bodies() {
     for split in 0..1_u32 << (packets.len() - 1) {
         let mut bodies = vec![packets[0].to_vec()];
         for (n, packet) in packets.iter().enumerate().skip(1) {
-            match (split >> (n - 1) & 1 == 1, bodies.last_mut()) {
-                (false, Some(body)) => {
-                    body.push(0x1e);
-                    body.extend(*packet);
-                }
-                _ => bodies.push(packet.to_vec()),
+            let starts_new_body = split & (1 << (n - 1)) != 0;
+            if starts_new_body {
+                bodies.push(packet.to_vec());
+            } else {
+                let body = bodies.last_mut().unwrap();
+                body.push(0x1e);
+                body.extend(*packet);
             }
         }
         assert_eq!(packets_after_editing(&bodies), wanted, "split {split:b}");
@@ -70,13 +73,13 @@ fn body_without_a_matching_packet_is_unchanged() {
         (ORIGINAL_CONNECT_REPLY, REPLACED_CONNECT_REPLY),
         (ORIGINAL_NS_CONNECT_REPLY, REPLACED_NS_CONNECT_REPLY),
     ]);
-    let near = [ORIGINAL_CONNECT_REPLY, b" "].concat();
+    let almost_matching = [ORIGINAL_CONNECT_REPLY, b" "].concat();
     for body in [
         &b""[..],
         b"6",
         b"2\x1e6",
         &ORIGINAL_CONNECT_REPLY[..ORIGINAL_CONNECT_REPLY.len() - 1],
-        &near,
+        &almost_matching,
         &ORIGINAL_CONNECT_REPLY[1..],
     ] {
         assert_eq!(editor.edit_polling_body(body, || {}), None);
@@ -131,12 +134,12 @@ fn frames_are_replaced_wherever_they_are_in_a_write() {
     let written =
         [text_frame(b"0{}"), text_frame(b"40{a}"), text_frame(&long), text_frame(b"40/g,{a}"), text_frame(b"42[1]")]
             .concat();
-    let list = editor_with_substitutions(&[(b"40/g,{a}", &long), (b"40{a}", b"40{bbb}"), (b"40/h,{a}", b"-")]);
+    let editor = editor_with_substitutions(&[(b"40/g,{a}", &long), (b"40{a}", b"40{bbb}"), (b"40/h,{a}", b"-")]);
     let wanted =
         [text_frame(b"0{}"), text_frame(b"40{bbb}"), text_frame(&long), text_frame(&long), text_frame(b"42[1]")]
             .concat();
-    assert_eq!(list.edit_frames(&written, || {}), Some(wanted));
-    assert!(list.has_pending_edits(), "an unused substitution stays pending");
+    assert_eq!(editor.edit_frames(&written, || {}), Some(wanted));
+    assert!(editor.has_pending_edits(), "an unused substitution stays pending");
 }
 
 #[test]

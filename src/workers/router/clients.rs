@@ -200,7 +200,7 @@ impl Router {
     /// Reconnects a client if too many of its events wait. Those that wait are still handled.
     pub(super) fn enforce_backlog_limits(&mut self, id: ClientId) {
         let bytes = self.tables.clients.get(&id).map_or(0, |client| client.inbox_bytes);
-        if bytes > EVENT_QUEUE_BYTES_MAX || bytes > 0 && self.tables.backlog_bytes > self.settings.backlog {
+        if bytes > EVENT_QUEUE_BYTES_MAX || (bytes > 0 && self.tables.backlog_bytes > self.settings.backlog) {
             if CLIENT_LOG_THROTTLE.is_due("backlog") {
                 tracing::warn!(
                     "too many events are waiting for a worker, so their clients reconnect. Start more workers, or see \
@@ -227,16 +227,20 @@ impl Router {
         if let Assignment::Active(worker) = client.assignment
             && let Some(link) = tables.links.get_mut(&worker)
         {
-            while let Some(frame) = client.inbox.pop_front_if(|_| !link.is_congested()) {
+            while !link.is_congested()
+                && let Some(frame) = client.inbox.pop_front()
+            {
                 client.inbox_bytes -= frame.len();
                 tables.backlog_bytes -= frame.len();
                 link.send_frame(&frame);
             }
         }
-        match (client.inbox.is_empty(), client.sockets.is_empty()) {
-            (false, _) => _ = tables.backlogged.insert(id),
-            (true, false) => _ = tables.backlogged.remove(&id),
-            (true, true) => self.remove_client(id),
+        if !client.inbox.is_empty() {
+            tables.backlogged.insert(id);
+        } else if client.sockets.is_empty() {
+            self.remove_client(id);
+        } else {
+            tables.backlogged.remove(&id);
         }
     }
 

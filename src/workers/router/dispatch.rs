@@ -88,7 +88,14 @@ impl Router {
                 }
             }
             FetchSockets { id, to } => {
-                let describe = |it: &Socket| json!({ "sid": it.sid, "rooms": it.rooms(), "handshake": it.handshake, "data": it.data });
+                let describe = |socket: &Socket| {
+                    json!({
+                        "sid": socket.sid,
+                        "rooms": socket.rooms(),
+                        "handshake": socket.handshake,
+                        "data": socket.data,
+                    })
+                };
                 let sockets = self.select(&to).into_iter().filter_map(|id| self.tables.sockets.get(id));
                 let sockets: Vec<_> = sockets.filter(|socket| socket.is_accepted).map(describe).collect();
                 self.with_link(worker, |link| link.respond(id, &sockets));
@@ -97,9 +104,9 @@ impl Router {
                 let sessions = self.change_selected_rooms(Call { worker, number: call }, &to, &rooms, join);
                 self.with_link(worker, |link| {
                     if epochs {
-                        link.respond(id, &sessions)
+                        link.respond(id, &sessions);
                     } else {
-                        link.respond(id, &Vec::from_iter(sessions.iter().map(|epoch| &epoch.sid)))
+                        link.respond(id, &Vec::from_iter(sessions.iter().map(|epoch| &epoch.sid)));
                     }
                 });
             }

@@ -42,9 +42,9 @@ impl Router {
         }
         let worker = hello.worker;
         let confirmed = hello.confirmed;
-        let later_fields = (hello.features.clone(), hello.handover_version.clone());
-        let known = self.tables.links.get(&worker);
-        let resumed = hello.resume && known.is_some_and(|link| link.is_paused);
+        let worker_features = hello.features.clone();
+        let handover_version = hello.handover_version.clone();
+        let resumed = hello.resume && self.tables.links.get(&worker).is_some_and(|link| link.is_paused);
         if !resumed {
             self.check_program(&hello, &hello.program).map_err(LinkRefusal::OtherProgram)?;
             self.close_link(worker, "the worker has reconnected");
@@ -54,8 +54,9 @@ impl Router {
         let played = self.unlinked_sequences.remove(&worker).unwrap_or(if applied > 0 { applied } else { confirmed });
         let link = self.tables.links.entry(worker).or_insert_with(|| Link::new(hello));
         link.played = link.played.max(played);
-        // A predecessor of a released version has not kept these fields.
-        (link.hello.features, link.hello.handover_version) = later_fields;
+        // A predecessor that ran an earlier release did not pass these fields on.
+        link.hello.features = worker_features;
+        link.hello.handover_version = handover_version;
         let session_ttl_ms = self.session_ttl.as_millis() as u64;
         let settings = &self.engine_settings;
         let features = &[Feature::Commit.name()];
@@ -80,7 +81,10 @@ impl Router {
         let Some(link) = self.tables.links.get(&worker) else { return };
         let decision = self.check_program(&link.hello, &program);
         self.with_link(worker, |link| match decision {
-            Ok(()) => (link.phase, link.hello.program) = (WorkerPhase::Ready, program),
+            Ok(()) => {
+                link.phase = WorkerPhase::Ready;
+                link.hello.program = program;
+            }
             Err(message) => link.send(&NodeMessage::Refused { message: &message }),
         });
         self.send_status();
@@ -89,7 +93,8 @@ impl Router {
 
     /// Fails with the message for the worker if another worker runs another program.
     fn check_program(&self, hello: &Hello, program: &Program) -> Result<(), String> {
-        let mut others = self.tables.links.values().map(|link| &link.hello).filter(|it| it.worker != hello.worker);
+        let mut others =
+            self.tables.links.values().map(|link| &link.hello).filter(|other| other.worker != hello.worker);
         let Some(why) = others.find_map(|other| program.conflict_with(&other.program, &other.name)) else {
             return Ok(());
         };

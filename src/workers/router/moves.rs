@@ -46,7 +46,7 @@ impl Router {
     pub(super) fn hold_client(&mut self, worker: WorkerId, id: ClientId) {
         let Some(client) = self.tables.clients.get_mut(&id) else { return };
         match &mut client.assignment {
-            Assignment::Active(own) if *own == worker => client.assignment = Assignment::Held(worker),
+            Assignment::Active(owner) if *owner == worker => client.assignment = Assignment::Held(worker),
             Assignment::Moving { to, is_held, .. } if *to == worker => *is_held = true,
             _ => {}
         }
@@ -78,7 +78,7 @@ impl Router {
             Some(&Assignment::Moving { from, to, .. }) if to == worker => {
                 self.with_link(from, |link| link.send(&NodeMessage::Restored { client: id, claims }))
             }
-            Some(&(Assignment::Active(own) | Assignment::Held(own))) if own == worker => {
+            Some(&(Assignment::Active(owner) | Assignment::Held(owner))) if owner == worker => {
                 self.end_move(id, MoveOutcome::Moved { gap: true })
             }
             _ => {}
@@ -124,7 +124,8 @@ impl Router {
             "its worker does not use the handover option"
         });
         self.abort_move(id, worker, false, claims);
-        if !self.end_move_with_reconnect(id, why) && self.is_stopping(worker) {
+        let was_moving = self.end_move_with_reconnect(id, why);
+        if !was_moving && self.is_stopping(worker) {
             self.tables.stops.count_reconnect(worker, why);
         }
         self.close_client(id);
@@ -143,9 +144,10 @@ impl Router {
         for id in clients {
             self.totals.worker_lost += 1;
             self.abort_move(id, worker, true, None);
-            let comes_from_other = self.tables.clients.get(&id).is_some_and(|it| it.moves_from != Some(worker));
+            let comes_from_other = self.tables.clients.get(&id).is_some_and(|client| client.moves_from != Some(worker));
             let why_in_move = if comes_from_other { "the new worker was lost during the move" } else { &why };
-            if !self.end_move_with_reconnect(id, why_in_move) {
+            let was_moving = self.end_move_with_reconnect(id, why_in_move);
+            if !was_moving {
                 if !is_recorded {
                     self.tables.stops.begin_stop(&link.hello, self.node.time());
                     is_recorded = true;
@@ -165,18 +167,19 @@ impl Router {
 
     /// Returns false if the client does not move.
     fn end_move_with_reconnect(&mut self, id: ClientId, why: &str) -> bool {
-        let moves = self.tables.clients.get(&id).is_some_and(|client| client.moves_from.is_some());
+        let is_moving = self.tables.clients.get(&id).is_some_and(|client| client.moves_from.is_some());
         self.end_move(id, MoveOutcome::Reconnected(why));
-        moves
+        is_moving
     }
 
     /// Takes a client from its worker. Returns false if that worker does not own it.
     fn begin_move(&mut self, worker: WorkerId, id: ClientId, next: Assignment) -> bool {
         let Some(client) = self.tables.clients.get_mut(&id) else { return false };
-        if !matches!(client.assignment, Assignment::Active(own) | Assignment::Held(own) if own == worker) {
+        if !matches!(client.assignment, Assignment::Active(owner) | Assignment::Held(owner) if owner == worker) {
             return false;
         }
-        (client.assignment, client.moves_from) = (next, Some(worker));
+        client.assignment = next;
+        client.moves_from = Some(worker);
         self.with_link(worker, |link| link.clients -= 1);
         self.tables.stops.begin_move(worker);
         true
@@ -184,7 +187,9 @@ impl Router {
 
     /// Tells the other side of a move in two phases that `worker` has ended it, or is `lost`.
     fn abort_move(&mut self, id: ClientId, worker: WorkerId, lost: bool, claims: Option<Vec<SocketId>>) {
-        if let Some(&Assignment::Moving { from, to, .. }) = self.tables.clients.get(&id).map(|it| &it.assignment) {
+        if let Some(&Assignment::Moving { from, to, .. }) =
+            self.tables.clients.get(&id).map(|client| &client.assignment)
+        {
             let other = if worker == from { to } else { from };
             self.with_link(other, |link| link.send(&NodeMessage::Aborted { client: id, lost, claims }));
         }

@@ -66,7 +66,8 @@ impl Router {
             self.release_session(id, true);
         }
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
-        (socket.sid, socket.generation) = (sid.clone(), None);
+        socket.sid = sid.clone();
+        socket.generation = None;
         self.awaited_sessions.insert(sid, id);
     }
 
@@ -147,9 +148,9 @@ impl Router {
         let except = BTreeSet::from_iter(broadcast.except.iter().cloned());
         for id in ids {
             if self.tables.sockets.get(id).is_some_and(|socket| socket.is_in_any(&except)) {
-                self.write(id, |seat| seat.skip_broadcast(&encoder, played))
+                self.write(id, |seat| seat.skip_broadcast(&encoder, played));
             } else {
-                self.write(id, |seat| seat.write_broadcast(&event))
+                self.write(id, |seat| seat.write_broadcast(&event));
             }
         }
     }

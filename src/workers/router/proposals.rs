@@ -24,7 +24,9 @@ impl Router {
         operation: Operation,
         payload: Payload,
     ) {
-        let Some(operation) = self.parse_operation(operation, payload).filter(|it| it.bytes() <= TEXT_BYTES_MAX) else {
+        let Some(operation) =
+            self.parse_operation(operation, payload).filter(|parsed| parsed.bytes() <= TEXT_BYTES_MAX)
+        else {
             return self.close_link(worker, "it has proposed an invalid operation");
         };
         let command = WorkerCommand { worker, sequence, confirmed, operation };
@@ -32,11 +34,13 @@ impl Router {
     }
 
     fn parse_operation(&self, operation: Operation, Payload { json, attachments }: Payload) -> Option<WorkerOperation> {
-        let change = |sid: String, generation: Option<_>, change| {
+        let change_socket = |sid: String, generation: Option<_>, change| {
             let sid = Sid::parse(&sid)?;
-            Some(match generation.filter(|_| self.node.cluster_supports(level::WORKER_FENCING)) {
-                Some(generation) => WorkerOperation::FencedChange { epoch: SessionEpoch { sid, generation }, change },
-                None => WorkerOperation::ChangeSocket { sid, change },
+            Some(match generation {
+                Some(generation) if self.node.cluster_supports(level::WORKER_FENCING) => {
+                    WorkerOperation::FencedChange { epoch: SessionEpoch { sid, generation }, change }
+                }
+                _ => WorkerOperation::ChangeSocket { sid, change },
             })
         };
         match operation {
@@ -47,9 +51,10 @@ impl Router {
                 Some(WorkerOperation::Open(WorkerSession { sid, ns, ..session }))
             }
             Operation::Rooms { sid, generation, rooms, join } => {
-                change(sid, generation, if join { SocketChange::Join(rooms) } else { SocketChange::Leave(rooms) })
+                let change = if join { SocketChange::Join(rooms) } else { SocketChange::Leave(rooms) };
+                change_socket(sid, generation, change)
             }
-            Operation::Data { sid, generation } => change(sid, generation, SocketChange::Data(json)),
+            Operation::Data { sid, generation } => change_socket(sid, generation, SocketChange::Data(json)),
             Operation::Broadcast { to: Selection { ns, rooms, except, .. } } => {
                 // No client is in a namespace of another owner or with an invalid name, but the sequence must have no gap.
                 let Some(ns) = Namespace::new(&ns).filter(|ns| self.namespaces.contains(ns.as_str())) else {

@@ -74,21 +74,24 @@ impl Router {
     }
 
     pub(super) fn disconnect(&mut self, id: SocketId, closes_transport: bool) {
-        match self.tables.sockets.get(id).filter(|_| closes_transport) {
-            Some(socket) => self.close_transport(socket.client, EndReason::ServerDisconnect),
-            None => self.end_socket(id, EndReason::ServerDisconnect),
+        if closes_transport && let Some(socket) = self.tables.sockets.get(id) {
+            self.close_transport(socket.client, EndReason::ServerDisconnect);
+        } else {
+            self.end_socket(id, EndReason::ServerDisconnect);
         }
     }
 
     /// Each worker with clients here, except the caller, and which of these sockets it serves. No worker gets a call without
     /// a number, because it could not order that.
     fn sockets_by_worker(&self, call: Call, ids: &[SocketId]) -> BTreeMap<WorkerId, Vec<SocketId>> {
+        if call.number == 0 {
+            return BTreeMap::new();
+        }
         let others = self.tables.links.iter().filter(|(worker, link)| **worker != call.worker && link.clients > 0);
-        let others = others.filter(|_| call.number > 0);
         let mut sockets: BTreeMap<_, _> = others.map(|(worker, _)| (*worker, Vec::new())).collect();
         for id in ids {
-            if let Some(own) = self.worker_of(*id).and_then(|hello| sockets.get_mut(&hello.worker)) {
-                own.push(*id);
+            if let Some(served) = self.worker_of(*id).and_then(|hello| sockets.get_mut(&hello.worker)) {
+                served.push(*id);
             }
         }
         sockets

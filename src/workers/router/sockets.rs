@@ -89,8 +89,9 @@ impl Router {
 
     pub(super) fn accept_socket(&mut self, id: SocketId, recovery: bool) {
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
-        let (Some(decision), Some(seat)) = (socket.decision.take(), &socket.seat) else { return };
-        // The log has refused the session. The client reconnects, because it gets no decision.
+        let Some(decision) = socket.decision.take() else { return };
+        let Some(seat) = &socket.seat else { return };
+        // The log refused the session. The client gets no decision, and therefore reconnects.
         if recovery != socket.generation.is_some() {
             return;
         }
@@ -147,9 +148,8 @@ impl Router {
 
     /// Ends the sockets whose transport has closed before socketioxide knew them.
     pub(super) fn end_orphaned_sockets(&mut self) {
-        for id in
-            self.tables.sockets.ids_where(|socket| socket.seat.as_ref().is_some_and(|it| it.is_transport_closed()))
-        {
+        let is_orphaned = |socket: &Socket| socket.seat.as_ref().is_some_and(|seat| seat.is_transport_closed());
+        for id in self.tables.sockets.ids_where(is_orphaned) {
             self.end_socket(id, EndReason::TransportClose);
         }
     }

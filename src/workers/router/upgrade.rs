@@ -16,7 +16,7 @@ impl Router {
     /// Returns the record of a seat, and saves the seat's state in the tables. `None` if its socket has ended.
     pub fn export_socket(&mut self, seat: &Seat) -> Option<InheritedSocket> {
         let mut ids = self.sockets_of(self.client_of(&seat.transport()?)?).into_iter();
-        let id = ids.find(|id| self.seat_of(*id).is_some_and(|own| own.holder == seat.holder))?;
+        let id = ids.find(|id| self.seat_of(*id).is_some_and(|current| current.holder == seat.holder))?;
         let socket = self.tables.sockets.get_mut(id)?;
         socket.skipped = seat.skipped_broadcasts();
         Some(InheritedSocket { ns: socket.ns.clone(), id })

@@ -57,11 +57,13 @@ where
             synthetic_polling_request(Method::GET, internal, Bytes::new()),
         ))
         .now_or_never();
-        let bodies = [transport.take_backlog().unwrap_or_default(), queued.unwrap_or(Ok(Bytes::new())).ok()?];
-        let body = polling_body::join_packets(bodies.iter().map(|body| &body[..]));
+        let backlog = transport.take_backlog().unwrap_or_default();
+        let queued = queued.unwrap_or(Ok(Bytes::new())).ok()?;
+        let body = polling_body::join_packets([&backlog[..], &queued[..]].into_iter());
         let is_open = !transport.is_closed()
             && polling_body::body_packets(&body).all(|packet| packet != polling_body::CLOSE_PACKET);
-        String::from_utf8(transport.edit_poll_response_body(&body).unwrap_or(body)).ok().filter(|_| is_open)
+        let body = transport.edit_poll_response_body(&body).unwrap_or(body);
+        if is_open { String::from_utf8(body).ok() } else { None }
     }
 
     /// Resumes the session. `on_registered` is called as soon as its requests find it; they wait until this function
@@ -84,7 +86,7 @@ where
         transport.set_address_slot(Some(address_slot));
         let resumed =
             timeout(CONNECT_REPLY_TIMEOUT, self.restore_polling_session(&transport, session, on_registered)).await;
-        let resumed = resumed.unwrap_or_else(|late| Err(late.into()));
+        let resumed = resumed.unwrap_or_else(|elapsed| Err(elapsed.into()));
         match resumed {
             Ok(()) => transport.unpause_polling(),
             Err(_) => transport.cut(),

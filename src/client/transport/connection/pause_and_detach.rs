@@ -37,11 +37,11 @@ impl Connection {
     }
 
     fn change_phase(&self, from: ConnectionPhase, to: ConnectionPhase) {
-        let mut out = self.lock();
-        if out.phase == from {
-            out.phase = to;
-            out.unread = None;
-            drop(out);
+        let mut state = self.lock();
+        if state.phase == from {
+            state.phase = to;
+            state.unread = None;
+            drop(state);
             self.wake_reader();
         }
     }
@@ -55,13 +55,15 @@ impl Connection {
     /// Detaches the connection from this process, unnoticed by the peer. `None` if it is not paused, if bytes still
     /// wait to be written, or if it is encrypted.
     pub(crate) fn detach_from_process(&self) -> Option<DetachedConnection> {
-        self.detach_with_unread_bytes(|out| if out.phase == ConnectionPhase::Paused { out.unread.take() } else { None })
+        self.detach_with_unread_bytes(
+            |state| if state.phase == ConnectionPhase::Paused { state.unread.take() } else { None },
+        )
     }
 
     /// The same as [`detach_from_process`](Self::detach_from_process), for a connection whose bytes are only forwarded. It needs no pause, but
     /// nobody may read it any more.
     pub(crate) fn detach_proxied(&self) -> Option<DetachedConnection> {
-        self.detach_with_unread_bytes(|out| (out.phase == ConnectionPhase::Open).then(Vec::new))
+        self.detach_with_unread_bytes(|state| (state.phase == ConnectionPhase::Open).then(Vec::new))
     }
 
     fn detach_with_unread_bytes(
@@ -69,12 +71,12 @@ impl Connection {
         unread: impl FnOnce(&mut ConnectionWriteState) -> Option<Vec<u8>>,
     ) -> Option<DetachedConnection> {
         let socket = self.0.socket.upgrade().filter(|socket| socket.is_plain())?;
-        let mut out = self.lock();
-        if !out.unsent.is_empty() {
+        let mut state = self.lock();
+        if !state.unsent.is_empty() {
             return None;
         }
-        let unread = unread(&mut out)?;
-        out.phase = ConnectionPhase::Detached;
+        let unread = unread(&mut state)?;
+        state.phase = ConnectionPhase::Detached;
         Some(DetachedConnection { socket, unread })
     }
 }

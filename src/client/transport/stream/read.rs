@@ -87,12 +87,12 @@ impl ClientStream {
     /// Records that the connection has paused, and waits until it is resumed. Returns at once if it is resumed already.
     fn poll_resumed(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.register_waker(cx);
-        let mut out = self.connection.lock();
-        if out.phase != ConnectionPhase::Paused {
+        let mut state = self.connection.lock();
+        if state.phase != ConnectionPhase::Paused {
             return Poll::Ready(());
         }
-        out.unread = Some(self.incoming.held_bytes().to_vec());
-        drop(out);
+        state.unread = Some(self.incoming.held_bytes().to_vec());
+        drop(state);
         if let Some(transport) = self.connection.transport() {
             transport.0.progress.notify_waiters();
         }
@@ -126,7 +126,7 @@ impl ClientStream {
         let is_paused = self.phase() == ConnectionPhase::Paused;
         let is_early = |head: &[u8]| is_paused || transport.outbound_editor().connects.precedes_connect_reply(head);
         let on_packet = |head: &[u8]| is_valid &= transport.record_inbound(head);
-        let forwarding = self.incoming.filter_bytes(bytes, transport.packet_bytes_max() as u64, is_early, on_packet);
+        let filtered = self.incoming.filter_bytes(bytes, transport.packet_bytes_max() as u64, is_early, on_packet);
         self.throttle = transport
             .count_received(self.incoming.take_packet_count(), bytes.len())
             .map(|delay| Box::pin(sleep(delay)));
@@ -140,9 +140,9 @@ impl ClientStream {
         if self.incoming.has_foreign_text() {
             transport.report_malformed_packet(MalformedPacket::Protocol);
         }
-        match forwarding {
+        match filtered {
             FilteredInboundBytes::Unchanged => None,
-            FilteredInboundBytes::Replace(instead) => Some(instead.into()),
+            FilteredInboundBytes::Replace(replacement) => Some(replacement.into()),
             FilteredInboundBytes::TooLong(bytes) => {
                 transport.record_oversized(bytes);
                 self.connection.reject_oversized(transport.packet_bytes_max());
@@ -174,24 +174,24 @@ impl ClientStream {
                     && self.phase() == ConnectionPhase::Open
                 {
                     return Poll::Pending;
-                } else {
-                    continue;
                 }
+                continue;
             }
             let result = match self.phase() {
                 ConnectionPhase::Cut => Ok(()),
                 _ => ready!(self.poll_read_socket(cx, buf)),
             };
             if result.is_ok() && buf.filled().len() > before {
-                let Some(instead) = self.process_incoming(&buf.filled()[before..]) else { return Poll::Ready(Ok(())) };
+                let Some(replacement) = self.process_incoming(&buf.filled()[before..]) else {
+                    return Poll::Ready(Ok(()));
+                };
                 buf.set_filled(before);
-                self.buffered = instead;
+                self.buffered = replacement;
                 self.copy_buffered(buf);
                 if buf.filled().len() > before {
                     return Poll::Ready(Ok(()));
-                } else {
-                    continue;
                 }
+                continue;
             }
             if result.is_err() || buf.remaining() > 0 {
                 self.connection.mark_ended();

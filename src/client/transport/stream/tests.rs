@@ -1,3 +1,5 @@
+//! Tests a `ClientStream` over a loopback TCP connection.
+
 use std::os::fd::AsFd;
 
 use tokio::{
@@ -60,23 +62,23 @@ async fn one_frame_of_a_multi_frame_write_is_replaced() {
     assert_eq!(
         seen,
         [text_frame(b"0{}"), text_frame(b"40{22}"), text_frame(b"42[]"), text_frame(b"40{1}")].concat(),
-        "once"
+        "only the first match is replaced"
     );
 }
 
 #[tokio::test]
 async fn large_write_is_accepted_and_counts_as_queued_until_sent() {
     let (mut stream, mut client, transport) = websocket_pair().await;
-    let many = vec![7; 8 << 20];
-    transport.add_queued_bytes(many.len());
-    assert_eq!(stream.write(&many).await.unwrap(), many.len());
+    let payload = vec![7; 8 << 20];
+    transport.add_queued_bytes(payload.len());
+    assert_eq!(stream.write(&payload).await.unwrap(), payload.len());
     assert!(transport.queued_bytes() > 0, "more than the kernel's buffers hold");
     let (flushed, read) = tokio::join!(stream.flush(), async {
-        let mut seen = vec![0; many.len()];
+        let mut seen = vec![0; payload.len()];
         client.read_exact(&mut seen).await.map(|_| seen)
     });
     flushed.unwrap();
-    assert_eq!(read.unwrap(), many);
+    assert_eq!(read.unwrap(), payload);
     assert_eq!(transport.queued_bytes(), 0);
 }
 
@@ -153,13 +155,13 @@ async fn graceful_close_writes_accepted_bytes_and_then_1012() {
     let (mut stream, mut client, transport) = websocket_pair().await;
     transport.outbound_editor().set_needs_close_frame(true);
     let connection = stream.connection();
-    let many = text_frame(&[b'x'; 60_000]).repeat(100);
-    assert_eq!(stream.write(&many).await.unwrap(), many.len());
+    let payload = text_frame(&[b'x'; 60_000]).repeat(100);
+    assert_eq!(stream.write(&payload).await.unwrap(), payload.len());
     let closing = tokio::spawn(async move { connection.close_gracefully().await });
-    let mut seen = vec![0; many.len() + 4];
+    let mut seen = vec![0; payload.len() + 4];
     client.read_exact(&mut seen).await.unwrap();
-    assert_eq!(seen[many.len()..], crate::packet::frame::CLOSE_RESTART_FRAME);
-    assert_eq!(client.read(&mut [0; 8]).await.unwrap(), 0, "and the end");
+    assert_eq!(seen[payload.len()..], crate::packet::frame::CLOSE_RESTART_FRAME);
+    assert_eq!(client.read(&mut [0; 8]).await.unwrap(), 0, "the stream ends after the close frame");
     client.write_all(b"too late").await.unwrap();
     drop(client);
     assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0, "later bytes are discarded");
@@ -183,6 +185,8 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let mut attachment = masked_text_frame(b"bytes");
     attachment[0] = 0x82;
     let next = [masked_text_frame(br#"42["a"]"#), masked_text_frame(br#"42["b"]"#)].concat();
+
+    // The predecessor finishes reading the event and its attachment, and then detaches.
     client.write_all(&event).await.unwrap();
     expect_stream_bytes(&mut stream, &event).await;
     connection.pause_reading();
@@ -218,7 +222,7 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     expect_stream_bytes(&mut stream, &connects).await;
     client.write_all(&next[10..]).await.unwrap();
     let early = tokio::time::timeout(std::time::Duration::from_millis(20), stream.read_u8()).await;
-    assert!(early.is_err(), "the client is read before its CONNECT has a reply");
+    assert!(early.is_err(), "nothing may be read before the CONNECT has a reply");
     connection.resume_reading();
     expect_stream_bytes(&mut stream, &next).await;
     stream.write_all(&text_frame(b"42[3]")).await.unwrap();

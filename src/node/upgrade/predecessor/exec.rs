@@ -67,35 +67,38 @@ impl NodePausedForUpgrade<'_> {
         let stopped = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
         let is_paused = |client: &&ClientKeptInUpgrade| client.is_paused && stopped.is_some();
         self.clients.iter().filter(|client| !is_paused(client)).for_each(|client| client.transport().cut());
-        let moving =
+
+        let detaching =
             self.clients.iter().filter(is_paused).map(|client| client.detach(owners, service, self.step_timeout));
-        let mut moved = Vec::new();
+        let mut connections = Vec::new();
         let mut clients = Vec::new();
         let mut polling = Vec::new();
-        for client in join_all(moving).await.into_iter().flatten() {
+        for client in join_all(detaching).await.into_iter().flatten() {
             match client {
                 DetachedClient::WebSocket(connection, record) => {
-                    moved.push(connection);
+                    connections.push(connection);
                     clients.push(record);
                 }
                 DetachedClient::Polling(record) => polling.push(record),
             }
         }
         let workers = workers.export_tables();
-        // A probe that has begun since the clients were sorted ends with this process.
+
+        // A WebSocket probe that began since the clients were paused would be lost with this process.
         self.node.sessions.transports.wait_for_websocket_probes().await;
         let kept = clients.len() + polling.len();
-        let tunnels = moved.iter().zip(&clients).filter(|(_, client)| client.relayed_as.is_some());
+        let tunnels = connections.iter().zip(&clients).filter(|(_, client)| client.relayed_as.is_some());
         let proxied = if self.keeps_all_kinds {
             DetachedProxyState::detach(
                 self.node,
-                tunnels.map(|(moved, _)| moved.stream()).collect(),
+                tunnels.map(|(connection, _)| connection.stream()).collect(),
                 self.step_timeout + UPGRADE_PEER_REPLY_TIMEOUT,
             )
             .await
         } else {
             DetachedProxyState::default()
         };
+
         tracing::info!(clients = kept, "upgrading in place: the new binary is taking over the clients");
         let (played, online) = stopped.unwrap_or_default();
         let admitted_credentials = self.node.sessions.evidence.lock().admitted_credentials.clone();
@@ -121,7 +124,7 @@ impl NodePausedForUpgrade<'_> {
             program: self.program.clone(),
             record,
             listener: self.listener.clone(),
-            clients: moved,
+            clients: connections,
             proxied,
             predecessor: self.rollback_files.take(),
             _webhook_pause: self.webhook_pause.take(),
