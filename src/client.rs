@@ -1,22 +1,22 @@
-//! Client connections, below Socket.IO and without knowledge of the store.
+//! Client connections: the layer below Socket.IO, which knows nothing about the store.
 //!
-//! moim serves each connection through its own stream, beneath socketioxide. So it decides which clients are closed and
-//! how, sees which bytes have left this machine, and can apply the [workarounds](crate::workarounds).
+//! moim serves each connection through its own stream, beneath socketioxide. That lets it decide which clients are
+//! closed and how, see which bytes have left this machine, and apply the [workarounds](crate::workarounds).
 //!
-//! The modules are layers. From the top:
+//! The modules form layers, from top to bottom:
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | [`accept`] | a connection from its first byte to a checked request |
-//! | [`engineio`] | the request layer before socketioxide: long-polling, handshakes and upgrades |
-//! | [`proxy`] | forwards the requests for sessions of other nodes |
+//! | [`accept`] | takes a connection from its first byte to a checked request |
+//! | [`engineio`] | the request layer in front of socketioxide: long-polling, handshakes and upgrades |
+//! | [`proxy`] | forwards requests for other nodes' sessions |
 //! | [`transport`] | one record for each Engine.IO session, and the connections that carry it |
 //! | `admission` | admission control: how many handshakes may be in progress |
-//! | `gzip` | compression of the responses to polls |
-//! | `library_quirks` | the way in which each client library has to be disconnected or rejected, so that it reconnects |
-//! | `request`, [`polling_id`] | the operation of an Engine.IO request; the id of a polling session, which names its node |
-//! | `address_limit`, [`rate_limit`] | limit on the connections of one address; rate limits of one client |
-//! | [`address`], `protocol_mismatch_warnings` | the client's true address; log lines about clients that can never connect |
+//! | `gzip` | compresses poll responses |
+//! | `library_quirks` | how to disconnect or reject each client library so that it reconnects |
+//! | `request`, [`polling_id`] | classifies Engine.IO requests; polling session ids, which name their node |
+//! | `address_limit`, [`rate_limit`] | per-address connection limit; per-client rate limits |
+//! | [`address`], `protocol_mismatch_warnings` | the client's real address; warnings about incompatible clients |
 //! | [`pending_work_tracker`] | work in progress that a planned stop, or the next packet, has to wait for |
 
 pub mod accept;

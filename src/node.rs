@@ -1,20 +1,20 @@
-//! One node: its parts, and its planned stop.
+//! The parts of a running node, and the ways to stop or upgrade it.
 //!
 //! | file | purpose |
 //! | --- | --- |
 //! | `loaded_settings`, `ports` | opened first: the files that the settings name, and the ports |
 //! | `wiring` | creates the parts of a node from its settings |
 //! | `settings_check` | checks that this node has the same settings as the cluster |
-//! | `retention` | reports and logs a fall of the history's limits |
+//! | `retention` | reports and logs when the history limits are lowered |
 //! | `config_summary` | says who can read what with these settings, for `moim config check` |
 //! | `service_monitor` | collects the node's problems and refusals, and withdraws a node that cannot serve clients |
 //! | `compaction` | requests a compaction after a deletion |
 //! | `event_maintenance` | backfills the recent events from other nodes, and erases deleted texts from them |
-//! | `last_backup` | keeps the time of the cluster's last backup |
-//! | `name_resolution` | refreshes and saves the addresses of the names in use, and reports failing lookups |
+//! | `last_backup` | remembers when the cluster was last backed up |
+//! | `name_resolution` | refreshes and saves resolved DNS names, and reports failing lookups |
 //! | `webhook` | posts the cluster's events to the application |
 //! | [`drain`] | takes the node out of service without losing an ack |
-//! | [`upgrade`] | an upgrade in place, through which clients stay connected |
+//! | [`upgrade`] | replaces the binary while clients stay connected |
 //!
 //! [`server`](crate::server) starts a node and runs it.
 
@@ -65,7 +65,7 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::node::*;
 
-/// Parts that the tasks of a running node share.
+/// The parts that a running node's tasks share.
 pub struct Node {
     pub config: FullConfig,
     pub(crate) explicit_defaults: ExplicitDefaults,
@@ -88,7 +88,7 @@ pub struct Node {
     pub(crate) event_readers: Arc<Semaphore>,
     pub(crate) webhook: Webhook,
     pub(crate) credentials: BackendCredentials,
-    /// Number of clients of each node in the last minutes.
+    /// Each node's client count over the last few minutes.
     pub timeline: ClusterTimeline,
     pub(crate) disk_usage: DiskUsageReader,
     pub(crate) last_backup: LastBackup,

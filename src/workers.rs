@@ -1,24 +1,25 @@
-//! Workers: the application's own Socket.IO processes, behind the nodes. `src/docs/extend/workers.md` is the guide, and
-//! `src/docs/reference/worker-protocol.md` has the messages.
+//! Routes clients to *workers*: the application's own Socket.IO processes, which run behind the nodes.
+//! `src/docs/extend/workers.md` is the guide, and `src/docs/reference/worker-protocol.md` lists the messages.
 //!
 //! ```text
 //! client ─▶ socketioxide ─▶ socket_handlers ─▶ router ─▶ link ─▶ connection ─▶ worker (`npm/`)
 //! client ◀─ socketioxide ◀─ seat ◀──────────── router ◀─ connection, or with recovery the player ◀─┘
 //! ```
 //!
-//! Workers are one of the owners of the session layer (`src/session/`). Without recovery their sockets have seats but no sessions,
-//! and stay out of the log: such a program needs no commit for a client, and nothing of it reaches the disks.
+//! Workers are an owner of the session layer (`src/session/`). Without recovery, their sockets have seats (outbound
+//! queues) but no sessions, and stay out of the log: a client costs no commit, and nothing about it reaches the disk.
 //!
-//! The modules are layers. From the top:
+//! The modules form layers, from top to bottom:
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `owner`, `upgrade` | clients in a drain and in an upgrade in place of the node; links in such an upgrade |
-//! | `connect`, `recovery`, `first_request` | a CONNECT; the session of a returning client; its request and its origin |
+//! | `owner`, `upgrade` | clients in a drain or an upgrade in place; links in such an upgrade |
+//! | `connect`, `recovery`, `first_request` | a CONNECT; a returning client's session; its request and origin |
 //! | `connection`, `socket_handlers` | I/O of workers and of clients |
-//! | `router`, `router_node` | all decisions, behind one lock; what they need of the node |
-//! | `link`, `socket_table`, `stop_log` | the state of a worker's link; sockets and their rooms; the outcome of the last stops |
-//! | `frame`, `message`, `status`, `operator_request`, `namespaces`, `program` | the protocol; what operators see and ask; which namespaces belong to workers; which program they run |
+//! | `router`, `router_node` | all decisions, behind one lock; what they need from the node |
+//! | `link`, `socket_table`, `stop_log` | a worker's link; sockets and their rooms; how recent stops went |
+//! | `frame`, `message`, `status`, `operator_request` | the protocol; what operators see and request |
+//! | `namespaces`, `program` | which namespaces belong to workers; which application they run |
 
 mod connect;
 mod connection;
@@ -74,16 +75,16 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Workers {
     sessions: Arc<Sessions>,
     namespaces: WorkerNamespaces,
-    /// The setting `workers.timeout`.
+    /// The `workers.timeout` setting.
     timeout: Duration,
     is_client_port_encrypted: bool,
-    /// True if the setting `origins` is not given.
+    /// True if `origins` is not set, so that the application's `cors` option decides.
     program_decides_origins: bool,
     /// True if the client port also serves the chat or Rust handlers. Set when that port is built.
     shares_connections: OnceLock<bool>,
     router: Mutex<Router>,
     changed: Arc<Notify>,
-    /// Sockets that socketioxide has ended. They are queued, because the router itself may have caused that under its lock.
+    /// Sockets that socketioxide has ended. They are queued, because the router may have caused that under its lock.
     ended: Mutex<Vec<(SocketId, EndReason)>>,
     has_ended: Notify,
 }
@@ -110,7 +111,7 @@ impl Workers {
         !self.namespaces.entries.is_empty()
     }
 
-    /// `None` if this node has no `workers.namespaces`.
+    /// Returns `None` if this node has no `workers.namespaces`.
     pub fn status(&self) -> Option<WorkersStatus> {
         self.is_enabled().then(|| self.router().status())
     }
@@ -120,19 +121,20 @@ impl Workers {
         self.router().respond_to_operator(request, node)
     }
 
-    /// Runs the router's periodic checks. Returns only if there are no namespaces of workers.
+    /// Runs the router's periodic checks. Returns only if workers are disabled.
     pub async fn run(&self) {
         let [mut tick, mut heartbeat] = [TICK_INTERVAL, HEARTBEAT_INTERVAL].map(Ticker::new);
         while self.is_enabled() {
             tokio::select! {
                 _ = tick.tick() => self.router().tick(),
                 _ = heartbeat.tick() => self.router().heartbeat(),
+                // Locking the router removes the ended sockets.
                 () = self.has_ended.notified() => drop(self.router()),
             }
         }
     }
 
-    /// Locks the router. Ended sockets are removed first, so that a client's next CONNECT cannot overtake its DISCONNECT.
+    /// Locks the router, and first removes ended sockets, so that a client's CONNECT cannot overtake its DISCONNECT.
     fn router(&self) -> MutexGuard<'_, Router> {
         let mut router = self.router.lock();
         let ended = mem::take(&mut *self.ended.lock());

@@ -1,18 +1,18 @@
-//! A connection from its first byte to a checked request.
+//! Takes a client connection from its first byte to a checked request.
 //!
 //! | file | purpose |
 //! | --- | --- |
 //! | `listener` | accepts, limits and tracks connections |
 //! | `inherited_connections` | the connections that an upgrade in place passes to the listener |
 //! | `connection_setup` | the start of a connection: PROXY header and TLS |
-//! | `tls_queue` | paces the TLS handshakes of a crowd |
-//! | `http_connection` | serves the requests of one connection, and checks each before its response |
-//! | `client_path` | maps the path at which clients connect to the internal one |
+//! | `tls_queue` | paces TLS handshakes during a connection storm |
+//! | `http_connection` | checks and serves the requests on one connection |
+//! | `client_path` | maps the configured Socket.IO path to the internal one |
 //! | `origins` | the origin check (CORS) of web pages that want to connect |
-//! | `idle_connections` | connections that wait for a request; some are evicted when a node fills up |
+//! | `idle_connections` | tracks idle connections, and evicts them when the node fills up |
 //! | `health_and_admission` | responses to health probes, and to clients that cannot be admitted now |
 //! | `load_shedding` | makes handshakes wait for admission, and rejects those that are shed |
-//! | `balancer_probes` | the interval at which balancers probe, and those that ignore a drain |
+//! | `balancer_probes` | measures how often balancers probe, and detects those that ignore a drain |
 
 pub mod balancer_probes;
 pub mod client_path;

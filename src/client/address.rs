@@ -1,24 +1,23 @@
-//! The address of a client: the peer address of the TCP connection, or the address that a trusted balancer reports.
+//! Determines a client's address: the TCP peer address, or the one that a trusted balancer reports.
 //!
-//! Balancers report the client's address in two ways. A balancer that forwards bytes begins each connection with a
-//! PROXY header (see `connection_setup`). A balancer that speaks HTTP adds the address that it sees to a header of each
-//! request. Anybody can send such a header, so this module reads the header from its end, and only as far as trusted
-//! balancers have written it.
+//! Balancers report it in two ways. A TCP balancer begins each connection with a PROXY header (see `connection_setup`).
+//! An HTTP balancer appends the address it sees to a request header. Anybody can send such a header, so it is read from
+//! the end, and only as far back as trusted balancers wrote it.
 
 use std::net::{IpAddr, SocketAddr};
 
 use http::{HeaderMap, HeaderName, header::FORWARDED};
 use ipnet::IpNet;
 
-/// Address of the client that a request comes from; each request carries it in its extensions.
+/// The client's address, which every request carries in its extensions.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientAddress(pub SocketAddr);
 
-/// The settings `trusted-proxies`, `forwarded-header` and `proxy-protocol`.
+/// The `trusted-proxies`, `forwarded-header` and `proxy-protocol` settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustedProxies {
     trusted: Vec<IpNet>,
-    /// Header to which balancers add the address that they see.
+    /// The header that balancers append the client's address to.
     header: HeaderName,
     /// True if connections from trusted balancers begin with a PROXY header.
     pub(super) proxy_protocol: bool,
@@ -46,13 +45,12 @@ impl TrustedProxies {
         Ok(Self { trusted: trusted.to_vec(), header, proxy_protocol })
     }
 
-    /// True if at least one trusted balancer is configured. Otherwise the addresses of clients behind a balancer are
-    /// unknown.
+    /// True if any trusted balancer is configured. Otherwise the addresses of clients behind a balancer are unknown.
     pub(super) fn is_configured(&self) -> bool {
         !self.trusted.is_empty()
     }
 
-    /// True if the settings or the headers of a request show that there is a balancer. Any client can forge such a header.
+    /// True if the settings or a request's headers indicate a balancer. Any client can forge such a header.
     pub(super) fn is_behind_balancer(&self, headers: &HeaderMap) -> bool {
         self.is_configured()
             || ["x-forwarded-for", "forwarded", "x-real-ip"].iter().any(|name| headers.contains_key(*name))
@@ -64,9 +62,9 @@ impl TrustedProxies {
         self.trusted.iter().any(|network| network.contains(&address))
     }
 
-    /// Address of the client that sent a request on a connection from `peer`. The search begins at `peer`, goes back
-    /// through the header, and ends at the first address that is not a trusted balancer's. If all addresses are
-    /// trusted, the result is the farthest one, because the client itself is in a trusted network.
+    /// Returns the client address of a request that arrived from `peer`. The search starts at `peer`, walks back
+    /// through the header, and stops at the first untrusted address. If all are trusted, it returns the farthest one,
+    /// because the client itself is in a trusted network.
     pub fn client_address(&self, peer: SocketAddr, headers: &HeaderMap) -> SocketAddr {
         let mut client = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         // A repeated header continues the list of the one before it. The client's part may contain invalid UTF-8, which
@@ -95,8 +93,7 @@ impl TrustedProxies {
     }
 }
 
-/// Parses an address in the forms that balancers write: with or without a port, with or without quotes. A missing port
-/// becomes 0.
+/// Parses an address as balancers write it: with or without a port and quotes. A missing port becomes 0.
 fn parse_forwarded_address(text: &str) -> Option<SocketAddr> {
     let text = text.trim().trim_matches('"');
     let unbracketed = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);

@@ -1,8 +1,7 @@
-//! Limit on the connections of one client address (`limits.connections-per-address`).
+//! Limits the connections per client address (`limits.connections-per-address`).
 //!
-//! Connections are counted by the client's true address, so the address of a trusted balancer is exempt. While no
-//! balancer is configured, private addresses are exempt too: one of them may be a balancer, which would appear as a
-//! single client.
+//! Connections are counted by the client's real address, so a trusted balancer is exempt. If no balancer is configured,
+//! private addresses are exempt too, because one of them may be a balancer, which would look like a single client.
 
 use std::{
     collections::HashMap,
@@ -20,7 +19,7 @@ use crate::limits::{
 };
 use parking_lot::{Mutex, MutexGuard};
 
-/// Number of connections of each client address. Cheap to clone.
+/// Counts the connections of each client address. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct AddressConnectionLimit(Arc<AddressLimitInner>);
 
@@ -53,7 +52,7 @@ impl AddressConnectionLimit {
     /// Acquires a slot for one more connection from `client`.
     ///
     /// # Errors
-    /// When all slots of this address are in use.
+    /// Fails if all slots of this address are in use.
     pub(super) fn try_acquire(
         &self,
         client: IpAddr,
@@ -104,8 +103,7 @@ impl AddressLimitInner {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct AddressLimitReached;
 
-/// Slot of one connection among those of its address, or `None` if the address is exempt. The slot is released when the
-/// last clone is dropped.
+/// A connection's slot in its address's limit, or `None` if the address is exempt. Dropping the last clone releases it.
 #[derive(Clone, Debug)]
 pub(crate) struct AddressSlot(#[expect(dead_code, reason = "held for its drop")] Option<Arc<AddressSlotGuard>>);
 
@@ -127,8 +125,7 @@ impl Drop for AddressSlotGuard {
     }
 }
 
-/// True if an address belongs to this machine or a private network, including the shared range of clouds
-/// (100.64.0.0/10).
+/// True for loopback and private addresses, including the shared range that clouds use (100.64.0.0/10).
 pub(crate) fn is_private_address(client: IpAddr) -> bool {
     match client {
         IpAddr::V4(v4) => {

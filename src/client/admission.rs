@@ -1,18 +1,18 @@
-//! Admission control: a node begins handshakes only as fast as it can finish them.
+//! Admission control: a node starts handshakes only as fast as it can finish them.
 //!
-//! The runtime runs tasks in the order in which they became ready. If the clients of a crashed node all began at once, acks, health
-//! checks and peers would wait for seconds behind them, and the resulting timeouts would disconnect still more clients. So a client's
-//! first request waits here for a permit, before any session or tunnel exists, and is *shed* if it gets none in time. No other
-//! request ever waits here.
+//! The runtime runs ready tasks in FIFO order. If all clients of a crashed node started their handshakes at once, acks,
+//! health checks and peer traffic would wait behind them for seconds, and the resulting timeouts would disconnect even
+//! more clients. To prevent that, a client's first request waits here for a permit, before any session or tunnel
+//! exists. It is *shed* (rejected, so that it retries) if it gets none in time. No other request ever waits here.
 //!
-//! | first transport | its cost | a permit lasts | number of permits |
+//! | first transport | cost | permit is held | number of permits |
 //! | --- | --- | --- | --- |
-//! | WebSocket | mostly this request | for one round of the runtime | fixed |
-//! | long-polling | three or more further requests, often through tunnels | until the upgrade | adaptive: see [`limit`] |
+//! | WebSocket | mostly this request | until each ready task has run once | fixed |
+//! | long-polling | three or more further requests, often proxied | until the upgrade | adaptive: see [`limit`] |
 //!
 //! Invariants:
-//! - Neither a client nor a backend can hold a permit for longer than [`PERMIT_TTL`], and addresses share the permits fairly.
-//! - Shedding is not an [outcome](crate::limits::outcomes), so it affects neither the node's readiness nor a deploy.
+//! - No client or backend can hold a permit for longer than [`PERMIT_TTL`], and addresses share the permits fairly.
+//! - Shedding is not counted as an [outcome](crate::limits::outcomes), so it cannot affect readiness or a deploy.
 
 mod limit;
 mod queueing_delay;
@@ -36,34 +36,34 @@ use self::{
 };
 use crate::limits::{address_quota::AddressQuota, log_throttle::LogThrottle};
 
-/// Longest wait for a permit. Waiting is cheaper than a retry, but Python's client gives up after 5 s, and HAProxy's four attempts must
-/// fit into the 20 s of JavaScript's.
+/// How long a client may wait for a permit. Waiting is cheaper than retrying, but the Python client gives up after 5 s,
+/// and HAProxy's four attempts must fit into the JavaScript client's 20 s.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Longest time for which a handshake counts as in progress.
+/// How long a handshake may hold its permit.
 const PERMIT_TTL: Duration = Duration::from_secs(1);
-/// Time that a connected client has left for its upgrade, as a multiple of the time that it took to connect. Nothing else shows that a
-/// client will keep polling.
+/// How long to wait for a connected client to upgrade, as a multiple of the time it took to connect. Only this timeout
+/// reveals that a client will keep polling.
 const UPGRADE_TIME_FACTOR: u32 = 3;
-/// Each handshake has a weight of 1/8 in the moving average of their duration.
+/// Each handshake has a weight of 1/8 in the moving average of handshake durations.
 const AVERAGED_HANDSHAKES: u32 = 8;
-/// Largest number of WebSockets that open while the runtime runs each of its waiting tasks once.
+/// Maximum number of WebSockets that open per round, in which the runtime polls each ready task once.
 const WEBSOCKETS_PER_ROUND_MAX: usize = 8;
-/// Time for which the status mentions shedding, and the interval between two log lines about it.
+/// How long the node's status warns about shedding, and how often that warning is logged.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const SHEDDING_WARNING: &str = "clients are arriving faster than this node can admit them, so it has shed some \
     within the last minute, and they will retry. This is expected after a crash; if it continues, add CPU or nodes";
 
-/// The admission control of one node.
+/// Hands out one node's handshake permits.
 pub struct AdmissionControl {
     /// Number of threads that serve clients.
     threads: usize,
     websocket_permits: AddressQuota,
     polling_permits: AddressQuota,
-    /// One task for each polling handshake in progress. It holds the permit.
+    /// One task per polling handshake in progress, which holds its permit.
     handshakes: TaskTracker,
     /// Moving average of how long a polling handshake holds its permit.
     handshake_time: Arc<Mutex<Duration>>,
-    /// Notified when so many handshakes are in progress that the limit has to adapt.
+    /// Wakes `adapt_limit` when more than half of the initial permits are in use.
     crowded: Notify,
     pub(super) delay: QueueingDelay,
     shed_count: IntCounter,
@@ -82,14 +82,14 @@ pub(super) struct HandshakePermit {
 }
 
 impl HandshakePermit {
-    /// Records that the client's CONNECT has been decided.
+    /// Records that the client's CONNECT has been accepted or refused.
     pub fn set_connected(&self) {
         self.is_connected.send_replace(true);
     }
 }
 
 impl AdmissionControl {
-    /// Call it on the runtime that serves the clients.
+    /// Must be called on the runtime that serves the clients.
     pub fn new(shed_count: IntCounter) -> Self {
         let threads = Handle::current().metrics().num_workers();
         Self {
@@ -130,7 +130,7 @@ impl AdmissionControl {
         Ok(HandshakePermit { is_connected })
     }
 
-    /// Adapts the number of permits to the load. `store` is the store's runtime. Never ends, but measures nothing on a quiet node.
+    /// Keeps adapting the polling permits to the load, and sleeps on a quiet node. `store` is the store's runtime.
     pub async fn adapt_limit(self: Arc<Self>, store: Handle) {
         let initial = Limit::initial(self.threads);
         let mut limit = initial;
@@ -147,7 +147,7 @@ impl AdmissionControl {
         }
     }
 
-    /// The warning for the node's status.
+    /// Returns a warning for the node's status if a client was shed recently.
     pub fn warning(&self) -> Option<String> {
         let last_shed = (*self.last_shed.lock())?;
         (last_shed.elapsed() < WARNING_INTERVAL).then(|| SHEDDING_WARNING.to_owned())
@@ -167,10 +167,11 @@ impl AdmissionControl {
     }
 }
 
-/// Waits until the [`HandshakePermit`] is dropped, or until its client has connected and seems not to upgrade.
+/// Waits until the [`HandshakePermit`] is dropped, or until its client has connected and is evidently not upgrading.
 async fn wait_for_handshake(mut is_connected: watch::Receiver<bool>) {
     let began = Instant::now();
     if is_connected.changed().await.is_ok() {
+        // No value satisfies the predicate, so this completes only when the permit is dropped.
         let dropped = is_connected.wait_for(|_| false);
         _ = timeout(began.elapsed() * UPGRADE_TIME_FACTOR, dropped).await;
     }

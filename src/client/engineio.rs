@@ -1,5 +1,5 @@
-//! The request layer in front of socketioxide. This layer decides to which session a request belongs, whether the
-//! request is allowed now, and who responds to it.
+//! The request layer in front of socketioxide. It decides which session a request belongs to, whether the request is
+//! allowed now, and who responds.
 //!
 //! ```text
 //! no sid                         ─▶ a new session here; a polling client gets a secret id with this node's prefix
@@ -7,16 +7,16 @@
 //! sid with another node's prefix ─▶ forwarded to that node (`proxy`), once
 //! ```
 //!
-//! The request that opens a session carries a [`Transport`](transport::Transport) into socketioxide, by which the
-//! session's transport is found later. A connection would not do: the session has another one after an upgrade, and the
-//! first may belong to a proxy that shares it among unrelated clients.
+//! The request that opens a session carries a [`Transport`] into socketioxide, where later code looks it up. A
+//! connection would not do: the session switches to another in an upgrade, and the first may belong to a proxy that
+//! shares it among unrelated clients.
 //!
 //! Invariants:
 //! - No request can name a session by socketioxide's internal id, which handlers see and may send to others.
-//! - Refusals have the messages of Socket.IO's own server (engine.io, `Server.errorMessages`).
+//! - Refusals use the same messages as Socket.IO's server (engine.io, `Server.errorMessages`).
 //!
-//! CORS headers are not added here: `http_connection` adds them to the responses, according to the setting `origins`,
-//! and to the application's decision on a handshake (`cross_origin`).
+//! CORS headers are added later, by `http_connection`, according to the `origins` setting and the application's
+//! decision on a handshake (`cross_origin`).
 
 pub(crate) mod cross_origin;
 pub(crate) mod handshake_check;
@@ -76,8 +76,8 @@ use crate::workarounds::{
 /// socketioxide's task reserves memory for several copies of it.
 type UpgradedWebSocket = (Box<ProbeReplayingWebSocket<TokioIo<Upgraded>>>, Request<()>);
 
-/// The request layer; see the module. `S` is socketioxide's service. Requests that are not for Engine.IO go to `pages`,
-/// even those for paths below `/socket.io`, which socketioxide itself would not forward.
+/// Routes Engine.IO requests to socketioxide's service `S` or to the proxy. All other requests go to `pages`, even
+/// those below `/socket.io`, which socketioxide would not forward.
 #[derive(Clone)]
 pub struct EngineIoRouter<S> {
     pub(super) inner: S,
@@ -145,7 +145,7 @@ where
                 return self.reject_websocket(parts, &connection);
             }
             Ok(EngineIoRequest::Open { websocket }) => {
-                // The session keeps this request. Handlers, workers and a successor see it as the client has sent it.
+                // The session keeps this request. Handlers, workers and a successor must see it as it was sent.
                 if let Some(OriginalUri(uri)) = parts.extensions.remove() {
                     parts.uri = uri;
                 }
@@ -230,8 +230,8 @@ where
         }
     }
 
-    /// Accepts a WebSocket that opens a session. socketioxide gets it after the handshake: if it did the handshake
-    /// itself, its task would reserve memory for two more copies of the request.
+    /// Accepts a WebSocket that opens a session. socketioxide only gets it after the handshake, because its task would
+    /// otherwise reserve memory for two more copies of the request.
     async fn open_websocket(self, mut parts: Parts, connection: &Connection, client: SocketAddr) -> Response<Body> {
         if let Err(refusal) = self.check_handshake(&mut parts, client).await {
             return refusal.into_response();

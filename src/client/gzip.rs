@@ -1,11 +1,11 @@
-//! Compression of HTTP responses with gzip.
+//! Compresses HTTP responses with gzip.
 
 use std::io::Write;
 
 use flate2::{Compression, write::GzEncoder};
 use http::{HeaderMap, header::ACCEPT_ENCODING};
 
-/// Size below which a body is not compressed, as in Socket.IO's own server: it fits into one TCP segment anyway.
+/// Smaller bodies fit into one TCP segment and are not compressed, as in Socket.IO's server.
 const COMPRESSED_BYTES_MIN: usize = 1024;
 
 /// True if a request's `Accept-Encoding` allows gzip.
@@ -18,8 +18,8 @@ pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Compresses a body. `None` if it is small, or does not get smaller. The level is the fastest one, because this runs on
-/// a thread that serves other clients too.
+/// Compresses a body, or returns `None` if it is small or would not shrink. Uses the fastest level, because this thread
+/// serves other clients too.
 pub(super) fn compress(body: &[u8]) -> Option<Vec<u8>> {
     if body.len() < COMPRESSED_BYTES_MIN {
         return None;

@@ -1,4 +1,5 @@
-//! Work in progress that something else has to wait for: handlers before a planned stop, a commit before the next packet.
+//! Tracks work in progress that something else must wait for, such as handlers before a planned stop, or a commit
+//! before the next packet.
 
 use std::{
     collections::BTreeSet,
@@ -22,7 +23,7 @@ pub struct JobTracker(Arc<JobTrackerInner>);
 #[derive(Default)]
 struct JobTrackerInner {
     jobs: Mutex<RunningJobs>,
-    /// True if a job runs. It is read for each write to a client, without the lock.
+    /// True while any job is running. Every write to a client reads this without taking the lock.
     is_busy: AtomicBool,
     ended: Notify,
 }
@@ -33,7 +34,7 @@ struct RunningJobs {
     running: BTreeSet<u64>,
 }
 
-/// One job, which runs until this value is dropped.
+/// Counts a job as running until dropped.
 pub struct JobGuard(JobTracker, u64);
 
 impl JobTracker {
@@ -50,12 +51,12 @@ impl JobTracker {
         !self.0.is_busy.load(Acquire)
     }
 
-    /// Waits for the jobs that run at the time of this call. Later ones do not make the wait longer.
+    /// Waits for the jobs that are running now, ignoring any that begin later.
     pub fn wait_for_current_jobs(&self) -> impl Future<Output = ()> + Send + Sync + use<> {
         self.clone().wait_for_jobs_before_id(self.0.jobs.lock().next_number)
     }
 
-    /// Waits for a moment at which no job runs.
+    /// Waits until no job is running.
     pub async fn wait_until_idle(&self) {
         self.clone().wait_for_jobs_before_id(u64::MAX).await;
     }
@@ -85,14 +86,14 @@ impl Drop for JobGuard {
 /// The application's work in progress for one client.
 #[derive(Default)]
 pub struct ClientAppWork {
-    /// Events of the client until their handlers have returned, and acks that the client owes.
+    /// The client's events whose handlers have not returned, and acks that the client owes.
     pub handlers: JobTracker,
-    /// Events of the client that wait for the application's backend.
+    /// The client's events that are waiting for the application's backend.
     pub hooks: JobTracker,
-    /// Changes of the client's sockets that are not in the log yet, and CONNECTs that socketioxide has not finished.
-    /// Packets that were emitted after one wait for it.
+    /// Changes to the client's sockets that are not in the log yet, and CONNECTs that socketioxide has not finished.
+    /// Packets emitted after such a job wait for it.
     pub commits: JobTracker,
-    /// Acks that the client owes, in the order of their deadlines.
+    /// Acks that the client owes, sorted by deadline.
     acks: Mutex<Vec<(Instant, JobGuard)>>,
     is_closing: AtomicBool,
 }
@@ -109,8 +110,7 @@ impl ClientAppWork {
         acks.insert(index, (deadline, self.handlers.begin()));
     }
 
-    /// Records acks of the client. socketioxide alone knows their ids, so they count for those with the nearest
-    /// deadlines.
+    /// Records acks from the client. Only socketioxide knows their ids, so they are matched to the nearest deadlines.
     pub(in crate::client) fn record_acks(&self, count: usize) {
         if count > 0 {
             self.expire_acks(Instant::now());

@@ -1,14 +1,12 @@
-//! Engine.IO ids of polling clients: a prefix that names the node, then a secret id.
+//! The Engine.IO ids of polling clients: a prefix that names the node, followed by a secret.
 //!
-//! A poll, a post or an upgrade can come to any node, and names its session by this id alone. The id identifies the
-//! node that holds the session, so no lookup on other nodes is needed. The prefix is not secret, but the rest is: 96
-//! random bits.
+//! A poll, post or upgrade can arrive at any node, and names its session by this id alone. The prefix says which node
+//! holds the session, so no lookup is needed. The secret consists of 96 random bits.
 
 use socketioxide::socket::Sid;
 
-/// Length of the prefix in characters: a node's id in base 16.
+/// The prefix is the node id in hex.
 const POLLING_ID_NODE_PREFIX_LEN: usize = 16;
-/// Length of a secret id in characters.
 const POLLING_SECRET_LEN: usize = 16;
 
 /// Builds the id that clients see.
@@ -16,7 +14,7 @@ pub fn encode_polling_id(node: u64, sid: Sid) -> String {
     format!("{node:016x}{sid}")
 }
 
-/// Splits an id into the node and the session's secret id on that node. `None` if the id was not made by [`encode_polling_id`].
+/// Splits an id into its node and its secret. Returns `None` if it was not made by [`encode_polling_id`].
 pub fn parse_polling_id(id: &str) -> Option<(u64, Sid)> {
     if id.len() != POLLING_ID_NODE_PREFIX_LEN + POLLING_SECRET_LEN || !id.is_ascii() {
         return None;

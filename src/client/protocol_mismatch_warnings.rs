@@ -1,6 +1,6 @@
-//! Warnings about clients and balancers that can never connect, because they speak another version of the protocol, use another
-//! parser, or send a PROXY header that is not expected, and about packets that cannot be parsed. Such a client retries
-//! forever and shows its developer no reason.
+//! Logs warnings about clients and balancers that can never connect: they speak another protocol version, use another
+//! parser, send an unexpected PROXY header, or send malformed packets. Such a client retries forever without showing
+//! its developer why.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -8,7 +8,7 @@ use crate::limits::log_throttle::LogThrottle;
 
 static BAD_CLIENT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
 
-/// Warns of a client that does not speak version 4 of Engine.IO.
+/// Warns about a client that does not speak Engine.IO version 4.
 pub(super) fn warn_old_engineio_version(peer: SocketAddr) {
     if BAD_CLIENT_LOG_THROTTLE.is_due("version") {
         tracing::warn!(
@@ -19,7 +19,7 @@ pub(super) fn warn_old_engineio_version(peer: SocketAddr) {
     }
 }
 
-/// Warns of a client whose first packet is binary, which no packet of the default parser is.
+/// Warns about a client whose first packet is binary, which never happens with the default parser.
 pub(super) fn warn_wrong_socketio_parser(peer: SocketAddr) {
     if BAD_CLIENT_LOG_THROTTLE.is_due("parser") {
         tracing::warn!(
@@ -59,8 +59,8 @@ pub(super) fn warn_malformed_packet(part: MalformedPacket, user: &str, peer: Soc
 /// Throttle for log lines about balancers whose configuration does not match this node's.
 pub(super) static BALANCER_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
-/// Logs a warning if a connection begins with an unexpected PROXY header. The connection is refused like everything
-/// that is not HTTP, and neither the balancer nor its clients could show the reason.
+/// Warns if a connection begins with an unexpected PROXY header. It is refused like anything else that is not HTTP, and
+/// neither the balancer nor its clients can show why.
 pub(super) fn warn_if_proxy_header(peer: SocketAddr, first: &[u8]) {
     let is_header = first.starts_with(b"PROXY ") || first.starts_with(b"\r\n\r\n\0");
     if is_header && BALANCER_LOG_THROTTLE.is_due("header") {

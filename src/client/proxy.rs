@@ -1,26 +1,22 @@
-//! Proxy: forwards each request for a session of another node to that node, so that no sticky sessions are needed.
+//! Forwards each request for another node's session to that node, so that no sticky sessions are needed.
 //!
-//! Requests go through *tunnels*. A tunnel is a connection to the other node's peer port, on a lane of its own, and
-//! carries HTTP like the client port. Only one request uses a tunnel at a time, and a WebSocket keeps its tunnel for
-//! life. Therefore:
-//! * A poll that waits for long delays no other request.
+//! Requests go through *tunnels*: dedicated connections to the other node's peer port, which carry HTTP like the client
+//! port. Only one request uses a tunnel at a time, and a WebSocket keeps its tunnel for life. Therefore:
+//! * A long-running poll delays no other request.
 //! * Data that a client does not read is not read from the other node either (backpressure).
 //! * A client that disconnects ends its request.
-//! * The death of a node is noticed at once.
+//! * A node's crash is noticed immediately.
 //!
-//! The other node serves a tunnel like any client's connection, but the client counts only against this node's capacity.
+//! The other node serves a tunnel like any client's connection, but the client only counts against this one's capacity.
 //!
 //! Invariants:
 //! * A request passes through one node at most: requests that come out of a tunnel never go into another one.
-//! * Every failure on the way gives the client "session unknown". The client then starts a new session on any node, and
-//!   recovers.
-//! * No client waits for a node that does not respond: this node probes the other one as long as anything is in flight
-//!   to it. A process that has ended closes its tunnels by itself, but a machine that is cut off or a process that
-//!   hangs does not.
+//! * Any failure along the way gives the client "session unknown", so it opens a new session on any node and recovers.
+//! * No client waits for an unresponsive node, because a node is probed while anything is in flight to it. A process
+//!   that exits closes its tunnels, but a partitioned machine or a hung process does not.
 //!
-//! Proxied WebSockets have a price: each byte passes through two nodes, and the WebSocket ends when either node stops,
-//! except in an upgrade in place. A client never has a proxied one if it begins with a WebSocket, or if its balancer
-//! routes by the sid.
+//! Proxying a WebSocket has a price: each byte crosses two nodes, and the WebSocket ends when either stops, except in
+//! an upgrade in place. It is never needed if the client starts with a WebSocket or its balancer routes by sid.
 
 mod drain;
 mod liveness_probe;
@@ -67,7 +63,7 @@ pub type CloseTransportFn = Arc<dyn Fn(Transport) -> BoxFuture<'static, ()> + Se
 
 type IsNodeUpFn = Arc<dyn Fn(u64) -> bool + Send + Sync>;
 
-/// Callbacks through which the proxy reaches other nodes and closes clients, and the id of this node.
+/// This node's id, and the callbacks that the proxy uses to reach other nodes and close clients.
 #[derive(Clone)]
 pub struct ProxyCallbacks {
     /// This node's id, which is the prefix of its polling ids.
@@ -94,18 +90,18 @@ struct ProxyInner {
     stop: CancellationToken,
     /// Checks whether a node has just announced its upgrade in place.
     is_upgrading: OnceLock<upgrade_retry::IsNodeUpgradingFn>,
-    /// Checks whether the store of a node responds.
+    /// Checks whether a node's store is responding.
     store_responds: OnceLock<Box<dyn Fn(u64) -> bool + Send + Sync>>,
     /// Cancelled when the WebSockets have to stop for an upgrade in place.
     detach_signal: CancellationToken,
-    /// Receives the WebSockets that have stopped.
+    /// Receives the WebSockets once they have stopped.
     detached_tx: OnceLock<mpsc::UnboundedSender<DetachedProxiedWebSocket<DetachedConnection>>>,
 }
 
-/// A node to which requests or WebSockets are in flight.
+/// A node that is being probed because requests or WebSockets are in flight to it.
 struct WatchedProxyTarget {
     in_flight_count: usize,
-    /// Cancelled when the node does not respond, or when nothing is in flight to it any more.
+    /// Cancelled when the node stops responding, or nothing is in flight to it anymore.
     watch_ended: CancellationToken,
 }
 
@@ -120,7 +116,7 @@ struct ProxiedRequest {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ProxiedTrafficKind {
     Request,
-    /// A WebSocket that this node does not encrypt. It can be kept in an upgrade in place.
+    /// A WebSocket without TLS on this node, which can survive an upgrade in place.
     PlainWebSocket,
     TlsWebSocket,
 }
@@ -131,7 +127,7 @@ impl Proxy {
         Self::from_parts(node_id, open_tunnel, is_up, close_transport)
     }
 
-    /// The same as [`new`](Self::new), with tunnels that may be pipes.
+    /// Like [`new`](Self::new), but tunnels may be pipes.
     pub(crate) fn from_parts(
         node_id: u64,
         open_tunnel: OpenTunnelFn,
@@ -185,7 +181,7 @@ impl Proxy {
         self.0.in_flight.lock().values().filter(|in_flight| counts(in_flight.kind)).count()
     }
 
-    /// True if the cluster counts a node as down. A node in an upgrade in place still has its sessions.
+    /// True if the cluster considers a node down, unless it is upgrading in place and so keeps its sessions.
     fn is_down(&self, node: u64) -> bool {
         !(self.0.is_up)(node) && !self.is_upgrading(node)
     }
@@ -259,7 +255,7 @@ impl Proxy {
         Ok(())
     }
 
-    /// Sends a control request of this node about the session `id`, and waits for the response.
+    /// Sends a control request about session `id`, and waits for the response.
     async fn send_control(&self, method: Method, to: u64, id: &str) -> Result<(), axum::BoxError> {
         let uri = format!("{SOCKET_IO_PATH}/?EIO=4&transport=polling&sid={id}");
         self.send_and_discard_response(to, Request::builder().method(method).uri(uri).body(Full::default())?).await
@@ -274,7 +270,7 @@ impl Proxy {
         self.len() == 0
     }
 
-    /// Ends all requests and WebSockets that are in flight, because this node may not get their bytes through.
+    /// Cuts all requests and WebSockets in flight, because this node may be unable to forward their bytes.
     pub(crate) fn cut_all(&self) {
         self.0.watched.lock().drain().for_each(|(_, watch)| watch.watch_ended.cancel());
     }
@@ -305,7 +301,7 @@ impl Proxy {
     }
 }
 
-/// An entry in the table of proxied requests and WebSockets. Dropping this removes the entry.
+/// Keeps an entry in the table of proxied requests and WebSockets until dropped.
 struct ProxiedRequestGuard {
     proxy: Proxy,
     key: u64,
@@ -320,7 +316,6 @@ impl ProxiedRequestGuard {
         }
     }
 
-    /// Id of the session.
     fn session_id(&self) -> String {
         self.proxy.0.in_flight.lock().get(&self.key).map(|in_flight| in_flight.id.clone()).unwrap_or_default()
     }
@@ -330,7 +325,7 @@ impl Drop for ProxiedRequestGuard {
     fn drop(&mut self) {
         self.proxy.0.in_flight.lock().remove(&self.key);
         let mut watched = self.proxy.0.watched.lock();
-        // The watch of this entry has ended if its node did not respond. Another watch may be in the table by now,
+        // This entry's watch was cancelled if its node stopped responding. The table may hold a newer watch by now,
         // which does not count this entry.
         if let Some(watch) = watched.get_mut(&self.target_node)
             && !self.watch_ended.is_cancelled()

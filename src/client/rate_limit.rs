@@ -1,9 +1,9 @@
-//! Rate limits of one client (`limits.events`, `limits.bytes`).
+//! Per-client rate limits (`limits.events`, `limits.bytes`).
 //!
-//! A client may send a burst of events, such as those that it buffered while it was offline. If it continues at that
-//! rate, reads from its connection are throttled, and the backpressure slows the client down. Events that still exceed
-//! the limit are refused with `rate_limited`. Reads are not throttled any further, because the client's pong waits
-//! behind everything that it sent before.
+//! A client may send a burst of events, such as those it buffered while offline. If it keeps up that rate, reads from
+//! its connection are throttled, and the backpressure slows it down. Events that still exceed the limit are refused
+//! with `rate_limited`. Throttling cannot be any stricter, because the client's pong is queued behind everything it
+//! sent earlier.
 
 use std::{
     sync::Arc,
@@ -15,26 +15,26 @@ use crate::limits::{
     rate::{RateLimit, RateMeter},
 };
 
-/// Size of a burst of events, in seconds at the allowed rate.
+/// Burst size, in seconds' worth of events at the allowed rate.
 const EVENT_BURST_SECONDS: u64 = 10;
-/// Smallest burst of events, whatever the rate.
+/// Minimum burst size, whatever the rate.
 const EVENT_BURST_MIN: u64 = 1000;
-/// Factor by which the packets of a throttled client are read faster than its events are handled.
+/// A throttled client's packets are read at this multiple of the event rate.
 const THROTTLED_READ_RATE_FACTOR: u64 = 4;
 /// Longest delay before the next read from a client.
 const READ_THROTTLE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Shortest delay that is worth a timer.
 const READ_THROTTLE_DELAY_MIN: Duration = Duration::from_millis(10);
 
-/// Rates at which each client of a node may send. Cheap to clone.
+/// The rates that each of a node's clients may send at. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ClientRateLimits(Arc<ClientRateLimitsInner>);
 
 #[derive(Debug)]
 struct ClientRateLimitsInner {
-    /// Rate at which packets are read.
+    /// Exceeding this rate throttles reads.
     packets: RateLimit,
-    /// Rate at which events are handled.
+    /// Events above this rate are refused.
     events: RateLimit,
     bytes: RateLimit,
     limit_hits: LimitHits,
@@ -61,7 +61,7 @@ impl Default for ClientRateLimits {
     }
 }
 
-/// Amounts that one client has sent lately, measured against the allowed rates.
+/// Measures one client's recent traffic against the allowed rates.
 #[derive(Debug)]
 pub struct ClientRateLimiter {
     rates: ClientRateLimits,
@@ -75,8 +75,7 @@ impl ClientRateLimiter {
         Self { rates, packets: RateMeter::default(), events: RateMeter::default(), bytes: RateMeter::default() }
     }
 
-    /// Counts packets and bytes that were read. Returns the delay before the next read, if one is needed and worth a
-    /// timer.
+    /// Counts packets and bytes that were read. Returns how long to delay the next read, if that is worth a timer.
     pub fn record_read(&self, packets: usize, bytes: usize, now: Instant) -> Option<Duration> {
         let rates = &self.rates.0;
         let delay = |meter: &RateMeter, amount, rate, limit| {

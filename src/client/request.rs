@@ -1,9 +1,9 @@
-//! Parses an Engine.IO request: its operation follows from its method, URI and headers.
+//! Classifies an Engine.IO request by its method, URI and headers.
 //!
 //! Invariants:
-//! - Refusals have the messages and the order of Socket.IO's own server (engine.io, `Server.verify` and
+//! - Refusals use the same messages and order of checks as Socket.IO's server (engine.io, `Server.verify` and
 //!   `Server.errorMessages`).
-//! - Everything on which other modules rely in a request's head is checked here.
+//! - Everything that other modules assume about a request's head is checked here.
 
 use axum::body::Body;
 use http::{
@@ -20,7 +20,7 @@ use crate::packet::SOCKET_IO_PATH;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProxiedMarker;
 
-/// The URI that the client has sent, if [`ClientPath`](super::ClientPath) has replaced it.
+/// The URI that the client sent, if [`ClientPath`](super::ClientPath) has rewritten it.
 #[derive(Clone)]
 pub(super) struct OriginalUri(pub Uri);
 
@@ -28,7 +28,7 @@ pub(super) struct OriginalUri(pub Uri);
 #[derive(Clone, Copy)]
 pub(super) struct RejectedHandshakeMarker;
 
-/// Error response of Engine.IO to a refused request: the JSON text of its body.
+/// The JSON body of an Engine.IO error response.
 #[derive(PartialEq, Eq)]
 pub(super) struct EngineIoError(&'static str);
 
@@ -61,10 +61,9 @@ pub(super) enum EngineIoOperation {
     Poll,
     Post,
     Upgrade,
-    /// Another node that proxies requests of this session is draining: see
-    /// [`Proxy::drain`](super::proxy::Proxy::drain).
+    /// Sent by a draining node that proxies this session: see [`Proxy::drain`](super::proxy::Proxy::drain).
     Release,
-    /// Another node waits until the session accepts requests again, after an upgrade in place of this node.
+    /// Sent by another node to wait until the session accepts requests again, after this node's upgrade in place.
     Wait,
 }
 
@@ -93,7 +92,7 @@ pub(crate) fn query_param<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
     pairs.filter(|(k, _)| *k == key).map(|(_, value)| value).next()
 }
 
-/// True if a request names `transport` before `EIO`. The JavaScript client and its copies name `EIO` first.
+/// True if the query has `transport` before `EIO`. The JavaScript client and its ports put `EIO` first.
 pub(crate) fn is_transport_param_first(uri: &Uri) -> bool {
     let names = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
     names.into_iter().find(|name| ["transport", "EIO"].contains(name)) == Some("transport")
@@ -137,7 +136,6 @@ fn parse_session_open_request(parts: &Parts, websocket: bool) -> Result<EngineIo
     Ok(EngineIoRequest::Open { websocket })
 }
 
-/// True if a request is a WebSocket handshake.
 pub(in crate::client) fn is_websocket_handshake(headers: &HeaderMap) -> bool {
     headers.contains_key(UPGRADE) && headers.contains_key(SEC_WEBSOCKET_KEY)
 }

@@ -1,16 +1,15 @@
-//! A client's transport: one record per Engine.IO session, for all connections that carry it.
+//! A client's transport: one record per Engine.IO session, shared by all connections that carry it.
 //!
-//! A client that polls has no connection of its own, and one that upgrades has many connections first and then one.
-//! Writes, counts, replacements and closing therefore belong to the Engine.IO session, and the layers above hold this
-//! record of it.
+//! A polling client has no connection of its own, and one that upgrades goes from many connections to one. Writes,
+//! counters, packet substitutions and closing therefore belong to the Engine.IO session, which the layers above hold as
+//! a [`Transport`].
 //!
 //! Invariants:
 //! * No packet goes out after `cut`. A waiting poll, and every later request, gets "session unknown".
-//! * `closed` completes for every way in which a transport can end, and stays complete: its WebSocket has ended, a poll
-//!   was abandoned halfway, socketioxide has dropped the session (no pong, no CONNECT in time), or it was cut.
-//! * One poll and one post at a time are allowed, as with Socket.IO's own server. A second one ends the transport.
-//! * The transport is cut when a client disconnects from a poll for which socketioxide gave packets, because these
-//!   packets are lost.
+//! * `closed` completes however the transport ends, and stays complete: its WebSocket closed, a poll was abandoned
+//!   halfway, socketioxide dropped the session (no pong, no CONNECT in time), or it was cut.
+//! * As in Socket.IO's server, only one poll and one post are allowed at a time. A second one ends the transport.
+//! * If a client abandons a poll that has taken packets from socketioxide, they are lost, so the transport is cut.
 
 mod arrivals;
 pub mod connection;
@@ -66,26 +65,26 @@ use crate::{
     },
 };
 
-/// Largest size of a packet from an unauthenticated client, which is in no namespace yet. A token and other data of a
-/// CONNECT need far less, and anybody may open connections.
+/// Maximum packet size for an unauthenticated client, which is in no namespace yet. Anybody may open connections, and a
+/// CONNECT with its token needs far less.
 const PRE_AUTH_PACKET_BYTES_MAX: usize = 64 << 10;
 
 /// Ends a session inside socketioxide. Needed for a session without a connection that could be cut.
 pub(super) type CloseSessionFn = Arc<dyn Fn(Sid) + Send + Sync>;
 
-/// A handle on one client's transport; see the module. Cheap to clone, and still valid after the transport has ended.
+/// A handle on one client's transport. Cheap to clone, and still valid after the transport has ended.
 #[derive(Clone)]
 pub struct Transport(Arc<TransportInner>);
 
 struct TransportInner {
     id: u64,
-    /// Largest size of a packet from the client, in bytes, with its attachments.
+    /// Maximum size in bytes of a packet from the client, including its attachments.
     packet_max: usize,
-    /// Length of the packet that has exceeded `packet_max`, or zero.
+    /// Length of the packet that exceeded `packet_max`, or zero.
     oversized_bytes: AtomicU64,
     /// True once a malformed packet that ends the transport has been reported.
     is_malformed: AtomicBool,
-    /// True if socketioxide has dropped the WebSocket while it still worked.
+    /// True if socketioxide dropped the WebSocket while it was still open.
     was_dropped_open: AtomicBool,
     /// True once the client has sent a CONNECT, to this process or to its predecessor.
     has_arrived: AtomicBool,
@@ -103,13 +102,11 @@ struct TransportInner {
     state: Mutex<TransportState>,
     /// True if another node proxies the WebSocket.
     proxied: AtomicBool,
-    /// Ends a waiting poll with a noop, because the client is about to upgrade, or the node that proxies it is
-    /// draining.
+    /// Ends a waiting poll with a noop, because the client is about to upgrade or its proxying node is draining.
     poll_released: Notify,
     closing: CancellationToken,
     closed: CancellationToken,
-    /// True when `closed` is cancelled, or is about to be. This flag is read for each packet, because the token would
-    /// take a lock each time.
+    /// Mirrors `closed`, and is set just before it. Every packet reads this flag, because the token would take a lock.
     is_closed: AtomicBool,
     registry: WeakTransportTables,
 }
@@ -121,47 +118,46 @@ impl TransportInner {
     }
 }
 
-/// Ids of a session that began with long-polling.
+/// The ids of a session that began with long-polling.
 #[derive(Clone, Copy)]
 pub(super) struct PollingIds {
-    /// Id by which the client's requests name the session. Anybody who knows it can act as the client.
+    /// The session id in the client's requests. Anybody who knows it can act as the client.
     pub secret: Sid,
-    /// socketioxide's id, which is no secret: application handlers see it, and may send it to others.
+    /// socketioxide's id, which is not secret: application handlers see it, and may send it to others.
     pub internal: Sid,
 }
 
 struct TransportState {
     peer: SocketAddr,
-    /// User that the client claims or proves to be; for operators.
+    /// The user that the client claims or proves to be. Only shown to operators.
     user: Option<Box<str>>,
-    /// Ids of the session, if that began with long-polling.
+    /// Set if the session began with long-polling.
     ids: Option<PollingIds>,
     /// Weak, because the connection holds its transport.
     websocket: Option<WeakConnection>,
-    /// True while a poll is in progress.
     is_polling: bool,
     /// Number of polls that have begun.
     polls: u64,
     /// True while a post is being read or handled.
     is_posting: bool,
-    /// True while a WebSocket is offered that the client has not chosen yet.
+    /// True while the client has offered a WebSocket but not switched to it yet.
     is_websocket_offered: bool,
     /// True if the node that proxies the WebSocket is draining.
     proxy_draining: bool,
     /// Set while a polling session moves to another process.
     pause: Option<PollingPauseReason>,
     ended: bool,
-    /// Packets that socketioxide gave for a poll, kept for the next poll.
+    /// Packets taken from socketioxide that are kept for the next poll.
     backlog: Bytes,
-    /// Permit of the quota for sessions that poll and have no namespace yet.
+    /// Counts against the quota of polling sessions that have no namespace yet.
     pending_permit: Option<QuotaPermit>,
-    /// Slot in the limit of the client's address, held until the transport has ended.
+    /// The slot in the per-address limit, held until the transport ends.
     address_slot: Option<AddressSlot>,
     /// Counts the handshake as in progress, until the client has its WebSocket.
     handshake_permit: Option<HandshakePermit>,
     /// One lease for each CONNECT to a dynamic namespace that has not reached its middleware yet.
     connect_leases: Vec<NamespaceLease>,
-    /// Packet for a waiting poll when the transport ends. `None` stands for "session unknown".
+    /// What a waiting poll receives when the transport ends. `None` means "session unknown".
     final_packet: Option<&'static [u8]>,
 }
 
@@ -218,22 +214,20 @@ impl Transport {
         }))
     }
 
-    /// Number of this transport. No other transport of this node has had it since the node's start.
+    /// A number that no other transport has had since the node started.
     pub fn id(&self) -> u64 {
         self.0.id
     }
 
-    /// Address of the client, from its first request, or from the upgrade if there was one.
+    /// The client's address, from its first request or its WebSocket upgrade.
     pub fn client_address(&self) -> SocketAddr {
         self.lock().peer
     }
 
-    /// Stores the permit of the quota for sessions that poll and have no namespace yet.
     pub(super) fn set_pending_session_permit(&self, permit: QuotaPermit) {
         self.lock().pending_permit = Some(permit);
     }
 
-    /// Stores the transport's slot in the limit of the client's address.
     pub(super) fn set_address_slot(&self, slot: Option<AddressSlot>) {
         self.lock().address_slot = slot;
     }
@@ -247,7 +241,7 @@ impl Transport {
         self.lock().user = Some(user.into());
     }
 
-    /// Largest size of a packet, or of a post, that the client may send now.
+    /// Maximum size of a packet or post that the client may send right now.
     pub(super) fn packet_bytes_max(&self) -> usize {
         if self.0.editor.connects.has_connected() {
             self.0.packet_max
@@ -256,13 +250,13 @@ impl Transport {
         }
     }
 
-    /// Records that the client has sent a packet of `bytes` bytes, which is more than allowed. It is logged when the transport ends.
+    /// Records that the client sent an oversized packet. It is logged when the transport ends.
     pub(super) fn record_oversized(&self, bytes: u64) {
         self.record_arrival();
         self.0.oversized_bytes.store(bytes, Relaxed);
     }
 
-    /// Length of the packet that ended the transport, if one did.
+    /// Length of the oversized packet that ended the transport, if any.
     pub(crate) fn oversized_packet_bytes(&self) -> Option<u64> {
         Some(self.0.oversized_bytes.load(Relaxed)).filter(|bytes| *bytes > 0)
     }
@@ -271,7 +265,7 @@ impl Transport {
     pub(crate) fn report_if_malformed(&self, reason: DisconnectReason) {
         match reason {
             DisconnectReason::PacketParsingError => self.report_malformed_packet(MalformedPacket::Payload),
-            // The connection itself has not failed, so tungstenite has refused a frame.
+            // The connection itself did not fail, so tungstenite must have refused a frame.
             DisconnectReason::TransportError if !self.is_closed() || self.0.was_dropped_open.load(Acquire) => {
                 self.report_malformed_packet(MalformedPacket::Frame)
             }
@@ -299,7 +293,7 @@ impl Transport {
         self.0.rate_limiter.record_read(packets, bytes, Instant::now())
     }
 
-    /// True if the transport is a WebSocket by now. Otherwise it is long-polling.
+    /// True if the transport is now a WebSocket rather than long-polling.
     pub fn is_websocket(&self) -> bool {
         self.lock().websocket.is_some()
     }
@@ -309,7 +303,7 @@ impl Transport {
         self.lock().websocket.as_ref()?.upgrade()
     }
 
-    /// Notifies waiters that all events of the client in one namespace were handled.
+    /// Notifies waiters that all of the client's events in one namespace have been handled.
     pub(crate) fn notify_events_handled(&self) {
         self.0.progress.notify_waiters();
     }
@@ -331,8 +325,7 @@ impl Transport {
         self.0.proxied.load(Relaxed)
     }
 
-    /// Ends the transport before this function returns, in a way after which a client reconnects: see the module.
-    /// Idempotent.
+    /// Ends the transport immediately, in a way that makes the client reconnect: see the module docs. Idempotent.
     pub fn cut(&self) {
         let is_first_caller = self.mark_ended_and_unregister();
         // Another caller may have begun to end the transport without getting this far, and every caller relies on
@@ -352,10 +345,9 @@ impl Transport {
         }
     }
 
-    /// Ends the transport after everything that it was given was written: it closes the WebSocket, or responds
-    /// to a poll with "session unknown". Packets that the client sends meanwhile are ignored, because they
-    /// could not be acked. A client that does not read everything within [`GRACEFUL_CLOSE_TIMEOUT`] is cut. Dropping the future
-    /// cuts the transport.
+    /// Ends the transport once its queued packets are written, by closing the WebSocket or answering a poll with
+    /// "session unknown". The client's packets are ignored meanwhile, because they could not be acked. The transport is
+    /// cut if the client does not read everything within [`GRACEFUL_CLOSE_TIMEOUT`], or this future is dropped.
     pub async fn close_gracefully(&self) {
         let _cut = CutTransportOnDrop(self);
         match self.websocket() {
@@ -392,7 +384,7 @@ impl Transport {
         self.0.is_closed.load(Acquire)
     }
 
-    /// True if both handles are of one transport.
+    /// True if both handles refer to the same transport.
     pub fn is_same(&self, other: &Transport) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -409,7 +401,7 @@ impl Transport {
     }
 
     /// Attaches the WebSocket of a client at `peer`, which may come through another node (`proxied`). The transport
-    /// ends when the WebSocket ends. Returns false if there is a WebSocket already, or the transport has ended.
+    /// ends with the WebSocket. Returns false if it already has one, or has ended.
     pub(super) fn attach_websocket(&self, websocket: &Connection, peer: SocketAddr, proxied: bool) -> bool {
         {
             let mut state = self.lock();
@@ -431,7 +423,7 @@ impl Transport {
         !std::mem::replace(&mut self.lock().proxy_draining, true)
     }
 
-    /// Waits until a waiting poll must end, because the transport is about to end.
+    /// Completes when a graceful close begins, so that a waiting poll can end.
     pub(super) async fn wait_until_closing(&self) {
         self.0.closing.cancelled().await;
     }
@@ -454,7 +446,7 @@ impl Transport {
         self.0.poll_released.notified().await;
     }
 
-    /// Records that the transport has ended by itself. Nothing has to be cut then.
+    /// Records that the transport has already ended, so nothing needs to be cut.
     pub(super) fn mark_ended(&self) {
         self.mark_ended_and_unregister();
     }
@@ -499,7 +491,6 @@ impl std::fmt::Debug for Transport {
     }
 }
 
-/// Logs a packet of `bytes` bytes, where only `max` are allowed.
 pub(super) fn log_oversized_packet(user: &str, peer: SocketAddr, bytes: u64, max: usize) {
     static LARGE_PACKET_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
     if LARGE_PACKET_LOG_THROTTLE.is_due(&format!("{user} at {}", ip_to_quota_network(peer.ip()))) {
@@ -515,8 +506,8 @@ impl Drop for CutTransportOnDrop<'_> {
     }
 }
 
-/// Guard in the request that opened a session. socketioxide keeps that request as long as the session. Dropping the
-/// last clone ends the transport, so the transport ends with the session, whatever the cause.
+/// Ends the transport when its last clone is dropped. It travels in the request that opened the session, which
+/// socketioxide keeps as long as the session, so the transport ends with the session whatever the cause.
 #[derive(Clone)]
 pub(crate) struct TransportGuard(Arc<EndTransportOnDrop>);
 

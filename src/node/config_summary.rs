@@ -1,4 +1,4 @@
-//! Describes the effect of the settings on privacy, for `moim config check`: who can read what, and how long messages stay.
+//! Describes the privacy effects of the settings, for `moim config check`: who can read what, and for how long.
 
 use crate::{
     auth::Authenticator,
@@ -9,7 +9,7 @@ use crate::{
 const EVERY_ROOM: &str = "EVERY room";
 const ADDED_ROOMS: &str = "the rooms to which your backend adds its user";
 
-/// Sentences about who can read what, and how long messages stay. Each begins with its subject and names its settings.
+/// Returns one line per topic, such as users or rooms. Each begins with its topic and names the relevant settings.
 pub fn config_summary(config: &FullConfig, defaults: &ExplicitDefaults) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(auth) = config.auth {
@@ -36,7 +36,8 @@ fn describe_users(config: &FullConfig, auth: Auth) -> String {
     format!("Users: {who}.")
 }
 
-/// The clients to which a setting of `[rights]` applies. `field` is its name in a response of the hook.
+/// Describes the clients that fall back to a `[rights]` setting, because their token lacks `claim` or the hook's
+/// response lacks `field`.
 fn clients_without(config: &FullConfig, auth: Auth, claim: &str, field: &str) -> String {
     match auth {
         Auth::Open => "every client".to_owned(),
@@ -78,7 +79,7 @@ fn is_user_pattern(config: &FullConfig, pattern: &str) -> bool {
     config.can.contains(&Ability::Direct) && pattern.starts_with(USER_PATTERN_PREFIX)
 }
 
-/// The rooms that these patterns open. `None` if they open none.
+/// Describes the rooms that these patterns open, or returns `None` if there are none.
 fn describe_room_patterns(config: &FullConfig, patterns: &[String]) -> Option<String> {
     let rooms: Vec<_> =
         patterns.iter().map(String::as_str).filter(|pattern| !is_user_pattern(config, pattern)).collect();

@@ -1,16 +1,16 @@
-//! Draining: takes a node out of service without losing an ack, one node at a time.
+//! Drains a node: takes it out of service without losing an ack. Only one node drains at a time.
 //!
 //! ```text
-//! not ready ─▶ token ─▶ leadership transfer ─▶ balancers notice (`drain.delay`, or as long as they need)
-//!           ─▶ new clients are rejected; they were admitted until now
-//!           ─▶ requests that this node proxies to others are released
-//!           ─▶ clients closed one by one at the `pace`, each after its handlers have returned and its acks are written: first the
-//!              WebSockets that this node proxies, then those that another node proxies, because that may be restarted next
-//!           ─▶ the losses are in the log
-//!           ─▶ if the node stops: the application's remaining handlers and requests are finished, and a spare takes its vote
+//! not ready ─▶ take the token ─▶ transfer leadership ─▶ wait for balancers (`drain.delay`, or as long as they need)
+//!   ─▶ start rejecting new clients, which were admitted until now
+//!   ─▶ release the requests that this node proxies to others
+//!   ─▶ close clients at the `pace`, each once its handlers have returned and its acks are written: first the
+//!      WebSockets that this node proxies, then those proxied by another node, which may be restarted next
+//!   ─▶ wait until the lost sessions are recorded in the log
+//!   ─▶ if stopping: finish the application's remaining handlers and requests, and let a spare take the vote
 //! ```
 //!
-//! A drain that an operator requests is refused when another node has the cluster's one drain token, or when the quorum
+//! A drain requested by an operator is refused if another node holds the cluster's single drain token, or if the quorum
 //! would be lost. A *signal* is never refused: the node drains in the same way, with or without the token.
 
 pub(super) mod paced_clients;
@@ -50,16 +50,15 @@ use crate::{
     },
 };
 
-/// Timeout for a stopping node to get the drain token. It can drain without one.
+/// How long a stopping node waits for the drain token before it drains without it.
 const DRAIN_TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval at which a condition is polled.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Reason why a drain was refused. The text says what to do.
+/// Why a drain was refused, and what to do about it.
 #[derive(Debug)]
 pub struct DrainRefused(pub String);
 
-/// Drains this node, and takes it back into service.
+/// Drains this node, and returns it to service.
 pub struct Drainer {
     pub(crate) sessions: Arc<Sessions>,
     pub chat: Chat,
@@ -70,9 +69,9 @@ pub struct Drainer {
     pub settings: config::Drain,
     pub tasks: TaskTracker,
     pub routes: AppRouteRequestTracker,
-    /// Held while clients are closed. So a signal during an operator's drain continues that drain, and starts no second one.
+    /// Held while closing clients, so that a signal during an operator's drain continues it instead of starting anew.
     pub(crate) closing: Mutex<()>,
-    /// Time at which the node was told to stop. Only that drain has a deadline.
+    /// When the node was told to stop. Only a drain for shutdown has a deadline.
     pub(crate) stop_began: OnceLock<Instant>,
     pub(crate) quorum_warning: Once,
 }
@@ -97,8 +96,8 @@ impl Drainer {
         &self.sessions.store
     }
 
-    /// Starts a drain for an operator; it continues in the background. `others_ready` is the number of other voters
-    /// that are ready now. `force` takes the token from another node that has it.
+    /// Starts an operator's drain, which continues in the background. `others_ready` is the number of other voters that
+    /// are ready now. `force` takes the token even if another node holds it.
     ///
     /// # Errors
     /// Returns the reason if a drain would not be safe.
@@ -143,10 +142,10 @@ impl Drainer {
         self.tasks.wait().await;
     }
 
-    /// Takes the cluster's one drain token, so that no other node leaves at the same time.
+    /// Takes the cluster's single drain token, so that no other node leaves at the same time.
     ///
     /// # Errors
-    /// If another node has it, or the command cannot be committed.
+    /// If another node holds it, or the command cannot be committed.
     pub async fn take_token(&self, force: bool) -> Result<(), DrainRefused> {
         match self.store().propose_and_wait(Command::TakeDrain { force }).await.map(|applied| applied.reply) {
             Ok(Reply::Refused(Refusal::DrainHeld(node))) => Err(DrainRefused(self.token_held_message(node))),
@@ -160,7 +159,7 @@ impl Drainer {
         format!("{name} is being drained or restarted; wait until it is back, or undrain it")
     }
 
-    /// Takes the node back into service. Transports that are not closed yet stay.
+    /// Returns the node to service. Transports that have not been closed yet stay open.
     ///
     /// # Errors
     /// If the process is shutting down, or the command cannot be committed.
@@ -230,7 +229,7 @@ impl Drainer {
         self.warn_if_stop_ends_quorum();
     }
 
-    /// Warns once if the other voters are no majority. Those that stop at the same time count as missing.
+    /// Warns once if the other voters do not form a majority. Voters that are also stopping count as missing.
     fn warn_if_stop_ends_quorum(&self) {
         let missing = self.store().voters_missing_for_stop().join(", ");
         if self.had_quorum_at_stop() && !missing.is_empty() {
@@ -250,7 +249,7 @@ impl Drainer {
         self.health.time_since_leader_contact().is_some_and(|silent| silent < since_stop + READY_WITHOUT_LEADER_TIMEOUT)
     }
 
-    /// Waits for the disconnect handlers of the clients that have gone, and then for all other handlers that run.
+    /// Waits for the disconnect handlers of departed clients, and then for all other running handlers.
     pub(crate) async fn wait_for_handlers(&self) {
         self.sessions.hub.lifetimes().wait_for_closed_sockets().await;
         self.sessions.hub.work().wait_for_current_jobs().await;
@@ -261,9 +260,9 @@ impl Drainer {
         !(self.sessions.hub.work().is_idle() && self.routes.in_flight.is_idle())
     }
 
-    /// Waits until this node has neither a transport nor a quorum. Then nothing can get into the log, and nothing
-    /// needs to: the start of the node's next incarnation ends all of its sessions. This makes a stop of all nodes
-    /// quick. A node that has stalled, or has yielded its address, counts as one without a quorum.
+    /// Waits until this node has neither a transport nor a quorum, which makes stopping a whole cluster quick. Nothing
+    /// can reach the log then, and nothing needs to, because the node's next incarnation ends all of its sessions. A
+    /// node that has stalled or yielded its address counts as having no quorum.
     async fn wait_until_isolated(&self) {
         let has_lost_leader =
             || self.health.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
@@ -288,9 +287,9 @@ impl Drainer {
         self.sessions.losses.wait_until_committed().await;
     }
 
-    /// Waits until balancers send no more clients. This takes `drain.delay`, or no time if there are no clients. If
-    /// balancers that poll `/readyz` need longer, the wait is extended, as long as the deadline leaves time to close
-    /// all transports.
+    /// Waits until balancers stop sending clients. This takes `drain.delay`, or no time if there are no clients.
+    /// Balancers that poll `/readyz` get longer if they need it, provided the deadline leaves time to close all
+    /// transports.
     async fn wait_for_balancers(&self) {
         let config::Drain { delay, window, deadline } = self.settings;
         let needed = self.balancers.time_to_detect_unready().min(deadline.saturating_sub(window));
@@ -300,7 +299,7 @@ impl Drainer {
         }
     }
 
-    /// False once the node was taken back into service. Then the remaining transports stay open.
+    /// False once the node is back in service, in which case the remaining transports stay open.
     fn is_still_draining(&self) -> bool {
         self.health.is_draining() || self.sessions.told_to_stop.is_cancelled()
     }
@@ -311,7 +310,7 @@ impl Drainer {
         }
     }
 
-    /// Deadline for the application's work for a client whose close begins now.
+    /// The deadline for the application to finish its work for a client whose close begins now.
     fn handler_deadline(&self) -> Instant {
         self.stop_began.get().copied().unwrap_or_else(Instant::now) + self.settings.handler_timeout()
     }
@@ -329,7 +328,7 @@ impl Drainer {
             }
         };
         let in_order = self.clients_in_close_order();
-        // The clients of a lone node have nowhere else to go. They wait for its next start, so all are closed at once.
+        // A lone node's clients have nowhere to go and must wait for its next start, so they are all closed at once.
         if !self.sessions.hub.others().is_empty() {
             self.proxy.release_polls().await;
             let deadline = || self.stop_began.get().map(|began| *began + last_notice_time(&self.settings));
@@ -343,7 +342,7 @@ impl Drainer {
                 }
             }
         }
-        // These clients had sent their CONNECT when the drain began.
+        // Close the rest, including clients that were still connecting when the drain began.
         while self.is_still_draining() && !clients.is_empty() {
             for client in clients.all() {
                 begin(client.transport);
@@ -368,8 +367,9 @@ impl Drainer {
             .collect()
     }
 
-    /// Waits until this node proxies no more connections. The wait has a deadline, because a balancer may notice the
-    /// drain late or never, and still send some. A WebSocket may stay until `handler_timeout`, for the handlers on its node.
+    /// Waits until this node proxies no more connections. There is a deadline, because a balancer that notices the
+    /// drain late or never keeps sending them. A WebSocket may stay until `handler_timeout`, so that its handlers on
+    /// the other node can finish.
     async fn wait_for_proxied_clients(&self) {
         let deadline = Instant::now() + self.settings.delay + DRAIN_NOTICE_PERIOD + SOCKET_FLUSH_TIMEOUT;
         let handler_deadline = self.handler_deadline();
@@ -382,7 +382,7 @@ impl Drainer {
     }
 }
 
-/// Time after which the last client must have its drain notice, so that it is closed in time for `drain.deadline`.
+/// How soon the last client must get its drain notice in order to be closed by `drain.deadline`.
 pub(super) fn last_notice_time(settings: &config::Drain) -> Duration {
     settings.handler_timeout().saturating_sub(DRAIN_NOTICE_PERIOD)
 }

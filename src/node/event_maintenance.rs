@@ -1,4 +1,4 @@
-//! Maintains this node's [recent events](moim_raft::events): backfills them from the other nodes, and erases deleted texts.
+//! Maintains this node's [recent events](moim_raft::events): backfills them from other nodes, and erases deleted texts.
 //!
 //! One task does both, so that a backfill cannot bring back a text during its erasure.
 
@@ -12,13 +12,13 @@ use crate::peer::{self, PeerRequest, PeerResponse};
 
 const BACKFILL_PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKFILL_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Interval at which a node that lacks events looks for nodes that have returned.
+/// How often a node with missing events checks whether other nodes have returned.
 const PEER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Outcome of the requests to one node.
+/// The outcome of backfilling from one node.
 #[derive(PartialEq)]
 enum Backfill {
-    /// This node has all events that there are.
+    /// There are no older events to fetch.
     Complete,
     /// The other node lacks older events itself.
     PeerIncomplete,
@@ -64,7 +64,7 @@ impl Node {
         }
     }
 
-    /// Requests older events from each live node. Returns true if all have responded, or one that has asked all others itself.
+    /// Requests older events from each live node. Returns true if all responded, or a fully backfilled one did.
     async fn backfill(&self, scope: EventScope) -> bool {
         let mut responses = Vec::new();
         for node in peer::live_peers(&self.store) {
@@ -73,7 +73,7 @@ impl Node {
         responses.contains(&Backfill::Complete) || !responses.contains(&Backfill::Retry)
     }
 
-    /// Adds all older events of one node.
+    /// Fetches all of one node's older events.
     async fn backfill_from(&self, node: NodeId, scope: EventScope) -> Backfill {
         while let Some(upto) = self.store.events().missing_up_to(scope) {
             let request = PeerRequest::Events { scope, upto };

@@ -1,18 +1,18 @@
-//! The time of the cluster's last backup, for `moim status` and for the alert about an overdue backup.
+//! Remembers when the cluster was last backed up, for `moim status` and the overdue backup alert.
 //!
-//! Only the receiver of a backup knows that it was stored, so the receiver tells one node. The record spreads by gossip, in
-//! the reports that nodes exchange anyway, and each node saves it. It is not in the log, so it needs no format level, and a
-//! cluster whose full disks refuse commands still records a backup.
+//! Only the receiver of a backup knows that it was stored, so it tells one node. The time spreads by gossip, in the
+//! reports that nodes exchange anyway, and each node saves it. Keeping it out of the log means that it needs no format
+//! level, and that a backup is recorded even while full disks make the cluster refuse commands.
 
 use std::{mem, path::Path};
 
 use moim_raft::{command::Stamp, disk::last_backup_file};
 use tokio::{sync::watch, task::spawn_blocking};
 
-/// Time by which another node's clock may be ahead.
+/// How far another node's clock may be ahead.
 const CLOCK_SKEW_MAX_MS: Stamp = 60_000;
 
-/// The latest record that this node knows.
+/// The latest backup time that this node knows of.
 pub(crate) struct LastBackup(watch::Sender<Option<Stamp>>);
 
 impl LastBackup {
@@ -24,8 +24,8 @@ impl LastBackup {
         *self.0.borrow()
     }
 
-    /// Keeps the latest of these times and the known one. A time in the future ranks below all others, so that a clock which
-    /// was ahead does not hide later backups.
+    /// Keeps the latest of `times` and the current value. A time in the future ranks below all others, so that a fast
+    /// clock cannot hide later backups.
     pub fn merge(&self, times: impl IntoIterator<Item = Stamp>, now: Stamp) {
         let rank = |at: &Stamp| (at.saturating_sub(now) <= CLOCK_SKEW_MAX_MS, *at);
         self.0.send_if_modified(|current| {
@@ -34,10 +34,10 @@ impl LastBackup {
         });
     }
 
-    /// Saves each new record in the data directory. Never returns.
+    /// Saves each new value in the data directory. Never returns.
     pub async fn save_changes(&self, data: &Path) {
         let mut changes = self.0.subscribe();
-        // A record may have arrived before this task began.
+        // A value may have arrived before this task started.
         changes.mark_changed();
         while changes.changed().await.is_ok() {
             let Some(record) = self.get() else { continue };

@@ -1,4 +1,4 @@
-//! Loads what a node's settings name, before it opens a port: the files with keys, certificates, tokens and secrets.
+//! Loads the keys, certificates, tokens and secrets that a node's settings refer to, before any port is opened.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ use crate::{
     tls::{PortTls, peer::PeerTls},
 };
 
-/// Parts of a node that are made from its settings alone.
+/// The parts of a node that are built from its settings alone.
 pub(crate) struct LoadedSettings {
     pub services: LoadedServices,
     pub origins: AllowedOrigins,
@@ -83,7 +83,7 @@ impl LoadedSettings {
     }
 }
 
-/// The namespaces of the chat, of the application's handlers and of workers.
+/// Collects the namespaces of the chat, the application's handlers and the workers, and checks for conflicts.
 fn served_namespaces(config: &FullConfig, handlers: &Handlers) -> Result<ServedNamespaces, String> {
     let chat_namespaces = config.chat_namespaces();
     let worker_namespaces = config.worker_namespaces();
@@ -99,12 +99,12 @@ fn served_namespaces(config: &FullConfig, handlers: &Handlers) -> Result<ServedN
 /// Checks everything that a node checks before it opens a port.
 ///
 /// # Errors
-/// The reason why a node with these settings would not start.
+/// Returns why a node with these settings would not start.
 pub fn check_config_and_files(config: &FullConfig) -> Result<(), Problem> {
     LoadedSettings::new(config, &Handlers::default()).map(|_| ())
 }
 
-/// Reads the cluster's secrets. Commas separate several files, unless one file has that very name.
+/// Reads the cluster's secrets. `files` is a comma-separated list, unless a file with exactly that name exists.
 pub(super) fn read_cluster_secrets(files: Option<&Path>) -> Result<Secret> {
     let Some(files) = files else { return Ok(Secret::default()) };
     let paths = match files.to_str() {

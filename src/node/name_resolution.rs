@@ -1,4 +1,4 @@
-//! Keeps the addresses of the names that a node uses current, saves them, and reports lookups that are slow or fail.
+//! Keeps the DNS names that a node uses resolved, saves their addresses, and reports slow or failing lookups.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,8 +16,8 @@ use crate::limits::log_throttle::LogThrottle;
 const NAME_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Node {
-    /// Looks up the names of the other nodes and of the node's URLs before a connection needs them. `saved` is the content of
-    /// the node's address file. Never returns.
+    /// Resolves the names of the other nodes and of this node's URLs before a connection needs them. `saved` is the
+    /// content of the node's address file. Never returns.
     pub(crate) async fn maintain_name_resolution(&self, mut saved: KnownAddresses) {
         let mut ticker = Ticker::new(NAME_CHECK_INTERVAL);
         let mut failing = BTreeSet::new();
@@ -34,7 +34,7 @@ impl Node {
         }
     }
 
-    /// True if this is the stall of links to nodes whose names cannot be resolved. Its usual advice would mislead then.
+    /// True if `stall` only concerns links to nodes whose names do not resolve. Its usual advice would then mislead.
     pub(crate) fn is_caused_by_name_resolution(&self, stall: &Stall) -> bool {
         let problems = resolver::problems();
         let mut failing = self.peer_hosts();
@@ -49,7 +49,7 @@ impl Node {
         others.filter_map(with_host).collect()
     }
 
-    /// Updates the metric, and logs the changes since the names `before` were failing. Returns those that fail now.
+    /// Updates the metric, logs what changed since the names in `before` were failing, and returns those failing now.
     fn report_lookup_problems(&self, before: &BTreeSet<String>) -> BTreeSet<String> {
         static LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
         let problems = resolver::problems();

@@ -1,4 +1,4 @@
-//! The address that a node advertises if its `peer` setting names none, so that all machines of a group can share one file.
+//! Finds the address that a node advertises if its `peer` setting names none, so that machines can share one file.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
@@ -9,11 +9,11 @@ use crate::config::Config;
 /// The route does not depend on the port, but a socket cannot connect to port 0.
 const DISCARD_PORT: u16 = 9;
 
-/// The `host:port` at which the other nodes reach this one: the configured address, or else the source address of the route to
-/// `join`.
+/// Returns the `host:port` that other nodes use to reach this one: the configured address, or else the source address
+/// of the route to `join`.
 ///
 /// # Errors
-/// `Unavailable` if `join` leads to no other machine, as while a name server is down.
+/// `Unavailable` if `join` leads to no other machine, for example while a name server is down.
 pub(crate) async fn advertised_peer_address(config: &Config) -> Result<String> {
     if config.advertise_peer.is_some() || !config.peer.ip().is_unspecified() {
         return Ok(config.peer_address());
@@ -31,7 +31,7 @@ pub(crate) async fn advertised_peer_address(config: &Config) -> Result<String> {
     )))
 }
 
-/// The address from which a socket of `peer`'s address family reaches `target`. Connecting a UDP socket sends nothing.
+/// The source address of the route to `target`, in `peer`'s address family. Connecting a UDP socket sends nothing.
 fn source_address(peer: SocketAddr, target: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((peer.ip(), 0)).ok()?;
     socket.connect((target, DISCARD_PORT)).ok()?;

@@ -1,4 +1,4 @@
-//! The ports of a node, which are open before anything else of it exists.
+//! Opens a node's ports, which happens before any other part of the node is created.
 
 use std::{
     io::{
@@ -15,16 +15,15 @@ use socket2::{Domain, Socket, Type};
 
 use crate::config::Config;
 
-/// Maximum number of connections that wait to be accepted. When a node goes away, its clients all come to the others at
-/// once, and a client that does not fit retries after a second. The system may allow fewer (`net.core.somaxconn`,
-/// 4096).
+/// How many connections may wait to be accepted. When a node goes away, all its clients hit the others at once, and one
+/// that does not fit retries after a second. The system may allow fewer (`net.core.somaxconn`, 4096).
 const LISTEN_BACKLOG: i32 = 4096;
 
-/// Total time for which binding a port that is in use is retried.
+/// How long to keep retrying a port that is in use.
 const BIND_RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 const BIND_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Listeners of the standard library, so that they can be opened outside of a runtime.
+/// Standard library listeners, so that they can be opened outside a runtime.
 pub struct NodeListeners {
     pub client: TcpListener,
     pub admin: TcpListener,
@@ -32,7 +31,7 @@ pub struct NodeListeners {
 }
 
 impl NodeListeners {
-    /// Opens the ports that the settings name. `client` is the client port if that is open already.
+    /// Opens the configured ports. `client` is the client port if that is already open.
     ///
     /// # Errors
     /// If one of them cannot be opened.
@@ -46,16 +45,16 @@ impl NodeListeners {
     }
 }
 
-/// Opens the port of the setting `name`.
+/// Opens the port for the setting called `name`.
 ///
 /// # Errors
-/// Names the reason, and says what to do about it. `Unavailable` if the error may be transient.
+/// The error gives the reason and what to do about it. It is `Unavailable` if it may be transient.
 pub fn bind_configured_port(name: &str, address: SocketAddr) -> Result<TcpListener> {
     listen_with_retry(address).map_err(|error| port_open_error(name, address, &error))
 }
 
-/// Checks that the successor can open the port of the setting `name`. If the port number `is_ours`, this process still
-/// holds it, so only the IP address is probed.
+/// Checks that the successor can open the port for the setting called `name`. If `is_ours`, this process still holds
+/// that port number, so only the IP address is tested.
 ///
 /// # Errors
 /// The same as for [`bind_configured_port`].
@@ -73,7 +72,7 @@ fn port_open_error(name: &str, address: SocketAddr, error: &io::Error) -> Error 
             Error::refused(why("this user may not open ports below 1024: choose another one, or allow it (systemd: \
              AmbientCapabilities=CAP_NET_BIND_SERVICE)"))
         }
-        // A machine gets some addresses only a while after its start.
+        // Some addresses are only assigned a while after boot.
         AddrNotAvailable => Error::unavailable(why(
             "this machine does not have that address: choose one that it has, or 0.0.0.0 for all",
         )),
@@ -85,8 +84,8 @@ fn port_open_error(name: &str, address: SocketAddr, error: &io::Error) -> Error 
     }
 }
 
-/// Opens the client port on `::1` too if it is open on `127.0.0.1`, because `localhost` means either. `None` if the machine has no
-/// IPv6, or another program listens there.
+/// Also opens the client port on `::1` if it is open on `127.0.0.1`, because `localhost` can mean either. Returns
+/// `None` if the machine has no IPv6, or another process listens there.
 pub fn open_ipv6_localhost(client: &tokio::net::TcpListener) -> Option<tokio::net::TcpListener> {
     let address = client.local_addr().ok()?;
     let is_local = matches!(address.ip(), IpAddr::V4(ip) if ip.is_unspecified() || ip.is_loopback());
@@ -102,8 +101,8 @@ pub fn open_ipv6_localhost(client: &tokio::net::TcpListener) -> Option<tokio::ne
     }
 }
 
-/// Opens a port, and retries briefly if it is in use: the previous process may still hold it, and so does each process
-/// that is being spawned, until it has closed its inherited descriptors.
+/// Opens a port, retrying briefly if it is in use. The previous process may still hold it, as does any process being
+/// spawned until it closes its inherited descriptors.
 fn listen_with_retry(address: SocketAddr) -> io::Result<TcpListener> {
     let deadline = Instant::now() + BIND_RETRY_TIMEOUT;
     loop {
@@ -114,7 +113,7 @@ fn listen_with_retry(address: SocketAddr) -> io::Result<TcpListener> {
     }
 }
 
-/// The same as `TcpListener::bind`, with a longer backlog than its fixed 128.
+/// Like `TcpListener::bind`, but with a longer backlog than its fixed 128.
 fn listen_once(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;

@@ -1,4 +1,5 @@
-//! Reports and logs a fall of the history's limits.
+//! Reports and logs a *fall*: a lowering of the history limits, which deletes messages and therefore waits for
+//! `history.grace` first.
 
 use moim_raft::{
     Store,
@@ -11,21 +12,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::limit_falls::LimitFalls;
 
-/// Lower limits that wait for the end of `history.grace`.
+/// Lower limits that take effect when `history.grace` ends.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "PendingFall")]
 pub struct PendingFallStatus {
     limits: LimitFalls,
-    /// Time of the fall, in milliseconds since the Unix epoch.
+    /// When the limits will be lowered, in milliseconds since the Unix epoch.
     at: Stamp,
     /// Milliseconds until then, for a reader whose clock differs.
     pub in_ms: u64,
-    /// The same in words, with the operator's choices.
+    /// A readable description, including the operator's options.
     pub warning: String,
 }
 
 impl PendingFallStatus {
-    /// `now` is the time of day.
+    /// Returns the pending fall, if any. `now` is the wall-clock time.
     pub fn of(state: &State, now: Stamp) -> Option<Self> {
         let schedule = internal::limit_schedule(state);
         let limits = LimitFalls::pending(&schedule)?;

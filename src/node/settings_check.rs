@@ -1,7 +1,7 @@
 //! Checks that this node has the same settings as the cluster.
 //!
-//! The cluster has one value of each limit of the replicated state, which follows from the settings of all voters. A node
-//! with another value reports that in its status and in its log, because its setting has no effect.
+//! Each limit on the replicated state has one cluster-wide value, derived from all voters' settings. A node configured
+//! with another value warns in its status and log, because its setting has no effect.
 
 mod admission_settings;
 
@@ -11,10 +11,10 @@ use super::Node;
 
 pub use admission_settings::AccessSettingsChecker;
 
-/// Number of further checks that must find a difference before it is logged. The leader needs a moment to adopt a new value.
+/// A difference is logged only after this many further checks, because the leader needs a moment to adopt a new value.
 const DEBOUNCE_CHECKS: u64 = 4;
 
-/// A warning if this node's limits differ from the cluster's.
+/// Returns a warning if this node's limits differ from the cluster's.
 pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> Option<String> {
     let mut cluster = store.read(internal::limit_schedule);
     if cluster.limits == Limits::UNBOUNDED {
@@ -43,7 +43,7 @@ pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> O
 #[derive(Default)]
 pub struct ClusterLimitsChecker {
     warning: Option<String>,
-    /// Number of checks since the warning has changed.
+    /// How many checks have passed since the warning last changed.
     checks: u64,
 }
 

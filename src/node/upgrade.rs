@@ -1,29 +1,27 @@
-//! An upgrade in place: the process replaces itself with the new version of its program, and its clients stay
-//! connected.
+//! Upgrades a node in place: the process replaces itself with a new binary while its clients stay connected.
 //!
-//! A TCP connection belongs to the kernel, not to the program. So the old process (the *predecessor*) pauses its
-//! clients, stops in the usual way, and execs the new program (the *successor*) under the same process id, with the
-//! connections still open:
+//! TCP connections belong to the kernel and survive an `exec`. The old process (the *predecessor*) pauses its clients,
+//! shuts down as usual, and execs the new binary (the *successor*) with the same process id and open connections:
 //!
 //! ```text
-//! new clients wait in the kernel's queue ─▶ the clients that cannot be kept are closed
-//!   ─▶ the node stops reading from clients, and writes all acks that are due   (everything can be undone up to here)
-//!   ─▶ the player stops at a position ─▶ everything that was written before has left this process
-//!   ─▶ the store closes ─▶ the new program runs, starts, and is in its cluster
-//!   ─▶ it resumes the clients' sessions from that position, waiting clients first ─▶ reading from clients resumes
-//!   ─▶ if the settings have changed, the clients that they concern are closed at the pace of a drain
+//! predecessor: leave new clients in the kernel's queue ─▶ close the clients that cannot be kept
+//!   ─▶ stop reading from clients, and write all pending acks   (everything up to here can be undone)
+//!   ─▶ stop the player at a position ─▶ flush all that it wrote ─▶ close the store ─▶ exec
+//! successor: start, and rejoin the cluster
+//!   ─▶ resume the sessions from that position, waiting clients first ─▶ resume reading from clients
+//!   ─▶ if settings have changed, close the affected clients at the pace of a drain
 //! ```
 //!
 //! Invariants:
-//! - No client misses an event, gets one twice or loses an ack: an event that has not left the predecessor does not
-//!   count as played, and the successor plays it again.
+//! - No client misses an event, gets one twice or loses an ack. An event that has not left the predecessor does not
+//!   count as played, so the successor plays it again.
 //! - Afterwards, every client can do exactly what it could do after a restart (`config::open_connections`).
-//! - A client that cannot be paused in time is cut off, and recovers as after any restart.
-//! - The predecessor finishes the application's handlers and requests, or the upgrade is refused.
+//! - A client that cannot be paused in time is disconnected, and recovers as after any restart.
+//! - The predecessor either finishes the application's handlers and requests, or refuses the upgrade.
 //!
-//! Clients in namespaces with application handlers are kept only if the application opts in. WebSockets that speak TLS
-//! with this node are closed as in a drain, because their keys end with the process. So are proxied WebSockets and
-//! polling sessions, as long as one node runs a version that cannot keep them.
+//! Clients in namespaces with application handlers are kept only if the application opts in. WebSockets whose TLS
+//! terminates at this node are closed as in a drain, because their keys are lost with the process. Proxied WebSockets
+//! and polling sessions are closed too if any node runs a version that cannot keep them.
 
 pub(crate) mod app;
 mod changed_settings;
@@ -59,19 +57,19 @@ use tokio_util::task::TaskTracker;
 
 use crate::client::accept::listener::AcceptControl;
 
-/// The program and the inherited state of a process that can be upgraded in place.
+/// What a process needs for upgrades in place: its binary, and any state that it inherited.
 pub struct InPlaceUpgradeContext {
     pub program: UpgradableProgram,
-    /// Everything that the predecessor has left open. `None` after an ordinary start.
+    /// Everything that the predecessor left open. `None` after an ordinary start.
     pub legacy: Option<InheritedState>,
 }
 
-/// Reason why the process was not replaced. The node continues as before.
+/// Why the process was not replaced. The node continues as before.
 #[derive(Debug)]
 pub enum UpgradeRefused {
     /// The node would not start with the current settings.
     Settings(String),
-    /// The upgrade is not possible now: something has to be repaired first, or a later retry can succeed.
+    /// The upgrade is not possible right now, but may succeed later or after a repair.
     NotNow(String),
     /// This node can only be restarted.
     NeedsRestart(String),
@@ -87,9 +85,9 @@ impl fmt::Display for UpgradeRefused {
 /// Sends the response to an operator's upgrade request.
 pub(crate) type UpgradeResponder = oneshot::Sender<Result<(), UpgradeRefused>>;
 
-/// State of the upgrade in place, which the parts of a running node share.
+/// The upgrade state that the parts of a running node share.
 pub struct InPlaceUpgradeState {
-    /// The program that may replace this process. `None` if this process cannot be replaced.
+    /// The binary that may replace this process. `None` if this process cannot be replaced.
     program: Option<UpgradableProgram>,
     /// Locked while an operator waits for the response.
     request_sender: tokio::sync::Mutex<mpsc::Sender<UpgradeResponder>>,
@@ -97,20 +95,20 @@ pub struct InPlaceUpgradeState {
     accept_switch: watch::Sender<bool>,
     /// Accepted connections whose first request has no response yet.
     new_connections: TaskTracker,
-    /// Last position that the player has to play, once it has to stop.
+    /// Tells the player to stop after playing this position.
     stop_position: watch::Sender<Option<Position>>,
-    /// Position at which the player has stopped.
+    /// Where the player actually stopped.
     played: watch::Sender<Option<Position>>,
-    /// True if this process has taken over the clients of another one.
+    /// True if this process took over another's clients.
     is_successor: bool,
     outcome: watch::Sender<Option<UpgradeClientImpact>>,
-    /// Reason why this node cannot serve with its new settings.
+    /// Why this node cannot serve with its new settings.
     rollback_reason: watch::Sender<Option<String>>,
     /// Address of the successor's admin port, if it changes.
     next_admin: watch::Sender<Option<SocketAddr>>,
 }
 
-/// Effect of an upgrade in place on the clients.
+/// How an upgrade in place affected the clients.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Outcome")]
 pub struct UpgradeClientImpact {
@@ -118,22 +116,22 @@ pub struct UpgradeClientImpact {
     pub kept: usize,
     /// Number of connections that were closed, or are about to be.
     pub closed: usize,
-    /// Number of those that are still open. They are closed at the pace of a drain.
+    /// Number of closed connections that are in fact still open. They are being closed at the pace of a drain.
     #[serde(default)]
     pub leaving: usize,
-    /// Names of the changed settings for which clients reconnect.
+    /// Names of the changed settings that make clients reconnect.
     #[serde(default)]
     pub changed: Vec<String>,
-    /// Time until the last kept client was served again, in milliseconds. Chat clients with traffic are served sooner.
+    /// Milliseconds until the last kept client was served again. Chat clients with traffic are served sooner.
     pub silence_ms: u64,
-    /// Reason why the new program could not start. The former one continues with its settings.
+    /// Why the new binary could not start. The previous one continues with its previous settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
 }
 
 impl InPlaceUpgradeState {
-    /// Creates a node's upgrade state, and the receiver of operators' requests. `accepts` is true if clients are
-    /// accepted from the start. A successor accepts new clients only when it can serve them.
+    /// Creates a node's upgrade state, and the receiver for operators' requests. `accepts` is false for a successor,
+    /// which accepts new clients only once it can serve them.
     pub fn new(accepts: bool, program: Option<UpgradableProgram>) -> (Self, mpsc::Receiver<UpgradeResponder>) {
         let (sender, requests) = mpsc::channel(1);
         let state = Self {
@@ -151,7 +149,7 @@ impl InPlaceUpgradeState {
         (state, requests)
     }
 
-    /// Requests an upgrade. Returns when nothing can stop it any more.
+    /// Requests an upgrade, and returns once nothing can stop it anymore.
     ///
     /// # Errors
     /// Returns the reason if the upgrade is refused.
@@ -163,7 +161,7 @@ impl InPlaceUpgradeState {
         response.await.unwrap_or_else(|_| Err(busy()))
     }
 
-    /// Effect of the upgrade with which this process began; `None` if it began otherwise, or the upgrade is not finished.
+    /// How the upgrade that started this process affected clients. `None` if it is unfinished, or there was none.
     pub fn client_impact(&self) -> Option<UpgradeClientImpact> {
         self.outcome.borrow().clone()
     }
@@ -208,20 +206,18 @@ impl InPlaceUpgradeState {
         AcceptControl { enabled: self.accept_switch.subscribe(), new_connections: self.new_connections.clone() }
     }
 
-    /// Waits until the player has to stop, and returns the last position that it has to play.
+    /// Waits until the player is told to stop, and returns the last position that it must play.
     pub(crate) async fn wait_for_player_stop_request(&self) -> Position {
         wait_for_watch_value(&self.stop_position).await
     }
 
-    /// Records the position at which the player has stopped.
     pub(crate) fn set_player_stopped_at(&self, upto: Position) {
         self.played.send_replace(Some(upto));
     }
 
-    /// Stops the player after everything that is applied now. Returns the position at which it has stopped, and the users
-    /// that were online then.
+    /// Stops the player after everything applied so far. Returns that position, and the users who were online at it.
     async fn stop_player(&self, store: &Store) -> (Position, OnlineUsers) {
-        // Nothing is applied while the state is read. So the player receives the stop position before it can pass it.
+        // Nothing is applied while the state is being read, so the player gets the stop position before it can pass it.
         let online = store.read(|state| {
             self.stop_position.send_replace(Some(state.position()));
             presence::users_to_compare(state)

@@ -1,7 +1,7 @@
-//! The webhook: one node posts the events of the cluster's outbox, and acknowledges each batch in the log.
+//! The webhook: one node posts the events in the cluster's replicated outbox, and acknowledges each batch in the log.
 //!
-//! Invariant: a batch begins at the oldest event that is not acknowledged. So the backend first sees the events in their
-//! order, even if two nodes both take themselves for the sender. That causes only duplicates.
+//! Invariant: a batch begins at the oldest unacknowledged event. The backend therefore first sees events in order, even
+//! if two nodes both believe they are the sender, which only causes duplicates.
 
 mod batch;
 mod retry;
@@ -31,17 +31,17 @@ use crate::{
     peer::{self, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
 };
 
-/// Age of the backlog from which `moim status` warns.
+/// `moim status` warns once the backlog is this old.
 const BACKLOG_WARNING_AGE: Duration = Duration::from_secs(60);
 
 /// This node's part of the webhook. A node without `webhook.url` only reports the backlog.
 #[derive(Default)]
 pub(crate) struct Webhook {
     sender: Option<WebhookSender>,
-    /// The batch that is at the backend, until its ack is committed.
+    /// Tracks the batch being sent, until its ack is committed.
     pub in_flight: JobTracker,
     pauses: JobTracker,
-    /// The outbox's number of dropped events at the last report.
+    /// The outbox's count of dropped events at the last report.
     dropped: Mutex<Option<u64>>,
     warning: Mutex<Option<String>>,
 }
@@ -58,7 +58,7 @@ impl Webhook {
         sender.run(node).await;
     }
 
-    /// Waits for the batch in flight, and sends no other one until the guard is dropped. So a planned stop repeats none.
+    /// Waits for the batch in flight, and sends no more until the guard is dropped, so a planned stop repeats none.
     pub async fn pause(&self, within: Duration) -> JobGuard {
         let pause = self.pauses.begin();
         _ = timeout(within, self.in_flight.wait_until_idle()).await;
@@ -69,7 +69,7 @@ impl Webhook {
         self.warning.lock().clone()
     }
 
-    /// The warning, if the last request of this node has failed.
+    /// Returns the warning only if this node's last request failed.
     pub fn failure_warning(&self) -> Option<String> {
         let warning = self.warning()?;
         self.failure().is_some().then_some(warning)
@@ -80,7 +80,7 @@ impl Webhook {
     }
 }
 
-/// The node that sends: the leader, or the first live node with a webhook if the leader has none.
+/// Picks the node that sends: the leader, or the first live node with a webhook if the leader has none.
 fn webhook_sender(state: &State, leader: NodeId) -> Option<NodeId> {
     let subscriptions = &state.outbox().subscriptions;
     let first_live = || subscriptions.keys().copied().find(|id| state.node(*id).is_some_and(|node| node.live));
@@ -88,7 +88,7 @@ fn webhook_sender(state: &State, leader: NodeId) -> Option<NodeId> {
 }
 
 impl Node {
-    /// Proposes this node's subscription if the state has another one. Call it periodically.
+    /// Proposes this node's subscription if it differs from the replicated one. Call it periodically.
     pub(crate) fn declare_webhook(&self) {
         let own = self.webhook.sender.as_ref().map(|sender| &sender.subscription);
         let is_declared = self.store.read(|state| state.outbox().subscriptions.get(&self.store.node()) == own);
@@ -144,12 +144,12 @@ impl Node {
     fn is_webhook_sender(&self) -> bool {
         let leader = recently_seen_leader(&self.store.status());
         let sender = leader.and_then(|leader| self.store.read(|state| webhook_sender(state, leader)));
-        // A node that has yielded its address could commit no ack, and would send the same batch for ever.
+        // A node that has yielded its address cannot commit an ack, and would send the same batch forever.
         let has_stopped = self.sessions.stopping.is_cancelled() || self.store.has_yielded_address();
         sender == Some(self.store.node()) && self.webhook.pauses.is_idle() && !has_stopped
     }
 
-    /// True if no node that responds has a batch in flight, and this node has applied their acks.
+    /// True if no reachable node has a batch in flight, and this node has applied their acks.
     async fn has_previous_sender_finished(&self) -> bool {
         let others = self.sessions.hub.others().into_iter();
         let request = PeerRequest::WebhookInFlight;

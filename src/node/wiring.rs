@@ -1,4 +1,8 @@
-//! Creates the parts of a node from its settings, and wires them together.
+//! Assembles a node from its settings.
+//!
+//! [`Node::new`] builds the parts from the bottom up: the session layer on top of the store, then the owners of
+//! namespaces (the chat and the workers), and finally the health checks, proxy and drainer that depend on them. The
+//! store must already be open; [`store_config`] derives its settings.
 
 use std::{sync::Arc, time::Duration};
 
@@ -41,13 +45,12 @@ use crate::{
     workers::Workers,
 };
 
-/// Number of log entries after which a snapshot is made, even if they are tiny. Each entry takes 16 bytes of memory
-/// as long as the log holds it.
+/// A snapshot is taken after this many log entries, however small, because the log needs 16 bytes of memory for each.
 const ENTRIES_PER_SNAPSHOT: u64 = 1_000_000;
-/// Largest number of concurrent readers of events. Each holds a connection of the admin port.
+/// Maximum number of concurrent readers of `/v1/events`. Each holds a connection to the admin port.
 const EVENT_READERS_MAX: usize = 64;
 
-/// Everything that a [`Node`] is made from.
+/// Everything that a [`Node`] is built from.
 pub(crate) struct NodeParts {
     pub config: FullConfig,
     pub explicit_defaults: ExplicitDefaults,
@@ -251,7 +254,7 @@ fn new_proxy(sessions: Arc<Sessions>, owners: Owners, handler_timeout: Duration)
         .with_store_check(store_responds)
 }
 
-/// Settings of the store.
+/// Derives the store's settings from the node's.
 pub(crate) fn store_config(
     config: &Config,
     defaults: &ExplicitDefaults,

@@ -1,9 +1,9 @@
-//! Acks of clients, rewritten so that they reach a socket's event handler.
+//! Rewrites a client's acks as events, so that they reach the socket's event handler.
 //!
-//! socketioxide chooses the id of each ack itself, begins at 1 in each process, and passes the ack to another task. A worker
-//! needs acks in order with the client's events, also across an upgrade in place. So their ids come from [`REWRITTEN_ACK_IDS`],
-//! and socketioxide gets `421000000007["DELack",1]` for `431000000007[1]`. A client cannot forge that name: see
-//! [`event_name_escapes`](super::event_name_escapes).
+//! socketioxide assigns ack ids itself, starting at 1 in each process, and passes each ack to a separate task. A worker
+//! needs acks in order with the client's events, even across an upgrade in place. Its ack ids therefore come from
+//! [`REWRITTEN_ACK_IDS`], and socketioxide gets `421000000007["DELack",1]` for `431000000007[1]`, where DEL is U+007F.
+//! A client cannot forge that name: see [`event_name_escapes`](super::event_name_escapes).
 
 use std::ops::Range;
 
@@ -23,7 +23,7 @@ pub(super) fn plan_ack_rewrite(packet: &[u8], rest: &[u8]) -> Result<EventNameRe
     let first = skip_while(list.strip_prefix(b"[").ok_or(EventNameRewrite::Unchanged)?, u8::is_ascii_whitespace)?;
     let comma: &[u8] = if first[0] == b']' { b"" } else { b"," };
     let mut replacement = [&packet[..packet.len() - list.len()], ACK_EVENT_PREFIX.as_bytes(), comma].concat();
-    // The type of an event is one below that of an ack, with and without attachments.
+    // An event's packet type is one less than an ack's, with or without attachments.
     replacement[1] -= 1;
     Ok(EventNameRewrite::Replace { bytes: packet.len() - first.len(), replacement })
 }

@@ -1,7 +1,8 @@
-//! The exact bytes of socketioxide's CONNECT reply and CONNECT_ERROR, and the packets that are written instead.
+//! Replaces socketioxide's CONNECT reply and CONNECT_ERROR, which it recognizes by their exact bytes. The reply needs
+//! moim's sid and a `pid`, and the error may need `data`.
 //!
-//! The connect middleware runs before socketioxide writes its packet, so it can register the substitution in time. The reply contains
-//! socketioxide's random id of the socket, so no other packet has the same bytes.
+//! The connect middleware runs before socketioxide writes its packet, so it can register the substitution in time. The
+//! reply contains socketioxide's random socket id, so no other packet has the same bytes.
 
 use serde_json::json;
 use socketioxide::socket::Sid;
@@ -9,7 +10,7 @@ use socketioxide::socket::Sid;
 use super::outbound_packet_editor::PacketSubstitution;
 use crate::packet::head::NamespacePrefix;
 
-/// Replaces socketioxide's reply to the socket `socket`. An empty `reply` removes it.
+/// Replaces socketioxide's CONNECT reply for `socket`. An empty `reply` removes it.
 pub fn connect_reply_substitution(ns: &str, socket: Sid, reply: Vec<u8>) -> PacketSubstitution {
     PacketSubstitution::Exact { from: self::build_connect_reply(ns, socket.as_str(), None), to: reply }
 }
@@ -21,20 +22,20 @@ pub fn build_connect_reply(ns: &str, sid: &str, pid: Option<&str>) -> Vec<u8> {
     format!("40{}{{\"sid\":\"{sid}\"{pid}}}", NamespacePrefix(ns)).into_bytes()
 }
 
-/// Adds `data` to the CONNECT_ERROR with this message. `None` if the packet would have more than 64 KiB.
+/// Adds `data` to the CONNECT_ERROR with this message. Returns `None` if the packet would exceed 64 KiB.
 pub fn connect_error_substitution(ns: &str, message: &str, data: &serde_json::Value) -> Option<PacketSubstitution> {
     whole_connect_error_substitution(ns, message, &json!({ "message": message, "data": data }).to_string())
 }
 
-/// Replaces the JSON of the CONNECT_ERROR with this message. `None` if the packet would have more than 64 KiB.
+/// Replaces the JSON of the CONNECT_ERROR with this message. Returns `None` if the packet would exceed 64 KiB.
 pub fn whole_connect_error_substitution(ns: &str, message: &str, error: &str) -> Option<PacketSubstitution> {
     let from = connect_error(ns, json!({ "message": message }));
     let to = connect_error(ns, error);
     (to.len() <= u16::MAX.into()).then_some(PacketSubstitution::Exact { from, to })
 }
 
-/// Replaces the CONNECT_ERROR with this message by a text that is no packet. A stock client then reports `connect_error`
-/// and retries, as it does when its first request is refused.
+/// Replaces the CONNECT_ERROR that has this message with text that is not a valid packet. A stock client then reports
+/// `connect_error` and retries, as when its first request is refused.
 pub fn transport_error_substitution(ns: &str, message: &str) -> PacketSubstitution {
     PacketSubstitution::Exact { from: connect_error(ns, json!({ "message": message })), to: b"Forbidden".into() }
 }

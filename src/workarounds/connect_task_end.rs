@@ -1,11 +1,11 @@
 //! Delays the reply to a CONNECT until socketioxide's task for that CONNECT has ended.
 //!
-//! socketioxide queues the reply while it still counts the socket as connecting, and ignores another CONNECT to the
-//! namespace until its task ends. If the thread is preempted in between, a client that leaves the namespace and enters it
-//! again would wait forever.
+//! socketioxide queues the reply while it still considers the socket to be connecting, and ignores any further CONNECT
+//! to the namespace until its task ends. If the thread is preempted in between, a client that leaves the namespace and
+//! re-enters it would wait forever.
 //!
-//! socketioxide does not report the end of that task. But the task does not wait again after the middleware, and tokio
-//! wakes a task that yields only after the current poll.
+//! socketioxide does not report when that task ends. However, the task never suspends after the middleware, and tokio
+//! defers the wake-up from `yield_now` until the current poll has returned. That wake-up therefore marks the end.
 
 use std::{
     pin::pin,

@@ -1,13 +1,13 @@
 //! Tracks the CONNECTs that a client has sent on one transport, to detect one that socketioxide would ignore.
 //!
-//! A client application may withdraw a CONNECT before its reply. A stock client sends nothing then, so its session
-//! stays, and socketioxide ignores the next CONNECT for a namespace that is connected or connecting. The application
-//! would wait forever, or continue under its former identity. Socket.IO's own server closes the transport in this case,
-//! and so does moim: the client reconnects and sends one CONNECT for each of its namespaces.
+//! A client application may withdraw a CONNECT before its reply. A stock client sends nothing in that case, so its
+//! session remains, and socketioxide ignores the next CONNECT to a namespace that is connected or connecting. The
+//! application would wait forever, or continue under its former identity. Like Socket.IO's server, moim closes the
+//! transport instead, so the client reconnects and sends one CONNECT per namespace.
 //!
-//! Some clients (rust_socketio, used as its guide shows) send an event directly after their CONNECT. socketioxide does
-//! not know the socket yet, because a CONNECT takes a commit in moim, and would close the connection. On a WebSocket,
-//! such an event is therefore held until the CONNECT reply. An event in a post is not held: the reply is only known to
+//! Some clients (rust_socketio, used as in its guide) send an event right after their CONNECT. Because a CONNECT takes
+//! a commit in moim, socketioxide does not know the socket yet and would close the connection. On a WebSocket, such an
+//! event is therefore held until the CONNECT reply. An event in a post is not held, because the reply is only known to
 //! be delivered when the client polls, which may be later.
 //!
 //! Invariants:
@@ -18,28 +18,26 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::packet::head::{PacketKind, SocketIoPacketHead};
 
-/// Largest number of namespaces on one transport. The transport is cut if there are more, which no ordinary client has.
+/// Maximum number of namespaces per transport, far more than any ordinary client uses. Exceeding it cuts the transport.
 pub const NAMESPACES_PER_TRANSPORT_MAX: usize = 1024;
-/// Number of bytes at the start of a client's packet that are examined. A CONNECT that is as long or longer never
-/// counts as equal to another one.
+/// How many bytes of a client's packet are examined. A CONNECT this long or longer never counts as equal to another.
 pub const CONNECT_PACKET_SCAN_BYTES: usize = 2048;
 
 /// Start of a CONNECT packet: Engine.IO's type for a message, then Socket.IO's packet type.
 const CONNECT_PACKET_PREFIX: &[u8] = b"40";
 const DISCONNECT_PACKET_PREFIX: &[u8] = b"41";
 
-/// The namespaces to which a client has sent a CONNECT; see the module.
+/// The namespaces that a client has sent a CONNECT for.
 #[derive(Default)]
 pub struct ConnectTracker(Mutex<Vec<NamespaceConnectState>>);
 
 struct NamespaceConnectState {
     name: Box<[u8]>,
-    /// First bytes of the namespace's CONNECT, until it gets its reply.
+    /// The first bytes of the CONNECT, until it is answered.
     pending_connect: Option<Box<[u8]>>,
 }
 
-/// True if this packet of a client must be [recorded](ConnectTracker::record_inbound). Its first two bytes are enough
-/// to decide.
+/// True if this packet must be [recorded](ConnectTracker::record_inbound). Its first two bytes are enough to decide.
 pub fn is_connect_or_disconnect(head: &[u8]) -> bool {
     head.starts_with(CONNECT_PACKET_PREFIX) || head.starts_with(DISCONNECT_PACKET_PREFIX)
 }
@@ -50,8 +48,8 @@ pub fn packet_start_for_tracker(packet: &[u8]) -> &[u8] {
 }
 
 impl ConnectTracker {
-    /// Records a packet from the client. `head` is the whole packet, or the first [`CONNECT_PACKET_SCAN_BYTES`] of a longer one. Must
-    /// be called before socketioxide gets the packet. Returns false if the transport has to end.
+    /// Records a packet from the client. `head` is at most its first [`CONNECT_PACKET_SCAN_BYTES`] bytes. Must be
+    /// called before socketioxide gets the packet. Returns false if the transport has to end.
     pub fn record_inbound(&self, head: &[u8]) -> bool {
         let Ok(SocketIoPacketHead { kind: kind @ (PacketKind::Connect | PacketKind::Disconnect), ns, .. }) =
             SocketIoPacketHead::read(head)
@@ -94,7 +92,7 @@ impl ConnectTracker {
         }
     }
 
-    /// Removes a namespace from which the server has disconnected the client.
+    /// Forgets a namespace after the server has disconnected the client from it.
     pub fn remove_namespace(&self, name: &str) {
         self.lock().retain(|each| *each.name != *name.as_bytes());
     }
@@ -119,7 +117,7 @@ impl ConnectTracker {
         self.lock().iter().any(|each| each.pending_connect.is_none())
     }
 
-    /// True if a CONNECT has no reply yet. `record_outbound` needs to be called only then.
+    /// True if a CONNECT has no reply yet. Otherwise, `record_outbound` need not be called.
     pub fn has_pending_connect(&self) -> bool {
         self.lock().iter().any(|each| each.pending_connect.is_some())
     }

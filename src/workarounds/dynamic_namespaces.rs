@@ -1,9 +1,10 @@
-//! Namespaces of a pattern such as `/t/{tenant}/chat`. Each one exists for as long as somebody holds a lease on it.
+//! Creates and deletes the namespaces that match a pattern such as `/t/{tenant}/chat`. Each exists as long as somebody
+//! holds a lease on it.
 //!
-//! socketioxide's own patterns are not used: it creates a namespace twice if two clients open it at once, and keeps it
-//! forever. Instead, a transport takes a lease before socketioxide sees a CONNECT, and passes it to the socket. So a
-//! namespace is never deleted under a client, and a refused client leaves nothing behind. The limits on connections and
-//! on the namespaces of each also bound the number of namespaces.
+//! socketioxide's own patterns are not used, because it creates a namespace twice if two clients open it at once, and
+//! keeps it forever. Instead, a transport takes a lease before socketioxide sees a CONNECT, and passes it on to the
+//! socket. That way, a namespace is never deleted under a client, and a refused client leaves nothing behind. The
+//! limits on connections and on namespaces per connection bound the total.
 
 use std::{
     collections::HashMap,
@@ -31,7 +32,7 @@ struct Registry {
     leased: HashMap<Namespace, Weak<LeasedNamespace>>,
 }
 
-/// Keeps a namespace until it and all other leases on that namespace are dropped.
+/// Keeps a namespace alive. It is deleted when its last lease is dropped.
 #[derive(Clone)]
 pub struct NamespaceLease(Arc<LeasedNamespace>);
 
@@ -48,7 +49,7 @@ impl DynamicNamespaces {
         self.0.lock().patterns.insert(pattern, Arc::new(factory)).map_err(|why| why.to_string())
     }
 
-    /// Creates the namespace if necessary. `None` if it matches no pattern, or is served under its own name.
+    /// Leases a namespace, creating it if necessary. Returns `None` if it matches no pattern, or is a static one.
     pub fn lease(&self, ns: &str) -> Option<NamespaceLease> {
         let mut registry = self.0.lock();
         let factory = registry.patterns.at(ns).ok()?.value.clone();

@@ -1,5 +1,5 @@
-//! Reads the arguments of an event as JavaScript passes them to a function: extra ones are ignored, and missing ones
-//! are `null`. This matters in a deploy, when clients of two versions are connected.
+//! Reads an event's arguments the way JavaScript passes them to a function: extra ones are ignored, and missing ones
+//! are `null`. This matters during a deploy, when two versions of a client are connected.
 
 use std::fmt;
 
@@ -15,11 +15,11 @@ use socketioxide_parser_common::CommonParser;
 
 use crate::json::readable_json;
 
-/// Reads the arguments of `["name", args…]`. A tuple is several arguments, and any other type is the first one. Values
-/// that `T` cannot hold, such as a lone surrogate, are replaced as they are for clients.
+/// Reads the arguments of `["name", args…]`. A tuple takes several arguments, and any other type takes the first.
+/// Values that `T` cannot hold, such as a lone surrogate, are replaced as they are for clients.
 ///
 /// # Errors
-/// If an argument has another type, or is missing and cannot be `null`.
+/// If an argument has the wrong type, or is missing and cannot be `null`.
 pub fn read<T: DeserializeOwned>(event: &Value) -> Result<T, ParserError> {
     CommonParser.decode_value(&mut event.clone(), true).or_else(|error| {
         match adapt_arguments(event, argument_count_of::<T>()) {
@@ -29,7 +29,7 @@ pub fn read<T: DeserializeOwned>(event: &Value) -> Result<T, ParserError> {
     })
 }
 
-/// The event with exactly `count` readable arguments; `None` if it has those already.
+/// Pads or truncates the event to `count` readable arguments. Returns `None` if that would change nothing.
 fn adapt_arguments(event: &Value, count: usize) -> Option<Value> {
     let Value::Str(json, attachments) = event else { return None };
     let readable = readable_json(json)?;
@@ -46,7 +46,7 @@ fn argument_count_of<T: DeserializeOwned>() -> usize {
     T::deserialize(ArgumentCountDeserializer).err().map_or(1, |ProbedArgumentCount(count)| count)
 }
 
-/// A deserializer that fails at once, with the length of the requested tuple as its error.
+/// A deserializer that fails immediately, reporting the length of the requested tuple as its error.
 struct ArgumentCountDeserializer;
 
 #[derive(Debug)]

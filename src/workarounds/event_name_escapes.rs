@@ -1,17 +1,16 @@
-//! Names of events, rewritten so that socketioxide can read them.
+//! Rewrites event names so that socketioxide can read them.
 //!
-//! socketioxide closes the connection of a client that sends an event whose name contains an escape or is not a string.
-//! Python escapes every character that is not ASCII, and `emit(7)` in JavaScript sends a number. The start of such a
-//! packet is therefore rewritten before socketioxide gets it:
+//! socketioxide closes the connection if an event's name contains an escape or is not a string. But Python escapes
+//! every non-ASCII character, and `emit(7)` in JavaScript sends a number. The start of such a packet is therefore
+//! rewritten before socketioxide gets it:
 //!
 //! | a client sends | socketioxide gets | and calls |
 //! |---|---|---|
 //! | `["\ubc18\uc751",1]` | `["반응",1]` | the handler of `반응` |
 //! | `[7,1]` | `["7",1]` | the handler of `7` |
-//! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, for which [`strip_event_name_mark`] restores the text |
+//! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, which uses [`strip_event_name_mark`] |
 //!
-//! DEL stands for the character U+007F. A client cannot forge this mark, because a name that begins with it is marked
-//! as well.
+//! DEL stands for U+007F. A client cannot forge this mark, because a name that begins with it is marked as well.
 
 use std::borrow::Cow;
 
@@ -23,22 +22,20 @@ use crate::packet::{
     polling_body,
 };
 
-/// Mark that replaces the name of an event if that name cannot be written without an escape.
+/// Stands in for an event name that cannot be written without an escape.
 const ESCAPED_EVENT_NAME_MARK: char = '\u{7f}';
-/// Start of the text of a marked event.
+/// How a marked event begins.
 const MARKED_EVENT_PREFIX: &str = "[\"\u{7f}\"";
-/// Start of the text of an event that stands for an [ack](super::acks_as_events).
+/// How an event that stands for an [ack](super::acks_as_events) begins.
 pub(super) const ACK_EVENT_PREFIX: &str = "[\"\u{7f}ack\"";
-/// Largest number of bytes by which a packet may grow.
+/// The most that a rewrite can add to a packet.
 pub const NAME_REWRITE_EXTRA_BYTES_MAX: usize = ACK_EVENT_PREFIX.len();
-/// Number of bytes at the start of a packet within which the event's name must end. An event with a longer name is
-/// marked, whatever the name is.
+/// An event's name must end within this many bytes of the packet's start. A longer name is always marked.
 pub const NAME_SCAN_BYTES: usize = 2048;
 
 /// The rewrite that a client's packet needs before socketioxide gets it.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EventNameRewrite {
-    /// The packet is forwarded unchanged.
     Unchanged,
     /// The first `bytes` bytes are replaced by `replacement`.
     Replace {
@@ -72,7 +69,6 @@ pub fn plan_name_rewrite(packet: &[u8]) -> EventNameRewrite {
     }
 }
 
-/// Rewrites the names of events in a post so that socketioxide can read them.
 pub fn rewrite_event_names_in_post(body: Bytes) -> Bytes {
     let rewritten = |packet: &[u8]| match plan_name_rewrite(packet) {
         EventNameRewrite::Replace { bytes, replacement } => Some([&replacement, &packet[bytes..]].concat()),
@@ -89,9 +85,8 @@ pub fn strip_event_name_mark(arguments: &str) -> Cow<'_, str> {
     }
 }
 
-/// Finds where the arguments of an event begin, and where the first of them begins, which is the event's name. The
-/// packet's type, the number of its attachments, its namespace and its ack's id come before the arguments. For any
-/// other packet, the error is its rewrite.
+/// Returns two offsets in an event packet: just after the `[` of its arguments, and the start of its name. Both follow
+/// the packet type, attachment count, namespace and ack id. For any other packet, the error is the rewrite to apply.
 fn find_event_arguments(packet: &[u8]) -> Result<(usize, usize), EventNameRewrite> {
     let rest = match SocketIoPacketHead::read(packet) {
         Ok(SocketIoPacketHead { kind: PacketKind::Event, rest, .. }) => rest.ok_or(EventNameRewrite::Incomplete)?,
@@ -161,7 +156,7 @@ impl ParsedEventName {
         let needs_escape = |c: char| matches!(c, '"' | '\\' | ESCAPED_EVENT_NAME_MARK | '\0'..' ');
         match serde_json::from_slice::<String>(&json[..=end]) {
             Ok(text) if !text.contains(needs_escape) => Self::Rewritable { bytes: end + 1, text },
-            // An example is a lone surrogate, which is half of an emoji.
+            // For example, a lone surrogate (half of an emoji).
             _ => Self::Unreadable,
         }
     }

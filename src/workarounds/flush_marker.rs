@@ -1,12 +1,12 @@
-//! An event that marks the end of socketioxide's queue for one socket. It is removed before it reaches the client. At
-//! that point, everything before it has been written.
+//! Detects when socketioxide has written everything queued for a socket, which it does not report. A marker event is
+//! queued last, and removed from the outbound bytes before it reaches the client.
 
 use serde_json::json;
 
 use super::outbound_packet_editor::PacketSubstitution;
 use crate::packet::head::NamespacePrefix;
 
-/// Name of the event. It has no arguments.
+/// The marker event, which has no arguments.
 pub const FLUSH_MARKER_EVENT: &str = "moim:last";
 
 /// The substitution that removes the event. It is pending until socketioxide has written the event.
@@ -17,7 +17,8 @@ pub fn flush_marker_removal(ns: &str) -> PacketSubstitution {
     }
 }
 
-/// A substitution that leaves the DISCONNECT packet as it is, and is pending until then. No event can follow that packet.
+/// Uses the DISCONNECT packet as the marker, since no event can follow it. The substitution leaves the packet
+/// unchanged, and is pending until it is written.
 pub fn disconnect_as_flush_marker(ns: &str) -> PacketSubstitution {
     let packet = format!("41{}", NamespacePrefix(ns)).into_bytes();
     PacketSubstitution::Exact { from: packet.clone(), to: packet }

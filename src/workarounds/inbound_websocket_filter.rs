@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! * A message that needs neither change is not copied.
-//! * Only the head of a message is held here, until it is clear how to forward the message. A packet that arrives too
-//!   early is held with everything that was read after it.
+//! * Only a message's head is held here, until it is clear how to forward the message. A packet that arrives too early
+//!   (see `filter_bytes`) is held with everything read after it.
 //! * CONNECT and DISCONNECT packets are reported to the caller.
 
 mod frame;
@@ -28,21 +28,19 @@ use super::{
 };
 use crate::packet::head::{SocketIoPacketHead, is_ack_packet, is_foreign_packet};
 
-/// Largest payload of a forwarded frame. A multiple of four, so that all fragments of a frame have the same mask.
+/// Maximum payload of a forwarded frame. A multiple of four, so that all fragments of a frame have the same mask.
 pub const FORWARDED_FRAME_BYTES_MAX: usize = 16 << 10;
-/// Largest number of bytes that are held for the head of one message. Only a client that puts nearly nothing into each
-/// frame sends more, and its stream counts as malformed.
+/// Maximum number of bytes held for one message's head. Only a client that sends nearly empty frames exceeds it, and
+/// its stream counts as malformed.
 const HELD_MESSAGE_HEAD_BYTES_MAX: usize = 4 * NAME_SCAN_BYTES;
 
-/// The bytes that tungstenite gets for those that were read.
+/// What tungstenite gets in place of the bytes that were read.
 #[derive(Debug, PartialEq, Eq)]
 pub enum FilteredInboundBytes {
-    /// The bytes are forwarded unchanged.
     Unchanged,
     /// These bytes are forwarded instead. They may be empty for now.
     Replace(Vec<u8>),
-    /// Nothing is forwarded, because a packet is longer than allowed. The number is its length in bytes, with
-    /// attachments.
+    /// Nothing is forwarded, because a packet is too long. The number is its length in bytes, including attachments.
     TooLong(u64),
 }
 
@@ -55,12 +53,11 @@ pub struct InboundFrameFilter {
     frame: Option<ClientFrame>,
     /// Length of the latest packet so far, with its attachments.
     packet_bytes: u64,
-    /// Number of packets that have begun since the last call of `take_packet_count`.
+    /// Packets begun since the last `take_packet_count`.
     packets: usize,
-    /// Number of acks that have begun and were not taken by `take_ack_count`.
+    /// Acks begun that `take_ack_count` has not returned yet.
     acks: usize,
-    /// True if the client does not speak WebSocket. All bytes then pass unchanged, and tungstenite closes the
-    /// connection.
+    /// True if the client does not speak WebSocket. Bytes then pass unchanged, and tungstenite closes the connection.
     is_malformed: bool,
     /// True if the held bytes begin with a packet that arrived too early.
     is_early: bool,
@@ -74,7 +71,7 @@ pub struct InboundFrameFilter {
     has_foreign_text: bool,
 }
 
-/// Reason for not reading a client's frames any further.
+/// Why no more of a client's frames can be read.
 enum ReadStopReason {
     /// More bytes are needed.
     Incomplete,
@@ -88,16 +85,16 @@ enum ReadStopReason {
 type FrameStartResult = (usize, Option<Vec<u8>>);
 
 impl InboundFrameFilter {
-    /// State of an inherited WebSocket, which the predecessor has read up to the end of a packet. `held` are the bytes
-    /// that it has read after that.
+    /// Creates the filter for an inherited WebSocket, which the predecessor read up to the end of a packet. `held` is
+    /// what it read beyond that.
     pub fn inherit(held: Vec<u8>) -> Self {
         Self { is_early: !held.is_empty(), held, ..Self::default() }
     }
 
-    /// Reads the next bytes and decides how to forward them. A packet with its attachments may have `packet_max` bytes.
-    /// `on_tracked` gets the head of each packet for which [`is_connect_or_disconnect`] is true, before the packet is forwarded. A
-    /// packet for which `is_early` is true is held, with everything after it. The caller must then call `read` again
-    /// when that may have changed, even if no new bytes have arrived.
+    /// Filters the next bytes. A packet and its attachments may total `packet_max` bytes. `on_tracked` gets the head of
+    /// each packet that matches [`is_connect_or_disconnect`], before it is forwarded. A packet that matches `is_early`
+    /// is held, with everything after it. The caller must then call this again whenever `is_early` may have changed,
+    /// even without new bytes.
     pub fn filter_bytes(
         &mut self,
         new: &[u8],
@@ -218,8 +215,7 @@ impl InboundFrameFilter {
         Ok((header, replacement))
     }
 
-    /// Reads the head of a message before any of it is forwarded. The head is forwarded as one frame, even if it
-    /// arrived in several.
+    /// Reads a message's head before forwarding any of it. The head goes out as one frame, even if it came in several.
     fn read_message_head(
         &mut self,
         bytes: &[u8],
@@ -290,7 +286,6 @@ impl InboundFrameFilter {
     }
 }
 
-/// Number of attachments that follow a packet, according to its head.
 fn attachment_count(head: &[u8]) -> usize {
     SocketIoPacketHead::read(head).map_or(0, |head| head.attachments)
 }

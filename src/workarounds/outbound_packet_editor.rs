@@ -1,12 +1,12 @@
 //! Edits the packets that socketioxide has written for one client, before they are sent.
 //!
-//! The edits belong to the Engine.IO session and not to a connection: a client that begins with long-polling and upgrades has
-//! many HTTP connections first, and then one WebSocket.
+//! The edits belong to the Engine.IO session rather than a connection, because a client that upgrades from long-polling
+//! goes from many HTTP connections to one WebSocket.
 //!
-//! Close packets are removed. socketioxide writes one when it ends a session itself: after a ping timeout, a connect
-//! timeout, or a packet that it cannot parse. python-socketio would then never reconnect. When only the connection
-//! ends, every client reconnects. socketioxide's close frame is removed too, unless the client needs it: the Java and C#
-//! clients stop reading at a close frame, and do not report it.
+//! Close packets are removed. socketioxide writes one when it ends a session itself, after a ping timeout, a connect
+//! timeout or a malformed packet, and python-socketio would then never reconnect. If just the connection closes, every
+//! client reconnects. socketioxide's close frame is also removed unless the client needs it, because the Java and C#
+//! clients stop reading at a close frame without reporting it.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -25,11 +25,11 @@ use crate::packet::{
     polling_body::{self, CLOSE_PACKET},
 };
 
-/// Number of pending substitutions at which the transport is cut. Each CONNECT in progress needs one, and no ordinary client has
-/// as many namespaces.
+/// The transport is cut at this many pending substitutions. Each CONNECT in progress needs one, and no ordinary client
+/// has that many namespaces.
 pub const PENDING_SUBSTITUTIONS_MAX: usize = 1024;
 
-/// A pending replacement of one Engine.IO packet by another. It is used once.
+/// A pending, one-time replacement of an Engine.IO packet.
 pub enum PacketSubstitution {
     /// The packet `from` becomes `to`. An empty `to` removes it from a WebSocket.
     Exact { from: Vec<u8>, to: Vec<u8> },
@@ -97,7 +97,7 @@ impl OutboundEditor {
         })
     }
 
-    /// The same as [`edit_frames`](Self::edit_frames), for the body of a poll's response.
+    /// Like [`edit_frames`](Self::edit_frames), for the body of a poll response.
     pub fn edit_polling_body(&self, body: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
         let wake = self.has_pending_edits().then_some(&wake);
         polling_body::edit_body_packets(body, |packet| self.edit(packet, wake))
@@ -151,8 +151,8 @@ pub fn strip_close_packet(body: Bytes) -> Option<Bytes> {
     Some(others.into()).filter(|body: &Bytes| !body.is_empty())
 }
 
-/// Reads an OPEN packet of socketioxide. Returns its id, and the same packet with the id `name(id)` and our
-/// `max_payload`. All other fields stay as they were. `None` when this is not an OPEN packet.
+/// Rewrites socketioxide's OPEN packet to carry the id `name(id)` and our `max_payload`, leaving the other fields
+/// alone. Returns the original id and the new packet, or `None` if this is not an OPEN packet.
 pub fn rewrite_open_packet(body: &[u8], max_payload: usize, name: impl Fn(Sid) -> String) -> Option<(Sid, Vec<u8>)> {
     let mut packet: Value = serde_json::from_slice(body.strip_prefix(b"0")?).ok()?;
     let sid: Sid = packet.get("sid")?.as_str()?.parse().ok()?;

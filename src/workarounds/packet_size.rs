@@ -1,4 +1,4 @@
-//! Predicts the number of bytes that socketioxide will write for a packet, so that a client's queue can be limited in bytes.
+//! Predicts how many bytes socketioxide will write for a packet, so that a client's queue can be limited in bytes.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::packet::{frame::unmasked_frame_bytes, head::NamespacePrefix};
 
-/// Size of an event with its attachments on a WebSocket.
+/// The size of an event on a WebSocket, including its attachments.
 pub fn predict_event_wire_size(ns: &str, json: &str, attachments: Option<&VecDeque<Bytes>>) -> usize {
     let Some(attachments) = attachments.filter(|attachments| !attachments.is_empty()) else {
         return predict_packet_wire_size(ns, 0, json.len());
@@ -17,7 +17,7 @@ pub fn predict_event_wire_size(ns: &str, json: &str, attachments: Option<&VecDeq
         + attachments.iter().map(|attachment| unmasked_frame_bytes(attachment.len())).sum::<usize>()
 }
 
-/// Size of a frame with `4`, packet type, namespace, ack id and data.
+/// The size of a frame that holds `4`, the packet type, the namespace, the ack id and the data.
 pub fn predict_packet_wire_size(ns: &str, id_digits: usize, data: usize) -> usize {
     unmasked_frame_bytes(2 + NamespacePrefix(ns).len() + id_digits + data)
 }

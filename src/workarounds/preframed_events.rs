@@ -1,4 +1,4 @@
-//! Bursts: batches of events that are framed once, and written unchanged to many WebSockets.
+//! Frames a batch of events, called a *burst*, once, and writes it unchanged to many WebSockets.
 //!
 //! socketioxide copies, queues and frames each packet for each socket, which is most of the cost of a busy room. A
 //! burst passes through socketioxide's queue as one short placeholder, so it keeps its position among all other
@@ -6,8 +6,7 @@
 //!
 //! Invariants:
 //! - A placeholder never reaches a client.
-//! - No other packet looks like a placeholder. It is an event of the form `[17 ]`, and every real event begins with its
-//!   name.
+//! - No other packet looks like a placeholder. It has the form `[17 ]`, whereas a real event begins with its name.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -21,7 +20,7 @@ use crate::packet::{
     head::{NamespacePrefix, PacketKind, SocketIoPacketHead},
 };
 
-/// End of a placeholder, after its number.
+/// What follows a placeholder's number.
 const BURST_PLACEHOLDER_SUFFIX: &str = " ]";
 
 /// The frames of several events. Cheap to clone.
@@ -33,8 +32,8 @@ pub struct FramedEventBurst {
 }
 
 impl FramedEventBurst {
-    /// Frames these events, each `["name",…]`, behind the `head` of their packets. `None` if one of them cannot be in a
-    /// burst: it is too long, or it has to be followed by the client's own offset (see `offsets`).
+    /// Frames these events, each `["name",…]`, with the packet prefix `head`. Returns `None` if one is too long, or
+    /// must be followed by the client's own offset (see `recovery_offset`).
     pub fn new<'a>(head: &str, events: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
         let bytes = events.clone().map(|json| frame::unmasked_frame_bytes(head.len() + json.len())).sum();
         let mut frames = Vec::with_capacity(bytes);
@@ -54,13 +53,12 @@ impl FramedEventBurst {
         Some(Self { frames: frames.into(), last_offset })
     }
 
-    /// The last packet that gives its client a new offset.
     pub fn last_offset_packet(&self) -> Option<&[u8]> {
         self.frames.get(self.last_offset.clone()?)
     }
 }
 
-/// Caches the burst that was framed last. The sockets of a room mostly get the same events, and then share it.
+/// Caches the most recently framed burst, so that a room's sockets, which mostly get the same events, can share it.
 #[derive(Default)]
 pub struct BurstCache {
     ns: String,
@@ -70,13 +68,13 @@ pub struct BurstCache {
 }
 
 impl BurstCache {
-    /// The burst of these events in this namespace, if they can be one.
+    /// Returns these events as a burst in this namespace, if they can form one.
     pub(crate) fn get_or_frame<'a>(
         &mut self,
         ns: &str,
         events: impl ExactSizeIterator<Item = &'a Str> + Clone,
     ) -> Option<&FramedEventBurst> {
-        // Addresses are compared: a clone shares its text, and `self.events` keeps that text from being freed.
+        // Comparing addresses is enough, because a clone shares its text, and `self.events` keeps that text alive.
         let is_clone = |(a, b): (&Str, &Str)| std::ptr::eq::<str>(&**a, &**b);
         if self.ns != ns || self.events.len() != events.len() || !self.events.iter().zip(events.clone()).all(is_clone) {
             let burst =
@@ -87,14 +85,14 @@ impl BurstCache {
     }
 }
 
-/// The bursts of one client whose placeholders are not written yet.
+/// One client's bursts whose placeholders have not been written yet.
 #[derive(Default)]
 pub struct BurstQueue(Mutex<BurstQueueState>);
 
 #[derive(Default)]
 struct BurstQueueState {
     last_number: u64,
-    /// Bursts by their numbers, oldest first.
+    /// Numbered bursts, oldest first.
     waiting: VecDeque<(u64, FramedEventBurst)>,
 }
 
@@ -102,7 +100,7 @@ impl BurstQueue {
     /// Stores a burst, and calls `send` to queue its placeholder.
     ///
     /// # Errors
-    /// The error of `send`. The burst is not written then.
+    /// Returns the error of `send`, in which case the burst is discarded.
     pub fn enqueue<E>(&self, burst: &FramedEventBurst, send: impl FnOnce(String) -> Result<(), E>) -> Result<(), E> {
         let number = {
             let mut bursts = self.0.lock();
@@ -114,7 +112,7 @@ impl BurstQueue {
         send(format!("[{number}{BURST_PLACEHOLDER_SUFFIX}")).inspect_err(|_| drop(self.remove(number)))
     }
 
-    /// Removes and returns the burst with this number. `None` if its placeholder was reported as not queued.
+    /// Removes and returns the burst with this number, or `None` if it was discarded.
     pub fn remove(&self, number: u64) -> Option<FramedEventBurst> {
         let waiting = &mut self.0.lock().waiting;
         let index = waiting.iter().position(|(queued, _)| *queued == number)?;
@@ -122,7 +120,7 @@ impl BurstQueue {
     }
 }
 
-/// Number of the burst that this packet stands for, if it is a placeholder.
+/// Returns the burst's number if this packet is a placeholder.
 pub fn parse_burst_placeholder(packet: &[u8]) -> Option<u64> {
     let packet = packet
         .strip_suffix(BURST_PLACEHOLDER_SUFFIX.as_bytes())

@@ -1,5 +1,5 @@
-//! The public sids of one namespace's sockets. Clients, handlers and other nodes know a socket by its session's sid, while
-//! socketioxide knows it by an id of its own, which changes with every connection.
+//! Maps between a namespace's public sids and socketioxide's socket ids. Clients, handlers and other nodes know a
+//! socket by its session's sid, whereas socketioxide's id changes with every connection.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -17,7 +17,7 @@ struct PublicSidMapInner<T> {
     by_public: HashMap<Sid, Sid>,
 }
 
-/// A socket's entry in the maps. The socket keeps it in its extensions, so the entry is removed when the socket is dropped.
+/// Removes a socket's entries from the map when dropped. The socket keeps it in its extensions.
 struct PublicSidGuard<T> {
     socket: Sid,
     public: Sid,
@@ -31,8 +31,8 @@ impl<T> Default for PublicSidMap<T> {
 }
 
 impl<T: Send + 'static> PublicSidMap<T> {
-    /// Gives a socket its public sid, and puts it into the room of that name. Two sockets have the same sid if a client
-    /// reconnected before its old connection was found dead. The sid then maps to the newer socket.
+    /// Gives a socket its public sid, and adds it to the room of that name. If a client reconnects before its old
+    /// connection is found dead, two sockets share a sid, which then maps to the newer one.
     pub fn register<A: Adapter>(self: &Arc<Self>, socket: &Socket<A>, public: Sid, value: T) {
         let mut maps = self.0.lock();
         maps.by_socket.insert(socket.id, (public, value));
@@ -47,12 +47,12 @@ impl<T: Send + 'static> PublicSidMap<T> {
         socket.extensions.get::<Arc<PublicSidGuard<T>>>().map(|registration| registration.public)
     }
 
-    /// socketioxide's id of the socket with this public sid.
+    /// Returns socketioxide's id for the socket with this public sid.
     pub fn internal_socket_id(&self, public: Sid) -> Option<Sid> {
         self.0.lock().by_public.get(&public).copied()
     }
 
-    /// The public sids of those sockets that are registered.
+    /// Returns the public sids of these sockets, skipping unregistered ones.
     pub fn public_sids(&self, sockets: impl IntoIterator<Item = Sid>) -> Vec<Sid> {
         let maps = self.0.lock();
         sockets.into_iter().filter_map(|socket| maps.by_socket.get(&socket).map(|(public, _)| *public)).collect()
@@ -68,7 +68,7 @@ impl<T: Send + 'static> PublicSidMap<T> {
 impl<T> Drop for PublicSidGuard<T> {
     fn drop(&mut self) {
         let mut maps = self.ids.0.lock();
-        // A client that leaves a namespace and returns on the same transport has the same socket id there, but another public sid.
+        // A client that rejoins a namespace on the same transport has the same socket id but a new public sid.
         if maps.by_socket.get(&self.socket).is_some_and(|(public, _)| *public == self.public) {
             maps.by_socket.remove(&self.socket);
         }

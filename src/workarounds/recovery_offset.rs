@@ -1,14 +1,14 @@
 //! Keeps a client's offset correct when an event ends in a string.
 //!
-//! A stock client takes the last argument of any event for its offset if it is a string, and then cannot recover with it.
-//! [`ends_in_string`] is the one test for such an event. There are two remedies:
+//! If an event's last argument is a string, a stock client takes it for its offset, and then cannot recover.
+//! [`ends_in_string`] is the only test for such an event. There are two remedies:
 //!
-//! - [`OffsetTracker`] sees every outbound packet. It adds a `moim:offset` event after such an event, which restores
-//!   the client's offset. The client gets exactly the arguments that the handler gave.
-//! - [`append_null_argument`] adds a last argument. Operators' events promise that, and nodes of an earlier version need it.
+//! - [`OffsetTracker`] sees every outbound packet, and follows such an event with a `moim:offset` event that restores
+//!   the offset. The client gets exactly the arguments that the handler passed.
+//! - [`append_null_argument`] adds a final argument. Operators' events promise that, and older nodes need it.
 //!
-//! An event whose last argument really is the offset ends in [`EVENT_OFFSET_SUFFIX`]. No handler can emit such an event,
-//! because the serializer of socketioxide writes no spaces.
+//! An event whose last argument really is the offset ends in [`EVENT_OFFSET_SUFFIX`]. No handler can emit such an
+//! event, because socketioxide's serializer writes no spaces.
 
 use std::fmt::Display;
 
@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 
 use crate::packet::head::{PacketKind, SocketIoPacketHead};
 
-/// End of an event whose last argument is the client's offset. The space has no meaning in JSON.
+/// Marks an event whose last argument is the client's offset. JSON ignores the space.
 const EVENT_OFFSET_SUFFIX: &str = "\" ]";
 
-/// True if a stock client would wrongly take the end of this event for its offset. An event without arguments ends in its name,
-/// which is a string too.
+/// True if a stock client would mistake the end of this event for its offset. That includes an event without arguments,
+/// which ends in its name.
 pub fn ends_in_string(event: &[u8]) -> bool {
     event.ends_with(b"\"]")
 }
@@ -40,26 +40,25 @@ pub fn append_offset_argument(start: impl Display, offset: &str) -> String {
     format!("{start},\"{offset}{EVENT_OFFSET_SUFFIX}")
 }
 
-/// Tracks one client's offset in each of its namespaces; see the module.
+/// Tracks one client's offset in each of its namespaces.
 #[derive(Default)]
 pub struct OffsetTracker(Mutex<OffsetTrackerState>);
 
 #[derive(Default)]
 struct OffsetTrackerState {
-    /// The client's namespaces, without those in which it cannot recover.
+    /// Only the namespaces where the client can recover.
     namespaces: Vec<NamespaceRecoveryOffset>,
-    /// Number of attachments that are still to be written, and the packet that follows the last one.
+    /// How many attachments are still to be written, and the packet to send after the last one.
     after_attachments: Option<(usize, Vec<u8>)>,
 }
 
 struct NamespaceRecoveryOffset {
     name: Box<[u8]>,
-    /// The offset that the client has in this namespace.
     offset: Box<[u8]>,
 }
 
 impl OffsetTracker {
-    /// Sets the offset with which a client begins in a namespace.
+    /// Sets the client's initial offset in a namespace.
     pub fn set_initial(&self, ns: &str, offset: &str) {
         let mut state = self.0.lock();
         state.namespaces.retain(|namespace| *namespace.name != *ns.as_bytes());
@@ -68,7 +67,7 @@ impl OffsetTracker {
         state.namespaces.push(NamespaceRecoveryOffset { name: ns.as_bytes().into(), offset: offset.as_bytes().into() });
     }
 
-    /// Records a packet that is written to the client. Returns the packet that has to follow it.
+    /// Records a packet that is written to the client. Returns the packet that must follow it, if any.
     pub fn record_packet(&self, packet: &[u8]) -> Option<Vec<u8>> {
         let is_offset = ends_in_offset(packet);
         if !is_offset && !ends_in_string(packet) {
@@ -79,7 +78,7 @@ impl OffsetTracker {
         else {
             return None;
         };
-        // An event with an ack begins with its id. Its last argument is a function, which is never taken for the offset.
+        // An event with an ack begins with its id. Its last argument is a function, so it cannot pass for the offset.
         if !json.starts_with(b"[") {
             return None;
         }
@@ -104,7 +103,7 @@ impl OffsetTracker {
         None
     }
 
-    /// Records an attachment that is written to the client. Returns the packet that has to follow it.
+    /// Records an attachment that is written to the client. Returns the packet that must follow it, if any.
     pub fn record_attachment(&self) -> Option<Vec<u8>> {
         let mut state = self.0.lock();
         let (remaining, _) = state.after_attachments.as_mut()?;

@@ -2,11 +2,10 @@
 
 use http::{HeaderValue, Uri, request::Parts};
 
-/// Copies the headers and the URI of a request into separate allocations. hyper provides them as slices of the
-/// connection's read buffer of 8 KiB, and socketioxide keeps the request that opened a session for as long as the
-/// session lasts.
+/// Copies a request's headers and URI into their own allocations. hyper provides them as slices of the connection's 8
+/// KiB read buffer, and socketioxide keeps the request that opened a session for as long as the session lasts.
 pub fn deep_copy_request_head(parts: &mut Parts) {
-    // A clone has no spare capacity, which is up to half of the map that hyper has built.
+    // Cloning drops the spare capacity, which is up to half of the map that hyper built.
     parts.headers = parts.headers.clone();
     for value in parts.headers.values_mut() {
         // The copy cannot fail, because the bytes come from a valid header value.

@@ -1,7 +1,7 @@
 //! Requests and packets that moim sends to socketioxide on behalf of a client.
 //!
-//! socketioxide has no function that ends a single Engine.IO session, takes its queued packets, or puts a socket into a
-//! namespace. So moim does what the client would do: it posts a close packet, polls, and sends a CONNECT.
+//! socketioxide has no functions to end a single Engine.IO session, take its queued packets, or put a socket into a
+//! namespace. moim therefore does what the client would do: it posts a close packet, polls, or sends a CONNECT.
 
 use std::{convert::Infallible, io};
 
@@ -14,13 +14,13 @@ use tower::Service;
 
 use crate::packet::{SOCKET_IO_PATH, head::NamespacePrefix, polling_body::CLOSE_PACKET};
 
-/// URI under which socketioxide knows a session. `transport` is `polling` or `websocket`.
+/// The URI that addresses a session inside socketioxide. `transport` is `polling` or `websocket`.
 pub fn engineio_session_uri(transport: &str, sid: Sid) -> Uri {
     let uri = format!("{SOCKET_IO_PATH}/?EIO=4&transport={transport}&sid={sid}");
     uri.try_into().expect("all parts consist of valid URI characters")
 }
 
-/// Builds a poll or a post of a session.
+/// Builds a poll or post for a session.
 pub fn synthetic_polling_request(method: Method, sid: Sid, body: Bytes) -> Request<Full<Bytes>> {
     let mut request = Request::new(Full::new(body));
     *request.method_mut() = method;
@@ -28,12 +28,11 @@ pub fn synthetic_polling_request(method: Method, sid: Sid, body: Bytes) -> Reque
     request
 }
 
-/// The packet by which a client connects to a namespace.
 pub fn connect_packet(ns: &str) -> Vec<u8> {
     format!("40{}", NamespacePrefix(ns)).into_bytes()
 }
 
-/// Ends a session by posting its close packet. The call completes at once, because the whole body is there.
+/// Ends a session by posting a close packet. The call completes immediately, because the whole body is available.
 pub fn post_close_packet<S, B>(mut service: S, sid: Sid)
 where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible>,

@@ -1,4 +1,5 @@
-//! Replays the probe of an upgrade to socketioxide, which insists on handling it, after moim has handled it already.
+//! Replays a WebSocket upgrade's probe to socketioxide, which insists on handling it although moim already has (see
+//! `client::engineio::websocket_upgrade`).
 
 use std::{
     io,
@@ -9,12 +10,11 @@ use std::{
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A WebSocket after the probe, for socketioxide, which handles the probe again: frames that were read are read once
-/// more, and the probe's response is not sent twice.
+/// A WebSocket that yields the probe's frames again, and swallows socketioxide's duplicate response.
 pub struct ProbeReplayingWebSocket<I> {
     io: I,
     received: Bytes,
-    /// Number of written bytes that are still to be discarded, because they were sent already.
+    /// How many written bytes still have to be discarded, because they were already sent.
     bytes_to_skip: usize,
 }
 

@@ -1,8 +1,8 @@
-//! Handles a CONNECT to a namespace of workers.
+//! Handles a CONNECT to a namespace that workers serve.
 //!
 //! ```text
 //! middleware   wait for a worker ─▶ resume the client's session, if it has one ─▶ the worker's decision
-//! handler      (socketioxide has written the reply) ─▶ missed events, those that have waited, then live ones
+//! handler      (socketioxide has written the reply) ─▶ missed events, buffered events, then live ones
 //! ```
 
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::{
     workarounds::connect_reply,
 };
 
-/// Message of the CONNECT_ERROR that socketioxide writes. The worker's own error replaces it.
+/// The message in socketioxide's CONNECT_ERROR, which the worker's own error replaces.
 const REFUSAL_MESSAGE: &str = "refused";
 
 impl Admission for Arc<Workers> {
@@ -64,7 +64,7 @@ impl Admission for Arc<Workers> {
     async fn attach_socket(self, socket: Arc<Socket<PeerAdapter>>) {
         let Some(AttachedSeat { seat, replay, .. }) = socket.extensions.remove() else { return };
         match self.sessions.open_sink(socket.into()) {
-            // A program often emits much right after `connection`, and only a live seat slows its worker down.
+            // Apps often emit a lot right after `connection`, and only a live seat applies backpressure to its worker.
             Some(sink) => seat.attach_socket_at_once(sink, replay),
             None => seat.evict(),
         }
@@ -72,7 +72,7 @@ impl Admission for Arc<Workers> {
 }
 
 impl Workers {
-    /// Runs the steps of a CONNECT until `workers.timeout`, or until the client has gone.
+    /// Runs the steps of a CONNECT, unless `workers.timeout` expires or the client disconnects first.
     async fn with_timeout<T>(&self, connect: &Connect, steps: impl Future<Output = T>) -> Result<T, TransientFailure> {
         tokio::select! {
             biased;
@@ -81,7 +81,7 @@ impl Workers {
         }
     }
 
-    /// Gives the client a worker, and lets the middleware of that worker decide.
+    /// Assigns the client to a worker, and lets that worker's middleware decide.
     async fn ask_worker(self: &Arc<Self>, connect: &Connect, auth: String) -> Result<(), ConnectRefusal> {
         let Connect { socket, transport, .. } = connect;
         let ns = Namespace::new(socket.ns()).ok_or(ConnectRefusal::InvalidNamespace)?;
@@ -131,7 +131,7 @@ impl Workers {
         }
     }
 
-    /// Binds an inherited socket to its connection. No handler of the worker runs again.
+    /// Binds an inherited socket to its connection, without running any of the worker's handlers again.
     async fn bind_inherited(
         self: &Arc<Self>,
         connect: &Connect,
@@ -157,7 +157,7 @@ impl Workers {
         connect.socket.extensions.insert(attached);
     }
 
-    /// Gives a client a transport error, after which it retries.
+    /// Gives a client a transport error, so that it retries.
     fn refuse_transport(&self, connect: &Connect) -> ConnectRefusal {
         let Connect { socket, transport, .. } = connect;
         transport.substitute_outbound_packet(connect_reply::transport_error_substitution(socket.ns(), REFUSAL_MESSAGE));
@@ -165,7 +165,7 @@ impl Workers {
         ConnectRefusal::NotAdmitted(REFUSAL_MESSAGE.to_owned(), None)
     }
 
-    /// Counts a refusal by the worker, and returns the one that the client gets.
+    /// Counts a refusal by the worker, and returns what the client should get.
     pub(super) fn count_refusal(&self, client: RefusedClient) -> ConnectRefusal {
         self.sessions.metrics.count_refused_connection("not_admitted");
         let refusal = ConnectRefusal::NotAdmitted(REFUSAL_MESSAGE.to_owned(), None);

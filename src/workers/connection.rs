@@ -1,4 +1,4 @@
-//! Reads and writes the connection of one worker.
+//! Reads and writes one worker's connection.
 
 use std::{convert::Infallible, io, mem, time::Duration};
 
@@ -19,10 +19,11 @@ use super::{
 use crate::{limits::log_throttle::LogThrottle, session::backpressure::BackpressureBudget};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for the barriers of an ended connection. The operations that they wait for may have been lost with the worker.
+/// How long a closed connection's last messages may wait at a barrier. The operations that they are waiting for may
+/// have been lost with the worker.
 const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_BUFFER_BYTES: usize = 64 << 10;
-/// Longest name or version of a worker, in characters.
+/// Maximum length of a worker's name or version.
 const LABEL_CHARS_MAX: usize = 128;
 
 static CORS_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
@@ -56,7 +57,7 @@ impl Workers {
             Err(LinkRefusal::Pausing) => return,
             Err(LinkRefusal::OtherProgram(message)) => {
                 let frame = encode_frame(&NodeMessage::Refused { message: &message }, &Payload::default());
-                // The worker closes the connection. If this side did, unread frames would reset it before the refusal is read.
+                // Let the worker close. If we did, unread frames would reset the connection and lose the refusal.
                 let refuse = async {
                     writer.write_all(&frame).await?;
                     writer.shutdown().await?;
@@ -86,7 +87,7 @@ impl Workers {
         }
     }
 
-    /// Waits until the last messages of an ended connection have passed their barrier. A worker may exit right after them.
+    /// Waits for a closed connection's last messages to pass their barrier, since a worker may exit right after them.
     async fn finish_input(&self, worker: WorkerId, signals: &LinkSignals) {
         {
             let mut router = self.router();
@@ -120,7 +121,7 @@ impl Workers {
         }
     }
 
-    /// Ends only if the link is closed. After a failed write, the reader still handles the worker's last messages.
+    /// Returns only if the link is closed. After a failed write, the reader still handles the worker's last messages.
     async fn write_frames(
         &self,
         worker: WorkerId,
@@ -141,7 +142,7 @@ impl Workers {
     }
 }
 
-/// Fences a connection whose worker has opened another one. The caller holds the router's lock.
+/// Fences off a connection whose worker has opened a newer one. The caller must hold the router's lock.
 fn check_open(signals: &LinkSignals) -> io::Result<()> {
     if signals.closed.is_cancelled() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
 }

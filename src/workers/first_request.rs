@@ -1,4 +1,4 @@
-//! A client's first request, as its worker gets it, and the worker's decisions on that request and its origin.
+//! Passes a client's first request to a worker, so that the application can check its origin or refuse the handshake.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,14 +16,14 @@ use crate::client::{
     request::query_param,
 };
 
-/// Timeout for a worker's decision. The page may then read the handshake, and the worker decides at its CONNECT.
+/// If a worker takes longer, the page may read the handshake, and the worker decides at its CONNECT.
 const CORS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a worker's middleware. The handshake then succeeds, and the worker can still refuse the CONNECT.
+/// If a worker's middleware takes longer, the handshake succeeds, and the worker can still refuse the CONNECT.
 const HANDSHAKE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Workers {
-    /// The check of handshakes, if the program's `cors` decides for the whole port. Beside the chat, which allows every origin,
-    /// the worker can only refuse the CONNECT.
+    /// Returns a CORS check if the application's `cors` option governs the whole port. If the port also serves the
+    /// chat, which allows every origin, the worker can only refuse the CONNECT.
     pub fn cors_check(self: &Arc<Self>, has_other_namespaces: bool) -> Option<CorsCheck> {
         let workers = self.clone();
         let check = move |request: &Parts, address| {
@@ -38,7 +38,7 @@ impl Workers {
         (self.is_enabled() && self.program_decides_origins && !has_other_namespaces).then(|| Arc::new(check) as _)
     }
 
-    /// Lets the program refuse handshakes, unless they may be meant for the chat: a handshake names no namespace.
+    /// Lets the application refuse handshakes, unless they may be for the chat: a handshake names no namespace.
     pub fn handshake_check(self: &Arc<Self>, shares_connections: bool) -> Option<HandshakeCheck> {
         _ = self.shares_connections.set(shares_connections);
         let workers = self.clone();
@@ -58,7 +58,7 @@ impl Workers {
         (self.is_enabled() && !shares_connections).then(|| Arc::new(check) as _)
     }
 
-    /// The bytes of headers are read as Latin-1, as Node.js does.
+    /// Encodes a request as JSON for a worker. Header bytes are read as Latin-1, as in Node.js.
     pub(super) fn encode_request(&self, request: &Parts, address: SocketAddr, is_polling: bool) -> String {
         let headers = request
             .headers

@@ -1,4 +1,4 @@
-//! Frames on the link between a node and a worker: see `src/docs/reference/worker-protocol.md`.
+//! Encodes and decodes the frames between a node and a worker: see `src/docs/reference/worker-protocol.md`.
 
 use std::io;
 
@@ -6,7 +6,6 @@ use bytes::{Buf, Bytes};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Largest size of a worker's frame.
 const FRAME_BYTES_MAX: usize = 64 << 20;
 const LENGTH_BYTES: usize = 4;
 

@@ -1,4 +1,4 @@
-//! The state of this node's link to one worker. It outlives the connection in an upgrade in place.
+//! The state of this node's link to one worker. A link outlives its connection in an upgrade in place.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -19,16 +19,16 @@ use super::{
 };
 use crate::client::engineio::handshake_check::HandshakeRefusal;
 
-/// Timeout for a worker to confirm a pause, and to resume its link afterwards. Its clients reconnect otherwise.
+/// How long a worker has to confirm a pause, and later to resume its link. If it misses this, its clients reconnect.
 pub const LINK_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Unsent bytes at which the events of clients stay in their inboxes (backpressure).
+/// With this many unsent bytes, clients' events stay in their inboxes (backpressure).
 const CONGESTED_BYTES: usize = 1 << 20;
-/// Bytes that may wait in each direction. The link is closed above that.
+/// The link is closed if more than this is buffered in either direction.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
 /// Rough size of a message without its payload.
 const MESSAGE_BASE_BYTES: usize = 256;
 
-/// Signals from the router to the task of a link's connection.
+/// Signals from the router to the task that serves a link's connection.
 #[derive(Default)]
 pub struct LinkSignals {
     pub has_output: Notify,
@@ -49,19 +49,19 @@ pub struct Link {
     pub clients: usize,
     /// True from a `hold` to its `batch_end`.
     pub is_releasing: bool,
-    /// `sync` requests that wait for the batches of other workers.
+    /// `sync` requests that are waiting for other workers' batches.
     pub syncs: Vec<RequestId>,
-    /// Events of other workers that this one has not acked, oldest first.
+    /// Other workers' events that this one has not acked, oldest first.
     #[serde(default)]
     pub owed_acks: VecDeque<(WorkerId, RequestId)>,
-    /// Last sequence number of the worker that this node has played, and the last one that it has confirmed.
+    /// The worker's last sequence number that this node has played, and the last that it has confirmed to the worker.
     pub played: u64,
     confirmed: u64,
     /// Frames for the next connection. `None` unless the link is paused.
     held: Option<Vec<u8>>,
     /// True once the worker has confirmed a pause.
     pub is_paused: bool,
-    /// Time since which the worker could have resumed this paused link.
+    /// When it became possible for the worker to resume this paused link.
     #[serde(skip)]
     pub awaited_since: Option<Instant>,
     #[serde(skip, default = "Instant::now")]
@@ -77,7 +77,7 @@ pub struct Link {
     pub handshakes: HashMap<RequestId, PendingHandshake>,
     #[serde(skip)]
     output: Vec<u8>,
-    /// Messages of the worker that wait at a barrier.
+    /// The worker's messages that are waiting at a barrier.
     #[serde(skip)]
     input: VecDeque<(WorkerMessage, Payload)>,
     #[serde(skip)]
@@ -109,8 +109,8 @@ impl Link {
         }
     }
 
-    /// The phase for this node. A worker takes no clients until it has resumed its link after an upgrade in place, because it
-    /// may have ended meanwhile.
+    /// The phase as this node sees it. After an upgrade in place, a worker gets no clients until it has resumed its
+    /// link, because it may have exited meanwhile.
     pub fn current_phase(&self) -> WorkerPhase {
         if self.is_paused && self.phase == WorkerPhase::Ready { WorkerPhase::Starting } else { self.phase }
     }
@@ -157,7 +157,7 @@ impl Link {
         !self.input.is_empty()
     }
 
-    /// The worker's next message, unless it waits for an operation that this node has not played.
+    /// Takes the worker's next message, unless it is a barrier for an operation that this node has not played yet.
     pub fn pop_input(&mut self) -> Option<(WorkerMessage, Payload)> {
         let is_blocked =
             |message: &WorkerMessage| matches!(message, WorkerMessage::Barrier { sequence } if *sequence > self.played);

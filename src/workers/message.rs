@@ -8,19 +8,19 @@ use serde::{Deserialize, Serialize};
 use super::program::Program;
 use crate::client::engineio::{cross_origin::CorsDecision, handshake_check::HandshakeRefusal};
 
-/// Value of the header `Upgrade`. A change that an earlier peer cannot ignore needs a new number.
+/// The `Upgrade` header's value. Any change that an older peer cannot ignore needs a new number.
 pub const WORKER_PROTOCOL: &str = "moim-worker/1";
 
-/// Number of a client's connection on one node.
+/// Identifies a client's connection on one node.
 pub type ClientId = u64;
-/// Number of a socket on one node. Unlike a sid, it is not used again after a recovery.
+/// Identifies a socket on one node. Unlike a sid, it is not reused after a recovery.
 pub type SocketId = u64;
-/// Number that a worker has chosen for a request, or for an event that wants acks.
+/// Chosen by a worker to identify a request, or an event that wants acks.
 pub type RequestId = u64;
-/// Counts the calls of a worker that select the sockets of others, from 1. It is 0 if the worker does not count them.
+/// Numbers a worker's calls that select other workers' sockets, from 1. It is 0 if the worker does not number them.
 pub type CallNumber = u64;
 
-/// One such call.
+/// Identifies one such call across the cluster.
 #[derive(Clone, Copy, Serialize)]
 pub struct Call {
     pub worker: WorkerId,
@@ -28,7 +28,7 @@ pub struct Call {
     pub number: CallNumber,
 }
 
-/// The first message of a worker.
+/// A worker's first message.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Hello {
@@ -36,13 +36,13 @@ pub struct Hello {
     pub name: String,
     #[serde(flatten)]
     pub program: Program,
-    /// Names of the [`Feature`]s that the worker's package has. Unknown ones are ignored.
+    /// The [`Feature`]s that the worker's package supports. Unknown names are ignored.
     pub features: Vec<String>,
     pub emit_only: bool,
     /// The `move.version` and the `handover.version`. `None` if the worker lacks that option.
     pub move_version: Option<String>,
     pub handover_version: Option<String>,
-    /// Longest absence after which a client recovers. `None` without recovery.
+    /// How long a client may be away and still recover. `None` without recovery.
     pub recovery_ms: Option<u64>,
     pub confirmed: u64,
     /// Workers that other nodes have listed.
@@ -54,11 +54,11 @@ pub struct Hello {
 /// A part of the protocol that released versions lack.
 #[derive(Clone, Copy)]
 pub enum Feature {
-    /// The worker applies the option `cors` of its program.
+    /// The worker applies its application's `cors` option.
     Cors,
-    /// The worker takes an ack without a value for a receiver of its `server_event` that does not count.
+    /// The worker reads an empty ack as "this receiver of your `server_event` does not count".
     EmptyAcks,
-    /// The worker, or the node, knows the messages of a move in two phases.
+    /// The worker, or the node, knows the messages for a two-phase move.
     Commit,
     /// The worker delivers a `server_event` once, even if its sender repeats it through another node.
     Deduplicate,
@@ -85,19 +85,19 @@ impl Hello {
     }
 }
 
-/// The sockets of a namespace that are in one of `rooms` and in none of `except`. No rooms stand for all sockets.
+/// The sockets of a namespace that are in any of `rooms` and in none of `except`. Empty `rooms` select all sockets.
 #[derive(Serialize, Deserialize)]
 pub struct Selection {
     pub ns: String,
     pub rooms: Vec<String>,
     pub except: Vec<String>,
-    /// The sockets that the caller has handled itself. Their sids in `except` exclude only them, and no other member of those rooms.
+    /// Sockets that the caller has handled itself. Their sids in `except` exclude them, but not others in those rooms.
     #[serde(default, skip_serializing)]
     pub own: Vec<OwnSocket>,
 }
 
-/// True if the `rooms` of a broadcast are the ids of its receivers, as for `io.local`. The marker is a reserved name in `except`,
-/// so that it passes through the log, and older nodes ignore it.
+/// True if a broadcast's `rooms` are really its receivers' ids, as for `io.local`. The marker is a reserved name in
+/// `except`, so that it passes through the log and older nodes ignore it.
 pub fn selects_by_sid(except: &[String]) -> bool {
     except.first().is_some_and(|name| name == "\0sids")
 }
@@ -105,7 +105,7 @@ pub fn selects_by_sid(except: &[String]) -> bool {
 #[derive(Deserialize)]
 pub struct OwnSocket {
     pub sid: Sid,
-    /// If this is given, a connection that has replaced this generation is selected in its place.
+    /// If set, a newer connection that has replaced this generation is still selected.
     pub generation: Option<Generation>,
 }
 
@@ -113,7 +113,7 @@ pub struct OwnSocket {
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum WorkerMessage {
     Heartbeat {
-        /// True if the worker wants `check_handshake`. Its program can add middleware at any time.
+        /// True if the worker wants `check_handshake`. Its application can add middleware at any time.
         #[serde(default)]
         checks_handshakes: bool,
     },
@@ -173,7 +173,7 @@ pub enum WorkerMessage {
     Close {
         client: ClientId,
         unmovable: Option<String>,
-        /// The sockets for which the new worker of a move runs the `disconnect` handlers if the move fails.
+        /// The sockets whose `disconnect` handlers the new worker runs if the move fails.
         claims: Option<Vec<SocketId>>,
     },
     Broadcast {
@@ -294,7 +294,7 @@ pub enum NodeMessage<'a> {
     },
     Aborted {
         client: ClientId,
-        /// True if the link to the other worker of the move has ended.
+        /// True if the link to the move's other worker has closed.
         lost: bool,
         #[serde(skip_serializing_if = "Option::is_none")]
         claims: Option<Vec<SocketId>>,
@@ -383,7 +383,7 @@ pub enum NodeMessage<'a> {
     Pause,
 }
 
-/// The settings of a node that apply instead of the program's options for Engine.IO.
+/// The node's settings that override the application's Engine.IO options.
 #[derive(Serialize)]
 pub struct EngineSettings {
     pub path: String,
@@ -394,7 +394,7 @@ pub struct EngineSettings {
 
 #[derive(Serialize)]
 pub struct NodeAddress {
-    /// A text, because the number is too large for JavaScript.
+    /// A string, because the number is too large for JavaScript.
     pub id: String,
     pub address: String,
     pub live: bool,
@@ -407,7 +407,7 @@ pub struct ListedWorker {
     pub recovery: bool,
     pub move_version: Option<String>,
     pub handover_version: Option<String>,
-    /// True if the worker can take a client in two phases now.
+    /// True if the worker can currently take a client in a two-phase move.
     pub successor: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub deduplicates: bool,

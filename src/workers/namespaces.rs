@@ -1,10 +1,10 @@
-//! Decides which namespaces belong to workers. A name goes before a pattern, whether that is the chat's or the workers'.
+//! Decides which namespaces belong to workers. An exact name beats a pattern, whether the chat's or the workers'.
 
 use crate::socketio::Hub;
 
 #[derive(Clone)]
 pub struct WorkerNamespaces {
-    /// Names and patterns of `workers.namespaces`.
+    /// The names and patterns in `workers.namespaces`.
     pub entries: Vec<String>,
     pub hub: Hub,
 }

@@ -1,4 +1,7 @@
-//! What operators can ask of a node about its workers' sockets, and the pages in which it responds.
+//! The admin API's requests about workers' sockets, and their paginated responses.
+//!
+//! Each node knows only its own sockets, so the admin API sends an [`OperatorRequest`] to every node. For a list, each
+//! returns one sorted [`Page`], and [`Page::merge`] combines them.
 //!
 //! Nodes send these types to each other as JSON, so a new field needs a default.
 
@@ -7,26 +10,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_raft::command::{Generation, Namespace, Sid};
 use serde::{Deserialize, Serialize};
 
-/// Size at which a page ends early. An application may give its rooms very long names.
+/// A page ends early at this size, because an application may give its rooms very long names.
 const PAGE_BYTES_MAX: usize = 1 << 20;
-/// First character of a room that is not a string in the application, such as a number. Its JSON follows. See
-/// `npm/common/rooms.js`.
+/// Prefixes the JSON of a room that is not a string in the application, such as a number. See `npm/common/rooms.js`.
 const JSON_ROOM_MARK: char = '\0';
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OperatorRequest {
-    /// Responds with a page of socket counts, by namespace and room. The count without a room is that of the namespace.
+    /// Returns a page of socket counts, by namespace and room. The count without a room is the namespace's.
     Census { after: Option<(String, Option<String>)>, limit: usize },
-    /// Responds with a page of socket counts, by room.
+    /// Returns a page of socket counts, by room.
     Rooms { ns: Namespace, prefix: String, after: Option<String>, limit: usize },
-    /// Responds with a page whose keys are pairs of a room and a sid.
+    /// Returns a page of `(room, sid)` keys.
     Memberships { ns: Namespace, after: Option<(String, String)>, limit: usize },
-    /// Responds with a page of [`SocketReport`]s, by sid.
+    /// Returns a page of [`SocketReport`]s, by sid.
     Sockets { filter: SocketFilter, with_rooms: bool, after: Option<String>, limit: usize },
-    /// Responds with the number of sockets that got the event.
+    /// Returns the number of sockets that got the event.
     Emit(WorkerEmit),
-    /// Responds with the number of sockets that were disconnected.
+    /// Returns the number of sockets that were disconnected.
     Disconnect { sid: Sid, reconnect: bool },
 }
 
@@ -41,7 +43,7 @@ pub(crate) struct SocketFilter {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WorkerEmit {
     pub ns: Namespace,
-    /// `None` stands for the whole namespace.
+    /// `None` means the whole namespace.
     pub to: Option<Recipients>,
     pub except: Recipients,
     /// The event's name and arguments, as a JSON array.
@@ -69,18 +71,18 @@ pub(crate) struct SocketReport {
     pub rooms: Vec<String>,
 }
 
-/// A part of a sorted list.
+/// One page of a sorted list.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Page<K, V> {
     pub rows: Vec<(K, V)>,
-    /// The key after which the list continues, if it does.
+    /// The cursor to pass as `after` for the next page, if there is one.
     pub next: Option<K>,
     /// Number of rows in the whole list. Only lists of sockets count them.
     pub total: usize,
 }
 
 impl<K: Ord + Clone, V> Page<K, V> {
-    /// The first rows of a sorted list, up to `limit` and [`PAGE_BYTES_MAX`].
+    /// Takes the first rows of a sorted list, up to `limit` and [`PAGE_BYTES_MAX`].
     pub fn first_of(sorted: impl IntoIterator<Item = (K, V)>, limit: usize, size: impl Fn(&K, &V) -> usize) -> Self {
         let mut rows: Vec<(K, V)> = Vec::new();
         let mut bytes = 0;
@@ -94,9 +96,9 @@ impl<K: Ord + Clone, V> Page<K, V> {
         Self { rows, next: None, total: 0 }
     }
 
-    /// Merges pages that begin after the same key. `combine` gets the rows with equal keys in the order of the pages.
+    /// Merges pages that start after the same key. `combine` folds rows with equal keys, in page order.
     ///
-    /// The result ends with the page that ends first, because the later rows of that list are not known yet.
+    /// The result stops where the first incomplete page stops, because that node's later rows are not known yet.
     pub fn merge(pages: Vec<Self>, limit: usize, combine: impl Fn(&mut V, V)) -> Self {
         let end = pages.iter().filter_map(|page| page.next.clone()).min();
         let total = pages.iter().map(|page| page.total).sum();
@@ -121,8 +123,8 @@ impl<K: Ord + Clone, V> Page<K, V> {
     }
 }
 
-/// The `limit` smallest keys behind `after`, and one more if there is one. The values of equal keys are combined. Memory
-/// does not grow with the number of rows.
+/// Returns the `limit + 1` smallest keys greater than `after`; the extra one shows that the list continues. Values with
+/// equal keys are combined. Memory use does not grow with the number of rows.
 pub(super) fn smallest_keys<K: Ord, V>(
     rows: impl Iterator<Item = (K, V)>,
     after: Option<K>,
@@ -146,7 +148,7 @@ pub(super) fn smallest_keys<K: Ord, V>(
     smallest
 }
 
-/// The rooms of a socket as operators see them: without the room of its own sid, and with `7` and `"7"` as one room.
+/// A socket's rooms as operators see them: without the room named after its sid, and with `7` and `"7"` as one room.
 pub(crate) fn listed_rooms<'a>(stored: &'a BTreeSet<String>, sid: &'a str) -> impl Iterator<Item = &'a str> {
     stored.iter().filter(move |name| *name != sid).filter_map(|name| match name.strip_prefix(JSON_ROOM_MARK) {
         Some(json) => (!stored.contains(json.trim_matches('"'))).then_some(json),
@@ -154,7 +156,7 @@ pub(crate) fn listed_rooms<'a>(stored: &'a BTreeSet<String>, sid: &'a str) -> im
     })
 }
 
-/// The stored names that an operator's name of a room stands for.
+/// The two stored names that a room name from an operator can mean.
 pub(super) fn stored_names(room: &str) -> [String; 2] {
     [room.to_owned(), format!("{JSON_ROOM_MARK}{room}")]
 }

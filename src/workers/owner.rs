@@ -1,4 +1,4 @@
-//! The part that workers have in a drain and in an upgrade in place of the node.
+//! Implements the session layer's [`Owner`] trait, which lets drains and upgrades in place handle workers' clients.
 
 use futures_util::future::BoxFuture;
 
@@ -32,7 +32,7 @@ impl Owner for Workers {
         self.wait_for_events(transport)
     }
 
-    /// A worker is another process, so it loses nothing.
+    /// Always true, because a worker is a separate process and loses nothing in an upgrade.
     fn keeps_connections(&self, _ns: &str) -> bool {
         true
     }

@@ -1,19 +1,20 @@
-//! The program that a worker runs. A cluster serves only one, because all workers share their clients and their rooms.
+//! Identifies the application that a worker runs. A cluster serves only one, since all workers share clients and rooms.
 
 use serde::{Deserialize, Serialize};
 
-/// The identity that a worker states for its program. Its version and its namespaces are left out, because they change in a deploy.
+/// How a worker identifies its application. The version and namespaces are left out, because they change in a deploy.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Program {
-    /// Socket.IO's option `path`, without a trailing slash.
+    /// Socket.IO's `path` option, without a trailing slash.
     pub path: Option<String>,
     #[serde(rename = "program")]
     pub name: Option<String>,
 }
 
 impl Program {
-    /// The reason to refuse a worker of this program beside the worker `other_worker`. Only values that both state are compared.
+    /// Returns why this worker must be refused if it conflicts with `other`, the application of `other_worker`. Only
+    /// values that both state are compared.
     pub fn conflict_with(&self, other: &Self, other_worker: &str) -> Option<String> {
         let (what, own, other) = [("name", &self.name, &other.name), ("path", &self.path, &other.path)]
             .into_iter()

@@ -1,4 +1,5 @@
-//! The workers' part in the recovery of a client: its stored broadcasts, its `socket.data`, and the worker's limit on its absence.
+//! Recovers a worker's client: replays its stored broadcasts, restores its `socket.data`, and enforces the worker's
+//! limit on how long it may be away.
 
 use std::{
     sync::Arc,
@@ -30,7 +31,7 @@ use crate::{
     },
 };
 
-/// The fields of `auth` with which a client asks for its session.
+/// The `auth` fields that a client sends to resume its session.
 #[derive(Deserialize)]
 pub struct RecoveryRequest {
     pub pid: String,
@@ -38,7 +39,7 @@ pub struct RecoveryRequest {
 }
 
 impl Workers {
-    /// Resumes a client's session. If it returns `None`, the socket continues as a new one.
+    /// Resumes a client's session. Returns `None` if the socket continues as a new one.
     pub(super) async fn recover(
         &self,
         id: SocketId,
@@ -67,7 +68,7 @@ impl Workers {
         Ok(Some(attached))
     }
 
-    /// Attaches the session of a socket that is inherited in an upgrade in place.
+    /// Attaches the session of a socket that was inherited in an upgrade in place.
     pub(super) async fn keep_session(
         &self,
         id: SocketId,
@@ -80,8 +81,8 @@ impl Workers {
         self.sessions.keep_session(&session, played, recovery).await
     }
 
-    /// Waits for this node's earlier commands, unless the session's loss is recorded. The client may just have ended the session with
-    /// `disconnect()`, and programs rely on Socket.IO's rule that it does not recover then.
+    /// Waits for this node's earlier commands, unless the session is already recorded as lost. The client may have just
+    /// closed it with `disconnect()`, and applications rely on Socket.IO's rule that it then does not recover.
     async fn wait_for_pending_close(&self, pid: &PidHash) -> Result<(), TransientFailure> {
         let store = &self.sessions.store;
         if store.read(|state| state.session_of_pid(pid)).is_some_and(|session| session.lost_at.is_none()) {
@@ -100,7 +101,7 @@ struct WorkerRecovery<'a> {
 enum SocketOrigin {
     /// The client has reconnected. `gap_max` is the worker's `maxDisconnectionDuration`.
     Reconnected { gap_max: Duration },
-    /// The socket is inherited in an upgrade in place, so its worker still has it.
+    /// The socket was inherited in an upgrade in place, so its worker still has it.
     Inherited,
 }
 
@@ -133,7 +134,7 @@ impl Recovery for WorkerRecovery<'_> {
         if matches!(self.origin, SocketOrigin::Reconnected { .. }) {
             self.restore_data(&seat.holder.sid)?;
         }
-        // If the newest broadcast excluded this socket, its offset is stale. Count that, so the next leave sends `moim:offset`.
+        // If the newest broadcast excluded this socket, count it as skipped, so the next leave sends `moim:offset`.
         if skipped > broadcasts.last().map(|(at, _)| *at) {
             seat.add_skipped_broadcasts(1);
         }
@@ -148,8 +149,8 @@ impl WorkerRecovery<'_> {
             state.session(sid).ok_or(ReplayRefusalReason::Trimmed)?;
             Ok(state.socket_data(sid).unwrap_or_else(|| "{}".to_owned()))
         })?;
-        // A worker stores an empty text for data that is too large or circular. Unlike the `Overflow` of Rust handlers, that is
-        // not final: `socket.data` is an ordinary object, and its next version may fit again.
+        // A worker stores an empty string for data that is too large or circular. Unlike the `Overflow` of Rust
+        // handlers, that is not final, because `socket.data` is an ordinary object whose next version may fit again.
         if data.is_empty() {
             return Err(ReplayRefusalReason::TooLong);
         }

@@ -1,16 +1,16 @@
-//! The router: the links, clients and sockets of this node, behind one lock. None of its functions waits.
-//! The golden scripts in `tests/scripts/router` show what it does.
+//! Routes between clients and workers. The router holds this node's links, clients and sockets behind one lock, and
+//! none of its functions waits. The golden scripts in `tests/scripts/router` show what it does.
 //!
 //! | file | purpose |
 //! | --- | --- |
 //! | `links` | opens and closes links, and runs the periodic checks |
 //! | `handshakes` | lets a worker check a client's first request |
 //! | `clients` | assigns clients to workers, and queues their events |
-//! | `moves` | the stop of a worker, and the moves of its clients |
-//! | `sockets`, `seats` | the life of a socket, from its CONNECT to its end; the queue of its packets |
-//! | `upgrade` | the tables in an upgrade in place |
-//! | `dispatch` | the action for each message of a worker |
-//! | `selections`, `server_events` | the calls that change the sockets of other workers; the events between workers |
+//! | `moves` | stops a worker, and moves its clients to others |
+//! | `sockets`, `seats` | a socket's life, from CONNECT to its end; its queue of outbound packets |
+//! | `upgrade` | passes the tables through an upgrade in place |
+//! | `dispatch` | handles each message from a worker |
+//! | `selections`, `server_events` | calls that change other workers' sockets; events between workers |
 //! | `operators` | the lists, emits and disconnects of the admin API |
 //! | `proposals`, `play` | a worker's operations on their way into the log, and from it to the sockets |
 
@@ -63,24 +63,24 @@ pub struct Router {
     settings: config::Workers,
     engine_settings: EngineSettings,
     session_ttl: Duration,
-    /// Time for which the log keeps a broadcast.
+    /// How long the log keeps a broadcast.
     retention: Duration,
-    /// Notified when a client gets a worker, when a link is paused or closed, and when a stopping one passes a barrier.
+    /// Notified when a client gets a worker, a link is paused or closed, or a stopping worker passes a barrier.
     changed: Arc<Notify>,
     pub tables: Tables,
-    /// Clients by the id of their transport.
+    /// Clients by transport id.
     by_transport: HashMap<u64, ClientId>,
-    /// Sockets that have a session, and those that wait for one.
+    /// Sockets that have a session, and sockets that are waiting for one.
     sessions: HashMap<Sid, SocketId>,
     awaited_sessions: HashMap<Sid, SocketId>,
-    /// Last played sequence numbers of workers without a link.
+    /// The last played sequence number of each worker that has no link.
     unlinked_sequences: HashMap<WorkerId, u64>,
     played: Position,
-    /// Handshakes that wait for a worker's decision.
+    /// Handshakes that are waiting for a worker's CORS decision.
     cors_checks: HashMap<RequestId, oneshot::Sender<Option<CorsDecision>>>,
     /// True once an upgrade in place has begun to pause the links.
     is_pausing: bool,
-    /// True once the workers were told that this node stops.
+    /// True once the workers have been told that this node is stopping.
     has_announced_stop: bool,
     /// Seats whose queue has become half full. The writer waits for them.
     pub half_full: Vec<Arc<Seat>>,
@@ -118,7 +118,7 @@ impl Router {
         namespaces: WorkerNamespaces,
         changed: Arc<Notify>,
     ) -> Self {
-        // Ids of acks begin at random, because a client may send a late ack on its next connection, to another node.
+        // Ack ids start at random, because a client may send a late ack on its next connection, to another node.
         let last_ack = u32::from_le_bytes(random_bytes()).into();
         Self {
             node,
@@ -166,7 +166,7 @@ impl Router {
         }
     }
 
-    /// Does nothing if the worker has no link any more.
+    /// Does nothing if the worker no longer has a link.
     fn with_link(&mut self, worker: WorkerId, action: impl FnOnce(&mut Link)) {
         if let Some(link) = self.tables.links.get_mut(&worker) {
             action(link);

@@ -1,4 +1,4 @@
-//! Everything that the router needs of its node. The router's golden scripts supply it without a node.
+//! The router's interface to its node, as a trait so that the router's golden scripts can run without one.
 
 use std::net::SocketAddr;
 
@@ -25,10 +25,10 @@ pub trait RouterNode: Send + Sync {
     fn time(&self) -> Stamp;
     fn is_leader(&self) -> bool;
     fn is_stopping(&self) -> bool;
-    /// The members of the cluster, which each worker dials.
+    /// The cluster's members, all of which each worker dials.
     fn members(&self) -> Vec<NodeAddress>;
     fn cluster_supports(&self, feature: Level) -> bool;
-    /// The epoch with which a client last resumed this session, on any node.
+    /// The epoch of this session's last resume, on any node.
     fn last_resume(&self, sid: &Sid) -> Option<SessionEpoch>;
 
     fn clients(&self) -> &Clients;
@@ -38,7 +38,7 @@ pub trait RouterNode: Send + Sync {
     fn propose(&self, command: Command);
     fn report_loss(&self, epoch: SessionEpoch);
     fn end_session(&self, epoch: SessionEpoch);
-    /// Begins to close a transport after the packets of these seats.
+    /// Starts closing a client's transport, once the packets in its seats are written.
     fn close_client(&self, client: Client);
 }
 
@@ -107,7 +107,7 @@ impl RouterNode for Sessions {
     }
 }
 
-/// The address of a node's admin port. If that listens on all interfaces, its host is the one that other nodes dial.
+/// The address of a node's admin port. If that listens on all interfaces, the host of its peer address is used.
 fn dialable_address(info: &NodeInfo) -> String {
     match (info.admin.parse::<SocketAddr>(), info.peer.rsplit_once(':')) {
         (Ok(admin), Some((host, _))) if admin.ip().is_unspecified() => format!("{host}:{}", admin.port()),

@@ -1,4 +1,5 @@
-//! Passes the packets and the end of a socket from socketioxide to the router. Both handlers are synchronous, to keep the order.
+//! Forwards a socket's packets and its disconnect from socketioxide to the router. Both handlers are synchronous, to
+//! preserve the order.
 
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ impl MessageHandler<PeerAdapter, Self> for SocketForwarder {
         if let Some((json, id)) = ack_arguments(&text).zip(id) {
             return self.workers.router().receive_ack(self.socket, id, &Payload { json, attachments });
         }
-        // The worker gets no event whose ack could no longer be written, so that the client can retry it.
+        // Drop an event whose ack could no longer be written, so that the client can safely retry it.
         if id.is_none() || !self.transport.app_work().is_closing() {
             let json = strip_event_name_mark(&text).into_owned();
             self.workers.sessions.metrics.outcomes.count_received_event();
@@ -56,7 +57,7 @@ impl DisconnectHandler<PeerAdapter, Self> for SocketForwarder {
             HeartbeatTimeout => EndReason::PingTimeout,
             PacketParsingError => EndReason::ParseError,
             MultipleHttpPollingError => EndReason::TransportError,
-            // Socket.IO's own server reports a connection that ends without a close frame as closed too.
+            // Socket.IO's server also reports a connection that ends without a close frame as closed.
             TransportClose | TransportError | ClosingServer => EndReason::TransportClose,
         };
         self.workers.report_end(self.socket, reason);

@@ -1,4 +1,4 @@
-//! The sockets of this node that workers serve, indexed by room.
+//! This node's sockets that workers serve, indexed by room.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -21,13 +21,13 @@ pub struct Socket {
     pub client: ClientId,
     pub ns: String,
     pub sid: Sid,
-    /// Generation of the socket's session. `None` without recovery.
+    /// The generation of the socket's session. `None` without recovery.
     pub generation: Option<Generation>,
     pub is_accepted: bool,
     /// The worker's encodings of the handshake and of `socket.data`, for `fetchSockets`.
     pub handshake: String,
     pub data: String,
-    /// Acks that the client owes, by the ids that it got.
+    /// Acks that the client owes, by the id that was sent to it.
     pub acks: BTreeMap<i64, AckRoute>,
     /// The seat's count of skipped broadcasts at an upgrade in place.
     pub skipped: usize,
@@ -39,7 +39,7 @@ pub struct Socket {
     pub decision: Option<oneshot::Sender<ConnectDecision>>,
 }
 
-/// The receiver of a client's ack.
+/// Where a client's ack has to go.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct AckRoute {
     pub worker: WorkerId,
@@ -91,7 +91,7 @@ impl Socket {
 pub struct SocketTable {
     sockets: HashMap<SocketId, Socket>,
     namespaces: SocketRoomIndex<SocketId>,
-    /// The sockets that have left the room of their sid, so that the index does not find them by it.
+    /// Sockets that have left the room named after their sid, and so cannot be found through it.
     #[serde(default)]
     outside_own_room: BTreeSet<SocketId>,
 }
@@ -114,7 +114,7 @@ impl SocketTable {
         self.sockets.get_mut(&id)
     }
 
-    /// The sockets that their workers have accepted, in no order.
+    /// The sockets that their workers have accepted, unordered.
     pub fn accepted(&self) -> impl Iterator<Item = (SocketId, &Socket)> {
         self.sockets.iter().map(|(id, socket)| (*id, socket)).filter(|(_, socket)| socket.is_accepted)
     }
@@ -126,7 +126,7 @@ impl SocketTable {
         ids
     }
 
-    /// Lets a socket get broadcasts, and puts it into the room of its sid.
+    /// Subscribes a socket to broadcasts, and puts it in the room named after its sid.
     pub fn subscribe(&mut self, id: SocketId) {
         let Some(socket) = self.sockets.get(&id) else { return };
         if self.namespaces.subscribe(&socket.ns, id) {
@@ -163,7 +163,7 @@ impl SocketTable {
         candidates.into_iter().filter(|id| self.get(*id).is_some_and(is_wanted)).collect()
     }
 
-    /// The sockets in one of these rooms, oldest first. No rooms stand for the whole namespace.
+    /// The sockets in any of these rooms, oldest first. Empty `rooms` select the whole namespace.
     pub fn in_rooms(&self, ns: &str, rooms: &[String]) -> Vec<SocketId> {
         self.namespaces.in_rooms(ns, rooms)
     }

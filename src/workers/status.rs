@@ -11,7 +11,7 @@ pub struct WorkersStatus {
     pub connected: Vec<WorkerStatus>,
     /// Number of clients that have no worker.
     pub waiting_clients: usize,
-    /// Size of the events that wait for a worker.
+    /// Total size of the events that are waiting for a worker.
     pub backlog_bytes: usize,
     pub totals: WorkerTotals,
     /// The last 32 worker stops, oldest first. A worker that was lost while it had clients is listed too.
@@ -32,15 +32,15 @@ pub struct WorkerStatus {
     pub phase: WorkerPhase,
     /// Number of this node's clients that the worker serves.
     pub clients: usize,
-    /// The worker's `move.version`, which may be empty. Null without the option `move`.
+    /// The worker's `move.version`, which may be empty. Null without the `move` option.
     pub move_version: Option<String>,
-    /// The worker's `handover.version`, which may be empty. Null without the option `handover`.
+    /// The worker's `handover.version`, which may be empty. Null without the `handover` option.
     #[serde(default)]
     pub handover_version: Option<String>,
     pub recovery: bool,
 }
 
-/// The stop of a worker, with the outcome for one node's clients.
+/// A worker's stop, with the outcome for one node's clients.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WorkerStop {
@@ -52,10 +52,10 @@ pub struct WorkerStop {
     pub moving: u64,
     /// Clients that another worker has taken.
     pub moved: u64,
-    /// The part of `moved` that had no worker for a while.
+    /// How many of `moved` had no worker for a while.
     pub moved_with_gap: u64,
-    /// Clients that had to reconnect, by reason. A reason continues a sentence after "because".
-    /// Reasons beyond the first eight are counted together.
+    /// Clients that had to reconnect, by reason. Each reason is worded to follow "because". Reasons beyond the first
+    /// eight are counted together.
     pub reconnected: BTreeMap<String, u64>,
 }
 
@@ -81,11 +81,11 @@ impl WorkerPhase {
     }
 }
 
-/// Counters since the start of the node's process.
+/// Counters since the node's process started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WorkerTotals {
-    /// Events of clients.
+    /// Events received from clients.
     pub events: u64,
     /// Clients that a stopping worker has released to another one.
     pub moved: u64,

@@ -1,4 +1,4 @@
-//! The last stops of workers, with the outcome for this node's clients.
+//! Records the most recent worker stops, and what happened to this node's clients in each.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,21 +8,21 @@ use serde::{Deserialize, Serialize};
 use super::{message::Hello, status::WorkerStop};
 
 const STOPS_MAX: usize = 32;
-/// Largest number of reasons for one stop. Further ones are counted as [`OTHER_REASONS`].
+/// Maximum number of distinct reasons per stop. Any more are counted as [`OTHER_REASONS`].
 const REASONS_MAX: usize = 8;
 const REASON_CHARS_MAX: usize = 400;
 const OTHER_REASONS: &str = "of other reasons, listed in the workers' logs";
 
-/// The end of one client's move.
+/// How one client's move ended.
 #[derive(Clone, Copy)]
 pub enum MoveOutcome<'a> {
     /// The next worker has the client. With `gap`, no worker had it for a while.
     Moved { gap: bool },
-    /// Holds the reason, which continues a sentence after "because".
+    /// Holds the reason, worded to follow "because".
     Reconnected(&'a str),
 }
 
-/// The last stops, oldest first.
+/// The most recent stops, oldest first.
 #[derive(Default, Serialize, Deserialize)]
 pub struct StopLog(VecDeque<Entry>);
 
@@ -33,7 +33,7 @@ struct Entry {
 }
 
 impl StopLog {
-    /// Adds a stop. It replaces an earlier one of the same worker, which has taken clients again since.
+    /// Adds a stop, replacing any earlier one of the same worker, which has since taken clients again.
     pub fn begin_stop(&mut self, worker: &Hello, now: Stamp) {
         self.0.retain(|entry| entry.stop.id != worker.worker);
         if self.0.len() >= STOPS_MAX {
@@ -82,7 +82,7 @@ impl StopLog {
     }
 }
 
-/// Counts a reason. A worker has written it, so its control characters are removed and its length is limited.
+/// Counts a reason. It comes from a worker, so control characters are removed and its length is limited.
 fn count_reason(counts: &mut BTreeMap<String, u64>, why: &str) {
     let why: String = why.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
     let has_capacity = counts.len() < REASONS_MAX || counts.contains_key(&why);

@@ -1,5 +1,4 @@
-//! Load balancers in front of this node: measures how long they need to detect that the node is not ready, and notices
-//! those that never do.
+//! Measures how long load balancers take to notice that this node is not ready, and detects those that never do.
 //!
 //! Any address that requests `GET /readyz` repeatedly counts as a balancer. Most balancers take a node out after the
 //! third failed probe (HAProxy: `inter 2s fall 3`). They send clients until then, so the node must keep accepting them.
@@ -16,24 +15,23 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// Time after which a balancer takes a node out, in tenths of its probe interval: three failed probes, and a little
-/// more for the balancer to act.
+/// How long a balancer takes to remove a node, in tenths of its probe interval: three failed probes and a margin.
 const UNREADY_DETECTION_TENTHS: u32 = 31;
 /// Longest probe interval that counts as a balancer's. Waiting for three longer intervals would delay every restart.
 const BALANCER_PROBE_INTERVAL_MAX: Duration = Duration::from_millis(2300);
-/// Largest number of addresses that are remembered.
+/// Maximum number of addresses to remember.
 const BALANCER_ADDRESSES_MAX: usize = 256;
-/// Number of clients that a balancer may send to a draining node before that causes a warning.
+/// How many clients a balancer may send to a draining node before a warning is logged.
 const REJECTIONS_BEFORE_WARNING: usize = 3;
 const IGNORED_DRAIN_WARNING: &str = "the balancer keeps sending clients to this draining node, which rejects them. \
     Let it poll /readyz every 2 s and avoid unready nodes, even with sticky sessions, or let it retry on another node \
     with the X-Moim-Passes-On header";
 
-/// Time and interval of the requests for `/readyz`, by address. Cheap to clone.
+/// Tracks when and how often each address requests `/readyz`. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct BalancerProbes {
     probes: Arc<Mutex<HashMap<IpAddr, ProbeHistory>>>,
-    /// Number of clients that this drain has rejected, and whose balancer neither probes nor retries.
+    /// How many clients this drain has rejected behind a balancer that neither probes nor retries.
     rejections: Arc<AtomicUsize>,
 }
 
@@ -44,12 +42,11 @@ struct ProbeHistory {
 }
 
 impl BalancerProbes {
-    /// Records a readiness probe from the address `from`.
     pub(super) fn record_probe(&self, from: IpAddr) {
         self.record_probe_at(from, Instant::now());
     }
 
-    /// Time that all balancers need, from now on, to detect that this node is not ready.
+    /// How long it would take, from now, for all balancers to detect that this node is not ready.
     pub fn time_to_detect_unready(&self) -> Duration {
         self.time_to_detect_unready_at(Instant::now())
     }
@@ -63,7 +60,7 @@ impl BalancerProbes {
         self.probes.lock().contains_key(&address)
     }
 
-    /// Records that a drain has rejected a client whose balancer does not retry. Warns once if no balancer probes this node either.
+    /// Records that a drain rejected a client whose balancer does not retry. Warns once if no balancer probes either.
     pub(super) fn record_rejection(&self) {
         if self.time_to_detect_unready().is_zero()
             && self.rejections.fetch_add(1, Relaxed) + 1 == REJECTIONS_BEFORE_WARNING

@@ -1,8 +1,8 @@
-//! The setting `path`: maps the path at which clients connect to [`SOCKET_IO_PATH`].
+//! Implements the `path` setting by mapping the path that clients use to [`SOCKET_IO_PATH`].
 //!
-//! A request is mapped once, when it arrives. All later code and all requests between nodes use [`SOCKET_IO_PATH`], so the
-//! nodes of a cluster need not have the same setting. Clients may use that path too, so that a balancer which rewrites to it
-//! keeps working while the setting is rolled out.
+//! A request is mapped once, on arrival. All later code and all requests between nodes use [`SOCKET_IO_PATH`], so nodes
+//! may differ in this setting. Clients may use that path too, so that a balancer that rewrites to it keeps working
+//! while the setting is rolled out.
 
 use std::{mem, sync::Arc};
 
@@ -13,7 +13,7 @@ use crate::{
     packet::SOCKET_IO_PATH,
 };
 
-/// The path at which clients connect. Cheap to clone.
+/// The path that clients connect to. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ClientPath(Arc<str>);
 
@@ -34,7 +34,7 @@ impl ClientPath {
         self.suffix(uri).is_some()
     }
 
-    /// Moves a request that [matches](Self::matches) to [`SOCKET_IO_PATH`], and keeps its [`OriginalUri`].
+    /// Rewrites a [matching](Self::matches) request to [`SOCKET_IO_PATH`], and records its [`OriginalUri`].
     pub(super) fn map_request<B>(&self, request: &mut Request<B>) {
         if &*self.0 != SOCKET_IO_PATH
             && let Some(internal) = self.internal_uri(request.uri())
@@ -50,8 +50,8 @@ impl ClientPath {
         format!("{SOCKET_IO_PATH}{suffix}{query}").try_into().ok()
     }
 
-    /// The part of a matching request's path that follows this path. Other requests below it do not match, because the
-    /// application may have pages there: at `/chat` beside `/chat/`, or anywhere if the path is `/`.
+    /// Returns the rest of a matching request's path. Not everything below this path matches, because the application
+    /// may have pages there: at `/chat` beside `/chat/`, or anywhere if the path is `/`.
     fn suffix<'a>(&self, uri: &'a Uri) -> Option<&'a str> {
         let suffix = uri.path().strip_prefix(&*self.0)?;
         let is_match = match suffix {

@@ -1,9 +1,8 @@
-//! The start of a connection, before its first request: the PROXY header of a balancer, then TLS.
+//! Sets up a connection before its first request: reads the balancer's PROXY header, then runs the TLS handshake.
 //!
-//! If the setting `proxy-protocol` is on, each connection from a trusted balancer must begin with a PROXY header
-//! (version 1 or 2). The header names the client for which the balancer connects, or states that the balancer connects
-//! for itself (`LOCAL`, `UNKNOWN`). A connection without the header may only send health probes, because balancers send
-//! those with or without it.
+//! With the `proxy-protocol` setting, each connection from a trusted balancer must begin with a PROXY header (version 1
+//! or 2). The header names the client, or states that the connection is the balancer's own (`LOCAL`, `UNKNOWN`). A
+//! connection without the header may only send health probes, which some balancers send without it.
 
 use std::{
     io::{self, ErrorKind::InvalidData},
@@ -33,10 +32,10 @@ use crate::{
     limits::{outcomes::ClientCause, usual_handshake::HandshakeProperty},
 };
 
-/// Largest length of a PROXY header in bytes. Version 2 may carry many fields that are not read here.
+/// Maximum length of a PROXY header. Version 2 may carry many fields that moim ignores.
 const PROXY_HEADER_BYTES_MAX: usize = 4096;
 
-/// Kind of peer that opened a connection, as far as this is known before the first request.
+/// Who opened a connection, as far as is known before the first request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionOpenerKind {
     /// A client, or a balancer that connects for its clients.
@@ -51,16 +50,16 @@ pub(super) enum ConnectionOpenerKind {
 pub(super) struct ReadyConnection {
     pub stream: ClientStream,
     pub peer_kind: ConnectionOpenerKind,
-    /// Slot of this connection in the limit of connections per client address.
+    /// This connection's slot in the per-address limit.
     pub address_slot: Option<AddressSlot>,
-    /// Token that counts the connection as new until its first request has a response.
+    /// Counts the connection as new until its first request gets a response.
     pub setup_token: TaskTrackerToken,
 }
 
-/// Reads everything that comes before the first request, and acquires the connection's slot in the limit per address.
+/// Reads everything that precedes the first request, and acquires the connection's slot in the per-address limit.
 ///
 /// # Errors
-/// Fails if the client has gone, sent something that cannot be read, or has too many connections.
+/// Fails if the client has disconnected, sent invalid data, or has too many connections.
 pub(super) async fn accept_proxy_header_and_tls(
     stream: ByteStream,
     slot: Option<OwnedSemaphorePermit>,
@@ -130,7 +129,7 @@ pub(super) async fn accept_proxy_header_and_tls(
     Ok(ReadyConnection { stream: ClientStream::new(socket, peer, read, slot)?, peer_kind, address_slot, setup_token })
 }
 
-/// Rejects a client that speaks plain HTTP on a port with TLS. The response gives the reason, as other servers do.
+/// Rejects a client that speaks plain HTTP on a TLS port. The response says why, as other servers do.
 async fn reject_plain_http(tcp: &TcpStream, read: &[u8]) -> io::Result<()> {
     let mut first = [0; 8];
     match read.first() {

@@ -1,4 +1,4 @@
-//! Responses that the client port gives by itself, to health probes and to clients that the node cannot admit now.
+//! Responds to health probes, and rejects clients that the node cannot admit right now.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -13,40 +13,35 @@ use crate::client::{
     request::{ProxiedMarker, RejectedHandshakeMarker, is_engineio_path, is_websocket_handshake, opens_session},
 };
 
-/// A check of the node. Its error is the reason in one word.
+/// A health check. Its error is a one-word reason.
 pub type HealthCheckFn = Arc<dyn Fn() -> Result<(), &'static str> + Send + Sync>;
 
-/// Checks of the node that the client port needs.
+/// The node's health checks, as used by the client port.
 #[derive(Clone)]
 pub struct AdmissionGate {
-    /// Succeeds if a new Engine.IO session may be opened. Fails while the node is starting or has no quorum. A session
-    /// that exists already may still be upgraded, except through a draining node whose balancer retries.
+    /// Succeeds if a new Engine.IO session may be opened. Fails while the node is starting or has no quorum. An
+    /// existing session may still be upgraded, except through a draining node whose balancer retries.
     pub admit: HealthCheckFn,
     /// `GET /readyz`: succeeds if a balancer should send clients.
     pub ready: HealthCheckFn,
     /// `GET /livez`: succeeds unless the process should be restarted.
     pub live: HealthCheckFn,
-    /// True for a connection beyond the node's capacity. It is served one request, and only a liveness probe can
-    /// succeed.
+    /// True for a connection beyond the node's capacity. It gets one request, and only a liveness probe can succeed.
     pub is_full: bool,
-    /// Record of the balancers that probe `/readyz`.
     pub balancers: BalancerProbes,
 }
 
-/// The reason with which a draining node rejects clients.
+/// The reason that a draining node gives for rejecting clients.
 const DRAINING: &str = "draining";
 
-/// Paths of the liveness probe and of the readiness probe.
 pub(crate) const HEALTH_PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
 
-/// True if a request is a liveness or readiness probe.
 pub(super) fn is_health_probe(uri: &Uri) -> bool {
     HEALTH_PROBE_PATHS.contains(&uri.path())
 }
 
 impl AdmissionGate {
-    /// Responds to health probes, and to requests that may not open a session now. `None` means that the request
-    /// continues.
+    /// Answers health probes, and requests that may not open a session now. Returns `None` to let the request through.
     pub(super) fn respond_to_probe_or_reject<B>(
         &self,
         request: &mut Request<B>,
@@ -61,8 +56,8 @@ impl AdmissionGate {
                 return Some(health_response((self.ready)(), "ready"));
             }
             _ if opens_session(request.uri()) => {}
-            // A draining node has the fewest connections. It would get the upgrades of the clients that it has just moved, and would
-            // have to move them again.
+            // A draining node has the fewest connections, so it would attract the WebSocket upgrades of the clients it
+            // has just moved, and have to move them again.
             _ if is_retryable_upgrade(request) && (self.ready)() == Err(DRAINING) => {}
             _ => return None,
         }
@@ -75,8 +70,7 @@ impl AdmissionGate {
     }
 }
 
-/// Header of a balancer that retries a request on the next node after status 503. Such a balancer needs no health
-/// checks.
+/// Sent by a balancer that retries on the next node after a 503. Such a balancer needs no health checks.
 const BALANCER_RETRY_HEADER: &str = "x-moim-passes-on";
 
 /// True for an Engine.IO WebSocket that comes directly from a balancer that retries.
@@ -87,8 +81,8 @@ fn is_retryable_upgrade<B>(request: &Request<B>) -> bool {
         && request.extensions().get::<ProxiedMarker>().is_none()
 }
 
-/// Rejects a client whose session cannot be opened now. A WebSocket handshake is only marked here, and `engineio`
-/// responds to it, unless its balancer or its library needs status 503 in order to retry.
+/// Rejects a client whose session cannot be opened now. A WebSocket handshake is only marked for `engineio` to reject,
+/// unless its balancer or client library needs a 503 in order to retry.
 pub(super) fn session_rejection_response<B>(request: &mut Request<B>, reason: &'static str) -> Option<Response<Body>> {
     let headers = request.headers();
     if is_websocket_handshake(headers) && !headers.contains_key(BALANCER_RETRY_HEADER) && !needs_http_rejection(headers)

@@ -1,5 +1,4 @@
-//! Serves the HTTP requests of one connection. Each is checked before it is handled: the client's address is
-//! determined, and the origin of its page must be allowed.
+//! Serves the HTTP requests on one connection, after determining each one's client address and checking its origin.
 
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -48,17 +47,16 @@ use crate::{
     packet::SOCKET_IO_PATH,
 };
 
-/// Throttle for log lines about headers that are too large.
 static LARGE_HEADER_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
-/// A connection whose last request has its response. It may be a WebSocket now.
+/// A connection that has served its last HTTP request. It may now be a WebSocket.
 pub(super) struct FinishedHttpConnection {
     connection: Connection,
     _address_slot: Option<AddressSlot>,
 }
 
 impl FinishedHttpConnection {
-    /// Waits until the connection has ended. socketioxide or the proxy has its stream if it was upgraded.
+    /// Waits until the connection closes. If it was upgraded, socketioxide or the proxy owns its stream.
     pub async fn ended(&self) {
         tokio::select! {
             () = self.connection.closed() => {}
@@ -73,8 +71,8 @@ impl Drop for FinishedHttpConnection {
     }
 }
 
-/// Serves the requests of one connection. The header of the first one must arrive before `deadline`. The connection is
-/// cut when this future or its result is dropped.
+/// Serves the requests on one connection. The first request's header must arrive before `deadline`. Dropping this
+/// future or its result cuts the connection.
 pub(super) async fn serve_http_connection<S>(
     ReadyConnection { stream, peer_kind, address_slot, setup_token }: ReadyConnection,
     deadline: Instant,
@@ -141,7 +139,7 @@ async fn first_request_timeout(deadline: Instant, setup_token: &Mutex<Option<Tas
     }
 }
 
-/// Logs why a connection failed. The client is the cause: it has gone, or did not speak HTTP in time.
+/// Logs why a connection failed. The cause is always the client, which disconnected or did not speak HTTP in time.
 fn log_connection_error(error: &hyper::Error, peer: SocketAddr, limits: &ClientPortLimits) {
     if !error.is_parse_too_large() {
         tracing::debug!(%peer, %error, "client connection ended");
@@ -161,8 +159,7 @@ struct RequestHandler<'a, S> {
     /// Counts the connection as new. The first request takes it.
     setup_token: &'a Mutex<Option<TaskTrackerToken>>,
     idle_state: &'a Arc<ConnectionIdleState>,
-    /// The job of the latest request, if that was for the application. It ends with the next request, or when hyper
-    /// drops this handler.
+    /// Held if the latest request was for the application, until the next one arrives or hyper drops this handler.
     app_request: Mutex<Option<JobGuard>>,
     app_requests: JobTracker,
     gate: AdmissionGate,
@@ -173,7 +170,7 @@ impl<S> RequestHandler<'_, S>
 where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone,
 {
-    /// Checks a request immediately, and returns the future of its response.
+    /// Checks a request immediately, and returns a future for its response.
     fn handle(
         &self,
         mut request: Request<Incoming>,
@@ -209,8 +206,8 @@ where
         }
     }
 
-    /// Returns the token that the first request holds until its response. A poll drops the token at once: it may wait
-    /// for long, and its client is not new.
+    /// Returns the token that the first request holds until its response. A poll drops it immediately, because it may
+    /// wait a long time and its client is not new.
     fn take_setup_token(&self, request: &Request<Incoming>) -> Option<TaskTrackerToken> {
         let token = self.setup_token.lock().take()?;
         if is_poll(request.method(), request.uri()) { None } else { Some(token) }
@@ -229,8 +226,7 @@ where
     }
 
     fn check_origin(&self, request: &Request<Incoming>) -> OriginVerdict {
-        // Requests from another node had their origin checked there. On its own paths, the application decides what
-        // pages of other origins may do.
+        // The other node has already checked a proxied request, and the application's routes set their own policy.
         if self.peer_kind == ConnectionOpenerKind::Node || is_for_application(request) {
             return OriginVerdict::Allowed(HeaderMap::new());
         }
@@ -241,7 +237,7 @@ where
         self.limits.origins.check(request.headers(), context)
     }
 
-    /// Responds to a request that does not reach the service: a CORS preflight, a health probe, or one that is refused.
+    /// Responds to a request that must not reach the service: a CORS preflight, a health probe or a refused request.
     fn respond_early(
         &self,
         request: &mut Request<Incoming>,
@@ -280,8 +276,7 @@ where
         None
     }
 
-    /// Acquires a slot of the client's address for a session that is opened through a balancer. Any other client
-    /// already has a slot for its connection.
+    /// Acquires a per-address slot for a session opened through a balancer. Direct clients got theirs on connecting.
     fn acquire_address_slot(
         &self,
         request: &mut Request<Incoming>,
@@ -310,8 +305,8 @@ fn add_cors_headers(response: &mut Response<Body>, mut headers: HeaderMap) {
     response.headers_mut().extend(headers);
 }
 
-/// Marks the connection as idle. If that closes it, the response says so, because the client would otherwise send its
-/// next poll on this connection at once.
+/// Marks the connection as idle. If that will close it, the response says so, because the client would otherwise send
+/// its next poll on this connection.
 fn mark_idle_after(response: &mut Response<Body>, idle_state: &ConnectionIdleState) {
     idle_state.mark_idle();
     if idle_state.closes_when_idle() {
@@ -319,8 +314,8 @@ fn mark_idle_after(response: &mut Response<Body>, idle_state: &ConnectionIdleSta
     }
 }
 
-/// Determines the address from which a request comes. No other code does this. Another node sends the client's address
-/// in a header with each request that it forwards. The header is ignored and removed when anybody else sends it.
+/// Determines a request's client address; no other code does this. A node that forwards a request passes the address in
+/// a header, which is stripped and ignored if anyone else sends it.
 fn client_address(
     peer_kind: ConnectionOpenerKind,
     peer: SocketAddr,

@@ -1,5 +1,4 @@
-//! Connections that are idle between two requests. They are evicted to free capacity when a node fills up, or because
-//! the node admits no new clients.
+//! Tracks connections that are idle between requests, and evicts them when the node fills up or admits no new clients.
 //!
 //! Balancers and browsers keep connections open for a request that may never come. Such connections cost nothing until
 //! new clients need the slots. Once more than half of the node's slots are in use, each new connection evicts the one
@@ -17,10 +16,10 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Shortest idle time after which a connection is closed. The next request may be on its way before that.
+/// A connection that has been idle for less than this is not evicted, because its next request may be on the way.
 const EVICTION_IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// All idle connections, in the order in which they became idle. Cheap to clone.
+/// All idle connections, longest idle first. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct IdleConnections(Arc<IdleConnectionsInner>);
 
@@ -38,13 +37,13 @@ struct IdleConnection {
 }
 
 impl IdleConnections {
-    /// Closes the connection that has been idle longest, if that is at least `EVICTION_IDLE_TIME_MIN`.
+    /// Closes the longest-idle connection, provided it has been idle for `EVICTION_IDLE_TIME_MIN`.
     pub fn close_oldest(&self) {
         self.close_oldest_at(Instant::now());
     }
 
-    /// Closes all idle connections, and from now on each one that becomes idle. `false` switches that off. A client
-    /// that has a further request opens a new connection for it.
+    /// While set, every connection is closed as soon as it is idle, including those that already are. Clients open a
+    /// new connection for their next request.
     pub fn set_close_all(&self, closes: bool) {
         let connections = self.0.connections.lock();
         self.0.closes_all.store(closes, Relaxed);
@@ -63,7 +62,7 @@ impl IdleConnections {
     }
 }
 
-/// Idle state of one connection, which is idle from each response until its next request.
+/// The idle state of one connection, which is idle from each response until the next request.
 pub(super) struct ConnectionIdleState {
     idle: IdleConnections,
     key: AtomicU64,
@@ -75,7 +74,6 @@ impl ConnectionIdleState {
         Self { idle, key: AtomicU64::new(0), close_signal: Arc::default() }
     }
 
-    /// Marks the connection as idle after a response.
     pub fn mark_idle(&self) {
         let key = self.idle.0.last_key.fetch_add(1, Relaxed) + 1;
         self.key.store(key, Relaxed);
@@ -91,7 +89,6 @@ impl ConnectionIdleState {
         self.idle.0.closes_all.load(Relaxed)
     }
 
-    /// Marks the connection as busy, because a request has come.
     pub fn mark_busy(&self) {
         self.idle.0.connections.lock().remove(&self.key.load(Relaxed));
     }

@@ -1,4 +1,4 @@
-//! Passes the connections that an upgrade in place has inherited to the client port, within the port's limits.
+//! Hands the connections inherited in an upgrade in place to the client port, subject to the port's limits.
 
 use std::{io, net::IpAddr};
 
@@ -8,10 +8,10 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use super::listener::ClientPortLimits;
 use crate::client::address_limit::AddressSlot;
 
-/// Maximum number of inherited connections that are queued to be served.
+/// How many inherited connections may be queued for the client port.
 const INHERITED_ACCEPT_QUEUE_MAX: usize = 64;
 
-/// A connection's slots in the node's capacity and in the limit per address.
+/// A connection's slots in the node's capacity and in the per-address limit.
 pub(crate) struct ConnectionSlots {
     /// `None` for a tunnel.
     pub capacity: Option<OwnedSemaphorePermit>,
@@ -24,19 +24,19 @@ pub(crate) struct InheritedConnections {
 }
 
 impl InheritedConnections {
-    /// Also returns the queue from which the client port takes a task for each connection.
+    /// Also returns the receiving end, where the client port picks up one task per connection.
     pub fn new(limits: ClientPortLimits) -> (Self, mpsc::Receiver<BoxFuture<'static, ()>>) {
         let (sender, receiver) = mpsc::channel(INHERITED_ACCEPT_QUEUE_MAX);
         (Self { limits, sender }, receiver)
     }
 
-    /// Reserves the slots of one connection. Without them it is closed, and its client reconnects as after a restart.
+    /// Reserves one connection's slots. If that fails, it is closed and its client reconnects as after a restart.
     pub fn reserve(&self, client: IpAddr) -> Option<ConnectionSlots> {
         let capacity = self.limits.capacity.try_acquire()?;
         Some(ConnectionSlots { capacity: Some(capacity), ..self.reserve_for_tunnel(client)? })
     }
 
-    /// The same for a tunnel, whose client has its slot in the capacity of another node.
+    /// Reserves only the address slot, because a tunnel's client counts against another node's capacity.
     pub fn reserve_for_tunnel(&self, client: IpAddr) -> Option<ConnectionSlots> {
         let address = self.limits.address_limit.try_acquire(client, &self.limits.proxies).ok()?;
         Some(ConnectionSlots { capacity: None, address })
@@ -45,7 +45,7 @@ impl InheritedConnections {
     /// Spawns a task on the client port that serves one connection until it ends.
     pub async fn spawn(&self, serve: impl Future<Output = io::Result<()>> + Send + 'static) {
         let task = serve.map(|served| served.unwrap_or_else(|error| log_dropped_connection(&error)));
-        // An error means that the node stops.
+        // An error means that the node is stopping.
         _ = self.sender.send(task.boxed()).await;
     }
 }

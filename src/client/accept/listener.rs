@@ -1,15 +1,15 @@
 //! The client port: accepts, limits and tracks connections.
 //!
 //! Invariants:
-//! - Each connection of a client counts against the limit until its descriptor is closed, and belongs to a task that `serve` waits
-//!   for. So none is left after `serve` has returned.
-//! - A silent client loses its connection. The header of the first request must come within [`ClientPortLimits::header_timeout`],
-//!   the header of each later one within [`ClientPortLimits::idle_timeout`]. socketioxide's `connect_timeout` and its pings limit
-//!   the silence of a WebSocket.
+//! - A client connection counts against the limit until its descriptor is closed. It belongs to a task that
+//!   `serve_client_port` waits for, so none outlives that function.
+//! - A silent client loses its connection. The first request's header must arrive within
+//!   [`ClientPortLimits::header_timeout`], and each later one within [`ClientPortLimits::idle_timeout`]. For a
+//!   WebSocket, socketioxide's `connect_timeout` and pings do the same.
 //!
-//! A tunnel is a connection on which another node forwards its clients' requests (see `proxy`). Tunnels are served like
-//! other connections, but the client address that the other node reports is trusted, and they have a separate idle
-//! timeout. They take no slot, because their client has one on the other node.
+//! A *tunnel* is a connection that another node uses to forward its clients' requests (see `proxy`). Tunnels are served
+//! like other connections, except that the reported client address is trusted and they have their own idle timeout.
+//! They take no slot, because the client holds one on the other node.
 
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
@@ -46,30 +46,28 @@ use crate::{
 pub struct ClientPortLimits {
     /// Capacity for connections, WebSockets included. A connection beyond it gets status 503 and is closed.
     pub capacity: ConnectionCapacity,
-    /// Timeout from the start of a connection to the end of the first request's header. The connection is closed after
-    /// that.
+    /// How long a new connection has to send its first request's header before it is closed.
     pub header_timeout: Duration,
-    /// Timeout from the end of a request to the end of the next one's header. Longer than load balancers keep an idle
-    /// connection: if this node closed it while a balancer sends the next request, the client would get a 502. Idle
-    /// connections are evicted when half of the capacity is in use.
+    /// How long a connection has after a request to send the next header. This exceeds load balancers' idle timeouts,
+    /// because closing a connection just as a balancer reuses it gives the client a 502. Idle connections are evicted
+    /// sooner once half of the capacity is in use.
     pub idle_timeout: Duration,
-    /// Largest number of header fields in a request. A request with more gets status 431.
+    /// Maximum number of header fields in a request. A request with more gets status 431.
     pub headers: usize,
-    /// Largest size of a request's header in bytes; less than 8 KiB counts as 8 KiB. A longer header gets status 431.
+    /// Maximum size of a request's header; less than 8 KiB counts as 8 KiB. A longer header gets status 431.
     pub header_bytes: usize,
-    /// Timeout for a client that takes none of the bytes written to it. The kernel then resets the connection, even one
-    /// that is closed here already and still has bytes to send, so a client that does not read holds nothing for
-    /// longer. (Linux.)
+    /// How long a client may go without reading what is written to it (Linux only). The kernel then resets the
+    /// connection, even a closed one with unsent bytes, so that a stalled client cannot hold resources.
     pub stall_timeout: Duration,
-    /// Path at which clients connect.
+    /// The path that clients connect to.
     pub path: ClientPath,
     /// Origins whose pages may connect.
     pub origins: AllowedOrigins,
     /// Balancers that are trusted to report a client's address.
     pub proxies: TrustedProxies,
-    /// Limit of connections per client address.
+    /// The per-address connection limit.
     pub address_limit: AddressConnectionLimit,
-    /// Certificate of the port; without one the port speaks plain HTTP.
+    /// The port's certificate. Without one, the port speaks plain HTTP.
     pub tls: Option<PortTls>,
     /// Counts the clients that the port refuses.
     pub outcomes: OutcomeCounters,
@@ -94,34 +92,34 @@ impl Default for ClientPortLimits {
     }
 }
 
-/// Timeout between two requests on a tunnel. Longer than the other node keeps an idle tunnel.
+/// Longer than the other node keeps an idle tunnel open.
 const INBOUND_TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Largest number of connections that are read beyond the capacity. They are meant for health probes: a supervisor must
-/// not restart a node because it is full.
+/// How many connections beyond the capacity are still read. They are meant for health probes, so that a supervisor does
+/// not restart a node for being full.
 const EXCESS_CONNECTIONS_MAX: usize = 32;
 /// Timeout for the request of a connection beyond the capacity.
 const EXCESS_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Response that is written without reading the request, because there is no capacity to wait for it. It fits into the
-/// buffer of a new socket. If not, the client sees a closed connection, which means the same.
+/// Written without reading the request, because there is no capacity to wait for one. It should fit into a new socket's
+/// buffer; if not, the client sees a closed connection, which means the same.
 pub(super) const FULL_RESPONSE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 4\r\n\r\nfull";
 
-/// Sources of connections.
+/// Everything that the client port accepts connections from.
 pub struct ConnectionSources {
     pub(crate) listener: Arc<TcpListener>,
     /// The same port on `::1`.
     pub(crate) localhost: Option<TcpListener>,
-    /// Connections that were accepted on the predecessor's port, and have not been read yet.
+    /// Connections that the predecessor accepted but did not read.
     pub(crate) accepted: Vec<TcpStream>,
     pub(crate) accept_control: AcceptControl,
     pub(crate) routes: AppRouteRequestTracker,
-    /// Connections on which other nodes forward their clients' requests.
+    /// Connections that other nodes use to forward their clients' requests.
     pub(crate) tunnels: mpsc::Receiver<TcpStream>,
-    /// The same, for those that are encrypted.
+    /// Encrypted tunnels.
     pub(crate) tunnel_pipes: mpsc::Receiver<Pipe>,
-    /// Tasks of the connections that are inherited from the predecessor in an upgrade in place.
+    /// One task for each connection inherited in an upgrade in place.
     pub(crate) inherited: mpsc::Receiver<BoxFuture<'static, ()>>,
 }
 
@@ -142,11 +140,11 @@ impl ConnectionSources {
     }
 }
 
-/// Switch for accepting new clients, and a count of the connections that were just accepted.
+/// Turns accepting on and off, and tracks newly accepted connections.
 pub(crate) struct AcceptControl {
     /// While this is false, new clients wait in the kernel's queue.
     pub enabled: watch::Receiver<bool>,
-    /// One token for each connection that was accepted, and whose first request has no response yet.
+    /// Holds one token for each connection whose first request has no response yet.
     pub new_connections: TaskTracker,
 }
 
@@ -160,9 +158,9 @@ pub struct AppRouteRequestTracker {
     pub(crate) close: CancellationToken,
 }
 
-/// Serves `service` on connections of all these sources, until `token` is cancelled. This function then accepts no more
-/// connections, cuts those that are still open, and returns when all are closed. Each request carries its
-/// [`Connection`](crate::client::Connection) in its extensions.
+/// Serves `service` on connections from `sources` until `token` is cancelled. It then stops accepting, cuts the open
+/// connections, and returns once all are closed. Each request carries its [`Connection`](crate::client::Connection) in
+/// its extensions.
 pub async fn serve_client_port<S>(
     sources: ConnectionSources,
     service: S,
@@ -228,7 +226,7 @@ pub async fn serve_client_port<S>(
             stream.try_write(FULL_RESPONSE).ok();
             continue;
         }
-        // A pipe needs no timeout: the node that has the client's connection closes the tunnel.
+        // A pipe needs no timeout, because the node that holds the client's connection closes the tunnel.
         if let Some(tcp) = stream.tcp() {
             set_tcp_stall_timeout(tcp, limits.stall_timeout);
         }
@@ -249,7 +247,7 @@ pub async fn serve_client_port<S>(
         let app_requests = routes.in_flight.clone();
         let tls_queue = tls_queue.clone();
         let setup_token = accept_control.new_connections.token();
-        // Boxed, so that its memory is freed after the last request. A WebSocket has only one, and lives on.
+        // Boxed, so that its memory is freed after the last request. A WebSocket long outlives its only request.
         let requests = Box::pin(async move {
             let deadline = Instant::now() + limits.header_timeout;
             let setup = accept_proxy_header_and_tls(stream, slot, setup_token, is_tunnel, &tls_queue, &limits);
@@ -266,7 +264,7 @@ pub async fn serve_client_port<S>(
                     )
                     .await,
                 ),
-                // The client has gone already, sent something that cannot be read, or has too many connections.
+                // The client disconnected, sent invalid data, or has too many connections.
                 Err(error) => {
                     tracing::debug!(%error, "a client connection ended before its first request");
                     None
@@ -309,9 +307,8 @@ async fn accept_connection(listener: &TcpListener, localhost: Option<&TcpListene
     }
 }
 
-/// Makes the kernel reset the connection if the client takes no bytes for `time`. The kernel has to do it, because a
-/// task that is stuck writing to a client notices nothing else on the connection. An error means that the peer has gone
-/// already.
+/// Makes the kernel reset the connection if the client reads nothing for `time`. The kernel has to do it, because a
+/// task that is stuck writing notices nothing else on the connection. An error only means that the peer is gone.
 fn set_tcp_stall_timeout(tcp: &TcpStream, time: Duration) {
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(time)).ok();

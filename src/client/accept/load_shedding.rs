@@ -17,18 +17,18 @@ use crate::client::{
     transport::table::Transports,
 };
 
-/// The reason with which a client is shed.
+/// The reason given to a client that is shed.
 const OVERLOADED: &str = "overloaded";
 
 pub struct LoadShedding {
     pub admission: Arc<AdmissionControl>,
     pub transports: Transports,
-    /// The check of the [`AdmissionGate`](super::health_and_admission::AdmissionGate).
+    /// The health check from the [`AdmissionGate`](super::health_and_admission::AdmissionGate).
     pub check_health: HealthCheckFn,
 }
 
 impl LoadShedding {
-    /// Returns a service that passes a handshake to `inner` once it is admitted, and any other request at once.
+    /// Wraps `inner` so that handshakes wait for admission. Other requests pass straight through.
     pub fn wrap<S>(
         self,
         inner: S,

@@ -1,13 +1,13 @@
-//! Origins: checks whether a web page may connect.
+//! Checks whether a web page's origin may connect.
 //!
 //! A browser sends the `Origin` of a page with its requests, and lets the page read a response only if the response
 //! allows that origin (CORS). Browsers make no such check for a WebSocket, so the server refuses the upgrade itself.
 //! Clients that are not browsers send no `Origin`, or one of the server itself, and are allowed.
 //!
-//! The setting `*` allows every page, and a list allows its origins and the server's own. An allowed page may
-//! send credentials (`withCredentials`). That gives a foreign page nothing in the chat: its WebSocket carries cookies in any
-//! case, and the settings refuse `*` where cookies decide who a client is. A program behind moim may rely on CORS, so its
-//! option `cors` decides unless the setting is given.
+//! In the `origins` setting, `*` allows every page, and a list allows its entries plus the server's own origin. An
+//! allowed page may send credentials (`withCredentials`). A foreign page gains nothing from that in the chat: its
+//! WebSocket carries cookies anyway, and the settings reject `*` if cookies identify clients. A worker application may
+//! rely on CORS, so its `cors` option decides unless `origins` is set.
 
 use std::time::Duration;
 
@@ -28,16 +28,15 @@ const ORIGIN_URL_SCHEMES: [&str; 10] = [
     "moz-extension",
     "safari-web-extension",
 ];
-/// Origin of files, as Electron and the WebSocket of ESP32 boards send it.
+/// The origin that Electron and the WebSocket client of ESP32 boards send.
 const FILE_ORIGIN: &str = "file://";
 
-/// Seconds for which a browser may cache the response to a preflight.
+/// How long a browser may cache a preflight response, in seconds.
 const PREFLIGHT_MAX_AGE: &str = "600";
 
-/// Largest number of characters of an origin that are logged.
 const LOGGED_ORIGIN_CHARS_MAX: usize = 100;
 
-/// The setting `origins`.
+/// The `origins` setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum AllowedOrigins {
     #[default]
@@ -58,7 +57,7 @@ pub enum OriginVerdict {
 /// Facts about a request's connection that the same-origin check needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SameOriginCheckContext {
-    /// True if a trusted balancer sent the headers. The host in its `X-Forwarded-Host` counts as the server's own, too.
+    /// True if a trusted balancer sent the headers. Its `X-Forwarded-Host` then also counts as this server's host.
     pub via_balancer: bool,
     /// True if this server terminates the connection's TLS.
     pub is_tls: bool,
@@ -66,7 +65,7 @@ pub struct SameOriginCheckContext {
 
 impl AllowedOrigins {
     /// # Errors
-    /// When a text is not an origin, or when `*` is not the only text.
+    /// Fails if an entry is not an origin, or if `*` is combined with other entries.
     pub fn new(texts: &[String]) -> Result<Self, String> {
         if texts.iter().any(|text| text == "*") {
             return match texts {
@@ -116,8 +115,8 @@ fn normalize_origin(text: &str) -> Result<String, String> {
     }
 }
 
-/// Replaces the scheme `ws` or `wss` by `http` or `https`. Some clients that are not browsers, such as Swift's, send
-/// the scheme of their WebSocket.
+/// Replaces a `ws` or `wss` scheme with `http` or `https`. Some non-browser clients, such as Swift's, send their
+/// WebSocket's scheme.
 fn with_http_scheme(origin: &str) -> String {
     match origin.strip_prefix("ws") {
         Some(rest) if rest.starts_with("://") || rest.starts_with("s://") => format!("http{rest}"),
@@ -144,9 +143,9 @@ fn strip_default_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
     authority.strip_suffix(port).unwrap_or(authority)
 }
 
-/// True if a page comes from the host and port to which the request was sent. The scheme may differ, because a proxy
-/// may terminate TLS. If this server terminates it, a page without TLS is cross-origin, because somebody may have
-/// changed it in transit.
+/// True if the page's host and port are the ones that the request was sent to. The scheme may differ, because a proxy
+/// may terminate TLS. If this server terminates it, a plain HTTP page is cross-origin, because it may have been
+/// tampered with in transit.
 fn is_same_origin(origin: &str, headers: &HeaderMap, context: SameOriginCheckContext) -> bool {
     let (scheme, authority) = origin.split_once("://").unwrap_or_default();
     if context.is_tls && !context.via_balancer && scheme != "https" {
@@ -158,7 +157,7 @@ fn is_same_origin(origin: &str, headers: &HeaderMap, context: SameOriginCheckCon
         && hosts.into_iter().any(|host| authority.eq_ignore_ascii_case(strip_default_port(scheme, host)))
 }
 
-/// Restricts the CORS headers for a response on which the workers' program has decided.
+/// Restricts a response's CORS headers according to the worker application's decision, if there is one.
 pub(super) fn apply_program_decision<B>(response: &Response<B>, headers: &mut HeaderMap) {
     let Some(decision) = response.extensions().get::<CorsDecision>() else { return };
     if !decision.origin {
@@ -182,8 +181,7 @@ fn log_refusal(origin: Option<&HeaderValue>, advice: &str) {
     }
 }
 
-/// The response to a preflight, with which a browser requests permission before it sends the real request. `None` for
-/// any other request.
+/// Returns the response to a CORS preflight, or `None` for any other request.
 pub fn preflight_response<B, A: Default>(request: &Request<B>) -> Option<Response<A>> {
     if request.method() != Method::OPTIONS || !request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
         return None;

@@ -1,15 +1,15 @@
-//! Paces TLS handshakes, which come before [admission control](crate::client::admission) sees a request. Each takes a millisecond or
-//! more with an RSA key, so a crowd's would stall the connected clients for seconds.
+//! Paces TLS handshakes, which happen before [admission control](crate::client::admission) sees a request. Each takes a
+//! millisecond or more with an RSA key, so a connection storm would stall connected clients for seconds.
 //!
-//! A connection shows its purpose only after its handshake. So the newest goes first: once a crowd has arrived, later health checks and
-//! the requests of admitted clients overtake it. Addresses that probe `/readyz` also have a queue of their own.
+//! A connection's purpose is unknown until after its handshake, so the newest goes first. That lets later health checks
+//! and admitted clients' requests overtake a storm. Addresses that probe `/readyz` also get their own queue.
 
 use std::net::IpAddr;
 
 use super::balancer_probes::BalancerProbes;
 use crate::limits::address_quota::AddressQuota;
 
-/// Largest number of handshakes that leave a queue while the runtime runs each of its waiting tasks once.
+/// Maximum number of handshakes that leave a queue per round, in which the runtime polls each ready task once.
 const TLS_HANDSHAKES_PER_ROUND_MAX: usize = 4;
 
 /// Cheap to clone.

@@ -1,11 +1,11 @@
-//! Measures the queueing delay: how long a task that is ready waits until it runs.
+//! Measures the queueing delay: how long a ready task waits before it runs.
 //!
-//! A polling handshake loads three runtimes: that of the clients, that of the store, which accepts tunnels, and that of each node that
-//! proxies one of its requests. Such a node reports its own delay in a header, so that a fast node cannot overload a slow one. A node
-//! that proxies nothing for this one never slows it down.
+//! A polling handshake loads three runtimes: the clients', the store's (which accepts tunnels), and that of any node
+//! that proxies one of its requests. A proxying node reports its delay in a header, so that a fast node cannot overload
+//! a slow one. A node that proxies nothing to this one never slows it down.
 //!
-//! A starved machine delays tasks even while the node is idle, and admitting fewer clients would not help. So the delay counts only up
-//! to the time that the node's own threads were busy.
+//! A starved machine delays tasks even while the node is idle, and admitting fewer clients would not help. The delay is
+//! therefore capped at the time that the node's own threads were busy.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// Time over which the delay is averaged.
+/// The delay is averaged over this interval.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
-/// Time for which a measurement counts. It bridges the gaps between the requests of an overloaded node.
+/// How long a measurement stays valid. This bridges the gaps between an overloaded node's requests.
 const MEASUREMENT_TTL: Duration = Duration::from_millis(500);
 /// The delay of the proxying node, in milliseconds.
 const DELAY_HEADER: HeaderName = HeaderName::from_static("moim-queueing-delay");
@@ -50,7 +50,7 @@ impl QueueingDelay {
         delay.max(self.proxying_node.get().unwrap_or_default())
     }
 
-    /// Reports this node's delay in a client's request, in case that is proxied.
+    /// Adds this node's delay to a client's request, in case the request is proxied.
     pub fn write_report(&self, headers: &mut HeaderMap) {
         match self.own.get() {
             Some(delay) => headers.insert(DELAY_HEADER, (delay.as_millis() as u64).into()),
@@ -66,7 +66,7 @@ impl QueueingDelay {
     }
 }
 
-/// Sum of the time that a runtime's threads have spent running tasks, including any time that they were preempted meanwhile.
+/// How long a runtime's threads have spent running tasks in total, including time when they were preempted.
 fn total_busy_time(runtime: &Handle) -> Duration {
     let metrics = runtime.metrics();
     (0..metrics.num_workers()).map(|worker| metrics.worker_total_busy_duration(worker)).sum()

@@ -39,7 +39,7 @@ async fn idle_handshakes_lose_their_permits_to_another_address() {
     let admission = admission_control();
     let idle = take_all_permits(&admission);
     assert_eq!(idle.len(), Limit::initial(1).permits as usize);
-    // These alone would use every permit until the user's timeout.
+    // Without fair sharing, these would hold every permit until the user timed out.
     let mut queued = pin!(join_all((0..25).map(|_| admission.admit_polling(STRANGER))));
     assert!(queued.as_mut().now_or_never().is_none());
     assert!(admission.admit_websocket(USER).await.is_ok());

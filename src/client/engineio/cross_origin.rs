@@ -1,4 +1,4 @@
-//! Lets an application decide whether a page of another origin may read the handshake of long-polling (CORS).
+//! Lets an application decide whether a cross-origin page may read a long-polling handshake (CORS).
 //!
 //! Only the handshake needs a decision, because a page that cannot read it has no id for further requests.
 
@@ -10,15 +10,15 @@ use serde::Deserialize;
 
 use crate::client::request::query_param;
 
-/// Asks for the decision on a handshake from this address. It is `None` if the application gives none.
+/// Asks the application about a handshake from this address. Resolves to `None` if it makes no decision.
 pub type CorsCheck = Arc<dyn Fn(&Parts, SocketAddr) -> BoxFuture<'static, Option<CorsDecision>> + Send + Sync>;
 
-/// An application's decision on a page of another origin. The handshake and its response have this as an extension.
+/// An application's decision on a cross-origin page, attached to the handshake and its response as an extension.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct CorsDecision {
     /// True if the page may read the response.
     pub origin: bool,
-    /// True if it may do so after it has sent credentials.
+    /// True if it may do so even when it sent credentials.
     pub credentials: bool,
 }
 
@@ -34,10 +34,10 @@ impl CorsDecision {
     }
 }
 
-/// True if this first request of a client is subject to CORS: it begins long-polling for a page of another origin.
+/// True if a client's first request is subject to CORS, meaning that it starts long-polling for a cross-origin page.
 ///
-/// A browser sends no `Origin` with a GET to the page's own origin, so a proxy that changes `Host` causes no refusal. Other
-/// clients may name the server as their origin. `X-Forwarded-Host` does not count, because a page can set it.
+/// A browser sends no `Origin` with a same-origin GET, so a proxy that rewrites `Host` causes no refusal. Other clients
+/// may name the server as their origin. `X-Forwarded-Host` is ignored, because a page can set it.
 pub fn is_cross_origin_handshake(Parts { uri, headers, .. }: &Parts) -> bool {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let Some(origin) = text("origin") else { return false };

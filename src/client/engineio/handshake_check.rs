@@ -1,4 +1,4 @@
-//! Lets an application refuse a handshake. A stock client backs off and counts its attempts only if the handshake itself fails.
+//! Lets an application refuse a handshake. A stock client only backs off and counts attempts if the handshake fails.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::long_poll::uncached_text_response;
 
-/// Asks for the verdict on a handshake from this address.
+/// Asks the application whether to accept a handshake from this address.
 pub type HandshakeCheck = Arc<dyn Fn(&Parts, SocketAddr) -> BoxFuture<'static, HandshakeVerdict> + Send + Sync>;
 
 /// There is no ticket if the application was not asked.

@@ -1,8 +1,8 @@
-//! WebSockets that are inherited from the predecessor in an [upgrade in place](crate::node::upgrade).
+//! Takes over the WebSockets that this process inherits in an [upgrade in place](crate::node::upgrade).
 //!
-//! socketioxide takes a WebSocket that is open already, but it begins a new session for it. So it gets a CONNECT for
-//! each namespace that the client is in, and the replies are removed on their way out. The client notices nothing.
-//! Nothing that the client sends is read before all of these CONNECTs have their replies.
+//! socketioxide accepts an open WebSocket, but starts a new session for it. This module therefore feeds it a CONNECT
+//! for each of the client's namespaces, and drops the replies on their way out, so the client notices nothing. Reading
+//! from the client resumes only once every CONNECT has been answered.
 
 mod polling;
 
@@ -29,23 +29,23 @@ use crate::{
     workarounds::{outbound_packet_editor::PacketSubstitution, synthetic_client::connect_packet},
 };
 
-/// Timeout for the replies to all CONNECTs. Each waits for the log. The connection is cut after the timeout, because
-/// another node can then serve the client sooner.
+/// Timeout for all CONNECT replies, each of which waits for the log. The connection is then cut, because another node
+/// can serve the client sooner.
 const CONNECT_REPLY_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// A WebSocket that the predecessor has opened.
+/// A WebSocket that the predecessor opened.
 pub(crate) struct InheritedWebSocket {
     pub stream: ByteStream,
-    /// Peer of the connection, and the address of the client, which may be behind a balancer.
+    /// The connection's peer, which differs from `client` if it is a balancer.
     pub peer: SocketAddr,
     pub client: SocketAddr,
-    /// Bytes that the predecessor has read and not handled.
+    /// Bytes that the predecessor read but did not handle.
     pub unread: Vec<u8>,
     /// Namespaces that the client is in.
     pub namespaces: Vec<String>,
     /// The request that opened the client's session.
     pub request: Request<()>,
-    /// Id by which another node names the session, if that node proxies the WebSocket.
+    /// The session id that another node uses, if that node proxies the WebSocket.
     pub proxied_id: Option<Sid>,
 }
 
@@ -57,7 +57,7 @@ where
     /// called when reading from the client resumes.
     ///
     /// # Errors
-    /// When the connection is broken already, or the CONNECT replies time out.
+    /// Fails if the connection is already broken, or the CONNECT replies time out.
     pub(crate) async fn take_over_websocket(
         mut self,
         websocket: InheritedWebSocket,

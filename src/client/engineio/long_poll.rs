@@ -1,9 +1,9 @@
 //! Long-polling: waits for packets, and builds the response to a poll.
 //!
 //! Invariants:
-//! * A poll ends with packets, with a noop, or, when the transport ends, with "session unknown". If a post that was too
-//!   long has ended the transport, the poll gets the same response as the post.
-//! * Packets that socketioxide gave for a poll reach the client's connection, or the transport ends ([`PollGuard`]).
+//! * A poll returns packets, a noop or, once the transport has ended, "session unknown". If an oversized post ended the
+//!   transport, the poll gets the same response as the post.
+//! * Packets taken from socketioxide for a poll reach the client's connection, or the transport ends ([`PollGuard`]).
 //!
 //! Engine.IO's close packet would also end a session, but python-socketio never reconnects after one. "Session unknown"
 //! makes every client open a new session, and recover if it can.
@@ -51,7 +51,7 @@ where
     tokio::select! {
         biased;
         () = transport.closed() => cut_transport_and_respond(guard),
-        // The client has gone. hyper drops this future then, but not if it learned of the end too early.
+        // The client is gone. hyper usually drops this future then, but not if it saw the close too early.
         () = connection.closed() => cut_transport_and_respond(guard),
         response = inner => {
             let (parts, body) = response.unwrap_or_else(|never| match never {}).into_parts();
@@ -108,7 +108,7 @@ fn cut_transport_and_respond(mut guard: PollGuard) -> Response<Body> {
     let transport = guard.transport();
     transport.cut();
     match (transport.oversized_packet_bytes(), transport.final_poll_packet()) {
-        // The post and the poll get their responses at the same moment, and a client reports the first one.
+        // The post and the poll are answered at the same moment, and the client reports whichever comes first.
         (Some(bytes), _) => PostError::TooLong(bytes).response(transport.packet_bytes_max()),
         (None, Some(packet)) => uncached_text_response(Body::from(packet), packet.len()),
         (None, None) => UNKNOWN_SID_ERROR.response(),
@@ -125,7 +125,7 @@ fn guarded_poll_response(guard: PollGuard, body: Bytes) -> Response<Body> {
     uncached_text_response(Body::new(PollBody { body: Some(body), guard }), length)
 }
 
-/// A response with the same headers as socketioxide's, which no cache may store.
+/// Builds an uncacheable response with the same headers as socketioxide's.
 pub(super) fn uncached_text_response(body: Body, length: usize) -> Response<Body> {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
@@ -135,7 +135,7 @@ pub(super) fn uncached_text_response(body: Body, length: usize) -> Response<Body
     response
 }
 
-/// The body of the response to a poll. The poll is done when hyper has taken the body.
+/// A poll's response body, which marks the poll as done once hyper has taken it.
 struct PollBody {
     body: Option<Bytes>,
     guard: PollGuard,

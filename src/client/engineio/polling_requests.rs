@@ -117,7 +117,7 @@ where
         }
     }
 
-    /// Accepts the WebSocket of a client that polls, and hands it to socketioxide once the client has switched to it.
+    /// Accepts a polling client's WebSocket, and hands it to socketioxide once the client has switched to it.
     pub(super) fn handle_websocket_upgrade(
         &self,
         transport: Transport,
@@ -154,7 +154,7 @@ where
                     transport.cut();
                     return None;
                 }
-                // The transport must know the WebSocket before socketioxide writes to it.
+                // The transport must know about the WebSocket before socketioxide writes to it.
                 transport.attach_websocket(&connection, client, proxied).then_some(probed)
             }
             .await;

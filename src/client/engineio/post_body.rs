@@ -1,4 +1,4 @@
-//! Reads the body of a post, in which a polling client sends its packets.
+//! Reads the body of a POST, which carries a polling client's packets.
 
 use std::{pin::pin, time::Duration};
 
@@ -10,7 +10,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::packet::frame::packet_too_large_reason;
 
-/// Timeouts for reading a post.
 pub(super) struct PostTimeouts {
     /// Timeout for the next chunk.
     idle: Duration,
@@ -18,15 +17,14 @@ pub(super) struct PostTimeouts {
     total: Duration,
 }
 
-/// Timeouts that are enough for a megabyte over a poor mobile connection.
+/// Long enough for a megabyte over a poor mobile connection.
 pub(super) const POST_TIMEOUTS: PostTimeouts =
     PostTimeouts { idle: Duration::from_secs(10), total: Duration::from_secs(60) };
 
-/// Size up to which a post that is too long is still read, and discarded. A client that is still writing does not read
-/// the response.
+/// An oversized post is read and discarded up to this size, because a client reads no response while it is writing.
 const POST_DISCARD_BYTES_MAX: u64 = 16 << 20;
 
-/// Reason why the body of a post could not be read.
+/// Why a post's body could not be read.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PostError {
     /// The body has at least this many bytes, which is more than allowed.
@@ -35,7 +33,7 @@ pub(super) enum PostError {
     Broken,
 }
 
-/// Reads the body of a post, which may have up to `max` bytes.
+/// Reads a post's body of at most `max` bytes.
 pub(super) async fn read_post_body<R>(body: R, max: usize, timeouts: PostTimeouts) -> Result<Bytes, PostError>
 where
     R: http_body::Body<Data = Bytes>,
@@ -69,7 +67,7 @@ where
 }
 
 impl PostError {
-    /// The response to the client, whose post could have up to `max` bytes.
+    /// Builds the response to the client. `max` is the size limit that applied to its post.
     pub fn response(&self, max: usize) -> Response<Body> {
         let (status, body) = match self {
             Self::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, post_too_long_error_json(max)),

@@ -1,9 +1,9 @@
-//! Responds to WebSocket handshakes as Socket.IO's own server does. If a client cannot be admitted now, its WebSocket
-//! is accepted and then closed at once.
+//! Responds to WebSocket handshakes as Socket.IO's server does. If a client cannot be admitted now, its WebSocket is
+//! accepted and immediately closed.
 //!
-//! Reason for accepting it first: a stock client with `tryAllTransports` takes any other refusal for a network without
-//! WebSockets. The client then continues with long-polling for as long as it is connected. A WebSocket that was open
-//! for a moment makes it retry from the start, perhaps at another node. C# is the exception: see `library_quirks`.
+//! It is accepted first because a stock client with `tryAllTransports` takes any other refusal to mean that the network
+//! blocks WebSockets, and then keeps long-polling for as long as it is connected. A briefly open WebSocket makes it
+//! retry from the start, perhaps on another node. C# is the exception: see `library_quirks`.
 
 use std::time::Duration;
 
@@ -22,13 +22,13 @@ use tungstenite::handshake::derive_accept_key;
 
 use crate::packet::frame::{CLOSE_RESTART_FRAME, text_frame};
 
-/// Timeout from the handshake until the client closes the connection.
+/// How long a rejected client has to close the connection.
 const REJECTED_WEBSOCKET_TIMEOUT: Duration = Duration::from_secs(5);
 /// Engine.IO's OPEN packet with a placeholder for the id, because no session is created.
 const PLACEHOLDER_OPEN_PACKET: &[u8] =
     br#"0{"sid":"none","upgrades":[],"pingInterval":25000,"pingTimeout":20000,"maxPayload":1000000}"#;
 
-/// Builds the response with status 101 and its headers. Returns `None` if the request has no key.
+/// Builds the 101 response. Returns `None` if the request has no key.
 pub(super) fn websocket_accept_response(request: &HeaderMap) -> Option<Response<Body>> {
     let key = derive_accept_key(request.get(SEC_WEBSOCKET_KEY)?.as_bytes());
     let mut response = Response::new(Body::empty());
@@ -41,7 +41,7 @@ pub(super) fn websocket_accept_response(request: &HeaderMap) -> Option<Response<
     Some(response)
 }
 
-/// Chooses the first of the protocols that the client names, if any. Browsers close the connection if none is chosen.
+/// Picks the first subprotocol that the client offers, if any. Browsers close the connection if none is picked.
 fn choose_subprotocol(request: &HeaderMap, response: &mut HeaderMap) {
     let offered = request.get(SEC_WEBSOCKET_PROTOCOL).and_then(|names| names.to_str().ok());
     let first = offered.and_then(|names| names.split(',').next()).map(str::trim).filter(|name| !name.is_empty());
@@ -57,8 +57,7 @@ pub(super) async fn open_and_close_websocket(upgrade: OnUpgrade, with_close_fram
         let mut io = TokioIo::new(upgrade.await.ok()?);
         io.write_all(&[&text_frame(PLACEHOLDER_OPEN_PACKET), close_frame].concat()).await.ok()?;
         io.shutdown().await.ok()?;
-        // Bytes from the client are read and dropped until it closes. Closing earlier would reset the connection, and
-        // the client could lose the response.
+        // Discard input until the client closes. Closing first would reset the connection and might lose the response.
         copy(&mut io.take(1 << 20), &mut sink()).await.ok()
     };
     timeout(REJECTED_WEBSOCKET_TIMEOUT, close).await.ok();

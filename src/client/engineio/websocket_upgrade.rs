@@ -1,26 +1,25 @@
-//! Upgrade from long-polling to a WebSocket. This module responds to the probe, and socketioxide gets the WebSocket
-//! once the client has chosen it.
+//! Upgrades a session from long-polling to a WebSocket. This module answers the probe, and socketioxide gets the
+//! WebSocket only once the client has switched to it.
 //!
 //! ```text
 //! client  2probe ─▶   ◀─ 3probe   (its poll is released, so it can stop polling)   5 ─▶   from here on socketioxide
 //! ```
 //!
-//! The C# client sends `5` without a probe, and Socket.IO's own server accepts that. So the probe is optional.
+//! The probe is optional, because the C# client sends `5` without one and Socket.IO's server accepts that.
 //!
-//! socketioxide alone would respond to every poll with a noop from the moment when a WebSocket is offered, and would
-//! end the session if the upgrade failed. A client behind a proxy that lets the upgrade pass and swallows its frames
-//! would never receive anything. Therefore the session continues to poll until the client sends `5`, and a WebSocket
-//! that fails earlier costs nothing else.
+//! Left alone, socketioxide would answer every poll with a noop once a WebSocket is offered, and would end the session
+//! if the upgrade failed. A client behind a proxy that allows the upgrade but swallows its frames would never receive
+//! anything. Here, polling continues until the client sends `5`, so a WebSocket that fails earlier does no harm.
 //!
-//! There is one exception, in which the session loses its transport. The stock client waits for its poll to end once it
-//! has received `3probe`. If it loses the WebSocket while it waits, it neither polls nor sends until its ping times
-//! out, 45 s later. So the wait is kept short, and a poll that still waits when the WebSocket is lost ends with
-//! "session unknown": the client reconnects at once and recovers. A client that had not received `3probe` would have
-//! continued to poll, but it reconnects as well. The poll may also be stuck on its way, such as on a node that hangs.
-//! So the transport also ends if the upgrade times out and the client has stopped polling.
+//! The exception is a failure after `3probe`. The stock client then waits for its poll to end, and if it loses the
+//! WebSocket meanwhile, it neither polls nor sends until its ping times out 45 s later. That wait is therefore kept
+//! short, and a poll that is still pending when the WebSocket is lost gets "session unknown", so that the client
+//! reconnects immediately and recovers. (A client that never received `3probe` reconnects too, needlessly.) The poll
+//! may also be stuck in transit, such as on a hung node, so the transport also ends if the upgrade times out and the
+//! client has stopped polling.
 //!
-//! The WebSocket stays open for a while when the session ends after `3probe`, for the same reason: the client may be
-//! waiting for the response to a post, and can notice the end only after it has chosen.
+//! Similarly, if the session ends after `3probe`, the WebSocket stays open for a while: the client may be waiting for a
+//! post's response, and can notice the end only after it has switched.
 
 use std::{future::pending, io, pin::pin, time::Duration};
 
@@ -35,25 +34,24 @@ use crate::{
     workarounds::upgrade_probe_replay::ProbeReplayingWebSocket,
 };
 
-/// Timeout from the offer of the WebSocket to the client's choice. Socket.IO's own server waits as long.
+/// How long the client has to switch to a WebSocket that it has offered. Socket.IO's server waits just as long.
 const WEBSOCKET_UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
-/// First delay before the client's poll is released again, while the client is about to choose. The backoff is
-/// exponential: each delay is twice the one before.
+/// Initial delay between releases of the client's poll while it is about to switch. The delay doubles each time.
 const POLL_RELEASE_BACKOFF_MIN: Duration = Duration::from_millis(1);
-/// Largest delay of the backoff, which keeps a client that never receives `3probe` from polling in a busy loop.
+/// Maximum delay of that backoff, which keeps a client that never receives `3probe` from polling in a busy loop.
 const POLL_RELEASE_BACKOFF_MAX: Duration = Duration::from_millis(100);
-/// Largest number of frames in one packet of the upgrade. The Go client sends each packet in three.
+/// Maximum number of frames in one upgrade packet. The Go client sends each packet in three.
 const FRAGMENTS_MAX: usize = 8;
 
 const UPGRADE_PROBE_PING: &[u8] = b"2probe";
 const UPGRADE_PROBE_PONG: &[u8] = b"3probe";
 const UPGRADE_PACKET: &[u8] = b"5";
 
-/// Responds to the probe if there is one, and waits for the upgrade packet. Returns the WebSocket as socketioxide
-/// expects it: with a probe and an upgrade packet that nobody has read yet.
+/// Answers the probe if there is one, and waits for the upgrade packet. Returns the WebSocket as socketioxide expects
+/// it, with both packets still unread.
 ///
 /// # Errors
-/// When the client sends something else, sends nothing for too long, or disconnects.
+/// Fails if the client sends something else, stays silent too long, or disconnects.
 pub(super) async fn wait_for_websocket_upgrade<I>(
     mut io: I,
     transport: &Transport,
@@ -61,7 +59,7 @@ pub(super) async fn wait_for_websocket_upgrade<I>(
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
-    // Number of the poll that was due halfway to the timeout. If it is still due then, the client has stopped polling.
+    // The poll that was due halfway to the timeout. If it is still due at the timeout, the client has stopped polling.
     let mut late_poll = None;
     let upgrade = timeout(WEBSOCKET_UPGRADE_TIMEOUT, async {
         let first = read_first_packet(&mut io, transport).await?;

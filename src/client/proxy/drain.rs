@@ -1,4 +1,4 @@
-//! A draining node releases the clients that it proxies. The nodes of their sessions close them as in a drain.
+//! Releases the clients that a draining node proxies, by asking their sessions' nodes to close them as in a drain.
 
 use axum::body::Body;
 use futures_util::stream::{self, StreamExt};
@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{ProxiedRequest, ProxiedTrafficKind, Proxy};
 use crate::client::{Transport, transport::connection::GRACEFUL_CLOSE_TIMEOUT};
 
-/// Largest number of proxied polls that a draining node releases at the same time.
+/// How many proxied polls a draining node releases concurrently.
 const CONCURRENT_POLL_RELEASES_MAX: usize = 16;
 
 /// A WebSocket that this node proxies, or has proxied.
@@ -23,7 +23,7 @@ impl ProxiedWebSocket {
         !self.proxy.0.in_flight.lock().contains_key(&self.key)
     }
 
-    /// Lets the node of its session close it as in a drain.
+    /// Asks the session's node to close this WebSocket as in a drain.
     pub fn release(self) {
         let Self { proxy, request, .. } = self;
         let tasks = proxy.0.tasks.clone();
@@ -32,8 +32,7 @@ impl ProxiedWebSocket {
 }
 
 impl Proxy {
-    /// Releases everything that this node proxies, because this node is draining: the polls at once, and one WebSocket at each of
-    /// the `close_times`.
+    /// Releases all that this draining node proxies: polls immediately, and one WebSocket at each of the `close_times`.
     pub async fn drain(&self, close_times: impl Iterator<Item = Instant>) {
         self.release_polls().await;
         for (websocket, close_time) in self.websockets().into_iter().zip(close_times) {
@@ -42,7 +41,7 @@ impl Proxy {
         }
     }
 
-    /// The same as [`drain`](Self::drain), at once, for all but the WebSockets that an upgrade in place can keep.
+    /// Like [`drain`](Self::drain), but immediate, and spares the WebSockets that can survive an upgrade in place.
     pub(crate) async fn drain_non_inheritable(&self) {
         self.release_polls().await;
         for websocket in self.websockets() {
@@ -71,7 +70,7 @@ impl Proxy {
             .await;
     }
 
-    /// Requests that the node `to` releases the client of its session `id`.
+    /// Asks node `to` to release the client of session `id`.
     pub(crate) async fn request_client_release(&self, to: u64, id: &str) {
         let request = self.send_control(Method::DELETE, to, id);
         // A client that is not released is cut when this node stops, and recovers then.

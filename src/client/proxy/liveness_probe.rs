@@ -1,5 +1,4 @@
-//! Liveness probes of the nodes to which something is in flight. They detect a node that hangs or is cut off, and
-//! a link that drops large packets.
+//! Probes each node that this one proxies to, to detect a hung or partitioned node or a link that drops large packets.
 
 use std::time::Duration;
 
@@ -10,16 +9,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::Proxy;
 
-/// Interval between two probes of a node while something is in flight to it.
 const PROXY_PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout of one probe.
 const PROXY_PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Number of failed probes in a row after which a node counts as gone. Two, because a busy machine was seen to miss
-/// one. A node that hangs is noticed within four seconds.
+/// A node counts as gone after this many consecutive failed probes. It is two because a busy machine was seen to miss
+/// one. A hung node is noticed within four seconds.
 const PROXY_FAILED_PROBES_MAX: u32 = 2;
-/// The same number for a node that is only busy, as in a crowd of reconnects: half a minute.
+/// The same limit for a node that is merely busy, as in a reconnect storm. It amounts to half a minute.
 const PROXY_BUSY_PROBES_MAX: u32 = 8;
-/// Padding of a probe, so that it fills a packet of the usual MTU.
+/// Pads a probe so that it fills a packet at the usual MTU.
 const PROXY_PROBE_PADDING_BYTES: usize = 1500;
 
 enum ProbeResult {
@@ -30,7 +27,7 @@ enum ProbeResult {
 }
 
 impl Proxy {
-    /// Sets the function that checks whether the store of a node responds.
+    /// Sets the function that checks whether a node's store is responding.
     pub(crate) fn with_store_check(self, responds: impl Fn(u64) -> bool + Send + Sync + 'static) -> Self {
         self.0.store_responds.get_or_init(|| Box::new(responds));
         self
@@ -71,8 +68,8 @@ impl Proxy {
         }
     }
 
-    /// Sends a large request. If that times out while the node's store responds, a small one beside another large one
-    /// shows whether the link or the load is the cause.
+    /// Sends a large request. If that times out although the node's store responds, sends a small and a large one
+    /// together, to tell a bad link from high load.
     async fn probe(&self, node: u64) -> ProbeResult {
         let large = || self.is_live(node, PROXY_PROBE_PADDING_BYTES);
         if large().await {

@@ -1,7 +1,7 @@
-//! Tunnels: connections to other nodes. Each carries one request at a time, or one WebSocket for life.
+//! Pools tunnels, the proxy's connections to other nodes. Each carries one request at a time, or a WebSocket for life.
 //!
-//! Invariant: a tunnel is reused only after its last response was read to the end. If a response is abandoned, its
-//! tunnel is closed, which shows the other node that nobody waits any more.
+//! Invariant: a tunnel is reused only after its last response was read to the end. Abandoning a response closes the
+//! tunnel, which tells the other node that nobody is waiting anymore.
 
 use std::{
     collections::HashMap,
@@ -33,20 +33,20 @@ use tokio_util::{future::FutureExt as _, sync::CancellationToken, task::TaskTrac
 
 use crate::limits::file_descriptors::tunnel_uses_reserved_fd;
 
-/// Header with the address of the client, for the other node. Accepted from a tunnel only.
+/// Tells the other node the client's address. Only accepted from a tunnel.
 pub(in crate::client) const CLIENT_ADDRESS_HEADER: HeaderName = HeaderName::from_static("moim-client");
 
-/// Timeout for opening a tunnel. A dead process refuses at once, but a busy machine takes its time.
+/// A dead process refuses immediately, but a busy machine can be slow to accept.
 const TUNNEL_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Largest number of idle tunnels to one node that are kept for the next request. More are closed.
+/// Maximum number of idle tunnels kept per node.
 const IDLE_TUNNELS_MAX: usize = 64;
-/// Time for which an idle tunnel is kept. Shorter than the other node's timeout for the next request.
+/// Shorter than the other node's timeout for the next request.
 const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Makes a connection to a node's peer port.
 pub type DialPeerFn = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<TcpStream>> + Send + Sync>;
 
-/// The same as a [`DialPeerFn`], whose connection may be a pipe.
+/// Like [`DialPeerFn`], but the connection may be a pipe.
 pub(crate) type OpenTunnelFn = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<ByteStream>> + Send + Sync>;
 
 pub(super) type PeerHttpTunnel = SendRequest<Full<Bytes>>;
@@ -69,7 +69,7 @@ impl TunnelPool {
         Self { dial, idle: Arc::default(), tasks, stop }
     }
 
-    /// An idle tunnel to a node, or a new one.
+    /// Returns an idle tunnel to a node, or opens a new one.
     pub async fn get(&self, to: u64) -> Result<PeerHttpTunnel, axum::BoxError> {
         while let Some((tunnel, since)) = self.lock_idle_tunnels().get_mut(&to).and_then(Vec::pop) {
             if tunnel.is_ready() && since.elapsed() < TUNNEL_IDLE_TIMEOUT {
@@ -82,7 +82,7 @@ impl TunnelPool {
         }
         let (tunnel, driver) = http1::handshake(TokioIo::new(stream)).await?;
         let stop = self.stop.clone();
-        // Errors of the driver are returned to the caller that waits for a response.
+        // The driver's errors reach the caller that is waiting for a response.
         self.tasks.spawn(driver.with_upgrades().with_cancellation_token_owned(stop));
         Ok(tunnel)
     }
@@ -106,8 +106,7 @@ impl TunnelPool {
     }
 }
 
-/// Prepares a request for a tunnel: removes the headers that belong to the client's connection, and adds the client's
-/// address.
+/// Removes the headers that belong to the client's connection, and adds the client's address.
 pub(super) fn prepare_tunnel_request(mut request: Request<Full<Bytes>>, client: SocketAddr) -> Request<Full<Bytes>> {
     let headers = request.headers_mut();
     let is_upgrade = headers.contains_key(header::UPGRADE);
@@ -125,8 +124,7 @@ pub(super) fn prepare_tunnel_request(mut request: Request<Full<Bytes>>, client: 
     request
 }
 
-/// Prepares the head of a response for the client: removes the headers that belong to the tunnel, and the date, which
-/// is written anew.
+/// Removes the response headers that belong to the tunnel, and the date, which is set again for the client.
 pub(super) fn strip_tunnel_headers(mut parts: http::response::Parts) -> http::response::Parts {
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::DATE] {
         parts.headers.remove(name);
@@ -134,7 +132,7 @@ pub(super) fn strip_tunnel_headers(mut parts: http::response::Parts) -> http::re
     parts
 }
 
-/// The body of a response. Its tunnel returns to the pool when the whole body was read.
+/// A response body that returns its tunnel to the pool once it has been read to the end.
 pub(super) struct TunnelBody<P> {
     body: Incoming,
     lease: Option<(TunnelPool, u64, PeerHttpTunnel)>,

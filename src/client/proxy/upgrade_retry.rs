@@ -1,10 +1,11 @@
-//! Retries requests for a node during its upgrade in place. They wait here until their session accepts requests again.
+//! Holds and retries requests for a node that is upgrading in place, until their session accepts requests again.
 //!
-//! Invariant: a request is retried only after its node has responded with [`NODE_UPGRADING_HTTP_STATUS`]. A request that has failed
-//! in any other way may have taken effect. So the proxy first waits with an idempotent request, which has no effect.
+//! Invariant: a request is retried only if its node responded with [`NODE_UPGRADING_HTTP_STATUS`], because after any
+//! other failure it may have taken effect. The proxy therefore waits with a separate request that has no effect, and
+//! then sends the real one.
 //!
-//! The cluster declares the node down if its successor is slow to start. The proxy waits all the same, because the
-//! successor still takes the sessions over.
+//! The cluster declares the node down if its successor is slow to start. The proxy keeps waiting, because the successor
+//! will still take the sessions over.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -17,12 +18,12 @@ use tokio::time::{sleep, timeout};
 
 use super::{ProxiedRequest, ProxiedTrafficKind, Proxy};
 
-/// Status for another node: the request was not executed, because its session is moving to the successor.
+/// Tells the proxying node that a request was not executed, because its session is moving to the successor.
 pub(in crate::client) const NODE_UPGRADING_HTTP_STATUS: StatusCode = StatusCode::TOO_EARLY;
 
-/// Delay before a wait request is retried, after the predecessor's exit has ended it.
+/// Delay before retrying a wait request that the predecessor's exit interrupted.
 const SESSION_WAIT_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Largest number of times that one request is sent. It meets one upgrade, or two that follow each other at once.
+/// Enough for a request that runs into two upgrades in quick succession.
 const FORWARD_ATTEMPTS_MAX: usize = 3;
 
 pub(super) type IsNodeUpgradingFn = Box<dyn Fn(u64) -> bool + Send + Sync>;

@@ -1,7 +1,7 @@
-//! A proxied WebSocket: its bytes are copied between the client and the session's node.
+//! Proxies a WebSocket by copying its bytes between the client and the session's node.
 //!
-//! The proxy does not parse these bytes. So the WebSocket can stop anywhere for an upgrade in place, even within a
-//! frame, and the successor continues with both connections.
+//! The proxy does not parse the bytes, so it can stop anywhere for an upgrade in place, even within a frame. The
+//! successor then continues with both connections.
 
 use std::{io, net::SocketAddr, pin::pin, time::Duration};
 
@@ -23,13 +23,14 @@ use crate::client::transport::{
     tls_stream::MaybeTlsSocket,
 };
 
-/// A proxied WebSocket that no proxy serves now: it is detached or inherited. `C` is the connection of its client.
+/// A proxied WebSocket between two processes: detached from the old one, or inherited by the new one. `C` is the
+/// client's connection.
 pub(crate) struct DetachedProxiedWebSocket<C> {
     pub client: C,
     /// Peer of the client's connection.
     pub peer: SocketAddr,
     pub tunnel: ByteStream,
-    /// Node and id of the session.
+    /// The session's node.
     pub to: u64,
     pub id: String,
 }
@@ -56,7 +57,7 @@ impl Proxy {
     /// Proxies an inherited WebSocket until it ends. `slot` counts it against the node's capacity.
     ///
     /// # Errors
-    /// When the client's connection is broken already.
+    /// Fails if the client's connection is already broken.
     pub(crate) async fn serve_inherited_websocket(
         &self,
         websocket: DetachedProxiedWebSocket<ByteStream>,
@@ -70,8 +71,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Stops all WebSockets, and detaches those without TLS from this process. This cannot be undone. A WebSocket whose
-    /// bytes cannot be written before the timeout is left out.
+    /// Irreversibly stops all WebSockets, and detaches those without TLS from this process. A WebSocket whose bytes
+    /// cannot be written within `time_max` is left out.
     pub(crate) async fn detach_websockets(
         &self,
         time_max: Duration,
@@ -107,7 +108,7 @@ impl Proxy {
             let peer = connection.peer();
             let to = in_flight.target_node;
             let id = in_flight.session_id();
-            // An error means that it is too late. Both connections are closed then.
+            // An error means that it is too late to detach, and both connections are closed.
             _ = detached_tx.send(DetachedProxiedWebSocket { client, peer, tunnel, to, id });
         }
     }
@@ -120,8 +121,8 @@ fn downcast_upgraded<T: AsyncRead + AsyncWrite + Unpin + 'static>(upgraded: Upgr
     Ok((io.into_inner(), read_buf))
 }
 
-/// Copies bytes until one direction ends. The other direction then has `GRACEFUL_CLOSE_TIMEOUT` to finish. Returns true if
-/// `stop` has stopped both instead, and everything that was read is written.
+/// Copies bytes until one direction ends, and gives the other `GRACEFUL_CLOSE_TIMEOUT` to finish. Returns true if
+/// `stop` ended both instead, and everything that was read has been written.
 async fn copy_both_ways(client: &mut ClientStream, tunnel: &ByteStream, stop: &CancellationToken) -> bool {
     let (from_client, to_client) = split(client);
     let mut up = pin!(copy_one_way(from_client, tunnel, stop));

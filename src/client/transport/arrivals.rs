@@ -1,6 +1,6 @@
-//! Finds the clients that have arrived and were neither admitted nor refused, whatever has stopped them.
+//! Counts the clients that arrived but were neither admitted nor refused, whatever stopped them.
 //!
-//! A client arrives with its first CONNECT, or with a packet too large to be read. Monitors and scanners send neither.
+//! A client *arrives* with its first CONNECT, or with a packet too large to read. Monitors and scanners send neither.
 
 use std::{
     sync::atomic::Ordering::Relaxed,
@@ -23,7 +23,7 @@ impl Transport {
         if let Some(permit) = &self.lock().handshake_permit {
             permit.set_connected();
         }
-        // A client can be refused before it has arrived, as in a namespace that the node does not serve.
+        // A client can be refused before it arrives, for example from a namespace that the node does not serve.
         self.0.has_arrived.store(true, Relaxed);
         if let Some(tables) = self.0.registry.upgrade() {
             tables.lock().arrivals.remove(&self.id());

@@ -1,9 +1,9 @@
-//! A handle on one client connection: facts about it, and the two ways to end it (cut, close gracefully).
+//! A handle on one client connection, for inspecting it and for ending it with a cut or a graceful close.
 //!
 //! Invariants:
 //! * The handle is cheap to clone, outlives the connection, and never keeps the descriptor open.
 //! * No byte goes out after `cut`, no matter who writes.
-//! * `closed` completes for every way in which a connection can end, and stays complete.
+//! * `closed` completes however the connection ends, and stays complete.
 //! * A connection that was detached for another process is never shut down by this one.
 
 mod pause_and_detach;
@@ -26,10 +26,10 @@ pub(crate) use self::pause_and_detach::DetachedConnection;
 use super::{Transport, tls_stream::MaybeTlsSocket};
 use crate::packet::frame::{CLOSE_RESTART_FRAME, close_too_big_frame};
 
-/// Timeout of `close_gracefully` for a peer that reads slowly, or not at all. The connection is cut after it.
+/// How long `close_gracefully` waits for a slow peer before it cuts the connection.
 pub const GRACEFUL_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Handle on a client connection, for all code except the connection's own stream.
+/// A handle on a client connection, used by all code except the connection's own stream.
 #[derive(Clone)]
 pub struct Connection(pub(super) Arc<ConnectionState>);
 
@@ -48,7 +48,7 @@ pub(super) struct ConnectionState {
     peer: SocketAddr,
     pub(super) write_state: Mutex<ConnectionWriteState>,
     opened: Instant,
-    /// Milliseconds from `opened` to the last byte that came from the peer.
+    /// When the peer last sent a byte, in milliseconds since `opened`.
     last_read_ms: AtomicU64,
     /// Set when the connection becomes a WebSocket.
     transport: OnceLock<Transport>,
@@ -57,14 +57,13 @@ pub(super) struct ConnectionState {
     closed: CancellationToken,
 }
 
-/// Outgoing half of a connection. One lock guards everything that decides whether and how bytes leave.
+/// The outgoing half of a connection. One lock guards everything that decides whether and how bytes are sent.
 pub(super) struct ConnectionWriteState {
     pub(super) phase: ConnectionPhase,
-    /// Bytes that were accepted from the writer and not yet taken by the kernel. They always end at the end of a frame.
+    /// Bytes accepted from the writer that the kernel has not taken yet. They always end on a frame boundary.
     pub(super) unsent: Vec<u8>,
     pub(super) handshake: UpgradeResponseState,
-    /// Set while the connection is paused: the bytes that were read and not handled, because they belong to the next
-    /// packet.
+    /// Set while the connection is paused, to the bytes of the next packet that were read but not handled.
     pub(super) unread: Option<Vec<u8>>,
     /// True once the connection has ended, a moment before `closed` completes.
     has_ended: bool,
@@ -73,21 +72,20 @@ pub(super) struct ConnectionWriteState {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConnectionPhase {
     Open,
-    /// The same as `Open`, except that no further packet of the peer is read.
+    /// Like `Open`, but no further packet is read from the peer.
     Paused,
     /// `unsent` still goes out. New writes succeed but are dropped, and so is everything that the peer sends.
     Closing,
-    /// Nothing goes out any more, and reads return the end of the stream.
+    /// Nothing goes out anymore, and reads return the end of the stream.
     Cut,
-    /// Another process has the connection. Writes succeed but are dropped, and reads wait for ever.
+    /// Another process owns the connection. Writes succeed but are dropped, and reads wait forever.
     Detached,
 }
 
-/// Progress of the response to a WebSocket handshake that opens a session. The response leaves together with the first
-/// frame.
+/// Tracks the response to a WebSocket handshake that opens a session, which is sent together with the first frame.
 ///
-/// Reason: if the connection ended between the two, a stock client would wait for the first frame until its connection
-/// attempt times out, which takes 20 s. A client that gets no response at all retries at once.
+/// If the connection ended between the two, a stock client would wait 20 s for the first frame, until its connection
+/// attempt timed out. A client that gets no response at all retries immediately.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum UpgradeResponseState {
     /// Nothing is held back.
@@ -100,7 +98,6 @@ pub(super) enum UpgradeResponseState {
 }
 
 impl UpgradeResponseState {
-    /// The progress after the next write.
     pub(super) fn after_write(self) -> Self {
         match self {
             Self::Due => Self::Held,
@@ -155,10 +152,10 @@ impl Connection {
         self.mark_ended();
     }
 
-    /// Ends the connection after everything that its stream has accepted was written. A WebSocket also gets a close
-    /// frame (1012) if its client needs one (`library_quirks`). The call then waits for the peer to close too, and cuts
-    /// the connection after [`GRACEFUL_CLOSE_TIMEOUT`]. Bytes that the peer sends meanwhile are dropped unread, because
-    /// they could get no response. Dropping the future cuts the connection.
+    /// Closes the connection once all accepted bytes are written. A WebSocket also gets a close frame (1012) if its
+    /// client needs one (`library_quirks`). The call then waits for the peer to close too, and discards whatever it
+    /// sends meanwhile, since that could not be answered. The connection is cut after [`GRACEFUL_CLOSE_TIMEOUT`], or if
+    /// this future is dropped.
     pub async fn close_gracefully(&self) {
         let needs_frame = self.transport().is_some_and(|transport| transport.outbound_editor().needs_close_frame());
         if self.begin_close(if needs_frame { &CLOSE_RESTART_FRAME } else { &[] }) {
@@ -166,9 +163,8 @@ impl Connection {
         }
     }
 
-    /// Begins to close a WebSocket whose client has sent a packet of more than `max` bytes, with the close code for
-    /// that (1009). The task of the connection finishes the close: see
-    /// [`close_when_rejected`](Self::close_when_rejected).
+    /// Starts closing a WebSocket with code 1009, because its client sent a packet of more than `max` bytes. The
+    /// connection's task finishes the close: see [`close_when_rejected`](Self::close_when_rejected).
     pub(super) fn reject_oversized(&self, max: usize) {
         if self.begin_close(&close_too_big_frame(max)) {
             self.0.rejected.notify_one();
@@ -200,14 +196,14 @@ impl Connection {
         true
     }
 
-    /// Wakes a reader that waits, because such a reader does not notice a new phase by itself.
+    /// Wakes a waiting reader, which would otherwise not notice a new phase.
     fn wake_reader(&self) {
         if let Some(transport) = self.transport() {
             transport.0.reader_waker.wake();
         }
     }
 
-    /// Writes the remaining bytes and waits for the peer to close. The connection is cut afterwards in every case.
+    /// Writes the remaining bytes, waits for the peer to close, and always cuts the connection afterwards.
     async fn finish_close(&self) {
         let Some(socket) = self.0.socket.upgrade() else { return };
         let _cut = CutConnectionOnDrop(self);
@@ -241,7 +237,7 @@ impl Connection {
         }
     }
 
-    /// The client's address, as TCP or a balancer's PROXY header gives it.
+    /// The client's address, according to TCP or a balancer's PROXY header.
     pub fn peer(&self) -> SocketAddr {
         self.0.peer
     }
@@ -261,7 +257,6 @@ impl Connection {
         self.0.closed.cancelled().await;
     }
 
-    /// True if the connection has ended.
     pub fn is_closed(&self) -> bool {
         self.0.closed.is_cancelled()
     }
@@ -279,10 +274,9 @@ impl Connection {
         self.0.write_state.lock()
     }
 
-    /// Makes the connection the WebSocket of `transport`, which then ends with it. Must be called before socketioxide writes the
-    /// first frame.
+    /// Makes this the WebSocket of `transport`, which then ends with it. Must precede socketioxide's first frame.
     pub(super) fn set_transport(&self, transport: &Transport) {
-        // A connection becomes a WebSocket only once, because nothing else can follow the status 101.
+        // A connection becomes a WebSocket only once, because no request can follow a 101 response.
         self.0.transport.get_or_init(|| transport.clone());
         let has_ended = self.lock().has_ended;
         if has_ended {
@@ -327,7 +321,6 @@ impl std::fmt::Debug for Connection {
     }
 }
 
-/// Cuts the connection when it is dropped.
 pub(in crate::client) struct CutConnectionOnDrop<'a>(pub &'a Connection);
 
 impl Drop for CutConnectionOnDrop<'_> {

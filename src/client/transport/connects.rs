@@ -1,4 +1,4 @@
-//! The CONNECTs of a transport on their way to socketioxide, and the leases on their namespaces.
+//! Tracks a transport's CONNECTs on their way to socketioxide, and holds the leases on their dynamic namespaces.
 
 use super::Transport;
 use crate::{
@@ -7,8 +7,8 @@ use crate::{
 };
 
 impl Transport {
-    /// Records a packet from the client, and creates the namespace of a CONNECT if that is dynamic. Must be called before
-    /// socketioxide gets the packet. Returns false if the transport has to end.
+    /// Records a packet from the client and, for a CONNECT to a dynamic namespace, creates that namespace. Must be
+    /// called before socketioxide gets the packet. Returns false if the transport has to end.
     pub(in crate::client) fn record_inbound(&self, head: &[u8]) -> bool {
         if !self.0.editor.connects.record_inbound(head) {
             return false;

@@ -8,20 +8,20 @@ use tokio::time::sleep;
 
 use super::{PollingIds, Transport};
 
-/// Interval between two checks of whether the client's requests have ended.
+/// How often to check whether the client's requests have finished.
 const PAUSE_IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Reason why a session accepts no requests.
+/// Why a session accepts no requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::client) enum PollingPauseReason {
-    /// The session leaves this process. Its requests are for the successor.
+    /// The session is leaving this process, and the successor will handle its requests.
     Detaching,
-    /// The session is inherited from the predecessor. Its requests wait.
+    /// The session was inherited from the predecessor, and its requests wait until it is restored.
     Restoring,
 }
 
 impl Transport {
-    /// Id by which requests name the session, if it polls and has no WebSocket on offer.
+    /// The session id in the client's requests, if it is polling and has not offered a WebSocket.
     pub(crate) fn polling_secret(&self) -> Option<Sid> {
         let state = self.lock();
         if state.websocket.is_some() || state.is_websocket_offered {
@@ -30,8 +30,7 @@ impl Transport {
         state.ids.map(|ids| ids.secret)
     }
 
-    /// Accepts no further request, ends the waiting poll with a noop, and waits until a post in progress has its
-    /// response.
+    /// Stops accepting requests, ends the waiting poll with a noop, and waits for any post in progress to be answered.
     pub(crate) async fn pause_polling(&self) {
         self.lock().pause = Some(PollingPauseReason::Detaching);
         let is_busy = || {
@@ -39,7 +38,7 @@ impl Transport {
             !state.ended && (state.is_polling || state.is_posting)
         };
         while is_busy() {
-            // Repeated, because a poll that has just begun may not wait for this yet.
+            // Repeated, because a poll that has just begun may not be listening for this yet.
             self.end_poll_with_noop();
             sleep(PAUSE_IDLE_CHECK_INTERVAL).await;
         }
@@ -67,7 +66,6 @@ impl Transport {
         .await;
     }
 
-    /// socketioxide's internal id of the session.
     pub(in crate::client) fn socketioxide_sid(&self) -> Option<Sid> {
         self.lock().ids.map(|ids| ids.internal)
     }

@@ -1,4 +1,4 @@
-//! State of a polling client's requests: its polls, its posts, and the upgrade to a WebSocket.
+//! Tracks a polling client's requests: its polls, its posts, and the upgrade to a WebSocket.
 
 use bytes::Bytes;
 use socketioxide::socket::Sid;
@@ -6,32 +6,28 @@ use socketioxide::socket::Sid;
 use super::{Transport, TransportState};
 use crate::{packet::polling_body, workarounds::preframed_events::BurstQueue};
 
-/// Largest number of packets in the response to one poll. python-engineio accepts no more, and discards a longer
-/// response as a whole.
+/// Maximum number of packets in a poll response. python-engineio discards any response that has more.
 const POLL_PACKETS_MAX: usize = 16;
 
-/// Reason why a poll, a post or an upgrade is not accepted.
+/// Why a poll, post or upgrade is not accepted.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::client) enum PollingError {
-    /// The transport has ended.
     Ended,
-    /// Another request of the same kind is in progress. The order of two overlapping posts is unknown.
+    /// Another request of the same kind is in progress. Overlapping posts would have no defined order.
     Overlapping,
-    /// The transport is a WebSocket by now.
+    /// The transport is now a WebSocket.
     Upgraded,
     /// The session is moving to the successor.
     Paused,
 }
 
 impl Transport {
-    /// Begins an upgrade.
     pub(in crate::client) fn begin_websocket_upgrade(&self) -> Result<WebSocketUpgradeGuard, PollingError> {
         let mut state = self.lock();
         state.ensure_polling()?;
         try_mark_request_in_progress(&mut state.is_websocket_offered).map(|()| WebSocketUpgradeGuard(self.clone()))
     }
 
-    /// Begins a poll.
     pub(in crate::client) fn begin_poll(&self) -> Result<PollGuard, PollingError> {
         let mut state = self.lock();
         state.ensure_polling()?;
@@ -42,7 +38,7 @@ impl Transport {
         Ok(PollGuard { transport: self.clone(), done: false })
     }
 
-    /// Number of the poll that gets the next packets: the poll in progress, or else the one to come. Polls are numbered from 1.
+    /// The number (from 1) of the poll that gets the next packets: the one in progress, or else the next one.
     pub(crate) fn next_poll_to_respond(&self) -> u64 {
         let state = self.lock();
         if state.is_polling { state.polls } else { state.polls + 1 }
@@ -57,8 +53,8 @@ impl Transport {
         self.wait_until(has_begun).await;
     }
 
-    /// Returns as many packets of `body` as every client can read in one poll, and keeps the others as the backlog for
-    /// the next poll. A client that is about to upgrade gets all of them, because it may not poll again.
+    /// Returns as many packets of `body` as every client library accepts in one poll, and keeps the rest as the
+    /// backlog. A client that is about to upgrade gets them all, because it may not poll again.
     pub(in crate::client) fn defer_excess_packets(&self, body: Bytes) -> Bytes {
         let mut state = self.lock();
         if state.is_websocket_offered || state.ended {
@@ -69,7 +65,7 @@ impl Transport {
         now
     }
 
-    /// Takes the backlog: the packets that are left from the last poll.
+    /// Takes the packets left over from the last poll.
     pub(in crate::client) fn take_backlog(&self) -> Option<Bytes> {
         let backlog = std::mem::take(&mut self.lock().backlog);
         self.0.progress.notify_waiters();
@@ -86,20 +82,20 @@ impl Transport {
         self.lock().is_polling
     }
 
-    /// Id by which requests name the session, if another node proxies its WebSocket. That node needs it when it stops.
+    /// The session id in the client's requests, if another node proxies its WebSocket. That node needs it to drain.
     pub(crate) fn proxied_session_id(&self) -> Option<Sid> {
         let ids = self.lock().ids?;
         self.is_proxied().then_some(ids.secret)
     }
 
-    /// Storage for this client's bursts. `None` as long as a poll may get the next packets.
+    /// The queue for this client's bursts of preframed events, or `None` while a poll may still get the next packets.
     pub(crate) fn burst_queue(&self) -> Option<&BurstQueue> {
         let state = self.lock();
         (state.websocket.is_some() && !state.is_polling).then(|| &self.0.editor.bursts)
     }
 
-    /// Sets the packet that ends a waiting poll when the transport ends. Meant for a client that has caused the end
-    /// itself, and will not reconnect by itself. Must be called before the transport has ended.
+    /// Sets the packet that a waiting poll receives when the transport ends. Meant for a client that caused the end and
+    /// will not reconnect automatically. Must be called before the transport ends.
     pub(in crate::client) fn set_final_poll_packet(&self, packet: &'static [u8]) {
         self.lock().final_packet = Some(packet);
     }
@@ -109,7 +105,6 @@ impl Transport {
         self.lock().final_packet
     }
 
-    /// Begins to read a post.
     pub(in crate::client) fn begin_post(&self) -> Result<PollingPostGuard, PollingError> {
         let mut state = self.lock();
         if state.pause.is_some() {
@@ -139,8 +134,8 @@ fn try_mark_request_in_progress(is_in_progress: &mut bool) -> Result<(), Polling
     if std::mem::replace(is_in_progress, true) { Err(PollingError::Overlapping) } else { Ok(()) }
 }
 
-/// Guard of one poll, from its arrival until the body of the response was taken. The transport is cut if this is
-/// dropped earlier, because the client has gone or has missed packets.
+/// Guards one poll from its arrival until its response body is taken. Dropping it earlier cuts the transport, because
+/// the client is gone or has missed packets.
 pub(in crate::client) struct PollGuard {
     transport: Transport,
     done: bool,
@@ -151,7 +146,7 @@ impl PollGuard {
         &self.transport
     }
 
-    /// Marks the poll as done. Another one may begin.
+    /// Marks the poll as done, so that another may begin.
     pub fn done(&mut self) {
         if !std::mem::replace(&mut self.done, true) {
             self.transport.lock().is_polling = false;
@@ -167,7 +162,7 @@ impl Drop for PollGuard {
     }
 }
 
-/// Guard of a post in progress. Dropped when the post has its response or its client has gone.
+/// Marks a post as in progress, until it is answered or its client is gone.
 pub(in crate::client) struct PollingPostGuard(Transport);
 
 impl Drop for PollingPostGuard {
@@ -176,8 +171,7 @@ impl Drop for PollingPostGuard {
     }
 }
 
-/// Guard of an upgrade to a WebSocket that the client has not chosen yet. Another upgrade can begin after this is
-/// dropped.
+/// Marks a WebSocket as offered. Another upgrade can begin once this is dropped.
 pub(in crate::client) struct WebSocketUpgradeGuard(Transport);
 
 impl Drop for WebSocketUpgradeGuard {

@@ -1,21 +1,21 @@
-//! The packets that wait for a transport's client: their size, for backpressure, and their edits.
+//! Accounts for the packets queued for a client, to apply backpressure, and edits them on their way out.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::Transport;
 use crate::workarounds::outbound_packet_editor::{OutboundEditor, PacketSubstitution};
 
-/// Size of the packets that were given to socketioxide and that the kernel has not taken yet.
+/// The size of the packets handed to socketioxide that the kernel has not taken yet.
 #[derive(Default)]
 pub(super) struct SendQueueSize {
     bytes: AtomicUsize,
-    /// Bytes that may wait beyond the limit of the queue, until it is empty again.
+    /// Bytes that may be queued beyond the limit, until the queue is next empty.
     extra_allowance: AtomicUsize,
 }
 
 impl Transport {
-    /// Counts a packet that is about to be given to socketioxide. Count only packets that will be written, and never too many
-    /// bytes: bytes that are never written would stay in the count forever.
+    /// Counts a packet that is about to be handed to socketioxide. Never overcount: bytes that are not written stay in
+    /// the count forever.
     pub fn add_queued_bytes(&self, bytes: usize) {
         self.0.queue.bytes.fetch_add(bytes, Relaxed);
     }
@@ -26,13 +26,13 @@ impl Transport {
         self.0.progress.notify_waiters();
     }
 
-    /// Number of counted bytes that the kernel has not taken yet. Packets that nobody counted (a ping, a CONNECT reply) make it a
-    /// few bytes too small until the queue is next empty.
+    /// How many counted bytes the kernel has not taken yet. Uncounted packets (a ping, a CONNECT reply) make this
+    /// slightly too low until the queue is next empty.
     pub fn queued_bytes(&self) -> usize {
         self.0.queue.bytes.load(Relaxed)
     }
 
-    /// True if a packet of `bytes` may be queued under this limit. `extra` raises the limit until the queue is empty again.
+    /// True if a packet of `bytes` may be queued under `limit`. `extra` raises the limit until the queue is next empty.
     pub fn has_capacity(&self, bytes: usize, limit: usize, extra: usize) -> bool {
         let queue = &self.0.queue;
         match self.queued_bytes() {
@@ -57,8 +57,8 @@ impl Transport {
 
     /// Replaces a packet when it is written, on any connection. Must be called before the packet can be written.
     ///
-    /// The substitution holds until the connection itself is cut, which is a moment after the transport has ended. Otherwise a
-    /// client could get socketioxide's own reply to its CONNECT in between, and would lose the `pid` of its session.
+    /// The substitution applies until the connection itself is cut, a moment after the transport has ended. In that
+    /// gap, a client could otherwise get socketioxide's original CONNECT reply, and lose its session's `pid`.
     pub fn substitute_outbound_packet(&self, substitution: PacketSubstitution) {
         // The client's CONNECT has its reply now, so its session no longer counts towards the quota of pending ones.
         self.lock().pending_permit = None;
@@ -77,8 +77,7 @@ impl Transport {
         self.0.editor.connects.remove_namespace(ns);
     }
 
-    /// Sets the initial offset in a namespace, for a client that can recover. Must be called before its CONNECT reply
-    /// is written.
+    /// Sets a recoverable client's initial offset in a namespace. Must be called before its CONNECT reply is written.
     pub fn set_initial_offset(&self, ns: &str, offset: &str) {
         self.0.editor.offsets.set_initial(ns, offset);
     }

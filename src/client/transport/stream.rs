@@ -1,10 +1,10 @@
-//! The bytes of one client connection, as hyper and tungstenite read and write them.
+//! The byte stream of one client connection, as hyper and tungstenite read and write it.
 //!
 //! Invariants:
-//! * A write is accepted as a whole or not at all. Bytes that the kernel does not take wait in a buffer, and until it
-//!   is empty, writes are `Pending` (backpressure). tungstenite writes whole frames (its `write_out_buffer` writes
-//!   everything that it has), so every write on a WebSocket begins at the start of a frame. Replacing a frame and
-//!   closing between two frames depend on that.
+//! * A write is accepted whole or not at all. Bytes that the kernel does not take are buffered, and further writes are
+//!   `Pending` until that buffer is empty (backpressure). tungstenite writes whole frames (its `write_out_buffer`
+//!   writes all that it holds), so every WebSocket write starts on a frame boundary. Replacing a frame and closing
+//!   between frames depend on that.
 //! * Bytes that need no replacement go to the kernel without a copy.
 //! * The descriptor is closed when the stream is dropped, even if somebody still holds a [`Connection`]. Only a
 //!   connection that moves to another process stays open.
@@ -30,34 +30,34 @@ use super::{
 };
 use crate::workarounds::inbound_websocket_filter::InboundFrameFilter;
 
-/// A client's stream; see the module.
+/// The stream that a client connection is served through; see the module docs.
 pub struct ClientStream {
     socket: Arc<MaybeTlsSocket>,
     connection: Connection,
-    /// Reads the client's frames, once the connection is a WebSocket.
+    /// Filters the client's frames, once the connection is a WebSocket.
     incoming: InboundFrameFilter,
-    /// True until something was read.
+    /// True until the first read.
     is_new: bool,
     /// Bytes that the reader gets before anything else.
     buffered: Bytes,
     /// Delay before the next read, because the client exceeds its rate limit.
     throttle: Option<Pin<Box<Sleep>>>,
-    /// Write that waits for the log.
+    /// A write that is waiting for the log.
     held: Option<WriteAwaitingCommit>,
     /// This connection's slot in the listener's capacity. Released when the descriptor is closed.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Bytes that may leave when the [commits](crate::client::pending_work_tracker::ClientAppWork::commits) before them are done.
+/// Bytes that wait for earlier [commits](crate::client::pending_work_tracker::ClientAppWork::commits) to finish.
 struct WriteAwaitingCommit {
     bytes: usize,
     committed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
 impl ClientStream {
-    /// Takes over an accepted stream, from which the bytes `read` were read already. Sets TCP_NODELAY: the reply to a
-    /// CONNECT and the first event are two small writes, and the second one would otherwise wait 40 ms for the
-    /// acknowledgement of the first.
+    /// Wraps an accepted stream; `read` holds the bytes already read from it. Sets TCP_NODELAY, because the CONNECT
+    /// reply and the first event are two small writes, and the second would otherwise wait 40 ms for the first to be
+    /// acknowledged.
     pub(in crate::client) fn new(
         socket: MaybeTlsSocket,
         peer: SocketAddr,
@@ -82,8 +82,8 @@ impl ClientStream {
         })
     }
 
-    /// Takes over a WebSocket of the predecessor. The reader gets `packets`, and then nothing until the connection is
-    /// [resumed](Connection::resume_reading). Then it gets `unread`, and after that what the client sends.
+    /// Takes over one of the predecessor's WebSockets. The reader gets `packets`, and then nothing until the connection
+    /// is [resumed](Connection::resume_reading). It then gets `unread`, followed by what the client sends.
     pub(in crate::client) fn from_inherited(
         socket: MaybeTlsSocket,
         peer: SocketAddr,
@@ -97,12 +97,11 @@ impl ClientStream {
         Ok(stream)
     }
 
-    /// A handle on this connection.
     pub fn connection(&self) -> Connection {
         self.connection.clone()
     }
 
-    /// Gives as many of `bytes` to the kernel as it takes now, at least one.
+    /// Writes as many of `bytes` as the kernel accepts now, and at least one.
     fn poll_write_socket(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
             ready!(self.socket.io.poll_write_ready(cx))?;
@@ -137,7 +136,8 @@ impl ClientStream {
         }
     }
 
-    /// Waits until a write of so many bytes may begin. Returns how many may leave: the writer may have added frames meanwhile.
+    /// Waits for the commits that precede a write of `bytes` bytes. Returns how many may be sent, which excludes frames
+    /// that the writer added during the wait.
     fn poll_pending_commits(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<usize> {
         let commits = self.connection.transport().map(|transport| &transport.app_work().commits);
         if self.held.is_none()

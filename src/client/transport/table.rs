@@ -1,8 +1,6 @@
-//! The table of transports: all Engine.IO sessions of this node, and an index of those that later requests name by
-//! their id.
+//! The table of this node's transports (Engine.IO sessions), with an index of the polling ids that later requests use.
 //!
-//! Invariant: a transport leaves the table when it ends, so the table never holds more transports than there are
-//! sessions.
+//! Invariant: a transport leaves the table when it ends, so there are never more transports than sessions.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,14 +23,13 @@ use crate::{
     workarounds::dynamic_namespaces::DynamicNamespaces,
 };
 
-/// Largest number of pending sessions, which poll and have not connected to a namespace yet. Enough for half of a
-/// node's clients to arrive at once.
+/// Maximum number of polling sessions that have no namespace yet. Enough for half a node's clients to arrive at once.
 const PENDING_POLLING_SESSIONS_MAX: usize = 10_000;
-/// Longest time for which a connect counts as in progress. Bots that a middleware never responds to would otherwise pile up, and
+/// How long a connect may count as in progress. Bots that a middleware never responds to would otherwise pile up and
 /// look like a growing backlog.
 const CONNECT_COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Transport with which a client begins.
+/// How a client's session begins.
 #[derive(Clone, Copy)]
 pub(in crate::client) enum InitialTransport {
     WebSocket,
@@ -41,14 +38,14 @@ pub(in crate::client) enum InitialTransport {
     Inherited,
 }
 
-/// Numbers of transports, for metrics. Each array has WebSockets first, then long-polling.
+/// Transport counts, for metrics. Each array is `[WebSocket, long-polling]`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TransportCounts {
-    /// Transports that were opened since the node's start, by their initial kind.
+    /// Transports opened since the node started, by their initial kind.
     pub opened: [u64; 2],
-    /// Transports that are open now. One that has upgraded is a WebSocket.
+    /// Transports open now. An upgraded one counts as a WebSocket.
     pub open: [u64; 2],
-    /// Bytes that wait for clients to take them.
+    /// Bytes waiting to be sent to clients.
     pub queued_bytes: u64,
 }
 
@@ -61,12 +58,10 @@ pub struct Transports {
     tables: Arc<Mutex<TransportTables>>,
     /// Upgrades to a WebSocket that are in progress.
     upgrades: TaskTracker,
-    /// WebSockets that a polling client has offered and not chosen yet. One may outlast its transport.
+    /// WebSockets that a polling client has offered but not switched to yet. One may outlive its transport.
     probes: JobTracker,
-    /// Rates at which each client may send.
     rates: ClientRateLimits,
-    /// Quota for sessions that poll and have no namespace yet. Such sessions have no connection that would count
-    /// against a limit.
+    /// Limits the polling sessions that have no namespace yet, since they have no connection to count against a limit.
     pending_quota: PendingSessionQuota,
     /// One token for each handshake that waits for admission, and for each CONNECT that waits for its reply.
     connects: TaskTracker,
@@ -88,10 +83,9 @@ pub(super) struct TransportTables {
     opened: [u64; 2],
     pub malformed_packets: Option<IntCounter>,
     pub all: HashMap<u64, Transport>,
-    /// Time of the first CONNECT of each client that is neither admitted nor refused yet.
+    /// When each client that is not yet admitted or refused sent its first CONNECT.
     pub arrivals: BTreeMap<u64, Instant>,
-    /// Sessions that began with long-polling, by the secret id that later requests name. The value begins with
-    /// socketioxide's internal id.
+    /// Maps the secret id of each session that began with long-polling to socketioxide's internal id and the transport.
     by_secret: HashMap<Sid, (Sid, Transport)>,
 }
 
@@ -142,7 +136,7 @@ impl Transports {
         connect.await
     }
 
-    /// The signal by which a draining node paces itself.
+    /// The signal that a draining node paces itself by.
     pub(crate) fn connects_in_progress(&self) -> usize {
         self.connects.len()
     }
@@ -158,8 +152,7 @@ impl Transports {
         self.open(InitialTransport::WebSocket, ([127, 0, 0, 1], 1).into(), usize::MAX, Arc::new(|_| {}))
     }
 
-    /// The Engine.IO session that a client's request names, if it began with long-polling: socketioxide's id of it, and its
-    /// transport.
+    /// Looks up a polling session by its secret id. Returns socketioxide's internal id and the transport.
     pub(in crate::client) fn find_polling_session(&self, secret: Sid) -> Option<(Sid, Transport)> {
         self.lock().by_secret.get(&secret).cloned()
     }
@@ -169,7 +162,6 @@ impl Transports {
         self.lock().all.values().cloned().collect()
     }
 
-    /// Number of open transports.
     pub fn len(&self) -> usize {
         self.lock().all.len()
     }
@@ -208,8 +200,9 @@ impl Transports {
         !self.probes.is_idle()
     }
 
-    /// Waits briefly until the clients that probe a WebSocket have chosen it. Call it before the port is closed: a client
-    /// that loses the WebSocket earlier notices nothing until its ping times out (see `engineio::websocket_upgrade`).
+    /// Waits briefly for clients that are probing a WebSocket to switch to it. Call this before closing the port,
+    /// because a client that loses the WebSocket earlier notices nothing until its ping times out (see
+    /// `engineio::websocket_upgrade`).
     pub(crate) async fn wait_for_websocket_probes(&self) {
         _ = timeout(GRACEFUL_CLOSE_TIMEOUT, self.probes.wait_for_current_jobs()).await;
     }

@@ -11,7 +11,7 @@ use tokio::{
 use super::{stream::ClientStream, tls_stream::MaybeTlsSocket, *};
 use crate::workarounds::outbound_packet_editor::PacketSubstitution;
 
-/// A transport with a WebSocket, the stream that socketioxide writes to, and the client's end.
+/// Returns a WebSocket transport, the stream that socketioxide writes to, and the client's end.
 async fn websocket_transport() -> (Transport, ClientStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

@@ -1,8 +1,7 @@
-//! Non-blocking reads and writes on a client's connection, with TLS or without.
+//! Non-blocking reads and writes on a client's connection, with or without TLS.
 //!
-//! Reads and writes return at once, like the system's own non-blocking calls. `WouldBlock` means that the caller must
-//! wait until the stream is ready, and then retry. So everybody who holds the connection can close it, without the
-//! task that reads and writes.
+//! As with non-blocking system calls, `WouldBlock` means that the caller must wait for readiness and retry. Because no
+//! call waits, anyone who holds the connection can close it without involving the task that reads and writes.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -14,13 +13,13 @@ use parking_lot::Mutex;
 use rustls::{ServerConfig, ServerConnection};
 use tokio::{io::ReadBuf, net::TcpStream};
 
-/// Largest number of bytes that are encrypted at once: the content of one TLS record.
+/// How many bytes are encrypted at once: the payload of one TLS record.
 const TLS_RECORD_BYTES: usize = 16 << 10;
 
-/// A connection, with TLS or without; see the module.
+/// A connection with or without TLS.
 pub(in crate::client) struct MaybeTlsSocket {
     pub io: ByteStream,
-    /// Boxed to keep plain connections small, because most nodes have a balancer that ends TLS.
+    /// Boxed to keep plain connections small, because most nodes sit behind a balancer that terminates TLS.
     tls: Option<Box<Mutex<ServerConnection>>>,
 }
 
@@ -29,10 +28,10 @@ impl MaybeTlsSocket {
         Self { io: io.into(), tls: None }
     }
 
-    /// Makes the TLS handshake on a connection, from which the bytes `read` were read already.
+    /// Performs the TLS handshake. `read` holds the bytes already read from the connection.
     ///
     /// # Errors
-    /// When the client disconnects, or does not speak TLS correctly.
+    /// Fails if the client disconnects, or does not speak TLS correctly.
     pub async fn accept_tls(tcp: TcpStream, mut read: &[u8], config: Arc<ServerConfig>) -> io::Result<Self> {
         let tcp = ByteStream::Tcp(tcp);
         let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
@@ -59,7 +58,7 @@ impl MaybeTlsSocket {
         Ok(Self { io: tcp, tls: Some(Box::new(Mutex::new(tls))) })
     }
 
-    /// True if the connection has no TLS, so the kernel has the same bytes as the layers above.
+    /// True if the connection has no TLS, so the kernel sees the same bytes as the layers above.
     pub fn is_plain(&self) -> bool {
         self.tls.is_none()
     }
@@ -85,12 +84,11 @@ impl MaybeTlsSocket {
         }
     }
 
-    /// Accepts some of `bytes`, at least one. TLS may hold them back until [`try_flush`](Self::try_flush) has
-    /// succeeded.
+    /// Accepts at least one of `bytes`. TLS may hold them back until [`try_flush`](Self::try_flush) succeeds.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let Some(tls) = &self.tls else { return self.io.try_write(bytes) };
         let mut tls = tls.lock();
-        // One record at a time is written, so that no more than that waits here.
+        // Write one record at a time, so that at most one is buffered here.
         flush_tls_records(&mut tls, &self.io)?;
         let taken = tls.writer().write(&bytes[..bytes.len().min(TLS_RECORD_BYTES)])?;
         match flush_tls_records(&mut tls, &self.io) {
@@ -99,7 +97,7 @@ impl MaybeTlsSocket {
         }
     }
 
-    /// Gives all accepted bytes to the kernel.
+    /// Passes all accepted bytes to the kernel.
     pub fn try_flush(&self) -> io::Result<()> {
         match &self.tls {
             Some(tls) => flush_tls_records(&mut tls.lock(), &self.io),
@@ -119,7 +117,6 @@ impl MaybeTlsSocket {
     }
 }
 
-/// Processes the TLS bytes that were read.
 fn process_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
     let processed = tls.process_new_packets();
     // Send the response, or an alert with the error. If the kernel's buffer is full, it goes out with the next write.
@@ -130,7 +127,7 @@ fn process_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Resu
     processed.map(|_| ()).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
-/// Gives the encrypted bytes to the kernel.
+/// Passes the encrypted bytes to the kernel.
 fn flush_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
     while tls.wants_write() {
         tls.write_tls(&mut TcpIoForRustls(tcp))?;
@@ -138,7 +135,7 @@ fn flush_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result
     Ok(())
 }
 
-/// A TCP stream with the traits that rustls uses to read and write.
+/// Adapts a stream to the I/O traits that rustls uses.
 struct TcpIoForRustls<'a>(&'a ByteStream);
 
 impl Read for TcpIoForRustls<'_> {

@@ -1,5 +1,5 @@
-//! Compares the settings that decide which clients are admitted. Each node has its own, so the nodes broadcast theirs,
-//! and each node warns where another one differs.
+//! Compares the settings that decide which clients are admitted. They are not replicated, so each node broadcasts its
+//! own and warns about any node that differs.
 
 use std::{
     collections::BTreeMap,
@@ -17,15 +17,14 @@ use crate::{
 };
 use parking_lot::Mutex;
 
-/// Setting whose keys are compared by a fingerprint: the files may have different names.
+/// This setting is compared by a fingerprint of its keys, because the files may have different names.
 const JWT_KEYS_SETTING: &str = "jwt.keys";
-/// Minimum interval between two broadcasts of the settings.
 const SETTINGS_BROADCAST_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time without a broadcast after which a node's differences get no warning any more. That node is down, or was removed.
+/// Stop warning about a node that has not broadcast for this long, because it is down or was removed.
 const DIFFERENCES_TTL: Duration = SETTINGS_BROADCAST_INTERVAL.saturating_mul(3);
 
-/// Result of the comparison with the last broadcast of another node.
+/// How another node's last broadcast differs from this node's settings.
 struct PeerDifferences {
     descriptions: Vec<String>,
     /// True if the previous broadcast had the same differences. Keys are rotated one node at a time, so a difference
@@ -51,7 +50,7 @@ impl PeerDifferences {
 #[derive(Default)]
 pub struct AccessSettingsChecker {
     sent_at: Mutex<Option<Instant>>,
-    /// Differences of each other node, by its name.
+    /// Keyed by node name.
     differences: Mutex<BTreeMap<String, PeerDifferences>>,
 }
 
@@ -61,14 +60,14 @@ impl AccessSettingsChecker {
         let mut sent_at = self.sent_at.lock();
         if sent_at.is_none_or(|sent_at| sent_at.elapsed() >= SETTINGS_BROADCAST_INTERVAL) {
             *sent_at = Some(Instant::now());
-            // An error means that the lists are too long for a message. Then they are not compared.
+            // An error means that the lists are too long for a message, in which case they are not compared.
             let notice =
                 PeerNotice::Access { node: config.name.clone(), settings: comparable_access_settings(config, auth) };
             hub.tell(TargetNodes::Everywhere, &notice).ok();
         }
     }
 
-    /// True if the last settings of any other node differ from this one's. `None` if none has broadcast its settings yet.
+    /// True if any other node's last broadcast differs from this node's settings. `None` if no node has broadcast yet.
     pub fn has_differences(&self) -> Option<bool> {
         self.differences.lock().values().map(|peer| !peer.descriptions.is_empty()).max()
     }

@@ -1,7 +1,7 @@
-//! The upgrade in place of an application.
+//! Upgrades in place for an application that embeds moim as a library.
 //!
-//! An application has its own command line, so it gets the upgrade's flags in an environment variable. It reads them
-//! when it builds its server. It may also open the client port itself afterwards, so the inherited one is closed then.
+//! An application has its own command line, so it gets the upgrade's flags in an environment variable, which is read
+//! when it builds its server. It may open the client port itself afterwards, in which case the inherited one is closed.
 
 use std::{
     env,
@@ -25,23 +25,22 @@ use crate::{
     node::Node,
 };
 
-/// Environment variable with the id of the process that is upgraded, and the flags. Its name differs in form from those
-/// of settings. The id keeps other processes that inherit the variable from acting on it.
+/// Holds the id of the process being upgraded, followed by the flags. The id keeps other processes that inherit the
+/// variable from acting on it. The name deliberately does not look like a setting's.
 pub(super) const UPGRADE_ENV_VAR: &str = "_MOIM_UPGRADE";
 
-/// Number of servers in this process.
 static SERVERS_IN_PROCESS: AtomicUsize = AtomicUsize::new(0);
 
-/// The upgrade state of one server of an application.
+/// The upgrade state of one of an application's servers.
 pub struct AppUpgradeState {
-    /// `None` if the program cannot be found.
+    /// `None` if the binary cannot be found.
     pub program: Option<UpgradableProgram>,
     pub inheritance: Option<InheritedState>,
     is_check: bool,
 }
 
 impl AppUpgradeState {
-    /// Takes ownership of everything that the predecessor has left. After a rollback, `config` is replaced with the
+    /// Takes ownership of everything that the predecessor left. After a rollback, `config` is replaced with the
     /// predecessor's settings.
     ///
     /// # Errors
@@ -71,8 +70,8 @@ impl AppUpgradeState {
         Ok(Self { program, inheritance, is_check: flags == format!("{} {TAKE_OVER_CHECK_FLAG}", parent_id()) })
     }
 
-    /// Prints this program's capabilities and exits, if the process was started only for the check. Call it after the
-    /// settings are validated.
+    /// Prints this binary's capabilities and exits, if the process was started only for the preflight check. Call this
+    /// after validating the settings.
     pub fn print_capabilities_if_asked(&self, config: &FullConfig, defaults: &ExplicitDefaults) -> io::Result<()> {
         if self.is_check {
             let mut config = config.clone();
@@ -118,7 +117,7 @@ pub(super) fn parse_app_capabilities(
     }
     output.stdout = String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or_default().into();
     let mut next = program_check_and_exec::parse_program_capabilities(&output, level)?;
-    // The setting `client` is neither probed nor compared, because the application may serve a port of its own choice.
+    // The `client` setting is neither tested nor compared, because the application may choose its own port.
     if let Some(settings) = &mut next.settings {
         settings.client = node.config.client;
         settings.written.remove("client");

@@ -1,4 +1,4 @@
-//! Decides which inherited clients have to reconnect, because the successor has other settings than its predecessor.
+//! Decides which inherited clients have to reconnect because the successor's settings differ from its predecessor's.
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
@@ -13,19 +13,19 @@ use crate::{
     session::inherited_seats::SeatRecord,
 };
 
-/// Precision of a process's start time and of a file's times, which both come from coarse clocks.
+/// Process start times and file times both come from coarse clocks.
 const START_TIME_PRECISION: Duration = Duration::from_millis(50);
 
 /// The predecessor's settings, as far as the successor knows them.
 pub(super) enum FormerSettings {
     Known(Box<FullConfig>),
-    /// They are the successor's own, as in a rollback.
+    /// The same as the successor's, as in a rollback.
     Same,
-    /// The predecessor's version leaves no settings, and their file was written while it ran.
+    /// The predecessor's version does not pass on its settings, and the settings file changed while it ran.
     Unknown,
 }
 
-/// The differences between the settings of the predecessor and those of the successor.
+/// How the successor's settings differ from the predecessor's.
 #[derive(Debug, PartialEq)]
 pub(super) struct ChangedSettings {
     /// True if any setting differs.
@@ -33,16 +33,16 @@ pub(super) struct ChangedSettings {
     /// Names of the changed settings that make clients reconnect.
     pub names: Vec<String>,
     pub must_all_reconnect: bool,
-    /// Set if `jwt.keys` has lost a URL. A client does not record which URL had its key.
+    /// Set if a URL was removed from `jwt.keys`. A client does not record which URL its key came from.
     key_removal: Option<KeyRemoval>,
-    /// Shortest time over which the clients are closed.
+    /// Closes are spread over at least this long.
     pub window: Duration,
-    /// Longest such time. The clients keep rights until then that the new settings may deny them.
+    /// Closes are spread over at most this long. Until then, clients keep rights that the new settings may deny them.
     pub deadline: Duration,
 }
 
 impl ChangedSettings {
-    /// `connections` is the number that the inherited clients may need at once.
+    /// `connections` is how many connections the inherited clients may need at once.
     pub fn new(former: &FormerSettings, now: &FullConfig, connections: usize) -> Self {
         let before = match former {
             FormerSettings::Known(before) => before,
@@ -58,7 +58,7 @@ impl ChangedSettings {
         let effects = effects_of_changes(before, now, connections);
         let must_all_reconnect = effects.values().any(|effect| *effect == OpenConnections::Reconnect);
         let cause = if must_all_reconnect { OpenConnections::Reconnect } else { OpenConnections::Recheck };
-        // A client keeps the timing of its handshake. It must be closed before it misses a ping.
+        // A client keeps the ping timing from its handshake, so it must be closed before it misses a ping.
         let ping_deadline =
             if before.ping == now.ping { Duration::MAX } else { (before.ping.interval + before.ping.timeout) / 2 };
         let has_lost_key_url = before.jwt.keys.iter().any(|name| name.contains("://") && !now.jwt.keys.contains(name));
@@ -82,8 +82,8 @@ impl ChangedSettings {
     }
 }
 
-/// True if this file was written or replaced after the process began, or if that cannot be found out. An upgrade in place
-/// does not change the time at which the process began.
+/// True if this file was written or replaced since the process started, or if that cannot be determined. An upgrade in
+/// place does not change the process's start time.
 pub(super) fn was_written_since_process_start(file: &Path) -> bool {
     let changed = fs::metadata(file).ok().map(|file| Duration::new(file.ctime() as u64, file.ctime_nsec() as u32));
     #[expect(

@@ -1,4 +1,4 @@
-//! Resumes the successor's own clients from their records. Each counts against the connection limits.
+//! Resumes the clients that the successor inherits, except proxied ones. Each counts against the connection limits.
 
 use std::{io, mem, time::Duration};
 
@@ -28,22 +28,22 @@ use crate::{
     socketio::service::ClientPortService,
 };
 
-/// Time after which the next batch begins anyway, so that neither a slow log nor a slow client delays all that follow.
+/// The next batch starts after this long regardless, so that a slow log or client cannot delay all the rest.
 const RESUME_BATCH_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Resumes inherited clients, and sorts those that are served again.
+/// Resumes inherited clients, and separates those that stay from those that must reconnect.
 pub(super) struct InheritedClientResumer<'a> {
     node: &'a Node,
     changes: &'a ChangedSettings,
-    /// Position up to which everything has been written to the clients.
+    /// The clients have received everything up to this position.
     played: Position,
-    /// Keeps the barrier of the current batch closed while clients are added.
+    /// Holds back the current batch while clients are added to it.
     barrier: ResumeBarrier,
-    /// One token for each client of that batch, until it is served again or closed.
+    /// One token for each client in that batch, until it is served again or closed.
     batch: TaskTracker,
     service: ClientPortService,
     serving: &'a InheritedConnections,
-    /// One message for each client that is served again: `None` if it is kept, or else the client, which has to reconnect.
+    /// One message for each client that is served again: `None` if it stays, or the client if it must reconnect.
     resumed_tx: mpsc::UnboundedSender<Option<ResumedClient>>,
     resumed_rx: mpsc::UnboundedReceiver<Option<ResumedClient>>,
 }
@@ -85,14 +85,14 @@ impl<'a> InheritedClientResumer<'a> {
         let resumed_tx = self.resumed_tx.clone();
         let token = self.batch.token();
         let on_resumed = move |transport| {
-            // An error means that nobody waits for the result any more.
+            // An error means that nobody is waiting for the result anymore.
             _ = resumed_tx.send(must_reconnect.then_some(ResumedClient::Local(transport)));
             drop(token);
         };
         self.node.owners.can_inherit(seats).then_some(on_resumed)
     }
 
-    /// Starts resuming polling sessions. Returns when their requests can find them.
+    /// Starts resuming polling sessions, and returns once requests can find them.
     pub async fn resume_polling(&self, sessions: Vec<PollingUpgradeRecord>) {
         // Nothing is sent on this channel. It closes when every session has dropped its sender.
         let (unregistered, mut all_registered) = mpsc::channel::<()>(1);
@@ -144,7 +144,7 @@ impl<'a> InheritedClientResumer<'a> {
         }
     }
 
-    /// True for a client of workers or Rust handlers. Their events can bypass the log, so it never counts as idle.
+    /// True for a client of workers or Rust handlers. It never counts as idle, because its events can bypass the log.
     fn is_served_by_app(&self, client: &WebSocketUpgradeRecord) -> bool {
         !client.worker_sockets.is_empty()
             || client.seats.iter().any(|seat| self.node.chat.team.for_namespace(seat.ns.as_str()).is_some())

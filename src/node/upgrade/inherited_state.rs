@@ -1,4 +1,4 @@
-//! The connections and files that the successor inherits, and their return to the predecessor in a rollback.
+//! Holds the connections and files that the successor inherits, and hands them back to the predecessor in a rollback.
 
 use std::{
     io,
@@ -20,19 +20,19 @@ use super::{
 };
 use crate::{config::open_connections::needed_connections, node::Node};
 
-/// Everything that this process has inherited from its predecessor. The node takes it when it can serve the clients.
-/// Until then, a rollback can return it to the predecessor. Clones share it.
+/// Everything that this process inherited from its predecessor. The node takes it once it can serve the clients; until
+/// then, a rollback can hand it back. Clones share the contents.
 #[derive(Clone)]
 pub struct InheritedState(Arc<Mutex<Option<Inheritance>>>);
 
 /// The contents of an [`InheritedState`].
 pub(super) struct Inheritance {
     pub record: UpgradeRecord,
-    /// The client port. `None` once it is closed, because the new settings change its address.
+    /// The client port. `None` if it was closed because the new settings change its address.
     listener: Option<TcpListener>,
-    /// Connections that waited at the client port when it was closed.
+    /// Connections that were waiting on the client port when it was closed.
     accepted: Vec<std::net::TcpStream>,
-    /// The open, paused connections of clients, in the order of the record.
+    /// The clients' open, paused connections, in the same order as in the record.
     pub sockets: Vec<InheritedStream>,
     pub proxied: InheritedProxyState,
     predecessor: Option<RollbackProgramFiles>,
@@ -40,7 +40,7 @@ pub(super) struct Inheritance {
 }
 
 impl InheritedState {
-    /// Takes ownership of the record in this descriptor, and of every descriptor in the record.
+    /// Takes ownership of the upgrade record in `fd`, and of every descriptor that it lists.
     ///
     /// # Errors
     /// If the descriptor is not a record, or the record has another format.
@@ -61,7 +61,7 @@ impl InheritedState {
         Ok(Self(Arc::new(Mutex::new(Some(inheritance)))))
     }
 
-    /// Reads the contents. `None` once they were taken.
+    /// Reads the contents, or returns `None` if they were taken.
     pub(super) fn read<T>(&self, read: impl FnOnce(&Inheritance) -> Option<T>) -> Option<T> {
         self.0.lock().as_ref().and_then(read)
     }
@@ -71,7 +71,8 @@ impl InheritedState {
         self.0.lock().take()
     }
 
-    /// Takes note of the settings file. It is the only evidence of a change if the predecessor's version leaves no settings.
+    /// Checks whether the settings file has changed, which is the only evidence if the predecessor's version does not
+    /// pass on its settings.
     pub fn note_settings_file(&self, file: &Path) {
         let mut inner = self.0.lock();
         if let Some(inner) = inner.as_mut()
@@ -83,8 +84,8 @@ impl InheritedState {
         }
     }
 
-    /// The inherited client port, if it has this address. Otherwise it is closed, because the new one may have the same
-    /// number.
+    /// Returns the inherited client port if it is bound to `address`. Otherwise closes it, because the new one may use
+    /// the same port number.
     pub(crate) fn client_listener_at(&self, address: SocketAddr) -> Option<TcpListener> {
         let mut inner = self.0.lock();
         let listener = &mut inner.as_mut()?.listener;
@@ -93,7 +94,7 @@ impl InheritedState {
         listener.as_ref()?.try_clone().ok()
     }
 
-    /// Closes the client port, so that it can be opened again. The connections that wait there are kept.
+    /// Closes the client port so that it can be reopened, keeping the connections that are waiting on it.
     pub(crate) fn close_listener(&self) {
         let mut inner = self.0.lock();
         let Some(Inheritance { listener, accepted, .. }) = inner.as_mut() else { return };

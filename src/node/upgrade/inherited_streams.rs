@@ -1,4 +1,5 @@
-//! The connections that the successor inherits. A socket has stayed open, and a pipe is restored from its unread bytes.
+//! Restores the connections that the successor inherits. A socket has stayed open, whereas an in-memory pipe is rebuilt
+//! from its unread bytes.
 
 use std::{
     collections::HashMap,
@@ -36,7 +37,7 @@ impl InheritedStream {
     }
 }
 
-/// Whether each of these connections has input, or has been closed.
+/// Returns, for each connection, whether it has input or has been closed.
 pub(super) fn are_readable<'a>(streams: impl Iterator<Item = &'a InheritedStream> + Clone) -> Vec<bool> {
     let fds = streams.clone().filter_map(InheritedStream::fd);
     let mut sockets: Vec<_> = fds.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
@@ -50,7 +51,7 @@ pub(super) fn are_readable<'a>(streams: impl Iterator<Item = &'a InheritedStream
     streams.map(is_readable).collect()
 }
 
-/// The ends of the restored pipes that their WebSockets have not adopted yet.
+/// The ends of restored pipes that their WebSockets have not adopted yet.
 #[derive(Default)]
 pub(super) struct InheritedPipes(HashMap<TunnelId, Pipe>);
 
@@ -62,7 +63,7 @@ impl InheritedPipes {
         InheritedStream::Pipe(tunnel_end)
     }
 
-    /// Takes ownership of a connection. The pipe of a tunnel that was not parked is closed.
+    /// Takes ownership of a connection. If a pipe's tunnel was not parked, the result is a closed pipe.
     pub fn adopt(&mut self, record: StreamRecord) -> io::Result<InheritedStream> {
         Ok(match record {
             StreamRecord::Socket(fd) => InheritedStream::Socket(adopt_inherited_socket(fd)?),

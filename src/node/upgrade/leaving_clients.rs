@@ -1,4 +1,5 @@
-//! Closes the inherited clients that have to reconnect, at the pace of a drain. The node stays ready meanwhile.
+//! Closes the inherited clients that have to reconnect after an upgrade in place, at the pace of a drain. The node
+//! stays ready meanwhile.
 
 use futures_util::StreamExt;
 use tokio::time::{Instant, timeout_at};
@@ -20,7 +21,7 @@ use crate::{
 /// An inherited client that is served again.
 pub(super) enum ResumedClient {
     Local(Transport),
-    /// A WebSocket that this node proxies to the session `id` of the node `to`.
+    /// A WebSocket that this node proxies to session `id` on node `to`.
     Proxied {
         to: u64,
         id: String,
@@ -39,7 +40,7 @@ impl Closable for ResumedClient {
 }
 
 impl ResumedClient {
-    /// Closes the client as a drain does. The application's work for it may take until `deadline`.
+    /// Closes the client as a drain does. The application has until `deadline` to finish its work for it.
     async fn close(self, node: &Node, deadline: Instant) {
         match self {
             Self::Local(transport) => node.sessions.move_client(&node.owners, &transport, deadline).await,
@@ -52,7 +53,7 @@ impl ResumedClient {
     }
 }
 
-/// Closes the clients one by one. Calls `on_left` for each, also if it has left by itself.
+/// Closes the clients one by one. Calls `on_left` for each, even if it had already left.
 pub(super) async fn close_leaving_clients(
     node: &Node,
     mut clients: Vec<ResumedClient>,

@@ -1,4 +1,4 @@
-//! The predecessor, which is the process that is replaced: pauses its clients.
+//! The reversible steps of the process that is being replaced: it checks that it can upgrade, and pauses its clients.
 
 mod exec;
 
@@ -32,29 +32,29 @@ use crate::{
     },
 };
 
-/// Timeout for clients that are connecting to enter their namespaces.
+/// How long connecting clients have to enter their namespaces.
 const PENDING_CONNECTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for committing one command. With a slower log, the clients would be paused for too long.
 const UPGRADE_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the checkpoint before the pause, which shortens the one within it. Writing continues after the timeout.
+/// Timeout for a checkpoint before the pause, which shortens the one during it. Writing continues after the timeout.
 const EARLY_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout of each step for each client. The time that the log takes for two commands is added to it.
+/// How long each client has for each step, plus twice the measured commit latency.
 const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
-/// Timeout for the application's handlers and requests. The operator's request waits meanwhile, and so do new clients.
+/// Timeout for the application's handlers and requests. The operator and new clients wait meanwhile.
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
-/// Timeout for the batch that is at the webhook. Clients are served meanwhile.
+/// Timeout for a webhook request in flight. Clients are served meanwhile.
 const WEBHOOK_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// Timeout of an operator's request for an upgrade. It covers both waits above, and the last commits of the paused clients.
+/// Timeout for an operator's upgrade request. It covers both waits above, and the paused clients' last commits.
 pub const UPGRADE_START_TIMEOUT: Duration =
     WEBHOOK_REQUEST_TIMEOUT.saturating_add(APP_WORK_TIMEOUT).saturating_add(UPGRADE_COMMIT_TIMEOUT);
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
 const UPGRADE_PEER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const UPGRADE_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Number of connections that an upgrade may close at once without a warning.
+/// How many connections an upgrade may close at once without a warning.
 const UNPACED_CLOSES_MAX: usize = 200;
 
-/// Waits until an operator requests an upgrade and every client is paused for it. Refuses each request if there is no
-/// program to replace this process.
+/// Waits until an operator requests an upgrade and every client is paused for it. Refuses all requests if no binary can
+/// replace this process.
 pub async fn await_upgrade_and_pause(
     node: &Node,
     mut requests: mpsc::Receiver<UpgradeResponder>,
@@ -70,7 +70,7 @@ pub async fn await_upgrade_and_pause(
         };
         match begun {
             Ok(paused) => {
-                // An error means that the operator has gone.
+                // An error means that the operator has disconnected.
                 _ = responder.send(Ok(()));
                 return paused;
             }
@@ -88,12 +88,12 @@ pub struct NodePausedForUpgrade<'a> {
     program: UpgradableProgram,
     listener: Arc<TcpListener>,
     clients: Vec<ClientKeptInUpgrade>,
-    /// Timeout of each step for each client.
+    /// How long each client has for each step.
     step_timeout: Duration,
     silent_since: SystemTime,
     /// Number of clients that were closed because they cannot be kept.
     closed_count: usize,
-    /// This program and its settings. `None` if the successor is of an earlier version, which cannot roll back.
+    /// This binary and its settings. `None` if the successor is an earlier version that cannot roll back.
     rollback_files: Option<RollbackProgramFiles>,
     /// True if the successor and all other nodes can keep proxied WebSockets and polling sessions.
     keeps_all_kinds: bool,
@@ -144,14 +144,14 @@ impl<'a> NodePausedForUpgrade<'a> {
         };
 
         node.store.transfer_leadership().await;
-        // A failure of the checkpoint ends the node by itself.
+        // The result can be ignored, because a failed checkpoint stops the node anyway.
         _ = timeout(EARLY_CHECKPOINT_TIMEOUT, node.store.checkpoint()).await;
         node.chat.growth.set_log_rate_suspended(true);
         if let Some(hooks) = &node.chat.hooks {
-            // A request that begins just before the cutoff still ends before the deadline, unless `hook.timeout` is long.
+            // A request that starts just before the cutoff still meets the deadline, unless `hook.timeout` is long.
             hooks.set_cutoff(Some(deadline - (hooks.timeout() + CLIENT_PAUSE_STEP_TIMEOUT).min(APP_WORK_TIMEOUT / 2)));
         }
-        // The token is taken once more, to measure the current commit latency.
+        // Take the token again, to measure the current commit latency.
         let started = Instant::now();
         timeout(UPGRADE_COMMIT_TIMEOUT, take_drain_token(node))
             .await
@@ -188,7 +188,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         Ok(paused)
     }
 
-    /// Waits until the clients that were accepted last are in their namespaces, and have chosen their transports.
+    /// Waits until newly accepted clients have entered their namespaces and settled on their transports.
     async fn wait_for_connects(&self) {
         let Node { sessions, upgrade, .. } = self.node;
         // Polling clients cannot finish connecting, because each of their requests may need a new connection.
@@ -204,7 +204,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         }
     }
 
-    /// Sorts the clients into those that are kept and the others, which are closed as in a drain.
+    /// Collects the clients that can be kept, and closes the rest as in a drain.
     async fn close_unkept_clients(&mut self, deadline: Instant) {
         let Node { sessions, owners, proxy, .. } = self.node;
         let mut closing = Vec::new();
@@ -217,7 +217,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         }
         let proxied_count = || if self.keeps_all_kinds { proxy.tls_websocket_count() } else { proxy.websocket_count() };
         self.closed_count = closing.len() + proxied_count();
-        // These closes cannot be paced: the node stays ready, so their clients would return to it before it is replaced.
+        // These closes cannot be paced: the node stays ready, so the clients would return before it is replaced.
         if self.closed_count > UNPACED_CLOSES_MAX {
             tracing::warn!(
                 connections = self.closed_count,
@@ -235,12 +235,11 @@ impl<'a> NodePausedForUpgrade<'a> {
                 sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
             }
         };
-        // Clients that are still here after that are cut off when the process ends.
+        // Clients that remain after this are cut when the process is replaced.
         _ = tokio::join!(join_all(closing), timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, proxied));
         sessions.transports.wait_for_websocket_probes().await;
     }
 
-    /// Pauses the clients that are kept.
     async fn pause_clients(&mut self, deadline: Instant) -> Result<(), UpgradeRefused> {
         let Node { sessions, owners, chat, .. } = self.node;
         let step_timeout = self.step_timeout;
@@ -251,15 +250,14 @@ impl<'a> NodePausedForUpgrade<'a> {
             _ = timeout(step_timeout, hooks.queued.wait_until_idle()).await;
         }
         join_all(self.clients.iter_mut().map(|client| client.pause(&sessions.clients, owners, step_timeout))).await;
-        // Marks that are not in the log within the timeout are lost, as after a crash.
+        // Read marks that miss the timeout are lost, as after a crash.
         _ = timeout(step_timeout, chat.marks.flush(&chat.store)).await;
-        // Clients whose end is not in the log within the timeout stay online until `presence.grace` is over.
+        // Clients whose session end misses the timeout stay online until `presence.grace` expires.
         _ = timeout(step_timeout, self.wait_for_session_ends()).await;
         Ok(())
     }
 
-    /// Waits until the log has the end of every session whose client has left. The successor does not know these
-    /// sessions.
+    /// Waits until the log has ended every session whose client has left, since the successor will not know them.
     async fn wait_for_session_ends(&self) {
         let clients = &self.node.sessions.clients;
         while clients.all().iter().flat_map(|client| &client.seats).any(|seat| seat.has_ended()) {
@@ -287,7 +285,7 @@ impl Drop for NodePausedForUpgrade<'_> {
     }
 }
 
-/// Waits for work of the application until `deadline`. Work that is already done succeeds even after the deadline.
+/// Waits for the application's work until `deadline`. Work that is already done succeeds even after the deadline.
 async fn wait_for_app_work(deadline: Instant, work: impl Future) -> Result<(), UpgradeRefused> {
     let why = "this app's handlers or requests are still running; try again later, or restart the node, which waits \
         for them up to drain.deadline";

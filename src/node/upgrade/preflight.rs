@@ -1,5 +1,5 @@
-//! The preflight of a restart and of an upgrade in place: checks that the program on the disk can run this node, and reports what
-//! would change. The node is not touched.
+//! The preflight for a restart or an upgrade in place: checks that the binary on disk can run this node, and reports
+//! what would change. It does not affect the running node.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -30,23 +30,23 @@ use crate::{
 #[serde(default)]
 #[schemars(!default, rename = "Plan")]
 pub struct NodePlan {
-    /// Version of the program on the disk. `null` if it is not known.
+    /// Version of the binary on disk. `null` if unknown.
     pub version: Option<String>,
-    /// Highest format level that this program understands.
+    /// Highest format level that the binary understands.
     pub max_level: Option<Level>,
-    /// True if it is another build than the one that runs, which may have the same version.
+    /// True if it is a different build from the running one, even if the version is the same.
     pub is_other_build: bool,
     /// The settings that would change. For a cluster-wide limit, `from` is the value in force, and `to` is the value if
     /// all voters had these settings.
     pub changes: Vec<SettingChange>,
-    /// Reason why the version or the changes are not known.
+    /// Why the version or the changes are unknown.
     pub unknown: Option<String>,
-    /// Reason why the node cannot be upgraded in place.
+    /// Why the node cannot be upgraded in place.
     pub needs_restart: Option<String>,
 }
 
 /// The changes that a restart or an upgrade in place would bring to one node, and to the cluster's limits.
-// New fields go here, because a new field of `NodePlan` would break the programs that name all of its fields.
+// New fields go here, because adding one to `NodePlan` would break code that names all of its fields.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default, rename = "Plan")]
@@ -58,7 +58,7 @@ pub struct FullNodePlan {
     pub warnings: Vec<String>,
     /// `null` if the next settings are not known.
     pub limits: Option<LimitPlan>,
-    /// Reason why clients would reject the next certificate of the client port. Omitted if there is none.
+    /// Why clients would reject the client port's next certificate. Omitted if they would accept it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_flaw: Option<String>,
 }
@@ -70,7 +70,7 @@ impl From<NodePlan> for FullNodePlan {
 }
 
 impl FullNodePlan {
-    /// Compares the plan with the limits in force, if its node has not done so because it runs an earlier version.
+    /// Compares the plan with the limits in force, if its node runs an earlier version that does not do so itself.
     pub fn compare_with(&mut self, in_force: &LimitSettings) {
         if self.limits.is_none() && self.base.unknown.is_none() {
             self.set_limits(LimitPlan::from_changes(in_force, &self.base.changes));
@@ -86,7 +86,7 @@ impl FullNodePlan {
 /// Runs the preflight, and returns the plan. `in_place` is true for an upgrade in place.
 ///
 /// # Errors
-/// If the program on the disk could not run this node.
+/// If the binary on disk could not run this node.
 pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, UpgradeRefused> {
     let unknown = |why: &str| Ok(NodePlan { unknown: Some(why.to_owned()), ..NodePlan::default() }.into());
     let program = match &node.upgrade.program {
@@ -98,7 +98,7 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
         Some(program) => program,
     };
     let next = match run_preflight(node, program, in_place).await {
-        // The one release without a check knows no level that has the deploy record.
+        // Only one release lacks the check, and it predates the `DEPLOY_RECORD` level.
         Err(UpgradeRefused::NeedsRestart(why))
             if !program.is_app && node.store.cluster_supports(level::DEPLOY_RECORD) =>
         {
@@ -138,7 +138,7 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
     Ok(plan)
 }
 
-/// The reason why clients would reject the next certificate. The command refuses it, because only it knows the intent.
+/// Returns why clients would reject the next certificate. Only the CLI refuses it, because it knows the intent.
 fn certificate_flaw(node: &Node, next: &FullConfig) -> Option<String> {
     let next = next.tls.open("tls").ok()??;
     Some(node.client_tls.as_ref()?.flaw_of(&next.certificates())?.to_string())
@@ -158,10 +158,10 @@ fn plan_limits(Node { store, .. }: &Node, next: NamedLimits) -> LimitPlan {
     })
 }
 
-/// Reason why a process without a known program cannot be upgraded in place.
+/// Why a process whose binary is unknown cannot be upgraded in place.
 pub(super) const NOT_REPLACEABLE: &str = "this process cannot replace itself";
 
-/// Checks that the program starts with its settings, understands the cluster's data, and is accepted by the other nodes.
+/// Checks that the binary starts with its settings, understands the cluster's data, and is accepted by the other nodes.
 pub(super) async fn run_preflight(
     node: &Node,
     program: &UpgradableProgram,

@@ -1,4 +1,4 @@
-//! The program of this process: checks that its new version can take over, and execs it.
+//! Finds this process's binary on disk, checks that its new version can take over, and execs it.
 
 use std::{
     ffi::OsString,
@@ -32,16 +32,15 @@ use crate::{
     node::{Node, config_warnings, service_monitor::program_fingerprint},
 };
 
-/// Flag that passes the predecessor's record to a program.
+/// Passes the descriptor of the predecessor's record.
 pub(super) const TAKE_OVER_FLAG: &str = "--take-over";
-/// Flag that makes a program check the settings and print its [`ProgramCapabilities`].
+/// Makes a binary check the settings and print its [`ProgramCapabilities`].
 pub(super) const TAKE_OVER_CHECK_FLAG: &str = "--take-over-check";
-/// Flag that passes the predecessor's settings to a program, which uses them instead of the current ones.
+/// Passes the predecessor's settings, which the binary then uses instead of the current ones.
 pub(super) const TAKE_OVER_SETTINGS_FLAG: &str = "--take-over-settings";
-/// Timeout of the new program's check.
 const SUCCESSOR_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The program that this process runs, and its arguments.
+/// The binary that this process runs, and its arguments.
 #[derive(Clone, Debug)]
 pub struct UpgradableProgram {
     path: PathBuf,
@@ -50,7 +49,7 @@ pub struct UpgradableProgram {
     pub(super) is_app: bool,
 }
 
-/// Formats and levels that a program supports. The predecessor compares them with its own before it is replaced.
+/// The formats and levels that a binary supports. The predecessor compares them with its own before it is replaced.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramCapabilities {
     /// Version of the [record](successor_record).
@@ -63,10 +62,10 @@ pub struct ProgramCapabilities {
     pub(super) version: Option<String>,
     #[serde(default)]
     pub(super) build: Option<String>,
-    /// Settings with which the program would run. Earlier versions do not report them.
+    /// The settings that the binary would run with. Earlier versions do not report them.
     #[serde(default)]
     pub(super) settings: Option<SuccessorSettings>,
-    /// The cluster's limits that these settings contain. Earlier versions report neither them nor the warnings.
+    /// The cluster-wide limits in these settings. Earlier versions report neither these nor the warnings.
     #[serde(default)]
     pub(super) limits: Option<NamedLimits>,
     #[serde(default)]
@@ -74,12 +73,12 @@ pub struct ProgramCapabilities {
 }
 
 impl ProgramCapabilities {
-    /// The capabilities of this program, with the settings that it was started with.
+    /// This binary's capabilities, with the settings that it was started with.
     pub fn from_config(config: &FullConfig) -> Self {
         Self::from_settings(config, &ExplicitDefaults::default())
     }
 
-    /// The same as [`Self::from_config`], for a program that was given these defaults.
+    /// Like [`Self::from_config`], for a binary that was given these defaults.
     pub(crate) fn from_settings(config: &FullConfig, defaults: &ExplicitDefaults) -> Self {
         let settings = Some(SuccessorSettings::from_config(config));
         Self {
@@ -94,14 +93,14 @@ impl ProgramCapabilities {
         }
     }
 
-    /// Checks that the program understands the data of the cluster's `level`.
+    /// Checks that the binary understands data at the cluster's `level`.
     fn check_level(&self, level: Option<Level>) -> Result<(), UpgradeRefused> {
         let Some(level) = level.filter(|level| !self.levels.contains(*level)) else { return Ok(()) };
         let why = format!("is a version that can no longer read this cluster's data (level {level})");
         Err(UpgradeRefused::NotNow(why))
     }
 
-    /// Checks that the program reads the record and the data directory as this one leaves them.
+    /// Checks that the binary can read the record and the data directory as this one leaves them.
     fn check_formats(&self) -> Result<(), UpgradeRefused> {
         if (self.record, self.format) == (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION) {
             Ok(())
@@ -112,11 +111,11 @@ impl ProgramCapabilities {
 }
 
 impl UpgradableProgram {
-    /// The program as it was called, so that a symlink or a replaced file leads to the new version. Must be called
-    /// before the working directory changes.
+    /// Finds the binary by the path that it was invoked with, so that a symlink or a replaced file leads to the new
+    /// version. Must be called before the working directory changes.
     ///
     /// # Errors
-    /// When the program cannot be found.
+    /// If the binary cannot be found.
     pub fn of_this_process() -> io::Result<Self> {
         let mut arguments = std::env::args_os();
         let called = PathBuf::from(arguments.next().unwrap_or_default());
@@ -128,12 +127,11 @@ impl UpgradableProgram {
         Ok(Self { path, arguments: arguments.filter(|argument| !is_take_over_flag(argument)).collect(), is_app: false })
     }
 
-    /// The path of the program's file.
     pub fn into_path(self) -> PathBuf {
         self.path
     }
 
-    /// Checks that the program on disk starts with the current settings, and understands the data of the cluster's `level`.
+    /// Checks that the binary on disk starts with the current settings, and understands data at the cluster's `level`.
     ///
     /// # Errors
     /// Returns the reason if it cannot.
@@ -158,7 +156,7 @@ impl UpgradableProgram {
         result.map_err(|refused| self.with_path(refused))
     }
 
-    /// Checks that a program with these capabilities can continue the work of this process, on this system.
+    /// Checks that a binary with these capabilities can take over from this process, on this system.
     pub(super) fn check_can_take_over(&self, next: &ProgramCapabilities) -> Result<(), UpgradeRefused> {
         successor_record::check_system_support().map_err(|error| {
             let why = format!("an upgrade in place needs memfd_create and /proc, which fail on this system: {error}");
@@ -167,7 +165,7 @@ impl UpgradableProgram {
         next.check_formats().map_err(|refused| self.with_path(refused))
     }
 
-    /// Asks the program on disk for its version, which the check of an earlier release does not report.
+    /// Asks the binary on disk for its version, which an earlier release's check does not report.
     pub(super) async fn read_version(&self) -> Option<String> {
         if self.is_app {
             return None;
@@ -178,7 +176,7 @@ impl UpgradableProgram {
         Some(str::from_utf8(&output.stdout).ok()?.trim().strip_prefix("moim ")?.to_owned())
     }
 
-    /// Makes the program the subject of a refusal.
+    /// Prefixes a refusal with the binary's path.
     fn with_path(&self, refused: UpgradeRefused) -> UpgradeRefused {
         let prefixed = |why| format!("{} {why}", self.path.display());
         match refused {
@@ -188,8 +186,8 @@ impl UpgradableProgram {
         }
     }
 
-    /// Replaces this process. The successor gets `record`, and every descriptor in `kept`. If the program cannot be run,
-    /// the one that runs now is run again. Returns only if that fails too.
+    /// Replaces this process with the successor, which gets `record` and every descriptor in `kept`. If the new binary
+    /// cannot be run, the current one is run again. Returns only if that fails too.
     pub(super) fn exec_successor(&self, record: &File, kept: &[BorrowedFd<'_>]) -> io::Error {
         if let Err(error) = clear_cloexec(kept.iter().copied().chain([record.as_fd()])) {
             return error;
@@ -201,8 +199,8 @@ impl UpgradableProgram {
         run(Path::new("/proc/self/exe"))
     }
 
-    /// Rolls back: replaces this process with the `predecessor`'s program and settings. Both are descriptors, which
-    /// stay open like those in `kept`. Returns only if that fails.
+    /// Rolls back: replaces this process with the `predecessor`'s binary and settings. Both are descriptors, which stay
+    /// open like those in `kept`. Returns only if that fails.
     pub(super) fn roll_back(
         &self,
         predecessor: &RollbackProgramFiles,
@@ -221,7 +219,7 @@ impl UpgradableProgram {
         self.command(Path::new(&format!("/proc/self/fd/{}", program.as_raw_fd())), &flags).exec()
     }
 
-    /// The command that runs `program` as this one was called, with these additional flags.
+    /// Builds a command that runs `program` the way this process was invoked, with these additional flags.
     fn command(&self, program: &Path, flags: &[String]) -> Command {
         let mut command = Command::new(program);
         command.arg0(&self.path).args(&self.arguments);
@@ -234,7 +232,7 @@ impl UpgradableProgram {
     }
 }
 
-/// Clears close-on-exec, so that the next program inherits these descriptors.
+/// Clears close-on-exec, so that the next binary inherits these descriptors.
 fn clear_cloexec<'a>(kept: impl Iterator<Item = BorrowedFd<'a>>) -> io::Result<()> {
     for fd in kept {
         fcntl_setfd(fd, FdFlags::empty())?;
@@ -242,8 +240,8 @@ fn clear_cloexec<'a>(kept: impl Iterator<Item = BorrowedFd<'a>>) -> io::Result<(
     Ok(())
 }
 
-/// The working directory as the shell names it. A symlink in that path may lead to the directory of a new release by the
-/// time of an upgrade.
+/// Returns the working directory as the shell names it, without resolving symlinks, because one may point to a new
+/// release by the time of an upgrade.
 fn logical_current_dir() -> io::Result<PathBuf> {
     let id = |directory: &Path| directory.metadata().map(|directory| (directory.dev(), directory.ino())).ok();
     if let Some(pwd) = std::env::var_os("PWD").map(PathBuf::from)
@@ -256,7 +254,7 @@ fn logical_current_dir() -> io::Result<PathBuf> {
     std::env::current_dir()
 }
 
-/// Parses the new program's response to [`TAKE_OVER_CHECK_FLAG`].
+/// Parses the new binary's response to [`TAKE_OVER_CHECK_FLAG`].
 pub(super) fn parse_program_capabilities(
     output: &Output,
     level: Option<Level>,
@@ -265,7 +263,7 @@ pub(super) fn parse_program_capabilities(
     match (output.status.success(), serde_json::from_slice::<ProgramCapabilities>(&output.stdout)) {
         (true, Ok(capabilities)) => capabilities.check_level(level).map(|()| capabilities),
         (true, Err(_)) => Err(UpgradeRefused::NotNow("is not moim, or is incomplete".to_owned())),
-        // Versions without the upgrade in place print this.
+        // Versions that predate upgrades in place print this.
         (false, _) if stderr.contains(&format!("unexpected argument '{TAKE_OVER_CHECK_FLAG}'")) => {
             Err(incompatible_version_error())
         }
@@ -289,7 +287,7 @@ fn notify_systemd_reloading() {
     }
 }
 
-/// Finds a program that was called by its name alone.
+/// Finds a binary that was invoked by its bare name.
 fn find_program_in_path(name: &Path) -> Option<PathBuf> {
     let directories = std::env::var_os("PATH")?;
     std::env::split_paths(&directories).map(|directory| directory.join(name)).find(|path| path.is_file())

@@ -1,7 +1,7 @@
-//! Proxied WebSockets, in an upgrade in place of the proxying node or of the session's node.
+//! Carries proxied WebSockets through an upgrade in place of either the proxying node or the session's node.
 //!
-//! The session's node keeps the tunnel like any client's connection. The proxying node keeps two connections, the
-//! client's and the tunnel. Both have the store park the tunnel if it is encrypted.
+//! The session's node keeps the tunnel like any client's connection. The proxying node keeps both the client's
+//! connection and the tunnel. If the tunnel is encrypted, both have the store *park* it for the successor to resume.
 
 use std::{
     collections::HashSet,
@@ -31,12 +31,12 @@ use crate::{
     session::inherited_seats::StreamRecord,
 };
 
-/// The part of the record about proxied WebSockets.
+/// The part of the upgrade record that covers proxied WebSockets.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ProxyUpgradeRecord {
     /// WebSockets that this node proxies.
     passing: Vec<ProxiedSocketUpgradeRecord>,
-    /// Parked tunnels, both of these WebSockets and of this node's own sessions.
+    /// Parked tunnels, both for these WebSockets and for this node's own sessions.
     tunnels: Vec<TunnelUpgradeRecord>,
 }
 
@@ -61,7 +61,7 @@ struct TunnelUpgradeRecord {
 #[serde(untagged)]
 enum TunnelEndRecord {
     Socket(RawFd),
-    /// The bytes that the tunnel has not read from its pipe, and those that the other end has not.
+    /// The unread bytes at the tunnel's end of the pipe, and at the other end.
     Pipe([Vec<u8>; 2]),
 }
 
@@ -75,8 +75,8 @@ pub(super) struct DetachedProxyState {
 }
 
 impl DetachedProxyState {
-    /// Detaches the proxied WebSockets from this process, and parks their tunnels and the `local` ones, which belong to
-    /// this node's own clients. `within` is the timeout of each of the two steps.
+    /// Detaches the proxied WebSockets from this process, and parks their tunnels along with the `local` ones, which
+    /// belong to this node's own clients. Each of the two steps times out after `within`.
     pub async fn detach(node: &Node, local: Vec<&ByteStream>, within: Duration) -> Self {
         let count = node.proxy.websocket_count();
         let websockets = node.proxy.detach_websockets(within).await;
@@ -108,10 +108,10 @@ impl DetachedProxyState {
     }
 }
 
-/// Proxied WebSockets and parked tunnels that the predecessor has left open.
+/// Proxied WebSockets and parked tunnels that the predecessor left open.
 #[derive(Default)]
 pub(super) struct InheritedProxyState {
-    /// Each WebSocket with the connection of its client, and its tunnel.
+    /// Each WebSocket's record, with its client connection and its tunnel.
     websockets: Vec<(ProxiedSocketUpgradeRecord, [InheritedStream; 2])>,
     tunnels: Vec<InheritedTunnel>,
 }
@@ -140,7 +140,6 @@ impl InheritedProxyState {
         Ok(state)
     }
 
-    /// Number of WebSockets that this node proxies.
     pub fn websocket_count(&self) -> usize {
         self.websockets.len()
     }
@@ -167,8 +166,8 @@ pub(super) struct ReservedProxyState {
 }
 
 impl ReservedProxyState {
-    /// Resumes proxying the WebSockets, and resumes all tunnels, the idle ones after `idle_start`. Returns the WebSockets that
-    /// are served again, and the number of tunnels that were lost.
+    /// Resumes the proxied WebSockets and all tunnels, delaying idle tunnels until `idle_start`. Returns the WebSockets
+    /// that are served again, and the number of tunnels that were lost.
     pub async fn resume(
         self,
         node: &Node,

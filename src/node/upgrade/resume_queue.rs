@@ -1,7 +1,8 @@
-//! The order in which the successor resumes its WebSockets: in batches, with waiting clients ahead of idle ones.
+//! Orders the WebSockets that the successor resumes: in batches, with waiting clients ahead of idle ones.
 //!
-//! A client is *waiting* if it has sent something, or if one of its rooms has had an event since the pause. Most clients
-//! are idle, and do not notice when they are resumed. The order affects only latency: each client gets its whole replay.
+//! A client is *waiting* if it has sent something, or if one of its rooms has had an event since the pause. Most
+//! clients are idle, and do not notice when they are resumed. The order only affects latency, since every client gets
+//! its whole replay.
 
 use std::collections::HashSet;
 
@@ -17,13 +18,13 @@ use super::{
 };
 use crate::client::accept::inherited_connections::ConnectionSlots;
 
-/// Number of batches over which the idle clients are spread. A client that begins to wait is delayed by one of them.
+/// Idle clients are spread over at most this many batches. A client that starts waiting is delayed by one batch.
 const IDLE_BATCHES_MAX: usize = 16;
-/// Smallest number of idle clients in a batch, because each batch costs a commit.
+/// Minimum number of idle clients in a batch, because each batch costs a commit.
 const IDLE_BATCH_CLIENTS_MIN: usize = 256;
-/// Largest number of events that are read before a batch.
+/// Maximum number of events read before each batch.
 const EVENTS_PER_BATCH_MAX: usize = 10_000;
-/// Size above which a room's events do not change the order. Listing its sessions would delay more clients than it helps.
+/// Events in larger rooms do not affect the order: listing their sessions would delay more clients than it helps.
 const PRIORITY_ROOM_SIZE_MAX: u64 = 1000;
 
 /// An inherited WebSocket that is not served yet.
@@ -58,7 +59,7 @@ impl ResumeQueue {
         };
         let mut batch: Vec<_> = self.paused.extract_if(.., is_waiting).collect();
         let remaining = self.paused.len().saturating_sub(self.idle_per_batch);
-        // The first clients have waited through the whole pause, so they share their batch only if it is also the last.
+        // The first batch has waited through the whole pause, so idle clients join it only if it is also the last.
         if !self.is_first_batch || remaining == 0 {
             batch.extend(self.paused.drain(remaining..));
         }
@@ -67,7 +68,7 @@ impl ResumeQueue {
     }
 }
 
-/// Follows the cluster's events from the pause on, to find the sessions that have output.
+/// Follows the cluster's events since the pause, to find the sessions that have output.
 pub(super) struct ActiveRooms {
     cursor: EventCursor,
     seen: HashSet<(Namespace, Room)>,
@@ -78,7 +79,7 @@ impl ActiveRooms {
         Self { cursor: EventCursor::after(played), seen: HashSet::new() }
     }
 
-    /// The sessions of the rooms that have had their first event since the last call.
+    /// Returns the sessions in rooms that had their first event since the last call.
     pub fn take_new_receivers(&mut self, store: &Store) -> HashSet<Sid> {
         let batch = store.events().read(EventScope::All, &mut self.cursor, EVENTS_PER_BATCH_MAX).unwrap_or_default();
         let mut receivers = HashSet::new();
@@ -96,7 +97,7 @@ impl ActiveRooms {
     }
 }
 
-/// The room whose receivers all get this event.
+/// The room that this event is delivered to, if any.
 fn notified_room(event: &ClusterEventKind) -> Option<(&Namespace, &Room)> {
     match event {
         ClusterEventKind::Entry { ns, room, .. } | ClusterEventKind::Changed { ns, room, .. } => Some((ns, room)),
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
     use crate::client::accept::inherited_connections::InheritedConnections;
 
-    /// A client whose record has its number in place of the descriptor.
+    /// A client whose record holds its number in place of a descriptor.
     fn paused_client(number: usize, socket: &UnixStream) -> PausedWebSocket {
         let record = json!({
             "fd": number, "peer": "127.0.0.1:1", "client": "127.0.0.1:1", "unread": [], "uri": "/", "headers": [], "seats": [],

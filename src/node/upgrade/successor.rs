@@ -1,4 +1,5 @@
-//! The successor: rejoins its cluster, and serves the connections that its predecessor has left open.
+//! The new process's side of an upgrade in place: it rejoins its cluster, and serves the connections that its
+//! predecessor left open.
 
 use std::time::Duration;
 
@@ -20,16 +21,17 @@ use crate::{
     socketio::service::ClientPortService,
 };
 
-/// Timeout for this node to rejoin its cluster. After it, the clients are cut off, and recover on other nodes.
+/// If this node takes longer to rejoin its cluster, its clients are disconnected and recover on other nodes.
 const UPGRADE_REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait of idle tunnels for this node's own clients. Earlier versions close a tunnel ten seconds after it was parked.
+/// How long idle tunnels wait for this node's own clients to go first. Earlier versions close a tunnel ten seconds
+/// after it was parked.
 const IDLE_TUNNELS_DELAY_MAX: Duration = Duration::from_secs(2);
 const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Causes that come from a setting, and that waiting does not end: those of `join` and of `disk.stop`.
+/// Causes of unreadiness that come from a setting (`join`, `disk.stop`), so that waiting does not help.
 const UNREADY_BY_SETTINGS: [Cause; 2] = [Cause::Elsewhere, Cause::Disk];
 
-/// Resumes the inherited connections as soon as this node is in its cluster, and admits new clients. Then closes the clients
-/// that have to reconnect.
+/// Resumes the inherited connections as soon as this node has rejoined its cluster, and admits new clients. Then closes
+/// the clients that have to reconnect.
 pub(crate) async fn resume_inherited_clients(
     node: &Node,
     state: InheritedState,
@@ -82,8 +84,8 @@ async fn wait_until_ready(node: &Node) {
     }
 }
 
-/// The reason for a rollback of a node that is not ready in time: its cluster refuses it, or its new settings are the cause.
-/// A node that is only slow continues, because the predecessor would be as slow.
+/// Returns why a node that is not ready in time should roll back: its cluster refuses it, or its new settings are to
+/// blame. A node that is merely slow continues, because the predecessor would be just as slow.
 fn rollback_reason(node: &Node, inheritance: &Inheritance) -> Option<String> {
     if !inheritance.can_roll_back() {
         return None;
@@ -92,7 +94,7 @@ fn rollback_reason(node: &Node, inheritance: &Inheritance) -> Option<String> {
     if status.refused.is_some() {
         return status.refused;
     }
-    // The cluster's level may rise once this version has started, and the predecessor could not open the data then.
+    // The cluster's level may rise once this version has started, leaving the predecessor unable to open the data.
     let may_raise_level = status.started && inheritance.record.former_max_level < Some(level::KNOWN.max);
     if may_raise_level || !inheritance.changed_settings(node).has_changes {
         return None;
@@ -116,7 +118,7 @@ async fn resume_clients(
     let own_clients_begun = CancellationToken::new();
     let own_clients = async {
         let mut resumer = InheritedClientResumer::new(node, changes, record.played, service, serving);
-        // The requests of polling clients wait at the port, and must find their sessions.
+        // Polling sessions go first, because their requests are waiting at the port and must find them.
         resumer.resume_polling(record.polling).await;
         let websockets = resumer.queue_websockets(sockets.into_iter().zip(record.clients));
         node.upgrade.accept_switch.send_replace(true);

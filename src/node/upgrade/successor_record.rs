@@ -1,7 +1,7 @@
-//! The record that a process leaves for its successor: the descriptors of its clients, and the data of each client.
+//! The record that a process leaves for its successor in an upgrade in place: its clients' descriptors and data.
 //!
-//! The record is a file in memory, whose descriptor the successor gets as an argument. Nobody else can read it: it
-//! holds the headers and the `auth` of the clients, and the Engine.IO ids of those that poll or are proxied.
+//! The record is an in-memory file, whose descriptor the successor gets as an argument. Nobody else can read it, which
+//! matters because it holds the clients' headers and `auth`, and the Engine.IO ids of those that poll or are proxied.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -27,19 +27,19 @@ use crate::{
     deploy::{evidence::Fingerprint, verdict::InheritedVerdict},
 };
 
-/// Version of the format. A process upgrades only to a program with the same version.
+/// The record's format version. A process only upgrades to a binary with the same version.
 pub const UPGRADE_RECORD_VERSION: u32 = 1;
-/// Name of the file in memory. The system shows it as the target of the descriptor.
+/// The in-memory file's name, which `/proc` shows as the descriptor's target.
 const MEMFD_NAME: &str = "moim-handover";
 
 #[derive(Serialize, Deserialize)]
 pub struct UpgradeRecord {
     pub version: u32,
-    /// Position up to which everything has been written to the clients.
+    /// The clients have received everything up to this position.
     pub played: Position,
     /// Users that were online at that position. Empty if the replay is enough.
     pub online: OnlineUsers,
-    /// Time at which the predecessor stopped reading from its clients.
+    /// When the predecessor stopped reading from its clients.
     pub silent_since: SystemTime,
     /// Number of clients that could not be kept.
     pub closed: usize,
@@ -53,7 +53,7 @@ pub struct UpgradeRecord {
     /// The links to workers, and the state of their clients.
     #[serde(default)]
     pub(crate) workers: Option<Box<RawValue>>,
-    /// Rooms that still wait for `moim:expired`, each with the newest message that it has dropped.
+    /// Rooms that are still due a `moim:expired` event, each with the newest message that it dropped.
     #[serde(default)]
     pub(crate) expiries: Vec<(RoomName, Position)>,
     #[serde(default)]
@@ -66,27 +66,26 @@ pub struct UpgradeRecord {
     /// Highest format level that the predecessor understands. Earlier versions do not report it.
     #[serde(default)]
     pub former_max_level: Option<Level>,
-    /// Reason why the successor could not start. Set in a rollback, where the reader is the program that served the
-    /// clients before.
+    /// Why the successor could not start. Set in a rollback, when the record goes back to the previous binary.
     #[serde(default)]
     pub failed: Option<String>,
 }
 
-/// Descriptors of a program and of its settings.
+/// Descriptors for a binary and its settings.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct PredecessorFds {
     program: RawFd,
     settings: RawFd,
 }
 
-/// The program of a process, and its settings as a file in memory.
+/// A process's binary, and its settings as an in-memory file.
 pub struct RollbackProgramFiles {
     pub program: OwnedFd,
     pub settings: OwnedFd,
 }
 
 impl UpgradeRecord {
-    /// Writes the record to a file in memory.
+    /// Writes the record to an in-memory file.
     pub fn write(&self) -> io::Result<File> {
         let mut file = memory_file()?;
         let mut writer = io::BufWriter::new(&mut file);
@@ -96,14 +95,14 @@ impl UpgradeRecord {
         Ok(file)
     }
 
-    /// Reads the record that the predecessor has left.
+    /// Reads the record that the predecessor left.
     ///
     /// # Errors
     /// If the descriptor does not belong to a record, or the record has another format.
     pub fn read(fd: RawFd) -> io::Result<Self> {
         let mut file = File::from(adopt_inherited_fd(fd, MEMFD_NAME)?);
         file.seek(SeekFrom::Start(0))?;
-        // Read as a whole, because parsing from a reader takes several times as long, and the clients wait.
+        // Read it whole, because parsing from a reader takes several times as long, and the clients are waiting.
         let record: Self = serde_json::from_str(&io::read_to_string(file)?)?;
         match record.version {
             UPGRADE_RECORD_VERSION => Ok(record),
@@ -115,7 +114,7 @@ impl UpgradeRecord {
 }
 
 impl RollbackProgramFiles {
-    /// The program and the settings of this process.
+    /// Captures this process's binary and settings.
     pub fn current(config: &FullConfig) -> io::Result<Self> {
         let program = File::open("/proc/self/exe")?.into();
         let mut settings = memory_file()?;
@@ -138,10 +137,10 @@ impl RollbackProgramFiles {
     }
 }
 
-/// Reads the settings that the predecessor has left in this descriptor.
+/// Reads the settings that the predecessor left in this descriptor.
 ///
 /// # Errors
-/// If they are not there, or this program does not know one of them.
+/// If they are not there, or this binary does not know one of them.
 pub fn read_predecessor_settings(fd: RawFd) -> io::Result<FullConfig> {
     FullConfig::read_back(&read_written_settings(adopt_inherited_fd(fd, MEMFD_NAME)?)?).map_err(io::Error::other)
 }
@@ -152,10 +151,10 @@ fn read_written_settings(file: OwnedFd) -> io::Result<BTreeMap<String, String>> 
     Ok(serde_json::from_reader(io::BufReader::new(file))?)
 }
 
-/// Checks that this system can pass a record from one program to the next.
+/// Checks that this system can pass a record from one binary to the next.
 ///
 /// # Errors
-/// If it has no files in memory, or no `/proc`.
+/// If it lacks in-memory files or `/proc`.
 pub fn check_system_support() -> io::Result<()> {
     let file = memory_file()?;
     descriptor_target(file.as_raw_fd()).map(drop)
@@ -188,13 +187,13 @@ fn adopt_inherited_fd(fd: RawFd, name: &str) -> io::Result<OwnedFd> {
     adopt_open_fd(fd, descriptor_target(fd)?.to_string_lossy().contains(name))
 }
 
-/// Takes ownership of an open descriptor, and sets close-on-exec, so that child programs do not inherit it.
+/// Takes ownership of an open descriptor, and sets close-on-exec, so that child processes do not inherit it.
 fn adopt_open_fd(fd: RawFd, is_expected_kind: bool) -> io::Result<OwnedFd> {
     if !is_expected_kind {
         return Err(io::Error::other(format!("descriptor {fd} was not left by the previous process")));
     }
-    // SAFETY: The caller has found the descriptor open. Nothing else in this process owns it: it was open before the
-    // program began, and a record names each descriptor once.
+    // SAFETY: The caller has checked that the descriptor is open. Nothing else in this process owns it, because it was
+    // open before this binary started, and a record names each descriptor once.
     let fd = unsafe { OwnedFd::from_raw_fd(fd) };
     fcntl_setfd(&fd, FdFlags::CLOEXEC)?;
     Ok(fd)

@@ -1,5 +1,5 @@
-//! The settings with which the node's next process would run. Everything in them that could keep the node from running in its
-//! cluster is validated while the present process still runs.
+//! Validates the settings that the node's next process would run with. Anything that could keep it from running in its
+//! cluster is checked while the current process is still running.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ use crate::{
     tls::peer::PeerTls,
 };
 
-/// Settings that the new program reports in its [check](super::program_check_and_exec).
+/// The settings that the new binary reports in its [check](super::program_check_and_exec).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SuccessorSettings {
     pub data: PathBuf,
@@ -27,7 +27,7 @@ pub struct SuccessorSettings {
     pub admin: SocketAddr,
     pub peer: SocketAddr,
     pub cluster_secret_file: Option<PathBuf>,
-    /// True if the program takes over proxied WebSockets and polling sessions. Earlier versions do not.
+    /// True if the binary takes over proxied WebSockets and polling sessions. Earlier versions do not.
     #[serde(default)]
     pub keeps_all_kinds: bool,
     /// True if it also takes over the pipes of encrypted tunnels.
@@ -36,7 +36,7 @@ pub struct SuccessorSettings {
     /// All settings by name. Earlier versions report none.
     #[serde(default)]
     pub written: BTreeMap<String, String>,
-    /// Names of those that do not have their default.
+    /// The names of the settings that differ from their defaults.
     #[serde(default)]
     pub given: Vec<String>,
 }
@@ -60,8 +60,9 @@ impl SuccessorSettings {
         }
     }
 
-    /// Validates these settings on this node. `in_place` is true for an upgrade in place, which must not exchange a process that has
-    /// its keys for one without. A node may have to be restarted whether its login service responds or not.
+    /// Validates these settings on this node. With `in_place`, key URLs must also respond, because an upgrade must not
+    /// replace a process that has its keys with one that has none. A restart may be necessary whether the login service
+    /// responds or not.
     ///
     /// # Errors
     /// If the node could not run with them. The reason names the setting.
@@ -102,7 +103,7 @@ impl SuccessorSettings {
         }
     }
 
-    /// Checks that no expired certificate would replace a valid one. Returns those for other nodes, if these settings change them.
+    /// Checks that no expired certificate would replace a valid one. Returns the peer certificates if they change.
     fn check_certificates(&self, node: &Node, next: &Config) -> Result<Option<Certificates>, String> {
         // A version that reports no settings keeps its certificates, although `next` has the defaults.
         if self.written.is_empty() {

@@ -1,4 +1,4 @@
-//! One request of the webhook: the oldest events of the outbox, as JSON.
+//! Builds one webhook request: the oldest events in the outbox, as JSON.
 
 use moim_raft::{Store, command::EventId, state::Outbox};
 
@@ -7,9 +7,9 @@ use crate::{
     json::{self, RawJsonObject},
 };
 
-/// Largest size of a batch with several events. Express refuses more than 100 kB by default.
+/// Maximum size of a batch with several events. Express refuses more than 100 kB by default.
 const BATCH_BYTES_MAX: usize = 99_000;
-/// Type of the event that stands for those that the backend never gets.
+/// The type of the event that stands in for events that the backend will never get.
 pub(super) const GAP_EVENT_TYPE: &str = "gap";
 
 /// An event as the backend gets it.
@@ -25,7 +25,7 @@ impl WebhookEvent {
         WebhookBatch::read(store, 1).map(|batch| batch.oldest)
     }
 
-    /// Names the event for an operator, without its text.
+    /// Describes the event for an operator, without its text.
     pub(super) fn describe(&self) -> String {
         let room = RawJsonObject::read(&self.data).and_then(|data| data.get_non_null("room"));
         format!("{} ({}{})", self.id, self.kind, room.map(|room| format!(" in the room {room}")).unwrap_or_default())
@@ -37,7 +37,7 @@ impl WebhookEvent {
 }
 
 pub(super) struct WebhookBatch {
-    /// The header `webhook-id`. Two batches with the same id have the same events.
+    /// The `webhook-id` header. Two batches with the same id have the same events.
     pub id: String,
     pub body: String,
     /// Number of events.
@@ -99,7 +99,7 @@ impl WebhookBatch {
         store.read(|state| (state.outbox().acked, state.outbox().deleted)) != (self.outbox.acked, self.outbox.deleted)
     }
 
-    /// True if the batch is outdated for another cause than a full outbox, which drops events all the time.
+    /// True if the batch is outdated for any reason other than a full outbox, which drops events all the time.
     pub fn has_skipped_event(&self, store: &Store) -> bool {
         self.is_outdated(store) && store.read(|state| state.outbox().dropped) == self.outbox.dropped
     }

@@ -1,4 +1,4 @@
-//! Decides what follows a failed request of the webhook: the backoff, the size of the next batch, and the event to blame.
+//! Decides what follows a failed webhook request: the backoff, the size of the next batch, and which event to blame.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -10,29 +10,29 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Longest delay that a backend can request with `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-/// Number of failures of one event from which it is reported. Fewer may be chance.
+/// An event is reported once it has failed this many times. Fewer failures may be chance.
 const EVENT_FAILURES_MIN: u32 = 3;
 
-/// The part of a failure that may be due to the batch.
+/// Whether the batch itself may have caused a failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FailureKind {
-    /// A timeout, or a status that says that the batch is too large.
+    /// A timeout, or a status saying that the batch is too large.
     TooLarge,
-    /// No connection, or a status about the rate or a downtime. A smaller batch would only mean more requests.
+    /// No connection, or a status for rate limiting or downtime. A smaller batch would only mean more requests.
     Unrelated,
     Other,
 }
 
-/// The failures since the last delivery, and the size of batches. The size adapts, so that a backend which cannot take a whole
-/// batch makes progress, and an event that it refuses is left alone in its batch.
+/// Tracks the failures since the last delivery, and adapts the batch size. That way, a backend that cannot take a whole
+/// batch still makes progress, and an event that it refuses ends up alone in its batch.
 pub(super) struct RetryPolicy {
     events_max: usize,
     delay: Duration,
-    /// True if the backend has seen a batch since the last delivery.
+    /// True if a batch has failed since the last delivery, not counting `Unrelated` failures.
     has_failed: bool,
     /// True if one of these batches had a single event.
     has_failed_alone: bool,
-    /// The event that is sent alone, and the number of its failures.
+    /// The event that is being sent alone, and how often it has failed.
     single_event: Option<(EventId, u32)>,
 }
 
@@ -49,14 +49,13 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// Largest number of events in the next batch.
     pub fn events_max(&self) -> usize {
         self.events_max
     }
 
     pub fn record_delivery(&mut self) {
         let events_max = if self.has_failed_alone {
-            // The size was not the cause, if even a single event has failed.
+            // If even a single event failed, the size was not the cause.
             BATCH_EVENTS_MAX
         } else {
             (self.events_max + self.events_max / 16 + 1).min(BATCH_EVENTS_MAX)
@@ -64,7 +63,7 @@ impl RetryPolicy {
         *self = Self { events_max, ..Self::default() };
     }
 
-    /// Records the failure of a batch with this number of events, of which `last` is the last. Returns the backoff.
+    /// Records the failure of a batch of `events` events that ends with `last`. Returns the backoff.
     pub fn record_failure(&mut self, kind: FailureKind, events: usize, last: EventId) -> Duration {
         if kind != FailureKind::Unrelated {
             let is_repeated = std::mem::replace(&mut self.has_failed, true);
@@ -83,7 +82,7 @@ impl RetryPolicy {
         delay
     }
 
-    /// Number of times that this event has failed alone, if it keeps failing.
+    /// Returns how often this event has failed alone, if that is often enough to report.
     pub fn repeated_failures_of(&self, event: EventId) -> Option<u32> {
         Some(self.failures_of(event)).filter(|failures| *failures >= EVENT_FAILURES_MIN)
     }
@@ -93,13 +92,13 @@ impl RetryPolicy {
     }
 }
 
-/// The delay that a value of `Retry-After` requests: seconds, or a date. It is zero if the value is neither.
+/// Parses a `Retry-After` value, which is either seconds or a date. Returns zero if it is neither.
 pub(super) fn parse_retry_after(value: &str, now: Stamp) -> Duration {
     let until_date = || {
         let now = UNIX_EPOCH + Duration::from_millis(now);
         httpdate::parse_http_date(value).ok()?.duration_since(now).ok()
     };
-    // Some frameworks write a fraction of seconds.
+    // Some frameworks send fractional seconds.
     let seconds = value.trim().parse::<f64>().ok().filter(|seconds| *seconds >= 0.0);
     let delay = seconds.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
     delay.or_else(until_date).unwrap_or_default().min(RETRY_AFTER_MAX)
@@ -113,7 +112,7 @@ mod tests {
 
     const EVENT: EventId = EventId { position: Position(7), index: 0 };
 
-    /// Fails a full batch in each of these ways. Returns the size of the next batch and the backoff in ms after each.
+    /// Fails a full batch once for each of `kinds`. Returns the next batch size and the backoff in ms after each.
     fn fail(policy: &mut RetryPolicy, kinds: &[FailureKind]) -> Vec<(usize, u128)> {
         let mut fail = |kind| {
             let delay = policy.record_failure(kind, policy.events_max(), EVENT);

@@ -1,4 +1,4 @@
-//! Posts batches, retries them with backoff, and acknowledges them in the log.
+//! Posts the webhook's batches, retries them with backoff, and acknowledges them in the log.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,23 +26,22 @@ use crate::{
     observe::metrics::{BackendOutcome, BackendRequestKind},
 };
 
-/// Interval at which a node checks whether it is the sender.
+/// How often a node checks whether it is the sender.
 const WEBHOOK_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Shortest interval between two batches that are not full. Each batch costs a commit.
+/// Minimum interval between batches that are not full, because each batch costs a commit.
 const BATCH_INTERVAL: Duration = Duration::from_millis(50);
-/// Timeout for the ack of a batch. A planned stop waits for it.
+/// Timeout for committing a batch's ack. A planned stop waits for it.
 const ACK_COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Largest size of a response. It is read only so that the connection can be used again.
+/// Maximum response size. The response is only read so that the connection can be reused.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// Shortest interval between two log lines about one failure.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Client for the settings `webhook.…`.
+/// The HTTP client for `webhook.url`.
 pub(super) struct WebhookSender {
     endpoint: Endpoint,
     signer: Arc<RequestSigner>,
     pub subscription: WebhookSubscription,
-    /// The last request, if it has failed and this node retries it.
+    /// Set while this node is retrying a failed request.
     pub failure: Mutex<Option<WebhookFailure>>,
     log_throttle: LogThrottle,
 }
@@ -51,7 +50,7 @@ pub(super) struct WebhookSender {
 pub(super) struct WebhookFailure {
     /// The cause, with the event that keeps failing if there is one.
     pub why: String,
-    /// Number of failures of that event; otherwise 0.
+    /// How often that event has failed, or 0 if there is none.
     pub event_failures: u32,
 }
 
@@ -74,7 +73,7 @@ impl WebhookFailure {
 }
 
 impl WebhookSender {
-    /// `None` if the settings name no webhook.
+    /// Returns `None` if no webhook is configured.
     pub fn open(
         FullConfig { webhook, .. }: &FullConfig,
         credentials: &BackendCredentials,
@@ -100,7 +99,7 @@ impl WebhookSender {
 
     /// Sends batches whenever this node is the sender. Never returns.
     pub async fn run(&self, node: &Node) {
-        // Another server at an outdated address might acknowledge the backlog.
+        // A different server at a stale address might otherwise acknowledge the backlog.
         self.endpoint.client.wait_for_first_lookup().await;
         loop {
             if node.is_webhook_sender() && node.has_previous_sender_finished().await {
@@ -111,7 +110,7 @@ impl WebhookSender {
         }
     }
 
-    /// Returns when this node is no longer the sender, or an ack is not committed. That batch is sent again.
+    /// Returns when this node is no longer the sender, or an ack fails to commit. In that case the batch is sent again.
     async fn send_batches(&self, node: &Node) {
         let mut new_events = node.store.events().subscribe();
         let mut retry = RetryPolicy::default();
@@ -135,8 +134,8 @@ impl WebhookSender {
         }
     }
 
-    /// Retries a batch until the backend accepts it. It counts as in flight until the guard is dropped. Returns `None` if it
-    /// has to be split or read again, or another node has taken it over.
+    /// Retries a batch until the backend accepts it, and returns a guard that keeps it counted as in flight. Returns
+    /// `None` if the batch has to be split or reread, or another node has taken over.
     async fn deliver(&self, node: &Node, batch: &WebhookBatch, retry: &mut RetryPolicy) -> Option<JobGuard> {
         loop {
             // The job begins before the check, so that a pause or a new sender cannot miss it.
@@ -200,7 +199,7 @@ impl WebhookSender {
     }
 }
 
-/// Waits for the backoff of a batch. It ends early if an operator skips an event, or another node sends.
+/// Waits out a batch's backoff. Returns early if an operator skips an event, or another node becomes the sender.
 async fn wait_for_retry(node: &Node, batch: &WebhookBatch, backoff: Duration) {
     let deadline = Instant::now() + backoff;
     while Instant::now() < deadline && node.is_webhook_sender() && !batch.has_skipped_event(&node.store) {

@@ -1,4 +1,4 @@
-//! WebSocket frames of a client, which may be forwarded in fragments.
+//! Parses a client's WebSocket frames, and splits long ones into fragments.
 
 use std::io::Cursor;
 
@@ -14,7 +14,7 @@ use crate::workarounds::{
     event_name_escapes::{EventNameRewrite, NAME_SCAN_BYTES},
 };
 
-/// Number of payload bytes that are enough to decide how nearly every message is forwarded.
+/// Enough payload bytes to decide how to forward nearly any message.
 const FRAME_PEEK_BYTES: usize = 64;
 
 /// A frame whose header was read.
@@ -23,7 +23,7 @@ pub struct ClientFrame {
     pub mask: [u8; 4],
     /// Number of payload bytes that have not been forwarded yet.
     pub remaining: u64,
-    /// Number of those bytes that belong to the current fragment, whose header was forwarded last.
+    /// How many of those belong to the current fragment, whose header was forwarded last.
     pub fragment_remaining: u64,
 }
 
@@ -47,7 +47,7 @@ impl ClientFrame {
         matches!(self.header.opcode, OpCode::Data(_))
     }
 
-    /// First bytes of the payload, unmasked, and their number. There are fewer if the others have not arrived yet.
+    /// Returns the first payload bytes, unmasked, and their count. There are fewer if the rest has not arrived yet.
     pub fn peek(&self, payload: &[u8]) -> ([u8; FRAME_PEEK_BYTES], usize) {
         let length =
             payload.len().min(FRAME_PEEK_BYTES).min(usize::try_from(self.remaining).unwrap_or(FRAME_PEEK_BYTES));
@@ -57,7 +57,7 @@ impl ClientFrame {
         (peeked, length)
     }
 
-    /// True if the first bytes of the payload show that a message that begins with this text frame can pass unchanged.
+    /// True if the first payload bytes show that the message starting with this text frame can pass unchanged.
     pub fn can_pass_unchanged(&self, peeked: &[u8]) -> bool {
         let is_whole = self.header.is_final && self.remaining == peeked.len() as u64;
         !is_connect_or_disconnect(peeked)
@@ -68,8 +68,7 @@ impl ClientFrame {
             }
     }
 
-    /// Unmasks payload and appends it to a message's `head`, until that is long enough. Returns the number of bytes
-    /// taken.
+    /// Unmasks payload bytes into a message's `head`, until that is long enough. Returns the number of bytes taken.
     pub fn unmask_into(&mut self, payload: &[u8], head: &mut Vec<u8>) -> usize {
         let wanted = (NAME_SCAN_BYTES - head.len()).min(payload.len());
         let length = usize::try_from(self.remaining).map_or(wanted, |remaining| remaining.min(wanted));

@@ -34,7 +34,7 @@ fn text_frame(payload: &str) -> Vec<u8> {
     masked_client_frame(FIN_BIT | TEXT_OPCODE, payload.as_bytes())
 }
 
-/// Reads `bytes` in steps of `step`. Returns the bytes that are forwarded, and the heads that are reported.
+/// Filters `bytes` in chunks of `step`. Returns the forwarded bytes and the reported packet heads.
 fn filter_frames_in_chunks(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) {
     let mut inbound = InboundFrameFilter::default();
     let mut out = Vec::new();
@@ -55,7 +55,7 @@ fn filter_frames_in_chunks(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) 
     (out, reported)
 }
 
-/// A connection from which these bytes can be read.
+/// A connection that yields these bytes.
 struct MockStream<'a>(&'a [u8]);
 
 impl Read for MockStream<'_> {
@@ -210,7 +210,7 @@ fn malformed_frames_pass_unchanged_and_use_bounded_memory() {
         }
         assert!(inbound.held.len() <= HELD_MESSAGE_HEAD_BYTES_MAX);
     }
-    // A client sends empty frames without end.
+    // A client sends endless empty frames.
     let mut inbound = InboundFrameFilter::default();
     inbound.filter_bytes(&masked_client_frame(TEXT_OPCODE, b""), PACKET_BYTES_MAX, |_| false, |_| {});
     for _ in 0..10_000 {

@@ -16,7 +16,7 @@ fn editor_with_substitutions(list: &[(&[u8], &[u8])]) -> OutboundEditor {
     editor
 }
 
-/// Writes all bodies to one client, with their replacements. Returns the packets that the client reads.
+/// Sends these poll bodies through one client's editor, and returns the packets that the client reads.
 fn packets_after_editing(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let editor = editor_with_substitutions(&[
         (ORIGINAL_CONNECT_REPLY, REPLACED_CONNECT_REPLY),

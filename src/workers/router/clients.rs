@@ -1,4 +1,5 @@
-//! Assigns each client to one worker, with all of its sockets, and queues its messages while that worker cannot take them.
+//! Assigns each client, with all of its sockets, to one worker, and queues its messages in an *inbox* while that worker
+//! cannot take them.
 //!
 //! ```text
 //! Waiting ── attach ──▶ Active ── hold ──▶ Held ── release ──▶ Waiting
@@ -6,7 +7,7 @@
 //!                         └──────────────────── commit ───────────────────────┘
 //! ```
 //!
-//! Invariant: a message leaves the inbox once and in order. So no event reaches two workers.
+//! Invariant: each message leaves the inbox once and in order, so no event reaches two workers.
 
 use std::{
     collections::VecDeque,
@@ -30,7 +31,7 @@ use crate::{
     },
 };
 
-/// Time for which a client waits for a worker before the log mentions it.
+/// How long a client may wait for a worker before a warning is logged.
 const WAITING_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 static CLIENT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
@@ -38,14 +39,14 @@ static CLIENT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(6
 #[derive(Serialize, Deserialize)]
 pub struct Client {
     pub(super) assignment: Assignment,
-    /// The worker that has released the client, until the outcome of that move is known.
+    /// The worker that released the client, until the outcome of that move is known.
     #[serde(default)]
     pub(super) moves_from: Option<WorkerId>,
-    /// Empty once the client has left. The record then stays until a worker has its last messages.
+    /// Empty once the client has left. The record then stays until a worker has received its last messages.
     pub sockets: Vec<SocketId>,
     inbox: VecDeque<Vec<u8>>,
     inbox_bytes: usize,
-    /// True while the worker believes that the client polls.
+    /// True while the worker believes that the client is polling.
     is_polling: bool,
     /// Sessions that the client lost during a move. They may be resumed before the next worker gets the inbox.
     #[serde(default)]
@@ -68,7 +69,7 @@ pub(super) enum Assignment {
     },
     Active(WorkerId),
     Held(WorkerId),
-    /// Both workers have the client's sockets. `is_held` if `to` has begun to stop too.
+    /// Both workers have the client's sockets. `is_held` is true if `to` has also begun to stop.
     Moving {
         from: WorkerId,
         to: WorkerId,
@@ -105,7 +106,7 @@ impl Router {
         self.tables.clients.get(&client).map(|client| client.sockets.clone()).unwrap_or_default()
     }
 
-    /// The clients of a worker, oldest first.
+    /// A worker's clients, oldest first.
     pub(super) fn clients_of(&self, worker: WorkerId) -> Vec<ClientId> {
         let clients = self.tables.clients.iter().filter(|(_, client)| client.has_worker(worker));
         let mut ids: Vec<_> = clients.map(|(id, _)| *id).collect();
@@ -151,7 +152,7 @@ impl Router {
         let before = mem::replace(&mut client.assignment, Assignment::Active(worker));
         let Assignment::Waiting { state, moved, .. } = before else { return };
         self.attach_client(id, worker, state, moved);
-        // The package of a released version does not report that it has restored a client.
+        // Released versions of the worker package do not report that they have restored a client.
         if self.tables.links.get(&worker).is_some_and(|link| !link.hello.has(Feature::Commit)) {
             self.end_move(id, MoveOutcome::Moved { gap: true });
         }
@@ -159,7 +160,7 @@ impl Router {
         self.changed.notify_waiters();
     }
 
-    /// Sends `attach` to the worker that the client is assigned to. `state` is its first request, or a snapshot if it has `moved`.
+    /// Sends `attach` to the client's worker. `state` is its first request, or a snapshot if it has `moved`.
     pub(super) fn attach_client(&mut self, id: ClientId, worker: WorkerId, state: String, moved: bool) {
         let Some(client) = self.tables.clients.get(&id) else { return };
         let rooms = client.sockets.iter().filter_map(|id| Some((*id, self.tables.sockets.get(*id)?.rooms()))).collect();
@@ -197,7 +198,7 @@ impl Router {
         self.flush_inbox(id);
     }
 
-    /// Reconnects a client if too many of its events wait. Those that wait are still handled.
+    /// Makes a client reconnect if too many of its events are queued. The queued events are still handled.
     pub(super) fn enforce_backlog_limits(&mut self, id: ClientId) {
         let bytes = self.tables.clients.get(&id).map_or(0, |client| client.inbox_bytes);
         if bytes > EVENT_QUEUE_BYTES_MAX || (bytes > 0 && self.tables.backlog_bytes > self.settings.backlog) {
@@ -244,7 +245,7 @@ impl Router {
         }
     }
 
-    /// Removes a socket from its client. The client ends with its last one.
+    /// Removes a socket from its client, and ends the client if that was its last.
     pub(super) fn remove_from_client(&mut self, id: ClientId, socket: SocketId) {
         let Some(client) = self.tables.clients.get_mut(&id) else { return };
         client.sockets.retain(|other| *other != socket);
@@ -272,14 +273,14 @@ impl Router {
         }
     }
 
-    /// Cuts a transport if it has sockets of workers, and ends them at once.
+    /// Cuts a transport if it has worker sockets, and ends those immediately.
     pub fn cut_transport(&mut self, transport: &Transport) {
         if let Some(id) = self.client_of(transport) {
             self.cut_client(id);
         }
     }
 
-    /// Cuts a client's transport. Its worker still gets the messages that wait.
+    /// Cuts a client's transport. Its worker still gets the queued messages.
     pub(super) fn cut_client(&mut self, id: ClientId) {
         if let Some(transport) = self.transport_of(id) {
             transport.cut();
@@ -287,13 +288,13 @@ impl Router {
         self.end_sockets_of(id, EndReason::TransportClose);
     }
 
-    /// Closes a client's transport after its packets, and drops the messages that wait.
+    /// Closes a client's transport once its packets are written, and drops its inbox.
     pub(super) fn close_client(&mut self, id: ClientId) {
         self.close_transport(id, EndReason::TransportClose);
         self.remove_client(id);
     }
 
-    /// Ends a client's sockets, and closes its transport after its packets.
+    /// Ends a client's sockets, and closes its transport once its packets are written.
     pub(super) fn close_transport(&mut self, id: ClientId, reason: EndReason) {
         let Some(transport) = self.transport_of(id) else { return self.end_sockets_of(id, reason) };
         transport.app_work().mark_closing();
@@ -308,7 +309,7 @@ impl Router {
         }
     }
 
-    /// Asks the client's worker to report when the events so far are handled. `None` if nothing has to be waited for.
+    /// Asks the client's worker to report when it has handled all events so far. `None` if there is no need to wait.
     pub fn request_drain(&mut self, id: ClientId) -> Option<oneshot::Receiver<()>> {
         let client = self.tables.clients.get_mut(&id).filter(|client| !client.sockets.is_empty())?;
         if client.worker().is_none() && client.inbox.is_empty() {

@@ -1,4 +1,6 @@
-//! The action for each message of a worker.
+//! Dispatches each message from a worker to the part of the router that handles it.
+//!
+//! A `barrier` message holds back the worker's later messages until this node has played a given log operation.
 
 use std::time::Instant;
 
@@ -16,7 +18,8 @@ use crate::{
 };
 
 impl Router {
-    /// Handles a message. Proposals pass a barrier, because it may be waiting for them. So do those that have no order.
+    /// Handles a message. Proposals bypass any barrier, because it may be waiting for them, and so do messages whose
+    /// order does not matter.
     pub fn receive(&mut self, worker: WorkerId, message: WorkerMessage, payload: Payload) {
         use WorkerMessage::*;
         if let Heartbeat { .. } | Cors { .. } | HandshakeChecked { .. } | Propose { .. } = message {
@@ -26,7 +29,7 @@ impl Router {
         self.dispatch_input(worker);
     }
 
-    /// Handles the messages of a worker up to a barrier that this node has not reached.
+    /// Handles a worker's queued messages, up to a barrier that this node has not reached.
     pub(super) fn dispatch_input(&mut self, worker: WorkerId) {
         while let Some((message, payload)) = self.tables.links.get_mut(&worker).and_then(|link| link.pop_input()) {
             self.dispatch(worker, message, payload);

@@ -1,5 +1,5 @@
-//! Lets a worker check a handshake before the node responds to it. That worker then gets the client, because its middleware
-//! has prepared the request.
+//! Lets a worker check a handshake before the node responds to it. That worker then gets the client, because its
+//! middleware has prepared the request.
 
 use std::time::{Duration, Instant};
 
@@ -17,13 +17,14 @@ use crate::{
     },
 };
 
-/// Timeout of a handshake's reservation for its worker. Socket.IO's default `connectTimeout` is the same.
+/// How long a handshake stays reserved for its worker. This matches Socket.IO's default `connectTimeout`.
 const HANDSHAKE_TTL: Duration = Duration::from_secs(45);
 /// Handshakes beyond this number per worker are checked at their CONNECT.
 const PENDING_HANDSHAKES_MAX: usize = 10_000;
 
 impl Router {
-    /// `None` if no worker checks the handshake now. The channel closes without a value unless the worker refuses it.
+    /// Asks a worker to check a handshake, or returns `None` if none can right now. The channel yields a refusal, or
+    /// closes if there is none.
     pub fn request_handshake_check(
         &mut self,
         request: impl FnOnce() -> String,

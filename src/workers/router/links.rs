@@ -18,18 +18,19 @@ use crate::{
     },
 };
 
-/// Silence after which a worker counts as dead. It is long, because a handler can block the worker's event loop.
+/// A worker that is silent this long counts as dead. This is generous, because a handler can block its event loop.
 const WORKER_SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time for which a new link gets no clients while a worker of other nodes is missing here. They would miss its broadcasts.
+/// How long a new link gets no clients while a worker known from other nodes has no link here, since they would miss
+/// its broadcasts.
 const MISSING_WORKERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 static REFUSAL_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
-/// The reason why a worker gets no link.
+/// Why a worker gets no link.
 pub enum LinkRefusal {
-    /// An upgrade in place would have to wait for this worker too. The worker dials the successor.
+    /// An upgrade in place has begun, and would have to wait for this worker too. It dials the successor instead.
     Pausing,
-    /// Holds the message for the worker.
+    /// The worker runs a different application. Holds the message to send to it.
     OtherProgram(String),
 }
 
@@ -50,7 +51,7 @@ impl Router {
             self.close_link(worker, "the worker has reconnected");
             tracing::info!(worker = hello.name, "a worker has connected");
         }
-        // The state may be ahead of the player, so it only counts if the player has seen nothing of this worker.
+        // The state may be ahead of the player, so `applied` only counts if the player has not seen this worker.
         let played = self.unlinked_sequences.remove(&worker).unwrap_or(if applied > 0 { applied } else { confirmed });
         let link = self.tables.links.entry(worker).or_insert_with(|| Link::new(hello));
         link.played = link.played.max(played);
@@ -67,7 +68,7 @@ impl Router {
         Ok(signals)
     }
 
-    /// Sends `pause` on all links, and opens no further one.
+    /// Sends `pause` on all links, and refuses new ones.
     pub fn pause_links(&mut self) {
         self.is_pausing = true;
         self.tables.links.values_mut().for_each(Link::pause);
@@ -76,7 +77,7 @@ impl Router {
         }
     }
 
-    /// Gives a worker clients, unless the program that it states now is another one.
+    /// Starts giving a worker clients, unless it now reports a different application.
     pub(super) fn mark_ready(&mut self, worker: WorkerId, program: Program) {
         let Some(link) = self.tables.links.get(&worker) else { return };
         let decision = self.check_program(&link.hello, &program);
@@ -91,7 +92,7 @@ impl Router {
         self.assign_waiting_clients();
     }
 
-    /// Fails with the message for the worker if another worker runs another program.
+    /// Fails with a message for the worker if another worker runs a different application.
     fn check_program(&self, hello: &Hello, program: &Program) -> Result<(), String> {
         let mut others =
             self.tables.links.values().map(|link| &link.hello).filter(|other| other.worker != hello.worker);
@@ -104,7 +105,7 @@ impl Router {
         Err(why)
     }
 
-    /// Asks a worker whether the page that made this request may read its handshake. `None` if no worker can decide that.
+    /// Asks a worker whether the page that made this request may read its handshake. `None` if no worker can decide.
     pub fn request_cors_decision(&mut self, request: String) -> Option<oneshot::Receiver<Option<CorsDecision>>> {
         let id = self.tables.next_id();
         let deciders =
@@ -117,11 +118,11 @@ impl Router {
         Some(decision)
     }
 
-    /// Closes a link, and reconnects its clients. The worker ends their sockets too, so both sides agree.
+    /// Closes a link, and makes its clients reconnect. The worker ends their sockets too, so both sides agree.
     pub fn close_link(&mut self, worker: WorkerId, why: &str) {
         let Some(link) = self.tables.links.remove(&worker) else { return };
         link.signals.closed.cancel();
-        // No new worker has to wait for one that has stopped.
+        // New workers need not wait for one that has stopped.
         if link.phase == WorkerPhase::Stopping {
             self.tables.links.values_mut().for_each(|other| other.hello.peers.retain(|peer| *peer != worker));
         }
@@ -166,7 +167,7 @@ impl Router {
             .map(|link| link.hello.worker)
     }
 
-    /// True if the workers that other nodes have listed to this worker have a link here too, or had their time.
+    /// True if all workers that other nodes have listed to this one have a link here too, or the wait has timed out.
     pub(super) fn has_linked_peers(&self, link: &Link) -> bool {
         link.opened_at.elapsed() >= MISSING_WORKERS_TIMEOUT
             || link.hello.peers.iter().all(|peer| self.tables.links.contains_key(peer))
@@ -175,7 +176,7 @@ impl Router {
     /// Responds to `sync` requests, unless another worker is about to release a batch of clients.
     pub(super) fn respond_to_syncs(&mut self) {
         let is_releasing = self.tables.links.values().any(|link| link.is_releasing);
-        // Only a ready worker gets clients. Two stopping ones would otherwise wait for each other.
+        // Only ready workers get clients, so only they wait. Two stopping ones would otherwise wait for each other.
         for link in self.tables.links.values_mut().filter(|link| !is_releasing || link.phase != WorkerPhase::Ready) {
             for id in mem::take(&mut link.syncs) {
                 link.respond(id, &());

@@ -1,14 +1,15 @@
-//! The stop of a worker, and the moves of its clients to other workers.
+//! Stops a worker, and moves its clients to other workers.
 //!
-//! A move to a *successor* has two phases. The old worker owns the client until it commits, and the inbox stays on this node.
+//! A move to a *successor*, a ready worker that supports it, has two phases. The old worker owns the client until it
+//! commits, and the inbox stays on this node.
 //!
 //! ```text
 //! old worker   release ─┐                ┌─▶ restored ─▶ commit ─┬─▶ committed
 //! new worker            └─▶ attach ─▶ restored                   └─▶ committed, and then the inbox
 //! ```
 //!
-//! Invariant: each such move ends with `committed` for both workers, or with `aborted` for the worker that has not ended it.
-//! A client that is released without a successor waits for the next worker, and has no worker meanwhile.
+//! Invariant: each such move ends with `committed` for both workers, or with `aborted` for the worker that did not end
+//! it. A client that is released without a successor has no worker until the next one is ready.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +29,7 @@ use crate::{
 static UNMOVABLE_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
 impl Router {
-    /// Gives a worker no further clients. The status tells all workers that it is no successor any more.
+    /// Stops giving a worker clients, and tells all workers that it is no longer a successor.
     pub fn begin_stop(&mut self, worker: WorkerId) {
         let Some(link) = self.tables.links.get_mut(&worker) else { return };
         if link.phase == WorkerPhase::Ready {
@@ -38,7 +39,7 @@ impl Router {
         self.send_status();
     }
 
-    /// True if a worker can take a client in two phases. A paused link counts, so that an upgrade in place causes no gap.
+    /// True if a worker can take a client in two phases. A paused link counts, so an upgrade in place causes no gap.
     pub(super) fn is_successor(&self, link: &Link) -> bool {
         link.phase == WorkerPhase::Ready && link.hello.has(Feature::Commit) && self.has_linked_peers(link)
     }
@@ -52,7 +53,7 @@ impl Router {
         }
     }
 
-    /// Lets a client wait for the next worker.
+    /// Takes a client from its worker, and lets it wait for the next one.
     pub(super) fn release_client(&mut self, worker: WorkerId, id: ClientId, snapshot: String) {
         if self.begin_move(worker, id, Assignment::Waiting { state: snapshot, moved: true, since: Instant::now() }) {
             self.totals.moved += 1;
@@ -61,7 +62,7 @@ impl Router {
         }
     }
 
-    /// Begins a move in two phases. If the last successor has just ended, the client stays with its worker.
+    /// Begins a two-phase move. If the last successor has just gone, the client stays with its worker.
     pub(super) fn release_to_successor(&mut self, from: WorkerId, id: ClientId, snapshot: String) {
         let successors = self.tables.links.values().filter(|link| link.hello.worker != from && self.is_successor(link));
         let Some(to) = successors.min_by_key(|link| (link.is_paused, link.clients)).map(|link| link.hello.worker)
@@ -100,7 +101,7 @@ impl Router {
         self.flush_inbox(id);
     }
 
-    /// Makes a client reconnect, because one of its workers has asked for that.
+    /// Makes a client reconnect at the request of one of its workers.
     pub(super) fn close_for_worker(
         &mut self,
         worker: WorkerId,
@@ -131,7 +132,7 @@ impl Router {
         self.close_client(id);
     }
 
-    /// Makes the clients of a closed link reconnect, also those that were moving from it or to it.
+    /// Makes a closed link's clients reconnect, including those that were moving from or to it.
     pub(super) fn close_clients_of_lost_worker(&mut self, link: &Link, clients: Vec<ClientId>, cause: &str) {
         let worker = link.hello.worker;
         let was_stopping = link.phase == WorkerPhase::Stopping;
@@ -158,14 +159,14 @@ impl Router {
         }
     }
 
-    /// Records the outcome for the worker that has released the client. Does nothing if the client does not move.
+    /// Records the outcome for the worker that released the client. Does nothing if the client is not moving.
     pub(super) fn end_move(&mut self, id: ClientId, outcome: MoveOutcome) {
         if let Some(from) = self.tables.clients.get_mut(&id).and_then(|client| client.moves_from.take()) {
             self.tables.stops.end_move(from, outcome);
         }
     }
 
-    /// Returns false if the client does not move.
+    /// Returns false if the client is not moving.
     fn end_move_with_reconnect(&mut self, id: ClientId, why: &str) -> bool {
         let is_moving = self.tables.clients.get(&id).is_some_and(|client| client.moves_from.is_some());
         self.end_move(id, MoveOutcome::Reconnected(why));
@@ -185,7 +186,7 @@ impl Router {
         true
     }
 
-    /// Tells the other side of a move in two phases that `worker` has ended it, or is `lost`.
+    /// Tells the other side of a two-phase move that `worker` has ended it, or is `lost`.
     fn abort_move(&mut self, id: ClientId, worker: WorkerId, lost: bool, claims: Option<Vec<SocketId>>) {
         if let Some(&Assignment::Moving { from, to, .. }) =
             self.tables.clients.get(&id).map(|client| &client.assignment)

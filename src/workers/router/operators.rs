@@ -1,6 +1,6 @@
-//! Responds to operators from the tables: lists sockets and rooms, emits events and disconnects sockets.
+//! Serves operators' requests from the router's tables: lists sockets and rooms, emits events, and disconnects sockets.
 //!
-//! A page scans the sockets once and copies only its own rows, so no index has to be kept for operators.
+//! Each page scans the sockets once and copies only its own rows, so no index has to be kept for operators.
 
 use std::collections::BTreeSet;
 
@@ -76,7 +76,7 @@ impl Router {
         Page::first_of(pairs, limit, |(room, _), ()| room.len())
     }
 
-    /// Pairs of a room and a sid, in no order.
+    /// All `(room, sid)` pairs, unordered.
     fn memberships(&self, ns: &Namespace) -> impl Iterator<Item = (&str, &str)> {
         let sockets = self.tables.sockets.accepted().filter(|(_, socket)| socket.ns == ns.as_str());
         sockets.flat_map(|(_, socket)| rooms_of(socket).map(|room| (room, socket.sid.as_str())))
@@ -124,7 +124,7 @@ impl Router {
         };
         let ids = &selected - &self.select_recipients(ns, except);
         let event = EncodedEvent::broadcast(json, &[], None);
-        // No worker may be slowed down for an event that it has not sent.
+        // Forget the seats that this fills, so that no worker is slowed down for an event that it did not send.
         let half_full = self.half_full.len();
         for id in &ids {
             self.emit(*id, &event, None, *volatile);

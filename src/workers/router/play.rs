@@ -1,4 +1,4 @@
-//! Plays the log to the sockets that have a session.
+//! Plays the log's effects to the workers' sockets that have a session.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,12 +10,12 @@ use crate::workers::{
     status::WorkerPhase,
 };
 
-/// Number of operations after which they are confirmed before the next tick.
+/// Once this many operations are unconfirmed, they are confirmed without waiting for the next tick.
 const CONFIRM_BATCH: u64 = 256;
 const UNLINKED_WORKERS_MAX: usize = 1024;
 
 impl Router {
-    /// Returns true if the effect concerns no seat of the chat.
+    /// Returns true if the effect concerns only workers, so that the chat can skip it.
     pub fn play(&mut self, position: Position, effect: &Effect) -> bool {
         self.played = position;
         match effect {
@@ -50,7 +50,7 @@ impl Router {
         true
     }
 
-    /// Closes all links, because a snapshot has skipped operations that their clients and barriers wait for.
+    /// Closes all links, because a snapshot has skipped operations that their clients and barriers are waiting for.
     pub fn skip_to_snapshot(&mut self) {
         self.unlinked_sequences.clear();
         self.close_links_where("a snapshot replaced this node's state", |_| true);
@@ -61,7 +61,7 @@ impl Router {
 
     /// Gives a socket this sid. It gets the session when the player reaches the command that attaches it.
     pub fn await_session(&mut self, id: SocketId, sid: Sid) {
-        // In an earlier attempt, the socket may have got the session through the command of another connection.
+        // In an earlier attempt, the socket may have received the session through another connection's command.
         if self.sessions.get(&sid) == Some(&id) {
             self.release_session(id, true);
         }
@@ -82,7 +82,7 @@ impl Router {
         (self.tables.sockets.get(id)?.generation == Some(epoch.generation)).then_some(id)
     }
 
-    /// Takes its session from a socket. The session is reported as lost if it `is_recoverable`, and ends otherwise.
+    /// Detaches a socket's session, which is reported as lost if `is_recoverable`, and ended otherwise.
     pub fn release_session(&mut self, id: SocketId, is_recoverable: bool) {
         self.tables.sockets.unsubscribe(id);
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
@@ -105,7 +105,8 @@ impl Router {
         }
     }
 
-    /// Tells the workers that a session has a new connection. Every node does so, because the one with the old connection may hang.
+    /// Tells the workers that a session has a new connection. Every node does so, because the one with the old
+    /// connection may be hung.
     fn announce_resume(&mut self, AttachedSession { holder, is_kept, .. }: &AttachedSession) {
         if holder.generation > FIRST_GENERATION && !is_kept {
             let message = NodeMessage::Replaced { sid: &holder.sid, generation: holder.generation };
@@ -124,7 +125,7 @@ impl Router {
         };
         socket.generation = Some(epoch.generation);
         match &socket.seat {
-            // The seat of a new session stays, because it has the events that the worker's middleware has emitted.
+            // A new session keeps its seat, which holds the events that the worker's middleware emitted.
             Some(seat) if seat.holder == *epoch => seat.set_wants_offsets(true),
             _ => self.replace_seat(id, self.played, gap_ms.map(Duration::from_millis)),
         }

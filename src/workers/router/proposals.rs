@@ -1,4 +1,4 @@
-//! Proposes the operations of a worker. The worker retries them until they are confirmed, so no outcome is awaited.
+//! Proposes a worker's operations to the log. The worker retries them until confirmed, so no outcome is awaited.
 
 use moim_raft::{
     command::{
@@ -56,7 +56,7 @@ impl Router {
             }
             Operation::Data { sid, generation } => change_socket(sid, generation, SocketChange::Data(json)),
             Operation::Broadcast { to: Selection { ns, rooms, except, .. } } => {
-                // No client is in a namespace of another owner or with an invalid name, but the sequence must have no gap.
+                // No worker's client is in an invalid or foreign namespace, but the sequence must not have a gap.
                 let Some(ns) = Namespace::new(&ns).filter(|ns| self.namespaces.contains(ns.as_str())) else {
                     return Some(WorkerOperation::Noop);
                 };

@@ -1,4 +1,4 @@
-//! Gives sockets their seats, and writes to them.
+//! Gives each socket a *seat*, the ordered queue of its outbound packets, and writes to it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,10 +11,10 @@ use crate::{
 };
 
 const SEAT_POLICY: SeatPolicy = SeatPolicy {
-    // Socket.IO has no limit for what a program emits while a client connects, and the client cannot read any of it yet.
+    // Socket.IO does not limit what an app emits while a client connects, and the client cannot read any of it yet.
     waiting_bytes_max: 32 << 20,
-    // Socket.IO sends an excluded socket nothing, and its `onAny` listener sees each `moim:offset`. So these events are rare, yet
-    // frequent enough that skipped broadcasts use up little of `replay.limit`.
+    // Socket.IO sends an excluded socket nothing, whereas its `onAny` listener would see each `moim:offset`. These
+    // events are therefore rare, yet frequent enough that skipped broadcasts use little of `replay.limit`.
     skipped_broadcasts_max: 256,
 };
 
@@ -37,7 +37,7 @@ impl Router {
     fn new_seat(&self, id: SocketId, seam: Position, gap: Option<Duration>) -> Option<Arc<Seat>> {
         let socket = self.tables.sockets.get(id)?;
         let epoch = SessionEpoch { sid: socket.sid.clone(), generation: socket.generation.unwrap_or(FIRST_GENERATION) };
-        // Only the worker knows who the client is. So the user is named after the sid, as in the log.
+        // Only the worker knows who the client is, so the user is named after the sid, as in the log.
         let ns = Namespace::new(&socket.ns)?;
         let user = User::new(socket.sid.as_str())?;
         let mut seat = Seat::new(epoch, ns, user, seam, Vec::new(), self.node.seat_bounds()).with_policy(SEAT_POLICY);
@@ -48,7 +48,7 @@ impl Router {
         Some(Arc::new(seat))
     }
 
-    /// Writes to the seat of a socket. A seat that cannot accept a packet cuts its transport, which ends the socket.
+    /// Writes to a socket's seat. A seat that cannot accept a packet cuts its transport, which ends the socket.
     pub(super) fn write(&mut self, id: SocketId, write: impl FnOnce(&Seat) -> Result<SeatWriteOutcome, SeatGone>) {
         let Some(seat) = self.seat_of(id) else { return };
         if write(seat) == Ok(SeatWriteOutcome::HalfFull) {

@@ -1,8 +1,8 @@
-//! The calls of a worker that select sockets of other workers: `socketsJoin`, `socketsLeave` and `disconnectSockets`.
+//! Handles a worker's calls that select other workers' sockets: `socketsJoin`, `socketsLeave` and `disconnectSockets`.
 //!
-//! This node applies a call at once, so that it stays in order with the caller's emits. But a socket may have joined a room
-//! on its own worker, with that change still on its way here. So the other workers get the call too, for the sockets that
-//! this node has not handled.
+//! This node applies a call immediately, so that it stays in order with the caller's emits. However, a socket may have
+//! joined a room on its own worker, with that change still on its way here. The other workers therefore get the call
+//! too, for the sockets that this node did not handle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ impl Router {
         ids
     }
 
-    /// The socket on this node that has replaced one of a worker's own.
+    /// Returns the socket on this node that has replaced one of the caller's own, if any.
     fn successor_of(&self, OwnSocket { sid, generation }: &OwnSocket) -> Option<SocketId> {
         let id = *self.sessions.get(sid)?;
         let generation = (*generation)?;
@@ -45,8 +45,8 @@ impl Router {
         rooms: &[String],
         join: bool,
     ) -> Vec<SessionEpoch> {
-        // A socket that needs no change is left to its worker, which may have made the opposite change just now. That worker
-        // cannot tell if earlier changes still wait in the inbox.
+        // A socket that needs no change is left to its worker, which may have just made the opposite change. The
+        // exception is a backlogged client, whose worker cannot tell if earlier changes are still in the inbox.
         let mut ids = self.select(to);
         ids.retain(|id| {
             self.tables.sockets.get(*id).is_some_and(|socket| {
@@ -81,8 +81,8 @@ impl Router {
         }
     }
 
-    /// Each worker with clients here, except the caller, and which of these sockets it serves. No worker gets a call without
-    /// a number, because it could not order that.
+    /// Groups these sockets by worker, listing every worker with clients here except the caller. An unnumbered call
+    /// goes to no worker, because none could order it.
     fn sockets_by_worker(&self, call: Call, ids: &[SocketId]) -> BTreeMap<WorkerId, Vec<SocketId>> {
         if call.number == 0 {
             return BTreeMap::new();
@@ -97,7 +97,7 @@ impl Router {
         sockets
     }
 
-    /// Changes the rooms of another worker's socket. Returns its session if the change has to go through the log instead.
+    /// Changes the rooms of another worker's socket. Returns its session if the change must go through the log instead.
     fn change_rooms_remotely(&mut self, id: SocketId, rooms: &[String], join: bool) -> Option<SessionEpoch> {
         let socket = self.tables.sockets.get(id)?;
         let client = socket.client;

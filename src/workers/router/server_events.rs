@@ -1,4 +1,4 @@
-//! Relays the events of `serverSideEmit` between workers, and their acks.
+//! Relays `serverSideEmit` events and their acks between workers.
 
 use moim_raft::command::WorkerId;
 
@@ -9,9 +9,9 @@ use crate::workers::{
     message::{CallNumber, Feature, NodeMessage, RequestId},
 };
 
-/// Largest number of owed acks that are remembered for one worker. A listener need not ack.
+/// How many owed acks are remembered per worker. A bound is needed because a listener need not ack.
 const OWED_SERVER_ACKS_MAX: usize = 4096;
-/// Payload of the ack of a receiver that does not count.
+/// The ack that tells a sender not to count a receiver.
 const EMPTY_ACK: &str = "[]";
 
 impl Router {
@@ -48,7 +48,7 @@ impl Router {
         self.send_server_ack(sender, id, payload);
     }
 
-    /// Tells the senders that a worker which has left does not count, as Socket.IO's cluster adapter does.
+    /// Tells the senders not to count a worker that has left, as Socket.IO's cluster adapter does.
     pub(super) fn cancel_server_acks(&mut self, closed: &Link) {
         for &(sender, id) in &closed.owed_acks {
             self.send_server_ack(sender, id, &EMPTY_ACK.to_owned().into());
@@ -57,7 +57,7 @@ impl Router {
 
     fn send_server_ack(&mut self, sender: WorkerId, id: RequestId, payload: &Payload) {
         self.with_link(sender, |link| {
-            // The package of a released version would pass an empty ack to its program as a response.
+            // An earlier release of the worker package would pass an empty ack to its application as a response.
             if payload.json != EMPTY_ACK || link.hello.has(Feature::EmptyAcks) {
                 link.send_frame(&encode_frame(&NodeMessage::Ack { id }, payload));
             }

@@ -1,4 +1,4 @@
-//! The life of a socket: its CONNECT, its packets in both directions, and its end.
+//! Handles a socket's lifecycle: its CONNECT, its packets in both directions, and its end.
 
 use std::collections::BTreeSet;
 
@@ -19,13 +19,13 @@ use crate::{
 
 /// Generation of a session that a worker opens.
 pub(super) const FIRST_GENERATION: Generation = 1;
-/// Largest number of acks that a client may owe. The oldest ones are ignored above that.
+/// Maximum number of acks that a client may owe. Beyond that, the oldest are ignored.
 const OWED_ACKS_MAX: usize = 16_384;
-/// Queued bytes at which a client gets no volatile events.
+/// A client with more queued bytes than this gets no volatile events.
 const VOLATILE_QUEUE_BYTES_MAX: usize = 64 << 10;
 
 impl Router {
-    /// Adds a socket, and its client if it is the first one. `request` encodes the client's first request.
+    /// Adds a socket, and also its client if this is the first one. `request` encodes the client's first request.
     pub fn add_socket(
         &mut self,
         ns: &Namespace,
@@ -112,7 +112,7 @@ impl Router {
 
     /// Ends a socket that socketioxide has ended.
     pub fn end_closed_socket(&mut self, id: SocketId, reason: EndReason) {
-        // Nothing else notifies the transport of a polling client that has timed out.
+        // Nothing else tells the transport that a polling client has timed out.
         if let Some(seat) = self.seat_of(id)
             && reason.is_recoverable()
         {
@@ -134,7 +134,7 @@ impl Router {
             self.record_lost_session(client, sid);
         }
         if let Some(seat) = seat {
-            // The seat of an accepted socket is not vacated, because its packets may still wait for the CONNECT reply.
+            // An accepted socket's seat is not vacated, because its packets may still be waiting for the CONNECT reply.
             if !is_accepted {
                 seat.vacate();
             } else if reason == EndReason::ServerDisconnect {
@@ -146,7 +146,7 @@ impl Router {
         self.remove_from_client(client, id);
     }
 
-    /// Ends the sockets whose transport has closed before socketioxide knew them.
+    /// Ends the sockets whose transport closed before socketioxide knew about them.
     pub(super) fn end_orphaned_sockets(&mut self) {
         let is_orphaned = |socket: &Socket| socket.seat.as_ref().is_some_and(|seat| seat.is_transport_closed());
         for id in self.tables.sockets.ids_where(is_orphaned) {
@@ -162,7 +162,7 @@ impl Router {
         self.enforce_backlog_limits(client);
     }
 
-    /// Sends a client's ack to the worker that wants it. It bypasses the inbox, because a stopping worker waits for it.
+    /// Sends a client's ack to the worker that wants it. It skips the inbox, because a stopping worker waits for it.
     pub fn receive_ack(&mut self, socket: SocketId, id: i64, payload: &Payload) {
         let Some(Socket { client, acks, .. }) = self.tables.sockets.get_mut(socket) else { return };
         let Some(AckRoute { worker, id, is_broadcast }) = acks.remove(&id) else { return };
@@ -171,7 +171,7 @@ impl Router {
         self.with_link(worker, |link| link.send_frame(&encode_frame(&message, payload)));
     }
 
-    /// Sends an event. The node issues the id of its ack, because the ids of two workers can be equal.
+    /// Sends an event. The node assigns the ack id, because two workers may choose the same one.
     pub(super) fn emit(&mut self, id: SocketId, event: &EncodedEvent, ack: Option<AckRoute>, is_volatile: bool) {
         let Some(Socket { acks, seat: Some(seat), .. }) = self.tables.sockets.get_mut(id) else { return };
         if is_volatile && seat.transport().is_some_and(|transport| transport.queued_bytes() > VOLATILE_QUEUE_BYTES_MAX)

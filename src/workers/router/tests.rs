@@ -1,21 +1,23 @@
-//! Runs the golden scripts in `tests/scripts/router`. Each command prints what the workers and the clients get.
+//! Runs the golden scripts in `tests/scripts/router`. Each command prints what the workers and clients receive.
 //!
 //! | command | effect |
 //! | --- | --- |
 //! | `link WORKER [FIELD=JSON…]`, `unlink WORKER` | a worker connects with this `hello`; its connection ends |
 //! | `worker WORKER TYPE [PAYLOAD] [FIELD=JSON…]` | a worker sends a message |
-//! | `propose WORKER TYPE [PAYLOAD] [FIELD=JSON…]` | a worker proposes its next operation. `open` takes the last `connect` |
+//! | `propose WORKER TYPE [PAYLOAD] [FIELD=JSON…]` | a worker proposes an operation; `open` uses the last `connect` |
 //! | `commit` | applies and plays the proposed commands |
 //! | `connect CLIENT` | a new connection sends its CONNECT. Its sid is made from its name |
 //! | `resume CLIENT SESSION` | a new connection proposes to resume the session of the client `SESSION` |
-//! | `decision CLIENT`, `renew CLIENT` | the CONNECT goes to the worker; it continues as a new socket, because its replay is refused |
+//! | `decision CLIENT` | the CONNECT goes to the worker |
+//! | `renew CLIENT` | the client continues as a new socket, because its replay is refused |
 //! | `event CLIENT PAYLOAD [ID]`, `ack CLIENT PAYLOAD ID` | a client sends a packet |
 //! | `leave CLIENT`, `lose CLIENT` | a client sends DISCONNECT; its transport fails |
 //! | `drain CLIENT` | the node waits for the client's events |
-//! | `pause`, `upgrade [CLIENT…]` | pauses the links; prints the tables, and passes them and these clients to a new router |
+//! | `pause` | pauses the links |
+//! | `upgrade [CLIENT…]` | prints the tables, and passes them and these clients to a new router |
 //! | `snapshot` | a snapshot replaces the state |
 //! | `expire`, `backlog BYTES` | `workers.timeout` passes; sets `workers.backlog` |
-//! | `status` | prints the counts that are not zero |
+//! | `status` | prints the non-zero counts |
 
 mod script_node;
 
@@ -45,9 +47,9 @@ struct RouterRunner {
     router: Router,
     transports: Transports,
     clients: BTreeMap<String, ScriptClient>,
-    /// Last sequence number of each worker.
+    /// Each worker's last sequence number.
     sequences: BTreeMap<WorkerId, u64>,
-    /// The field `session` of the last `connect`.
+    /// The `session` field of the last `connect`.
     last_session: String,
     output: Vec<String>,
 }
@@ -72,7 +74,7 @@ fn sid_of(client: &str) -> Sid {
     Sid::parse(&format!("{client:_<16}")).expect("a short name")
 }
 
-/// The named arguments of a command as an object. A value that is not JSON is a text.
+/// Returns a command's named arguments as an object. A value that is not JSON becomes a string.
 fn fields_of(command: &ScriptCommand) -> Value {
     let named = command.args.iter().filter_map(|arg| Some((arg.key.clone()?, &arg.value)));
     named.map(|(key, value)| (key, serde_json::from_str(value).unwrap_or_else(|_| json!(value)))).collect()

@@ -1,4 +1,4 @@
-//! Passes the router's tables to the successor in an upgrade in place, which binds the sockets to their connections again.
+//! Passes the router's tables to the successor in an upgrade in place, and rebinds the sockets to their connections.
 
 use std::{mem, sync::Arc};
 
@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Router {
-    /// Returns the record of a seat, and saves the seat's state in the tables. `None` if its socket has ended.
+    /// Returns a seat's upgrade record, and saves its state in the tables. Returns `None` if its socket has ended.
     pub fn export_socket(&mut self, seat: &Seat) -> Option<InheritedSocket> {
         let mut ids = self.sockets_of(self.client_of(&seat.transport()?)?).into_iter();
         let id = ids.find(|id| self.seat_of(*id).is_some_and(|current| current.holder == seat.holder))?;
@@ -28,14 +28,14 @@ impl Router {
 
     pub fn import_tables(&mut self, json: &str) -> serde_json::Result<()> {
         self.tables = serde_json::from_str(json)?;
-        // A socket with a session gets the events of the upgrade in its replay, and its rooms from the log.
+        // A socket with a session gets its missed events from its replay, and its rooms from the log.
         for id in self.tables.sockets.ids_where(|socket| socket.generation.is_some()) {
             self.tables.sockets.unsubscribe(id);
         }
         Ok(())
     }
 
-    /// Gives an inherited socket its transport, and returns its seat. The seat wants offsets if the socket has a session.
+    /// Gives an inherited socket its transport. Returns its seat, which wants offsets if the socket has a session.
     pub fn bind_inherited_socket(&mut self, id: SocketId, transport: &Transport) -> Option<Arc<Seat>> {
         let socket = self.tables.sockets.get(id).filter(|socket| socket.is_accepted && socket.seat.is_none())?;
         self.bind_transport(socket.client, transport);

@@ -1,9 +1,9 @@
-//! Runs the golden scripts in `tests/scripts/admission`. Delays are milliseconds.
+//! Runs the golden scripts in `tests/scripts/admission`. Delays are in milliseconds.
 //!
-//! | command | effect |
-//! | --- | --- |
-//! | `threads N` | starts a node |
-//! | `run N [clients=inf] [delay=1] [cost=0] [wait=0]` | prints the limit after each of N measurements, of which there are about ten per second. `clients` want to be in their handshake, and each one that is adds `cost` to the `delay`. A handshake takes five delays, plus the `wait` for its client or a backend |
+//! - `threads N` starts a node.
+//! - `run N [clients=inf] [delay=1] [cost=0] [wait=0]` prints the limit after each of N measurements (about ten per
+//!   second). `clients` want to connect, and each handshake in progress adds `cost` to the `delay`. A handshake takes
+//!   five delays, plus the `wait` for its client or a backend.
 
 use std::error::Error;
 

@@ -1,8 +1,7 @@
 //! Moves polling sessions from the predecessor to the successor in an upgrade in place.
 //!
-//! Such a session has no connection to keep. The predecessor takes the packets that its client has not polled yet. The
-//! successor opens a session under the same id, connects it to its namespaces, and gives the client those packets
-//! first.
+//! Such a session has no connection to keep. The predecessor collects the packets that the client has not polled yet.
+//! The successor opens a session under the same id, connects it to its namespaces, and delivers those packets first.
 
 use std::{convert::Infallible, io, net::SocketAddr};
 
@@ -28,9 +27,9 @@ use crate::{
     },
 };
 
-/// A polling session that the predecessor has opened.
+/// A polling session that the predecessor opened.
 pub(crate) struct InheritedPollingSession {
-    /// Id by which the client's requests name the session.
+    /// The session id in the client's requests.
     pub secret: Sid,
     pub client: SocketAddr,
     /// Packets that the client has not polled yet, as one body.
@@ -46,8 +45,8 @@ where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible> + Clone,
     B: http_body::Body<Data = Bytes>,
 {
-    /// Takes all packets that the client of a [paused](Transport::pause_polling) session has not polled yet, as one body.
-    /// `None` if the session has ended.
+    /// Takes all packets that the client of a [paused](Transport::pause_polling) session has not polled yet, as one
+    /// body. Returns `None` if the session has ended.
     pub(crate) fn take_unpolled_packets(&self, transport: &Transport) -> Option<String> {
         let mut engine = self.inner.clone();
         let internal = transport.socketioxide_sid()?;
@@ -66,11 +65,10 @@ where
         if is_open { String::from_utf8(body).ok() } else { None }
     }
 
-    /// Resumes the session. `on_registered` is called as soon as its requests find it; they wait until this function
-    /// returns.
+    /// Resumes the session. Calls `on_registered` as soon as requests can find it; they wait until this returns.
     ///
     /// # Errors
-    /// When the session has ended, or the CONNECT replies time out.
+    /// Fails if the session has ended, or the CONNECT replies time out.
     pub(crate) async fn take_over_polling(
         mut self,
         session: InheritedPollingSession,

@@ -10,7 +10,7 @@ use super::{Connection, ConnectionPhase, ConnectionWriteState, MaybeTlsSocket};
 /// A connection that was detached from this process. The descriptor stays open as long as this value exists.
 pub(crate) struct DetachedConnection {
     socket: Arc<MaybeTlsSocket>,
-    /// Bytes that were read from the connection, and that its next owner has to handle first.
+    /// Bytes that were already read, which the connection's next owner must handle first.
     pub unread: Vec<u8>,
 }
 
@@ -46,22 +46,21 @@ impl Connection {
         }
     }
 
-    /// True if a [`pause_reading`](Self::pause_reading) has taken effect: everything that was read is handled, and nothing more is
-    /// read.
+    /// True once [`pause_reading`](Self::pause_reading) has taken effect, and everything read so far is handled.
     pub(crate) fn is_paused(&self) -> bool {
         self.lock().unread.is_some()
     }
 
-    /// Detaches the connection from this process, unnoticed by the peer. `None` if it is not paused, if bytes still
-    /// wait to be written, or if it is encrypted.
+    /// Detaches the connection from this process without the peer noticing. Returns `None` if it is not paused, has
+    /// unsent bytes, or is encrypted.
     pub(crate) fn detach_from_process(&self) -> Option<DetachedConnection> {
         self.detach_with_unread_bytes(
             |state| if state.phase == ConnectionPhase::Paused { state.unread.take() } else { None },
         )
     }
 
-    /// The same as [`detach_from_process`](Self::detach_from_process), for a connection whose bytes are only forwarded. It needs no pause, but
-    /// nobody may read it any more.
+    /// Like [`detach_from_process`](Self::detach_from_process), for a connection whose bytes are only forwarded. It
+    /// need not be paused, but nobody may be reading from it anymore.
     pub(crate) fn detach_proxied(&self) -> Option<DetachedConnection> {
         self.detach_with_unread_bytes(|state| (state.phase == ConnectionPhase::Open).then(Vec::new))
     }

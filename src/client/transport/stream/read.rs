@@ -1,4 +1,4 @@
-//! The reading side of a client's stream.
+//! The reading side of a client's stream, which filters inbound frames and applies rate limits and pauses.
 
 use std::{
     io,
@@ -22,7 +22,7 @@ use crate::{
     workarounds::inbound_websocket_filter::FilteredInboundBytes,
 };
 
-/// Size of a read from a WebSocket. Its buffer is on the stack, so an idle connection has none.
+/// Size of a WebSocket read. The buffer is on the stack, so that an idle connection needs none.
 const WEBSOCKET_READ_BYTES: usize = 4096;
 
 impl ClientStream {
@@ -50,7 +50,7 @@ impl ClientStream {
                 ConnectionPhase::Cut => return Poll::Ready(Ok(())),
                 ConnectionPhase::Detached => return Poll::Pending,
             }
-            // The read comes before the wait, because TLS may hold bytes that the kernel has given out already.
+            // Read before waiting, because TLS may hold bytes that it has already taken from the kernel.
             match self.socket.try_read(buf) {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
                 result => return Poll::Ready(result),
@@ -84,7 +84,7 @@ impl ClientStream {
         Poll::Ready(())
     }
 
-    /// Records that the connection has paused, and waits until it is resumed. Returns at once if it is resumed already.
+    /// Records that the connection has paused, and waits until it is resumed, unless it already is.
     fn poll_resumed(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.register_waker(cx);
         let mut state = self.connection.lock();
@@ -99,21 +99,21 @@ impl ClientStream {
         Poll::Pending
     }
 
-    /// Lets the [`Connection`](super::Connection) wake the task that reads. Must be called before the task checks the
-    /// phase and sleeps, because the phase may change in between.
+    /// Lets the [`Connection`](super::Connection) wake the reading task. Must be called before the task checks the
+    /// phase and sleeps, or it could miss a change.
     fn register_waker(&self, cx: &Context<'_>) {
         if let Some(transport) = self.connection.transport() {
             transport.0.reader_waker.register(cx.waker());
         }
     }
 
-    /// Gives the reader as many of the buffered bytes as it takes.
+    /// Moves as many buffered bytes into `buf` as fit.
     fn copy_buffered(&mut self, buf: &mut ReadBuf<'_>) {
         let length = self.buffered.len().min(buf.remaining());
         buf.put_slice(&self.buffered.split_to(length));
     }
 
-    /// Processes bytes from the peer. Returns the bytes that the reader gets instead, or `None` if it gets these.
+    /// Processes bytes from the peer. Returns their replacement, or `None` if the reader gets them unchanged.
     fn process_incoming(&mut self, bytes: &[u8]) -> Option<Bytes> {
         if !bytes.is_empty() {
             self.connection.record_read();
@@ -193,6 +193,7 @@ impl ClientStream {
                 }
                 continue;
             }
+            // Reading nothing into a buffer that is not full means that the stream has ended.
             if result.is_err() || buf.remaining() > 0 {
                 self.connection.mark_ended();
             }
@@ -203,7 +204,7 @@ impl ClientStream {
 
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        // Only an attached WebSocket reads ahead: bytes that are read earlier bypass the inbound filter.
+        // Only an attached WebSocket reads ahead, because bytes read before that would bypass the inbound filter.
         if !self.buffered.is_empty() || !self.connection.is_upgraded() {
             return self.poll_read_filtered(cx, buf);
         }

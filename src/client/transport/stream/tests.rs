@@ -14,7 +14,7 @@ use crate::{
     workarounds::outbound_packet_editor::PacketSubstitution,
 };
 
-/// A WebSocket, its client, and its transport.
+/// Returns the server's end of a WebSocket, the client's end, and the transport.
 async fn websocket_pair() -> (ClientStream, TcpStream, Transport) {
     let (stream, client) = stream_pair().await;
     let transport = Transports::default().open_for_test();
@@ -168,7 +168,7 @@ async fn graceful_close_writes_accepted_bytes_and_then_1012() {
     closing.await.unwrap();
 }
 
-/// Reads until `wanted` has come, with spare capacity for more.
+/// Asserts that the stream yields exactly `wanted`. The buffer is larger, so that extra bytes would show.
 async fn expect_stream_bytes(stream: &mut ClientStream, wanted: &[u8]) {
     let mut seen = Vec::with_capacity(1024);
     while seen.len() < wanted.len() {
@@ -212,6 +212,7 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let tcp = std::net::TcpStream::from(detached.stream().tcp().unwrap().as_fd().try_clone_to_owned().unwrap());
     drop((stream, detached));
 
+    // The successor takes over, and reads the rest once it has resumed.
     let transport = Transports::default().open_for_test();
     let socket = MaybeTlsSocket::plain(TcpStream::from_std(tcp).unwrap());
     let connects = Bytes::from(masked_text_frame(b"40"));

@@ -1,4 +1,4 @@
-//! The predecessor's last steps, which cannot be undone: it detaches its clients, and execs the successor.
+//! The predecessor's irreversible last steps: it detaches its clients and execs the successor.
 
 use std::{
     io,
@@ -26,10 +26,10 @@ use crate::{
     socketio::service::ClientPortService,
 };
 
-/// Timeout for the player to play everything that is applied.
+/// How long the player has to play everything that was applied.
 const PLAYER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A node that has ended, and the connections that it leaves open for its successor.
+/// A node that has shut down, with the connections that it leaves open for its successor.
 pub struct PendingUpgradeExec {
     program: UpgradableProgram,
     record: Box<UpgradeRecord>,
@@ -42,7 +42,7 @@ pub struct PendingUpgradeExec {
 }
 
 impl PendingUpgradeExec {
-    /// Replaces this process with the successor. Returns only if no program can be run.
+    /// Replaces this process with the successor. Returns only if no binary can be run.
     pub fn exec_successor(mut self) -> io::Error {
         self.record.former = self.predecessor.as_ref().map(RollbackProgramFiles::to_record_fds);
         let predecessor =
@@ -58,8 +58,7 @@ impl PendingUpgradeExec {
 }
 
 impl NodePausedForUpgrade<'_> {
-    /// Stops the player and detaches all connections from this process. This cannot be undone. Clients that are not
-    /// paused are cut off.
+    /// Irreversibly stops the player and detaches all connections from this process. Unpaused clients are cut.
     pub async fn detach_clients(mut self, service: &ClientPortService) -> PendingUpgradeExec {
         self.is_final = true;
         let Node { store, upgrade, owners, workers, .. } = self.node;

@@ -1,4 +1,4 @@
-//! The node of the golden scripts: the real state machine, without a log, a disk or a port.
+//! A fake node for the router's golden scripts: the real state machine, without a log, a disk or a port.
 
 use moim_raft::{
     command::{Batch, Command, Incarnation, NodeId, NodeInfo, SessionEpoch, Sid, Stamp},
@@ -21,7 +21,7 @@ use crate::{
 #[derive(Default)]
 pub struct ScriptNode {
     pub state: Mutex<State>,
-    /// Commands that wait for a `commit`.
+    /// Commands that are waiting for a `commit`.
     pub proposed: Mutex<Vec<Command>>,
     last_batch: Mutex<u64>,
     clients: Clients,
