@@ -549,8 +549,8 @@ impl Store {
         &self.0.members
     }
 
-    /// True if this node serves nobody, because another cluster has a member at its address. [`StoreStatus::elsewhere`] says
-    /// what to do.
+    /// True if this node serves nobody, because another cluster has a member at its address. [`StoreStatus::elsewhere`]
+    /// says what to do.
     #[doc(hidden)]
     pub fn has_yielded_address(&self) -> bool {
         self.0.local.address_claims.has_yielded()

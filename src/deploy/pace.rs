@@ -20,7 +20,8 @@
 //! The closes also load this node. If it falls behind, its clients do not even reach the other nodes and no backlog
 //! shows, but its steps run late, which also lowers the rate.
 //!
-//! The window caps the rate. A deadline overrides the backlog early enough that the last clients do not leave in a burst.
+//! The window caps the rate. A deadline overrides the backlog early enough that the last clients do not leave in a
+//! burst.
 //!
 //! This module does no I/O and reads no clock. The scripts in `tests/scripts/pace` are its specification.
 
@@ -46,7 +47,8 @@ const RATE_MIN: f64 = 5.0;
 const SLOW_START_GROWTH: f64 = 2.0;
 const STEADY_GROWTH: f64 = 1.15;
 const DECAY: f64 = 0.25;
-/// The rate that a deadline may force, as a multiple of the even rate that would meet it. This leaves a third of the time for pauses.
+/// The rate that a deadline may force, as a multiple of the even rate that would meet it. This leaves a third of the
+/// time for pauses.
 const FORCED_RATE_FACTOR: f64 = 1.5;
 /// How long a report counts. This outlasts the silence of an overloaded node.
 const REPORT_TTL: Duration = Duration::from_secs(2);
@@ -121,7 +123,8 @@ impl Pace {
         self.nodes.insert(node, NodeLoad { report: Sample { at, connects }, baseline });
     }
 
-    /// Decides how many of the `remaining` clients are closed now. `time_left` is the time until the deadline, if there is one.
+    /// Decides how many of the `remaining` clients are closed now. `time_left` is the time until the deadline, if there
+    /// is one.
     pub fn step(&mut self, now: Duration, remaining: usize, time_left: Option<Duration>) -> Closes {
         let seconds = now.saturating_sub(self.last_step).min(STEP_MAX).as_secs_f64();
         self.last_step = now;

@@ -5,8 +5,8 @@
 //! the user, the refusal is *acquitted*. Unknown clients are never evidence, however many there are.
 //!
 //! Invariants:
-//! - Evidence does not expire, because a withdrawn node gets no new clients that could renew it. The exception is a CONNECT
-//!   without a reply, which a transient fault can cause.
+//! - Evidence does not expire, because a withdrawn node gets no new clients that could renew it. The exception is a
+//!   CONNECT without a reply, which a transient fault can cause.
 //! - Silence acquits nobody, because a balancer may never send the user to an old node.
 //!
 //! The scripts in `tests/scripts/verdict` are the specification.

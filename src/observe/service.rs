@@ -47,7 +47,8 @@ pub struct ServiceStatus {
 #[serde(default)]
 #[schemars(!default, rename = "Problem")]
 pub struct ServiceProblem {
-    /// `keys`, `client_certificate`, `admin_certificate`, `peer_certificate`, `hook`, `backend`, `webhook`, `full`, `refusals` or `link`.
+    /// `keys`, `client_certificate`, `admin_certificate`, `peer_certificate`, `hook`, `backend`, `webhook`, `full`,
+    /// `refusals` or `link`.
     pub kind: String,
     /// A human-readable explanation.
     pub why: String,

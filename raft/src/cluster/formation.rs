@@ -209,8 +209,8 @@ impl Formation {
         seen
     }
 
-    /// Probes the nodes behind an address. A name counts as missing only if none of its addresses responds, because one node
-    /// may have several.
+    /// Probes the nodes behind an address. A name counts as missing only if none of its addresses responds, because one
+    /// node may have several.
     async fn probe_address(&self, addr: &str) -> std::result::Result<Vec<ProbeResponse>, String> {
         let mut nodes = Vec::new();
         let mut failure = None;

@@ -17,7 +17,8 @@
 //! (`next_step::vote_transfer`). The former voter stays on as a learner. A stopping voter waits for its swap, and a new
 //! spare is ready only once it could take a vote (`local_view`). `model` checks these rules together.
 //!
-//! A learner that stays unreachable is *forgotten*: it leaves Raft's configuration, but keeps its id and may join again.
+//! A learner that stays unreachable is *forgotten*: it leaves Raft's configuration, but keeps its id and may join
+//! again.
 //!
 //! [`Command::Removed`]: crate::command::Command::Removed
 

@@ -248,8 +248,9 @@ impl RaftHandle {
 
     /// Returns this leader's commit index, once a quorum has confirmed that it still leads.
     ///
-    /// `ReadPolicy::LeaseRead` would be unsafe. moim marks its vote requests as a leadership transfer, which skips the voters'
-    /// lease check. A new leader can therefore commit while the old one's lease is still valid, and a lease read would be stale.
+    /// `ReadPolicy::LeaseRead` would be unsafe. moim marks its vote requests as a leadership transfer, which skips the
+    /// voters' lease check. A new leader can therefore commit while the old one's lease is still valid, and a lease
+    /// read would be stale.
     pub async fn read_index(&self) -> Result<u64> {
         self.check_not_paused()?;
         match timeout(READY_WITHOUT_LEADER_TIMEOUT, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {

@@ -36,7 +36,8 @@ pub enum ImportId {
         id: SourceId,
         /// The `repeat` argument of the message's [`content_digest`].
         repeat: u64,
-        /// A second id among the message's fields, which an earlier import may have used. It matches only if the content does too.
+        /// A second id among the message's fields, which an earlier import may have used. It matches only if the
+        /// content does too.
         alias: Option<SourceId>,
     },
     /// A field such as `original_id` holds the id. It may not be unique, so it is only recorded for later imports.

@@ -93,8 +93,8 @@ impl Identity {
     /// Opens and locks the directory. If it is missing, it is created with a new node id.
     ///
     /// # Errors
-    /// `Refused` when another process uses the directory, the directory belongs to something else or is an older copy, its
-    /// identity file is damaged, or no marker can be created beside it. `Fatal` when the disk fails.
+    /// `Refused` when another process uses the directory, the directory belongs to something else or is an older copy,
+    /// its identity file is damaged, or no marker can be created beside it. `Fatal` when the disk fails.
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self> {
         let directory = DataDirectory::acquire(dir)?;
         let dir = &directory.path;
@@ -232,8 +232,8 @@ impl Identity {
         Ok(())
     }
 
-    /// Leaves a cluster that never admitted this node, so the directory holds none of its data. The node may join another
-    /// cluster, but not form one.
+    /// Leaves a cluster that never admitted this node, so the directory holds none of its data. The node may join
+    /// another cluster, but not form one.
     pub(crate) fn forget_cluster(&mut self) -> Result<()> {
         let lost = self.cluster().cloned();
         self.write_to_disk(StoredIdentity { belongs: ClusterBinding::Nowhere, ..self.stored.clone() })?;

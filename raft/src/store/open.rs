@@ -68,8 +68,8 @@ impl Store {
     /// function.
     ///
     /// # Errors
-    /// `Refused` for a directory that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when the disk
-    /// fails.
+    /// `Refused` for a directory that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when
+    /// the disk fails.
     pub fn open(config: StoreConfig, listener: TcpListener) -> BoxFuture<'static, Result<(Self, Feeds)>> {
         Self::open_with_options(config, StoreOptions::default(), listener)
     }

@@ -6,7 +6,8 @@
 //! - A node that is not ready admits no new clients, because it could not serve them. A drain is the exception:
 //!   balancers send clients until they notice it, and the node can still serve them.
 //! - A node that cannot serve for a lasting reason also releases its clients, unless the other nodes are no better off.
-//! - A node that admits nobody [withdraws](crate::observe::service): it is not ready for balancers, but keeps its clients and its vote.
+//! - A node that admits nobody [withdraws](crate::observe::service): it is not ready for balancers, but keeps its
+//!   clients and its vote.
 //! - A rolling replacement of machines takes "ready" to mean that the next one may be stopped, so a new node is not
 //!   ready until the cluster can afford that. This check stops once the node has been ready.
 //! - A node that was cut off is not ready until it has everything that was committed meanwhile. Its peers may have

@@ -2,8 +2,8 @@
 //!
 //! Together these let a tool that knows only SIGTERM and `/readyz` replace every machine:
 //! - A node that takes votes is ready only if the cluster can afford the next stop.
-//! - A stopping voter keeps running until a committed configuration no longer needs it. An uncommitted one is not enough,
-//!   because the next leader may lack it, and would wait for this node's vote forever.
+//! - A stopping voter keeps running until a committed configuration no longer needs it. An uncommitted one is not
+//!   enough, because the next leader may lack it, and would wait for this node's vote forever.
 
 #[cfg(test)]
 mod tests;

@@ -93,7 +93,8 @@ impl PeerTlsConfig {
     /// # Errors
     /// `Unavailable` when the other side does not speak TLS 1.3, or the connection has ended.
     pub async fn connect(&self, stream: TcpStream) -> Result<PeerStream> {
-        // A resumed session presents the certificates of its first handshake, which an operator may have replaced since.
+        // A resumed session presents the certificates of its first handshake, which an operator may have replaced
+        // since.
         let has_certificates = self.certificates.node_certificate().is_some() || self.certificates.are_required();
         let connector = if has_certificates { &self.connector } else { &self.resuming_connector };
         // The name is not sent. It only selects that node's session tickets.

@@ -42,7 +42,8 @@ impl State {
 
             let trimmed_history = self.sweep_history(ns, room, &mut record, &mut remaining, is_expired);
             if trimmed_history {
-                // Store the record before removing member events: the gap that a dropped membership span leaves depends on the floor.
+                // Store the record before removing member events: the gap that a dropped membership span leaves depends
+                // on the floor.
                 self.put_row(keys::room_row_key(ns, room), &record);
                 expiries.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });
             }

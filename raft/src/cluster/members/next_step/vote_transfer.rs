@@ -17,8 +17,8 @@ use crate::{
 };
 
 impl MembershipView {
-    /// Gives the vote of a voter that is down or leaving to a spare. Down voters go first, because the quorum depends on the
-    /// others. The leader goes last, so that its successor is a voter that stays.
+    /// Gives the vote of a voter that is down or leaving to a spare. Down voters go first, because the quorum depends
+    /// on the others. The leader goes last, so that its successor is a voter that stays.
     pub(super) fn plan_swap(&self) -> Option<MembershipStep> {
         let voters = self.voters();
         if voters.len() < TRANSFER_VOTERS_MIN || !self.is_majority_up(&voters) {

@@ -17,8 +17,8 @@
 //! soon as it has bytes to send. Older versions close that connection instead.
 //!
 //! Invariants:
-//! - No byte is lost or repeated. Each side parks only after a clean end of TLS in both directions, and unread bytes stay
-//!   in the local connection.
+//! - No byte is lost or repeated. Each side parks only after a clean end of TLS in both directions, and unread bytes
+//!   stay in the local connection.
 //! - A parked tunnel is closed once the successor has resumed no tunnel for [`TUNNEL_RESUME_TIMEOUT`].
 
 use std::{

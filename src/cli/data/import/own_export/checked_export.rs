@@ -31,7 +31,8 @@ pub struct CheckedExport {
     pub survey: Survey,
     pub rooms: RoomIndex,
     pub lines: Spool,
-    /// The lines that the cluster checks in advance: each room's header_line line, and the header_line line of each namespace.
+    /// The lines that the cluster checks in advance: each room's header_line line, and the header_line line of each
+    /// namespace.
     pub outline: Spool,
 }
 
