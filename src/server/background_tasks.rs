@@ -43,17 +43,8 @@ impl Node {
         plays: mpsc::Receiver<Play>,
         mut bus: mpsc::Receiver<Bytes>,
         io: SocketIo,
-        stop: CancellationToken,
     ) -> Error {
-        let mut started = self.store.started();
-        let never = async {
-            stop.cancelled().await;
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            _ = started.wait_for(|started| *started) => {}
-            () = never => {}
-        }
+        _ = self.store.started().wait_for(|started| *started).await;
         _ = timeout(CLUSTER_LEVEL_TIMEOUT, self.wait_for_cluster_level()).await;
         if let Some(cluster) = self.store.cluster() {
             self.sessions.encoder.set_cluster_id(&cluster);

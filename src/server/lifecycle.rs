@@ -200,6 +200,7 @@ impl RunningNode {
             serving.abort();
             _ = serving.await;
         }
+        node.sessions.transports.dynamic_namespaces.remove_patterns();
         drop(store_runtime);
         tracing::info!("moim has stopped");
         if node.store.is_removed() {

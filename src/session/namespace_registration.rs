@@ -92,11 +92,10 @@ pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &Sock
 /// some nodes have it. The client is therefore refused only if no live node serves the namespace. Otherwise its
 /// transport is cut, and it retries, perhaps on a node that does.
 pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
+    // `io` will own the middleware, so the middleware must not own `io`. The hub has a weak reference to it.
     let shared_sessions = sessions.clone();
-    let shared_io = io.clone();
     let middleware = move |socket: SocketRef, TryData(auth): TryData<SessionAuth>| {
         let sessions = shared_sessions.clone();
-        let io = shared_io.clone();
         async move {
             let ns = &socket.ns().to_owned();
             let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
@@ -113,7 +112,9 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
                 Ok(_permit) => denied,
             };
             // socketioxide created the namespace for this client, and would keep it forever.
-            if ns != MAIN_NAMESPACE {
+            if ns != MAIN_NAMESPACE
+                && let Some(io) = sessions.hub.io()
+            {
                 io.delete_ns(ns);
             }
             if sessions.stopping.is_cancelled() || matches!(refusal, ConnectRefusal::Cut) {

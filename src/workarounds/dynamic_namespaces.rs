@@ -49,6 +49,13 @@ impl DynamicNamespaces {
         self.0.lock().patterns.insert(pattern, Arc::new(factory)).map_err(|why| why.to_string())
     }
 
+    /// Removes all patterns. A stopping node calls this, because their factories refer back to it.
+    pub fn remove_patterns(&self) {
+        // Dropping a factory may drop a lease, which takes the lock again.
+        let patterns = std::mem::take(&mut self.0.lock().patterns);
+        drop(patterns);
+    }
+
     /// Leases a namespace, creating it if necessary. Returns `None` if it matches no pattern, or is a static one.
     pub fn lease(&self, ns: &str) -> Option<NamespaceLease> {
         let mut registry = self.0.lock();

@@ -6,6 +6,7 @@ mod cluster_api;
 mod first_release_compat;
 mod handler_features;
 mod handler_guarantees;
+mod open_files;
 mod protocol_conformance;
 mod server_builder;
 

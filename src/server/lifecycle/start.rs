@@ -109,7 +109,7 @@ impl NodeLauncher {
 
         // The player needs a task of its own, because the caller may drive this future with `block_on`. The player
         // would then run outside the worker threads, and waking each socket would also have to wake a thread.
-        let player = node.clone().run_player_and_tasks(plays, bus, io, tasks.stop.clone());
+        let player = node.clone().run_player_and_tasks(plays, bus, io);
         let serving = AbortOnDropHandle::new(tokio::spawn(player));
         notify_systemd(NotifyState::Ready);
         Ok(RunningNode { node, store_runtime, tasks, serving, upgrade_requests, listener, service, inheritance })

@@ -1,10 +1,6 @@
 //! The `Cluster` and `Namespace` handles of an application that runs on three nodes.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
-};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use moim::handlers::{CallError, Cluster, EndReason, Namespace, SessionEnd};
 use serde_json::json;
@@ -103,7 +99,7 @@ impl GameCluster {
     async fn wait_until_stopped(&mut self, node: usize) {
         let result = self.running[node].take().expect("the node ran").exit_result(TEST_WAIT_TIMEOUT).await;
         assert_eq!(result.expect("no error"), ExitReason::Shutdown);
-        wait_until_files_closed(&self.configs[node].data).await;
+        open_files::wait_until_closed(&self.configs[node].data).await;
     }
 
     async fn stop_all(&mut self) {
@@ -166,23 +162,6 @@ impl Player {
 
 fn member_names(game: &Namespace, room: &str) -> Vec<String> {
     game.members(room).into_iter().map(|member| member.user).collect()
-}
-
-/// The files below `dir` that this process has open. Only Linux lists them.
-fn open_files(dir: &Path) -> Vec<PathBuf> {
-    let dir = dir.canonicalize().expect("the directory exists");
-    let descriptors = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).filter(|file| file.starts_with(&dir)).collect()
-}
-
-/// A stopped node must close its files, or an application that restarts it would run out of descriptors.
-async fn wait_until_files_closed(dir: &Path) {
-    let closing = async {
-        while !open_files(dir).is_empty() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    assert!(timeout(TEST_WAIT_TIMEOUT, closing).await.is_ok(), "still open: {:?}", open_files(dir));
 }
 
 #[tokio::test(flavor = "multi_thread")]
