@@ -57,7 +57,7 @@ pub struct EmitRequest {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     all: bool,
     /// Sockets to exclude. Older nodes refuse a request that has this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "excludes_nobody")]
     except: Option<EmitExceptions>,
     #[schemars(length(min = 1))]
     event: String,
@@ -81,6 +81,10 @@ struct EmitExceptions {
     users: Vec<User>,
     #[schemars(length(max = EMIT_TARGETS_MAX))]
     sids: Vec<Sid>,
+}
+
+fn excludes_nobody(except: &Option<EmitExceptions>) -> bool {
+    except.as_ref().is_none_or(|except| except.rooms.is_empty() && except.users.is_empty() && except.sids.is_empty())
 }
 
 #[derive(Serialize, JsonSchema)]
