@@ -98,6 +98,8 @@ enum ObjectionKind {
     Fault,
     /// Like `Fault`, unless the operator has allowed refusals.
     Refusal,
+    /// Like `Fault`, but the grace period applies even outside a deploy.
+    BrokenLink,
     /// There is too little evidence. The deploy waits for more once, and continues after the grace period.
     Doubt,
 }
@@ -121,8 +123,8 @@ impl Step<'_> {
 }
 
 impl Gate {
-    /// Creates a gate for a deploy that starts from `before`. Without it, every problem counts as new and has no grace
-    /// period.
+    /// Creates a gate for a deploy that starts from `before`. Without it, every problem counts as new, and only a
+    /// broken link has a grace period.
     pub fn new(before: Option<Cluster>, allows_refusals: bool) -> Self {
         let history = History::new(before);
         Self { history, allows_refusals, only_node: None, held_since: BTreeMap::new(), doubted_at: BTreeMap::new() }
@@ -166,7 +168,8 @@ impl Gate {
             let is_doubt = objection.kind == ObjectionKind::Doubt;
             let times = if is_doubt { &mut self.doubted_at } else { &mut self.held_since };
             let since = *times.entry(objection.key.clone()).or_insert(at);
-            if self.history.before.is_some() && at.saturating_sub(since) < objection.grace {
+            let has_grace = self.history.before.is_some() || objection.kind == ObjectionKind::BrokenLink;
+            if has_grace && at.saturating_sub(since) < objection.grace {
                 waiting.push(objection);
             } else if !is_doubt {
                 stopping.push(objection);

@@ -121,7 +121,7 @@ impl Judge {
         }
         let baselines = others.iter().filter_map(|other| other.baseline.as_ref());
         evidence.admitted_elsewhere = baselines.flat_map(|other| &other.admitted_credentials).copied().collect();
-        let old = others.iter().filter(|other| other.is_older && other.may_decide_otherwise(own));
+        let old = others.iter().filter(|other| other.is_older_and_differs_from(own));
         self.old_deploys.extend(old.map(deploy_of));
         if let Some(usual) = self.usual_handshake(own, others) {
             handshakes.begin(usual);

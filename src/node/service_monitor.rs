@@ -161,7 +161,7 @@ impl Node {
         own.problems = self.service_problems();
         let cause = withdrawal_cause(self.store.node(), &own, &others);
         self.health.set_withdrawal(cause.map(|cause| describe_withdrawal(&self.config.name, &own, cause)));
-        let has_old_node = others.iter().any(|other| other.is_older && other.may_decide_otherwise(&own));
+        let has_old_node = others.iter().any(|other| other.is_older_and_differs_from(&own));
         self.sessions.refusal_delay.set_old_node_may_admit(has_old_node);
         self.sessions.refusal_delay.forget_old_refusals();
     }

@@ -5,6 +5,8 @@
 
 pub mod new_refusals;
 
+use std::time::Duration;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +14,9 @@ use crate::limits::outcomes::NodeOutcomes;
 
 /// Prefix of a withdrawn node's reason. An earlier version passes on only that reason, and reports the node as ready.
 pub const WITHDRAWAL_TEXT: &str = "this node admits nobody";
+
+/// How long a broken link is tolerated, because a node is ready before all others have probed it.
+pub(crate) const LINK_GRACE: Duration = Duration::from_secs(6);
 
 /// A dependency counts as failing if one in this many requests has failed.
 const FAILING_SHARE_DIVISOR: u64 = 10;

@@ -36,7 +36,7 @@ use crate::{
     observe::{
         health,
         metrics::{GaugeValues, MetricFactory},
-        service::{ServiceProblem, problem_kind},
+        service::{LINK_GRACE, ServiceProblem, problem_kind},
         session_attach_history::SessionAttachRecord,
     },
 };
@@ -44,8 +44,6 @@ use crate::{
 /// This many starts within [`CRASH_LOOP_WINDOW_MS`] trigger a warning. Two upgrades cause fewer.
 const CRASH_LOOP_STARTS_MIN: usize = 4;
 const CRASH_LOOP_WINDOW_MS: u64 = 10 * 60 * 1000;
-/// Minimum uptime before a broken link triggers a warning, since the first probes may still be in flight.
-const LINK_WARNING_UPTIME_SECONDS: u64 = 5;
 const LISTED_STARTS_MAX: usize = 10;
 
 #[derive(Serialize, JsonSchema)]
@@ -108,7 +106,7 @@ fn add_broken_links(node: &mut NodeStatus, status: &StoreStatus, reports: &BTree
     for (id, Peer { name, addr }) in status.peers.iter().filter(|(id, _)| report.unreachable.contains(id)) {
         let Some(other) = reports.get(id).filter(|other| other.ready) else { continue };
         let why = format!("it cannot reach {name} at {addr}: check DNS and the firewall between them");
-        if report.uptime.min(other.uptime) >= LINK_WARNING_UPTIME_SECONDS {
+        if report.uptime.min(other.uptime) >= LINK_GRACE.as_secs() {
             node.warnings.get_or_insert_default().push(why.clone());
         }
         node.service.get_or_insert_default().problems.push(ServiceProblem::new(problem_kind::LINK, why));

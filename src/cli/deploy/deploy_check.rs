@@ -18,11 +18,8 @@ use crate::{
         terminal::output::sanitize_for_terminal,
     },
     deploy::gate::{Decision, GATE_TIMEOUT, Gate, Phase, Step, StepMoves, cluster::Cluster},
-    observe::service::problem_kind,
 };
 
-/// How long it takes for all nodes to probe one that has just started.
-const LINK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for clients that an upgrade disconnected.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node with changed settings needs to hear from the others and judge its first clients.
@@ -48,7 +45,6 @@ pub async fn check_all_nodes(
         return Err(CliError::Usage("--since contains the status of another cluster".to_owned()));
     }
     poller.prefer_newer_version().await;
-    wait_for_links(&mut poller).await?;
     let mut gate = Gate::new(before.as_ref().map(Cluster::from), allows_refusals);
     let judge = |now: &ClusterStatus, at| {
         let cluster = now.into();
@@ -63,18 +59,6 @@ pub async fn check_all_nodes(
     let are_ready = poller.latest().nodes.iter().all(|node| node.ready == Some(true) || is_stopped_learner(node));
     let expected_state = if are_ready { "well" } else { "ready" };
     Err(CliError::failed(format!("not every node is {expected_state} ({why})")))
-}
-
-/// Waits briefly for broken links between nodes to recover, since a new node is ready before all others have probed it.
-async fn wait_for_links(poller: &mut ClusterPoller) -> Result<(), CliError> {
-    let judge = |now: &ClusterStatus, _| {
-        let mut problems = now.nodes.iter().flat_map(|node| &node.service).flat_map(|service| &service.problems);
-        match problems.find(|problem| problem.kind == problem_kind::LINK) {
-            Some(problem) => Decision::Wait(problem.why.clone()),
-            None => Decision::Continue,
-        }
-    };
-    wait_for_gate(poller, LINK_TIMEOUT, judge).await.map(drop)
 }
 
 /// Returns a warning for each stopped learner, which a deploy skips.

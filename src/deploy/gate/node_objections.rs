@@ -9,7 +9,7 @@ use super::{
     cluster::{Cluster, Condition, Member},
     history::History,
 };
-use crate::observe::service::{ServiceProblem, problem_kind};
+use crate::observe::service::{LINK_GRACE, ServiceProblem, problem_kind};
 
 /// For states that an election or a busy machine can also cause: no leader, no response, not ready, or behind.
 const TRANSIENT_GRACE: Duration = Duration::from_secs(10);
@@ -39,9 +39,12 @@ pub fn find_for_node(history: &History, now: &Cluster, id: &str, step: Step) -> 
     let Some(node) = now.node_by_id(id) else { return Vec::new() };
     let new_problems = node.problems.iter().filter(|problem| is_new(history, now, node, problem));
     let problems = new_problems.map(|ServiceProblem { kind, why, .. }| {
-        let is_retried = [problem_kind::KEYS, problem_kind::WEBHOOK, problem_kind::LINK].contains(&kind.as_str());
-        let grace = if is_retried { RETRIED_PROBLEM_GRACE } else { PROBLEM_GRACE };
-        fault(node, kind, format!("{}: {why}", node.name), grace)
+        let why = format!("{}: {why}", node.name);
+        match kind.as_str() {
+            problem_kind::LINK => Objection { kind: ObjectionKind::BrokenLink, ..fault(node, kind, why, LINK_GRACE) },
+            problem_kind::KEYS | problem_kind::WEBHOOK => fault(node, kind, why, RETRIED_PROBLEM_GRACE),
+            _ => fault(node, kind, why, PROBLEM_GRACE),
+        }
     });
     unplanned_restart(history, node)
         .into_iter()
