@@ -105,7 +105,7 @@ async fn run_drain_task(
         Ok(Some(Ok(()))) => PeerResponse::Done,
         Ok(Some(Err(refused))) => PeerResponse::Refused(refused.0),
         Ok(None) => PeerResponse::Unavailable("this node is stopping".to_owned()),
-        Err(_) => PeerResponse::Unavailable("the upgrade has failed; see the node's log".to_owned()),
+        Err(_) => PeerResponse::Unavailable("the operation has failed; see the node's log".to_owned()),
     }
 }
 
