@@ -33,12 +33,11 @@ use openraft::{
 use tokio::sync::{mpsc, oneshot};
 
 const ROOMS_PER_USER: u64 = 10;
-/// Number of members in a room, roughly.
-const MEMBERS_PER_ROOM: u64 = 10_000;
-/// Number of users whose commands form one batch.
+const AVERAGE_MEMBERS_PER_ROOM: u64 = 10_000;
 const USERS_PER_BATCH: u64 = 40;
 /// The proposing node. The state machine belongs to another node, which only applies entries.
 const PROPOSER_NODE_ID: u64 = 1;
+const CPU_TICKS_PER_SECOND: f64 = 100.0;
 
 /// `Cargo.toml` explains the choice of allocator.
 #[global_allocator]
@@ -56,59 +55,30 @@ async fn run_members_bench(members: u64) -> ExitCode {
     let mut report = BenchLimitChecker { limit_missed: false };
     let mut node = BenchStateMachine::open(&dir.path().join("a"));
     let mut workload = MemberWorkload::new(members);
-    let began = Instant::now();
-    let cpu_before = process_cpu_seconds();
-    workload.join_all_users(&mut node).await;
-    let joins = members * ROOMS_PER_USER;
-    println!("{joins} joins, {members} sessions opened and closed: {:.1} s", began.elapsed().as_secs_f64());
-    // Elapsed time says little on a shared machine, so CPU time is printed too.
-    println!(
-        "a join, with its part of the checkpoints: {:.1} us of CPU",
-        (process_cpu_seconds() - cpu_before) * 1e6 / joins as f64
-    );
-    report.check_at_least("joins a second through apply", rate_per_second(joins, workload.apply_time), 60_000.0);
-    report.check_peak_memory("filled");
+    measure_filling(&mut node, &mut workload, &mut report).await;
 
     let began = Instant::now();
     let cpu_before = process_cpu_seconds();
     let snapshot = node.build_snapshot().await;
     report.check_at_most("snapshot built, s", began.elapsed().as_secs_f64(), 5.0);
     println!("  of CPU: {:.2} s", process_cpu_seconds() - cpu_before);
-    let (pairs, raw) = node.machine().replica().read(|state| {
-        let raw = state.pairs().fold(0, |sum, (key, value)| sum + key.len() + value.len());
-        (state.kv().sum().pairs, raw)
+    let (pairs, raw_bytes) = node.machine().replica().read(|state| {
+        let raw_bytes: usize = state.pairs().map(|(key, value)| key.len() + value.len()).sum();
+        (state.kv().sum().pairs, raw_bytes)
     });
-    let file = fs::metadata(&snapshot.snapshot.path).expect("the snapshot").len();
+    let snapshot_bytes = fs::metadata(&snapshot.snapshot.path).expect("the snapshot").len();
     println!(
         "{pairs} pairs, {} MB of keys and values, snapshot of {} MB",
-        to_megabytes(raw as u64),
-        to_megabytes(file)
+        to_megabytes(raw_bytes as u64),
+        to_megabytes(snapshot_bytes)
     );
-    report.check_at_most("disk to raw bytes", directory_bytes(&dir.path().join("a/state")) as f64 / raw as f64, 4.0);
+    let disk_to_raw_ratio = |state_dir: &str| directory_bytes(&dir.path().join(state_dir)) as f64 / raw_bytes as f64;
+    report.check_at_most("disk to raw bytes", disk_to_raw_ratio("a/state"), 4.0);
     report.check_peak_memory("snapshot built");
 
-    let (hash, position) = node.machine().replica().read(|state| (state.hash(), state.position()));
-    node.close().await;
-    let began = Instant::now();
-    let mut node = BenchStateMachine::open(&dir.path().join("a"));
-    let same = node.machine().replica().read(|state| (state.hash(), state.position()) == (hash, position));
-    report.check_at_most("node reopened, s", began.elapsed().as_secs_f64(), 1.0);
-    assert!(same, "the state survives a restart");
-    let began = Instant::now();
-    while !node.machine().health().is_verified() {
-        assert_eq!(node.machine().health().failed(), None);
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    println!("verified in the background: {:.1} s", began.elapsed().as_secs_f64());
-
-    let cpu_before = process_cpu_seconds();
-    let (random_joins, apply_time) = workload.join_random_rooms(&mut node, members / 10).await;
-    let cpu_us_per_join = (process_cpu_seconds() - cpu_before) * 1e6 / random_joins as f64;
-    println!(
-        "joins a second in random rooms by random users: {:.0}, {cpu_us_per_join:.1} us of CPU each",
-        rate_per_second(random_joins, apply_time)
-    );
-    report.check_peak_memory("after them");
+    let hash = node.machine().replica().read(|state| state.hash());
+    let mut node = measure_restart(node, &dir.path().join("a"), &mut report).await;
+    measure_random_joins(&mut node, &mut workload, &mut report).await;
     node.close().await;
 
     let mut other = BenchStateMachine::open(&dir.path().join("b"));
@@ -122,13 +92,59 @@ async fn run_members_bench(members: u64) -> ExitCode {
     println!("  of CPU: {:.2} s", process_cpu_seconds() - cpu_before);
     assert!(other.machine().replica().read(|state| state.hash()) == hash, "it is the same state");
     report.check_peak_memory("installed");
-    report.check_at_most(
-        "disk to raw bytes, installed",
-        directory_bytes(&dir.path().join("b/state")) as f64 / raw as f64,
-        4.0,
-    );
+    report.check_at_most("disk to raw bytes, installed", disk_to_raw_ratio("b/state"), 4.0);
     other.close().await;
-    ExitCode::from(u8::from(report.limit_missed))
+    if report.limit_missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+async fn measure_filling(node: &mut BenchStateMachine, workload: &mut MemberWorkload, report: &mut BenchLimitChecker) {
+    let members = workload.members;
+    let began = Instant::now();
+    let cpu_before = process_cpu_seconds();
+    workload.join_all_users(node).await;
+    let joins = members * ROOMS_PER_USER;
+    println!("{joins} joins, {members} sessions opened and closed: {:.1} s", began.elapsed().as_secs_f64());
+    // Elapsed time says little on a shared machine, so CPU time is printed too.
+    println!(
+        "a join, with its part of the checkpoints: {:.1} us of CPU",
+        (process_cpu_seconds() - cpu_before) * 1e6 / joins as f64
+    );
+    report.check_at_least("joins a second through apply", rate_per_second(joins, workload.apply_time), 60_000.0);
+    report.check_peak_memory("filled");
+}
+
+async fn measure_restart(mut node: BenchStateMachine, dir: &Path, report: &mut BenchLimitChecker) -> BenchStateMachine {
+    let (hash, position) = node.machine().replica().read(|state| (state.hash(), state.position()));
+    node.close().await;
+    let began = Instant::now();
+    let mut node = BenchStateMachine::open(dir);
+    let same = node.machine().replica().read(|state| (state.hash(), state.position()) == (hash, position));
+    report.check_at_most("node reopened, s", began.elapsed().as_secs_f64(), 1.0);
+    assert!(same, "the state survives a restart");
+
+    let began = Instant::now();
+    while !node.machine().health().is_verified() {
+        assert_eq!(node.machine().health().failed(), None);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    println!("verified in the background: {:.1} s", began.elapsed().as_secs_f64());
+    node
+}
+
+async fn measure_random_joins(
+    node: &mut BenchStateMachine,
+    workload: &mut MemberWorkload,
+    report: &mut BenchLimitChecker,
+) {
+    let wanted_joins = workload.members / 10;
+    let cpu_before = process_cpu_seconds();
+    let (joins, apply_time) = workload.join_random_rooms(node, wanted_joins).await;
+    let cpu_us_per_join = (process_cpu_seconds() - cpu_before) * 1e6 / joins as f64;
+    println!(
+        "joins a second in random rooms by random users: {:.0}, {cpu_us_per_join:.1} us of CPU each",
+        rate_per_second(joins, apply_time)
+    );
+    report.check_peak_memory("after them");
 }
 
 /// A state machine without the rest of its node.
@@ -145,16 +161,10 @@ impl BenchStateMachine {
         let index = loaded.point.as_ref().and_then(|point| point.index()).unwrap_or(0);
         let (feed, _receiver) = mpsc::channel(1);
         let proposals = Arc::new(Proposals::default());
-        let opened = StateMachine::open(
-            PROPOSER_NODE_ID + 1,
-            level::KNOWN,
-            checkpoints,
-            loaded,
-            snapshots,
-            proposals,
-            feed,
-            Default::default(),
-        );
+        let node_id = PROPOSER_NODE_ID + 1;
+        let never_stop = Default::default();
+        let opened =
+            StateMachine::open(node_id, level::KNOWN, checkpoints, loaded, snapshots, proposals, feed, never_stop);
         let (machine, closed) = opened.expect("the checkpoint is usable");
         Self { machine: Some(machine), closed, index }
     }
@@ -168,7 +178,8 @@ impl BenchStateMachine {
         let id = LogId::from(WireLogId { term: 1, node: PROPOSER_NODE_ID, index: self.index });
         let body = codec::encode_with_envelope(EnvelopeKind::Batch, batch).expect("plain data");
         let entry = LogEntry::new(id, EntryPayload::Normal(EncodedBatch(body.into())));
-        self.machine().apply(stream::iter([Ok((entry, None))])).await.expect("applied");
+        let no_responder = None;
+        self.machine().apply(stream::iter([Ok((entry, no_responder))])).await.expect("applied");
     }
 
     async fn build_snapshot(&mut self) -> SnapshotOf<TypeConfig, SnapshotFile> {
@@ -193,7 +204,7 @@ struct MemberWorkload {
 
 impl MemberWorkload {
     fn new(members: u64) -> Self {
-        let rooms = (members * ROOMS_PER_USER / MEMBERS_PER_ROOM).max(ROOMS_PER_USER);
+        let rooms = (members * ROOMS_PER_USER / AVERAGE_MEMBERS_PER_ROOM).max(ROOMS_PER_USER);
         Self { members, rooms, sequence: 0, apply_time: Duration::ZERO }
     }
 
@@ -212,20 +223,19 @@ impl MemberWorkload {
         self.apply_batch(node, vec![Command::SetLimits(Limits::default())]).await;
         for first in (0..self.members).step_by(USERS_PER_BATCH as usize) {
             let users = first..(first + USERS_PER_BATCH).min(self.members);
-            let commands = users
-                .flat_map(|user| self.session_commands(user, (0..ROOMS_PER_USER).map(move |nth| user * 7 + nth * 101)));
-            let commands = commands.collect();
+            let commands = users.flat_map(|user| self.session_commands(user, initial_rooms(user))).collect();
             self.apply_batch(node, commands).await;
         }
     }
 
     /// Joins users to rooms in random order. Returns the number of joins and the time they took.
     async fn join_random_rooms(&mut self, node: &mut BenchStateMachine, joins: u64) -> (u64, Duration) {
+        const USER_STRIDE: u64 = 7_919_777;
         let before = self.apply_time;
         let users = joins / ROOMS_PER_USER;
         for first in (0..users).step_by(USERS_PER_BATCH as usize) {
-            let users = (first..first + USERS_PER_BATCH).map(|nth| nth * 7_919_777 % self.members);
-            let new_rooms = |user: u64| (0..ROOMS_PER_USER).map(move |nth| user * 7 + nth * 101 + 50);
+            let users = (first..first + USERS_PER_BATCH).map(|nth| nth * USER_STRIDE % self.members);
+            let new_rooms = |user: u64| initial_rooms(user).map(|room| room + 50);
             let commands = users.flat_map(|user| self.session_commands(user, new_rooms(user))).collect();
             self.apply_batch(node, commands).await;
         }
@@ -234,11 +244,11 @@ impl MemberWorkload {
 
     fn session_commands(&self, user: u64, rooms: impl Iterator<Item = u64>) -> Vec<Command> {
         let ns = Namespace::new("/").expect("a name");
-        let mut random = [0; 16];
-        random[..8].copy_from_slice(&user.to_be_bytes());
+        let mut sid_bytes = [0; 16];
+        sid_bytes[..8].copy_from_slice(&user.to_be_bytes());
         let mut pid = [0; 32];
         pid[..8].copy_from_slice(&user.to_be_bytes());
-        let by = SessionEpoch { sid: Sid::from_random(random), generation: 1 };
+        let by = SessionEpoch { sid: Sid::from_random(sid_bytes), generation: 1 };
         let name = User::new(format!("member-{user:07}")).expect("a name");
         let mut commands = vec![Command::Open { sid: by.sid.clone(), ns, user: name, guest: false, pid }];
         let room = |n: u64| Room::new(format!("room-{:04}", n % self.rooms)).expect("a name");
@@ -246,6 +256,11 @@ impl MemberWorkload {
         commands.push(Command::Close(by));
         commands
     }
+}
+
+/// Room numbers, before they wrap around. The primes spread the users evenly.
+fn initial_rooms(user: u64) -> impl Iterator<Item = u64> {
+    (0..ROOMS_PER_USER).map(move |nth| user * 7 + nth * 101)
 }
 
 struct BenchLimitChecker {
@@ -261,9 +276,9 @@ impl BenchLimitChecker {
         self.print_figure(what, value, bound, value >= bound, "at least");
     }
 
-    fn print_figure(&mut self, what: &str, value: f64, bound: f64, holds: bool, word: &str) {
+    fn print_figure(&mut self, what: &str, value: f64, bound: f64, holds: bool, relation: &str) {
         let verdict = if holds { "" } else { "   MISSED" };
-        println!("{what}: {value:.2} ({word} {bound}){verdict}");
+        println!("{what}: {value:.2} ({relation} {bound}){verdict}");
         self.limit_missed |= !holds;
     }
 
@@ -281,8 +296,7 @@ impl BenchLimitChecker {
 fn process_cpu_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
-    // The fields count hundredths of a second.
-    fields.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
+    fields.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / CPU_TICKS_PER_SECOND
 }
 
 fn rate_per_second(count: u64, time: Duration) -> f64 {

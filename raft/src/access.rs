@@ -133,23 +133,24 @@ impl AccessFacts {
         };
         let may_read = right >= Right::Read;
         let may_write = right == Right::Write && !token.is_read_only;
-        let may_return = may_read || membership.may_rejoin;
-        let may_become_member = is_listed || !token.is_read_only;
+        let may_start_membership = is_listed || !token.is_read_only;
+        let may_join = (may_read || membership.may_rejoin) && (may_start_membership || membership.is_member);
+        // A conversation that has not begun is `Reserved`, and only beginning one needs a pattern.
         let may_contact = !token.is_read_only && (room != RoomKind::Reserved || token.listed == Right::Write);
 
         let is_in_room = membership.has_entered || (membership.is_member && !membership.is_silenced);
         let in_room = require(is_in_room, Refusal::NotMember);
         let in_list = require(membership.has_entered || membership.is_member, Refusal::NotMember);
-        let exists = permit(room != RoomKind::Reserved);
+        let not_reserved = permit(room != RoomKind::Reserved);
         let unblocked = require(room != RoomKind::Conversation(ConversationStatus::Blocked), Refusal::Blocked);
         let has_recipient =
             require(room != RoomKind::Conversation(ConversationStatus::OtherUserDeleted), Refusal::RecipientDeleted);
 
         match action {
-            Action::Join => exists.and(permit(may_return && (may_become_member || membership.is_member))),
+            Action::Join => not_reserved.and(permit(may_join)),
             Action::Leave | Action::Exit => Ok(()),
-            Action::Enter => exists.and(permit(may_read)),
-            Action::List => exists.and(permit(may_read)).and(in_list),
+            Action::Enter => not_reserved.and(permit(may_read)),
+            Action::List => not_reserved.and(permit(may_read)).and(in_list),
             Action::Read => permit(may_read).and(in_room),
             Action::Send => permit(may_write).and(in_room).and(unblocked).and(has_recipient),
             Action::Write => permit(may_write).and(in_room).and(unblocked),
@@ -182,36 +183,51 @@ mod tests {
 
     const KNOWN_USER: OtherUser = OtherUser { is_member: true, is_stranger: false };
 
+    fn writable(listed: Right) -> TokenRights {
+        TokenRights { listed, is_read_only: false }
+    }
+
+    fn read_only(listed: Right) -> TokenRights {
+        TokenRights { listed, is_read_only: true }
+    }
+
+    fn member() -> Membership {
+        Membership { is_member: true, ..Membership::default() }
+    }
+
     /// Returns one letter for each action that a member may take: leave, read, send, write, delete and see (`v`).
-    fn allowed(listed: Right, is_read_only: bool, is_granted: bool, room: RoomKind) -> String {
-        let membership = Membership { is_member: true, is_granted, ..Membership::default() };
-        let facts = AccessFacts { token: TokenRights { listed, is_read_only }, membership, room };
+    fn allowed(token: TokenRights, membership: Membership, room: RoomKind) -> String {
+        let facts = AccessFacts { token, membership, room };
         let actions = [Leave, Read, Send, Write, Delete, See(KNOWN_USER)].into_iter().zip("lrswdv".chars());
         actions.filter(|(action, _)| facts.allows(*action)).map(|(_, letter)| letter).collect()
     }
 
     #[test]
     fn grant_applies_only_to_rooms_that_the_token_does_not_list() {
-        for (listed, is_granted, expected, if_read_only) in [
-            (Right::Write, false, "lrswdv", "lrv"),
-            (Right::Read, false, "lrv", "lrv"),
-            (Right::Read, true, "lrv", "lrv"),
-            (Right::None, true, "lrswdv", "lrv"),
-            (Right::None, false, "l", "l"),
+        let granted = Membership { is_granted: true, ..member() };
+        for (listed, membership, if_writable, if_read_only) in [
+            (Right::Write, member(), "lrswdv", "lrv"),
+            (Right::Read, member(), "lrv", "lrv"),
+            (Right::Read, granted, "lrv", "lrv"),
+            (Right::None, granted, "lrswdv", "lrv"),
+            (Right::None, member(), "l", "l"),
         ] {
-            let actual = [false, true].map(|read_only| allowed(listed, read_only, is_granted, RoomKind::Ordinary));
-            assert_eq!(actual, [expected, if_read_only], "{listed:?}, granted: {is_granted}");
+            let actual =
+                [writable(listed), read_only(listed)].map(|token| allowed(token, membership, RoomKind::Ordinary));
+            assert_eq!(actual, [if_writable, if_read_only], "{listed:?}, {membership:?}");
         }
     }
 
     #[test]
     fn patterns_do_not_apply_to_own_conversations() {
         for listed in [Right::None, Right::Read, Right::Write] {
-            let actual = |read_only| {
-                [Open, Blocked, OtherUserDeleted]
-                    .map(|status| allowed(listed, read_only, false, RoomKind::Conversation(status)))
-            };
-            assert_eq!([actual(false), actual(true)], [["lrswdv", "lrd", "lrwdv"], ["lrv", "lr", "lrv"]]);
+            for (status, if_writable, if_read_only) in
+                [(Open, "lrswdv", "lrv"), (Blocked, "lrd", "lr"), (OtherUserDeleted, "lrwdv", "lrv")]
+            {
+                let room = RoomKind::Conversation(status);
+                assert_eq!(allowed(writable(listed), member(), room), if_writable, "{listed:?}, {status:?}");
+                assert_eq!(allowed(read_only(listed), member(), room), if_read_only, "{listed:?}, {status:?}");
+            }
         }
     }
 
@@ -223,21 +239,21 @@ mod tests {
 
     #[test]
     fn only_a_new_conversation_needs_a_pattern() {
-        let contact = |listed, is_read_only, room| {
-            AccessFacts { room, ..AccessFacts::of_token(TokenRights { listed, is_read_only }) }.check(Contact)
-        };
-        let new = [Right::None, Right::Read, Right::Write].map(|listed| contact(listed, false, RoomKind::Reserved));
-        assert_eq!(new, [Err(Refusal::Forbidden), Err(Refusal::Forbidden), Ok(())]);
-        let begun = [Open, Blocked].map(|status| contact(Right::None, false, RoomKind::Conversation(status)));
-        assert_eq!(begun, [Ok(()), Err(Refusal::Blocked)]);
-        assert_eq!(contact(Right::Write, true, RoomKind::Conversation(Open)), Err(Refusal::Forbidden));
+        let contact = |token, room| AccessFacts { room, ..AccessFacts::of_token(token) }.check(Contact);
+        let not_begun = RoomKind::Reserved;
+        assert_eq!(contact(writable(Right::None), not_begun), Err(Refusal::Forbidden));
+        assert_eq!(contact(writable(Right::Read), not_begun), Err(Refusal::Forbidden));
+        assert_eq!(contact(writable(Right::Write), not_begun), Ok(()));
+        assert_eq!(contact(writable(Right::None), RoomKind::Conversation(Open)), Ok(()));
+        assert_eq!(contact(writable(Right::None), RoomKind::Conversation(Blocked)), Err(Refusal::Blocked));
+        assert_eq!(contact(read_only(Right::Write), RoomKind::Conversation(Open)), Err(Refusal::Forbidden));
     }
 
     #[test]
     fn strangers_and_former_members_are_hidden() {
         let facts = AccessFacts { room: RoomKind::Conversation(Open), ..AccessFacts::of_token(TokenRights::ALL) };
-        let others =
-            [KNOWN_USER, OtherUser { is_stranger: true, ..KNOWN_USER }, OtherUser { is_member: false, ..KNOWN_USER }];
-        assert_eq!(others.map(|other| facts.allows(See(other))), [true, false, false]);
+        assert!(facts.allows(See(KNOWN_USER)));
+        assert!(!facts.allows(See(OtherUser { is_stranger: true, ..KNOWN_USER })));
+        assert!(!facts.allows(See(OtherUser { is_member: false, ..KNOWN_USER })));
     }
 }

@@ -37,9 +37,9 @@ pub fn main(data: PathBuf) {
     let config = bench_store_config(data, peer.to_owned(), peers.split(',').map(str::to_owned).collect());
     let (store, feeds) = runtime.block_on(Store::open(config, listener)).expect("the store opens");
     runtime.spawn(run_noop_player(feeds));
-    let mut probe = None;
+    let mut stall_probe = None;
     while let Some(line) = next_line() {
-        let response = runtime.block_on(handle_bench_request(&store, &mut probe, &line));
+        let response = runtime.block_on(handle_bench_request(&store, &mut stall_probe, &line));
         print_response_line(&response);
     }
     _ = runtime.block_on(store.close());
@@ -92,7 +92,8 @@ async fn handle_bench_request(store: &Store, probe: &mut Option<WriteStallProbe>
         ("status", []) => {
             let status = store.status();
             let leads = u64::from(status.leader == Some(status.node));
-            format!("leads={leads} started={} applied={}", u64::from(status.started), status.applied)
+            let started = u64::from(status.started);
+            format!("leads={leads} started={started} applied={}", status.applied)
         }
         ("hash", [index]) => format!("hash={}", store.hash_at(Some(*index)).map_or(0, |(_, hash)| hash as u64)),
         ("open", [from, count]) => load_generator::open_sessions(store, *from..from + count).await,

@@ -25,20 +25,25 @@ pub struct CommandCpuCost {
 pub fn measure_join_cpu_cost(batches: u64) -> CommandCpuCost {
     let mut state = State::default();
     let mut sequence = 1;
-    let mut batch = |commands| {
+    let mut next_batch = |commands| {
         let batch = Batch { node: 1, incarnation: 1, sequence, stamp: sequence, commands };
         sequence += 1;
         batch
     };
-    state.apply(&batch(vec![Command::Started(NodeInfo::default())]));
-    state.apply(&batch(vec![Command::SetLimits(Default::default())]));
-    state.apply(&batch((0..USER_COUNT).map(load_generator::open_session_command).collect()));
+    state.apply(&next_batch(vec![Command::Started(NodeInfo::default())]));
+    state.apply(&next_batch(vec![Command::SetLimits(Default::default())]));
+    state.apply(&next_batch((0..USER_COUNT).map(load_generator::open_session_command).collect()));
+
+    let nth_join = |n: u64| {
+        let user = n % USER_COUNT;
+        let round = n / USER_COUNT;
+        load_generator::join_room_command(user, round)
+    };
     let mut cost = CommandCpuCost { encode: 0.0, decode: 0.0, apply: 0.0 };
     for nth in 0..batches {
-        let nth_join = |n: u64| load_generator::join_room_command(n % USER_COUNT, n / USER_COUNT);
-        let commands = batch((nth * COMMANDS_PER_BATCH..(nth + 1) * COMMANDS_PER_BATCH).map(nth_join).collect());
+        let batch = next_batch((nth * COMMANDS_PER_BATCH..(nth + 1) * COMMANDS_PER_BATCH).map(nth_join).collect());
         let encoded = add_elapsed_us(&mut cost.encode, || {
-            codec::encode_with_envelope(EnvelopeKind::Batch, &commands).expect("it is plain data")
+            codec::encode_with_envelope(EnvelopeKind::Batch, &batch).expect("it is plain data")
         });
         let decoded: Batch = add_elapsed_us(&mut cost.decode, || {
             codec::decode(EnvelopeKind::Batch, &encoded).expect("it was just encoded")

@@ -12,8 +12,7 @@ use std::{
 };
 
 const ETCD_LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for etcd to settle after its election.
-const ETCD_SETTLE_DELAY: Duration = Duration::from_secs(1);
+const ETCD_LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// About 160 bytes once decoded.
 const ETCD_VALUE_BASE64_CHARS: usize = 212;
 
@@ -23,7 +22,7 @@ pub struct EtcdCluster {
 
 struct EtcdNode {
     child: Child,
-    client: String,
+    client_address: String,
 }
 
 pub struct EtcdPutStats {
@@ -35,21 +34,21 @@ pub struct EtcdPutStats {
 impl EtcdCluster {
     /// Starts the nodes. `None` if etcd is not installed.
     pub fn start(size: usize, dir: &Path) -> Option<Self> {
-        let ports: Vec<(String, String)> =
-            (0..size).map(|_| (unused_loopback_address(), unused_loopback_address())).collect();
+        let peer_addresses: Vec<String> = (0..size).map(|_| unused_loopback_address()).collect();
+        let client_addresses: Vec<String> = (0..size).map(|_| unused_loopback_address()).collect();
         let members: Vec<String> =
-            ports.iter().enumerate().map(|(i, (peer, _))| format!("n{i}=http://{peer}")).collect();
+            peer_addresses.iter().enumerate().map(|(i, peer)| format!("n{i}=http://{peer}")).collect();
         let mut nodes = Vec::new();
-        for (i, (peer, client)) in ports.into_iter().enumerate() {
+        for (i, (peer, client_address)) in peer_addresses.iter().zip(client_addresses).enumerate() {
             let peer_url = format!("http://{peer}");
-            let client_url = format!("http://{client}");
+            let client_url = format!("http://{client_address}");
             let mut command = Command::new("etcd");
             command.args(["--name", &format!("n{i}"), "--initial-cluster", &members.join(",")]);
             command.arg("--data-dir").arg(dir.join(format!("etcd-{i}")));
             command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
             command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
             let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()?;
-            nodes.push(EtcdNode { child, client });
+            nodes.push(EtcdNode { child, client_address });
         }
         Some(Self { nodes })
     }
@@ -64,7 +63,7 @@ impl EtcdCluster {
         let leader = self.leader_address();
         let from = Instant::now() + time / 10;
         let until = Instant::now() + time;
-        let client = |nth: usize| {
+        let run_client = |nth: usize| {
             let mut connection = EtcdConnection::open(leader);
             let mut latencies_ms = Vec::new();
             for i in 0.. {
@@ -81,7 +80,7 @@ impl EtcdCluster {
             latencies_ms
         };
         let mut latencies_ms: Vec<f64> = std::thread::scope(|scope| {
-            let clients: Vec<_> = (0..clients).map(|nth| scope.spawn(move || client(nth))).collect();
+            let clients: Vec<_> = (0..clients).map(|nth| scope.spawn(move || run_client(nth))).collect();
             clients.into_iter().flat_map(|client| client.join().expect("etcd responds")).collect()
         });
         latencies_ms.sort_unstable_by(f64::total_cmp);
@@ -97,17 +96,20 @@ impl EtcdCluster {
         let begun = Instant::now();
         loop {
             assert!(begun.elapsed() < ETCD_LEADER_WAIT_TIMEOUT, "etcd does not find a leader");
-            sleep(ETCD_SETTLE_DELAY);
-            let leads = |node: &&EtcdNode| {
-                let Ok(stream) = TcpStream::connect(&node.client) else { return false };
-                let status = EtcdConnection(BufReader::new(stream)).post("/v3/maintenance/status", "{}");
-                let field = |name: &str| status.split(&format!(r#""{name}":""#)).nth(1)?.split('"').next();
-                field("leader").is_some() && field("leader") == field("member_id")
-            };
-            if let Some(node) = self.nodes.iter().find(leads) {
-                return &node.client;
+            sleep(ETCD_LEADER_POLL_INTERVAL);
+            if let Some(node) = self.nodes.iter().find(|node| node.is_leader()) {
+                return &node.client_address;
             }
         }
+    }
+}
+
+impl EtcdNode {
+    fn is_leader(&self) -> bool {
+        let Ok(stream) = TcpStream::connect(&self.client_address) else { return false };
+        let status = EtcdConnection(BufReader::new(stream)).post("/v3/maintenance/status", "{}");
+        let leader = json_string_field(&status, "leader");
+        leader.is_some() && leader == json_string_field(&status, "member_id")
     }
 }
 
@@ -146,6 +148,11 @@ impl EtcdConnection {
         self.0.read_exact(&mut response).expect("etcd responds");
         String::from_utf8_lossy(&response).into_owned()
     }
+}
+
+fn json_string_field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
+    let (_, after_name) = json.split_once(&format!(r#""{name}":""#))?;
+    after_name.split('"').next()
 }
 
 fn unused_loopback_address() -> String {

@@ -18,6 +18,8 @@ const CONCURRENT_SESSION_CALLS: u64 = 512;
 const LOST_SESSIONS_PER_COMMAND: usize = 1000;
 /// Each user joins the rooms in a different order.
 const ROOM_COUNT: u64 = 5000;
+/// Coprime with `ROOM_COUNT`, so that a user visits every room before any repeats.
+const ROOM_STRIDE: u64 = 613;
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// Combined results of all proposers.
@@ -81,10 +83,12 @@ async fn propose_per_session(
         callers.spawn(async move {
             let mut failed = 0_u64;
             for i in share {
-                match propose_with_retry(&store, command(i)).await {
-                    // `Moved` after a retry means that an earlier attempt had succeeded.
-                    (Reply::Seated { .. }, _) | (Reply::Refused(Refusal::Moved), true) => {}
-                    (reply, _) => {
+                let (reply, was_retried) = propose_with_retry(&store, command(i)).await;
+                match reply {
+                    Reply::Seated { .. } => {}
+                    // An earlier attempt had succeeded, and moved the session.
+                    Reply::Refused(Refusal::Moved) if was_retried => {}
+                    _ => {
                         eprintln!("session {i}: {reply:?}");
                         failed += 1;
                     }
@@ -166,21 +170,21 @@ impl WriteStallProbe {
         let (result, done) = oneshot::channel();
         tokio::spawn(async move {
             let mut written = 0_u64;
-            let mut gap = Duration::ZERO;
-            let mut last = Instant::now();
+            let mut longest_gap = Duration::ZERO;
+            let mut last_write = Instant::now();
             while stopped.try_recv().is_err() {
                 // Rejoining a room is idempotent but still counts as a write.
                 let command = Command::Join { by: nth_session_epoch(session), room: nth_room(session) };
                 match store.propose_and_wait(command).await {
                     Ok(_) => {
-                        gap = gap.max(last.elapsed());
-                        last = Instant::now();
+                        longest_gap = longest_gap.max(last_write.elapsed());
+                        last_write = Instant::now();
                         written += 1;
                     }
                     Err(_) => sleep(WRITE_RETRY_DELAY).await,
                 }
             }
-            _ = result.send(format!("written={written} gap={}", gap.as_micros()));
+            _ = result.send(format!("written={written} gap={}", longest_gap.as_micros()));
         });
         Self { stop, done }
     }
@@ -197,7 +201,7 @@ pub fn open_session_command(i: u64) -> Command {
 
 /// The `round`-th join of a user. Each round picks a different room.
 pub fn join_room_command(user: u64, round: u64) -> Command {
-    Command::Join { by: nth_session_epoch(user), room: nth_room(user + round * 613) }
+    Command::Join { by: nth_session_epoch(user), room: nth_room(user + round * ROOM_STRIDE) }
 }
 
 fn bench_namespace() -> Namespace {

@@ -35,6 +35,7 @@ use report::{
 const PROPOSER_COUNT: usize = 256;
 /// Number of sessions whose users join rooms.
 const SESSION_COUNT: u64 = 8192;
+const NODE_COUNT: usize = 3;
 
 /// `Cargo.toml` explains the choice of allocator.
 #[global_allocator]
@@ -65,7 +66,9 @@ fn main() {
             measure(&mut bench);
         }
     }
-    std::process::exit(i32::from(bench.limit_missed));
+    if bench.limit_missed {
+        std::process::exit(1);
+    }
 }
 
 struct StoreBench {
@@ -80,6 +83,27 @@ struct RoundLatencies {
     sync: f64,
     contended_sync: f64,
     round_trip: f64,
+}
+
+struct JoinTarget {
+    cluster: BenchCluster,
+    leader: usize,
+    first_session: u64,
+}
+
+impl JoinTarget {
+    fn new(mut cluster: BenchCluster) -> Self {
+        let leader = cluster.leader();
+        let first_session = cluster.open_sessions(leader, SESSION_COUNT);
+        Self { cluster, leader, first_session }
+    }
+
+    fn latency_and_cpu_per_join(&mut self, proposers: usize, time: Duration) -> (f64, f64) {
+        let before = self.cluster.cpu_time();
+        let request = format!("join {} {SESSION_COUNT} {proposers} {}", self.first_session, time.as_millis());
+        let stats = self.cluster.request_figures(self.leader, &request);
+        (stats["p50"], self.cluster.cpu_time().since(&before).total() / stats["done"])
+    }
 }
 
 impl StoreBench {
@@ -123,19 +147,22 @@ impl StoreBench {
 
     /// Measures the latency of one proposer on the leader, alternating with a raw sync and a raw round trip.
     fn measure_write_latency(&mut self, what: &str, delay: Duration) {
-        let mut cluster = BenchCluster::start_with_link_delay(3, delay);
+        let mut cluster = BenchCluster::start_with_link_delay(NODE_COUNT, delay);
         let leader = cluster.leader();
-        let from = cluster.open_sessions(leader, 512);
-        let round = self.measurement_time() / 20;
+        let sessions = 512;
+        let first_session = cluster.open_sessions(leader, sessions);
+        let round_time = self.measurement_time() / 20;
+        let request = format!("join {first_session} {sessions} 1 {}", round_time.as_millis());
+        let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
         let mut rounds = Vec::new();
         for _ in 0..self.scaled_round_count(15) {
-            let sync = raw_io_baseline::measure_raw_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), round).p50;
-            let round_trip = raw_io_baseline::measure_tcp_round_trip(round / 3, delay).p50;
-            let write = cluster.request_figures(leader, &format!("join {from} 512 1 {}", round.as_millis()))["p50"];
-            let contended_sync =
-                raw_io_baseline::measure_contended_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), round / 3).p50;
+            let sync = raw_io_baseline::measure_raw_fsync(dir, round_time).p50;
+            let round_trip = raw_io_baseline::measure_tcp_round_trip(round_time / 3, delay).p50;
+            let write = cluster.request_figures(leader, &request)["p50"];
+            let contended_sync = raw_io_baseline::measure_contended_fsync(dir, round_time / 3).p50;
             rounds.push(RoundLatencies { write, sync, contended_sync, round_trip });
         }
+
         let median_of = |figure: fn(&RoundLatencies) -> f64| median(rounds.iter().map(figure).collect());
         let note = format!(
             "median of {} turns; ours {:.0} us, fdatasync {:.0} us ({:.0} when three do it at once), round trip {:.0} us",
@@ -153,31 +180,29 @@ impl StoreBench {
 
     /// Measures the cost of encrypted links by alternating between a cluster with a secret and one without.
     fn measure_encryption(&mut self) {
-        let mut clusters = [BenchCluster::start(3), BenchCluster::start_encrypted(3)].map(|mut cluster| {
-            let leader = cluster.leader();
-            let from = cluster.open_sessions(leader, SESSION_COUNT);
-            (cluster, leader, from)
-        });
+        let mut plain = JoinTarget::new(BenchCluster::start(NODE_COUNT));
+        let mut encrypted = JoinTarget::new(BenchCluster::start_encrypted(NODE_COUNT));
         for proposers in [1, PROPOSER_COUNT] {
-            let round = self.measurement_time() / 12;
-            let mut latencies = Vec::new();
-            let mut costs = Vec::new();
+            let round_time = self.measurement_time() / 12;
+            let mut latency_ratios = Vec::new();
+            let mut cpu_ratios = Vec::new();
             for _ in 0..self.scaled_round_count(15) {
-                let [(plain_latency, plain_cpu), (encrypted_latency, encrypted_cpu)] =
-                    clusters.each_mut().map(|(cluster, leader, from)| {
-                        let before = cluster.cpu_time();
-                        let request = format!("join {from} {SESSION_COUNT} {proposers} {}", round.as_millis());
-                        let stats = cluster.request_figures(*leader, &request);
-                        (stats["p50"], cluster.cpu_time().since(&before).total() / stats["done"])
-                    });
-                latencies.push(encrypted_latency / plain_latency);
-                costs.push(encrypted_cpu / plain_cpu);
+                let (plain_latency, plain_cpu) = plain.latency_and_cpu_per_join(proposers, round_time);
+                let (encrypted_latency, encrypted_cpu) = encrypted.latency_and_cpu_per_join(proposers, round_time);
+                latency_ratios.push(encrypted_latency / plain_latency);
+                cpu_ratios.push(encrypted_cpu / plain_cpu);
             }
-            let row = BenchReportRow::new(format!("{proposers} proposers, encrypted: latency"), median(latencies), "x");
+            let row =
+                BenchReportRow::new(format!("{proposers} proposers, encrypted: latency"), median(latency_ratios), "x");
             self.print_row(row.with_note("median of the ratios to a cluster without a secret"));
-            self.print_row(BenchReportRow::new(format!("{proposers} proposers, encrypted: cpu"), median(costs), "x"));
+            self.print_row(BenchReportRow::new(
+                format!("{proposers} proposers, encrypted: cpu"),
+                median(cpu_ratios),
+                "x",
+            ));
         }
-        clusters.into_iter().for_each(|(cluster, ..)| cluster.compare_states_and_stop());
+        plain.cluster.compare_states_and_stop();
+        encrypted.cluster.compare_states_and_stop();
     }
 
     fn measure_join_throughput(&mut self) {
@@ -185,19 +210,19 @@ impl StoreBench {
         self.measure_joins_on_node("256 proposers on a follower", BenchCluster::follower, 40_000.0);
     }
 
-    fn measure_joins_on_node(&mut self, what: &str, pick_node: fn(&mut BenchCluster) -> usize, bound: f64) {
+    fn measure_joins_on_node(&mut self, what: &str, pick_node: fn(&mut BenchCluster) -> usize, min_rate: f64) {
         let raw = self.measure_disk_baseline();
-        let mut cluster = BenchCluster::start(3);
+        let mut cluster = BenchCluster::start(NODE_COUNT);
         let node = pick_node(&mut cluster);
-        let from = cluster.open_sessions(node, SESSION_COUNT);
+        let first_session = cluster.open_sessions(node, SESSION_COUNT);
         let before = cluster.cpu_time();
         let stats = cluster.request_figures(
             node,
-            &format!("join {from} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.measurement_time().as_millis()),
+            &format!("join {first_session} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.measurement_time().as_millis()),
         );
         // The count of joins excludes the warm-up, which is the first tenth of the time.
         let cpu = cluster.cpu_time().since(&before).format_per_call(stats["done"] * 10.0 / 9.0);
-        let row = BenchReportRow::new(format!("{what}: joins"), stats["rate"], "/s").with_bound(AtLeast(bound));
+        let row = BenchReportRow::new(format!("{what}: joins"), stats["rate"], "/s").with_bound(AtLeast(min_rate));
         self.print_row(
             row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(format!("cpu of all nodes a join: {cpu}")),
         );
@@ -212,28 +237,30 @@ impl StoreBench {
     /// Opens and loses sessions on the leader, then resumes them on a follower.
     fn measure_session_commands(&mut self) {
         let count = if self.quick { 20_000 } else { 100_000 };
-        let mut cluster = BenchCluster::start(3);
+        let mut cluster = BenchCluster::start(NODE_COUNT);
         let leader = cluster.leader();
         let follower = cluster.follower();
         let before = cluster.cpu_time();
-        let mut step = |node: usize, verb: &str| {
+        let mut seconds_for = |node: usize, verb: &str| {
             let response = cluster.request_figures(node, &format!("{verb} 0 {count}"));
             assert_eq!(response["failed"], 0.0, "{verb}");
             response["ms"] / 1e3
         };
-        let opened = step(leader, "open");
-        let lost = step(leader, "lose");
-        let resumed = step(follower, "resume");
+        let opened = seconds_for(leader, "open");
+        let lost = seconds_for(leader, "lose");
+        let resumed = seconds_for(follower, "resume");
         let cpu = cluster.cpu_time().since(&before).format_per_call(count as f64);
         let note = format!("{opened:.2} + {lost:.2} + {resumed:.2} s; cpu of all nodes a session: {cpu}");
         let row = BenchReportRow::new(format!("{count} sessions opened, lost, resumed"), opened + lost + resumed, "s");
-        self.print_row(row.with_bound(Below(count as f64 / 10_000.0)).with_note(note));
+        let min_sessions_per_second = 10_000.0;
+        self.print_row(row.with_bound(Below(count as f64 / min_sessions_per_second)).with_note(note));
         cluster.compare_states_and_stop();
     }
 
     /// Measures the longest wait of a client on a third node during a leadership transfer.
     fn measure_leader_transfers(&mut self) {
-        let gaps = self.measure_write_stalls(9, |cluster, leader| {
+        let rounds = 9;
+        let gaps = self.measure_write_stalls(rounds, |cluster, leader| {
             cluster.request_figures(leader, "transfer");
         });
         let row =
@@ -242,7 +269,8 @@ impl StoreBench {
     }
 
     fn measure_leader_kills(&mut self) {
-        let gaps = self.measure_write_stalls(5, BenchCluster::kill);
+        let rounds = 5;
+        let gaps = self.measure_write_stalls(rounds, BenchCluster::kill);
         let row = BenchReportRow::new("kill -9 of the leader: write gap, longest", gaps[gaps.len() - 1], "ms");
         let note = format!("{} kills, p50 {:.0} ms", gaps.len(), gaps[gaps.len() / 2]);
         self.print_row(row.with_bound(Below(1500.0)).with_note(note));
@@ -250,7 +278,7 @@ impl StoreBench {
 
     /// Disrupts the leader once per round. Returns each round's longest write stall in milliseconds, sorted.
     fn measure_write_stalls(&mut self, rounds: usize, disrupt: impl Fn(&mut BenchCluster, usize)) -> Vec<f64> {
-        let mut cluster = BenchCluster::start(3);
+        let mut cluster = BenchCluster::start(NODE_COUNT);
         let mut gaps = Vec::new();
         for _ in 0..self.scaled_round_count(rounds) {
             let leader = cluster.leader();
@@ -272,7 +300,7 @@ impl StoreBench {
 
     fn measure_etcd(&mut self) {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the data");
-        let Some(etcd) = EtcdCluster::start(3, dir.path()) else {
+        let Some(etcd) = EtcdCluster::start(NODE_COUNT, dir.path()) else {
             return eprintln!("etcd is not installed: its figures are left out");
         };
         for clients in [1, PROPOSER_COUNT] {

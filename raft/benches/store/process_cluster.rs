@@ -95,16 +95,22 @@ impl BenchCluster {
 
     pub fn wait_until_ready(&mut self) {
         let begun = Instant::now();
-        while !(0..self.nodes.len()).all(|i| self.request_figures(i, "status")["started"] == 1.0)
-            || self.find_leader().is_none()
-        {
+        while !self.have_all_started() || self.find_leader().is_none() {
             assert!(begun.elapsed() < WAIT_TIMEOUT, "the cluster does not become ready");
             sleep(Duration::from_millis(50));
         }
     }
 
+    fn have_all_started(&mut self) -> bool {
+        (0..self.nodes.len()).all(|i| self.has_status_flag(i, "started"))
+    }
+
+    fn has_status_flag(&mut self, i: usize, flag: &str) -> bool {
+        self.request_figures(i, "status")[flag] == 1.0
+    }
+
     fn find_leader(&mut self) -> Option<usize> {
-        (0..self.nodes.len()).find(|i| self.request_figures(*i, "status")["leads"] == 1.0)
+        (0..self.nodes.len()).find(|i| self.has_status_flag(*i, "leads"))
     }
 
     pub fn leader(&mut self) -> usize {
@@ -152,7 +158,7 @@ impl BenchCluster {
 
     pub fn restart(&mut self, i: usize) {
         let mut node = self.spawn_node(i, &self.listen[i]);
-        node.read_line();
+        let _same_address = node.read_line();
         self.nodes[i] = node;
         self.send_addresses(i);
         self.wait_until_ready();
@@ -173,7 +179,8 @@ impl BenchCluster {
         }
         let hashes: Vec<f64> =
             (0..self.nodes.len()).map(|i| self.request_figures(i, &format!("hash {index}"))["hash"]).collect();
-        hashes[0] != 0.0 && hashes.windows(2).all(|pair| pair[0] == pair[1])
+        let no_hash = 0.0;
+        hashes[0] != no_hash && hashes.windows(2).all(|pair| pair[0] == pair[1])
     }
 }
 
@@ -209,8 +216,10 @@ impl CpuTimeByThread {
     fn add_process(&mut self, pid: u32) {
         let mut log = 0.0;
         let mut checkpoint = 0.0;
-        for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
-            match std::fs::read_to_string(task.path().join("comm")).unwrap_or_default().trim() {
+        let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten();
+        for task in tasks.filter_map(Result::ok) {
+            let thread_name = std::fs::read_to_string(task.path().join("comm")).unwrap_or_default();
+            match thread_name.trim() {
                 "log" => log += cpu_seconds_from_stat(&task.path().join("stat")),
                 "checkpoint" => checkpoint += cpu_seconds_from_stat(&task.path().join("stat")),
                 _ => {}

@@ -25,13 +25,12 @@ pub struct BaselineTiming {
 }
 
 impl BaselineTiming {
-    /// Calls `once` repeatedly for `time`.
-    fn measure(time: Duration, mut once: impl FnMut()) -> Self {
+    fn measure(time: Duration, mut operation: impl FnMut()) -> Self {
         let begun = Instant::now();
         let mut latencies_us = Vec::new();
         while begun.elapsed() < time {
             let at = Instant::now();
-            once();
+            operation();
             latencies_us.push(at.elapsed().as_secs_f64() * 1e6);
         }
         let rate = latencies_us.len() as f64 / begun.elapsed().as_secs_f64();

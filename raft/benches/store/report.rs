@@ -26,8 +26,8 @@ impl BenchReportRow {
         self
     }
 
-    pub fn with_ratio(mut self, raw: f64, of: &'static str) -> Self {
-        self.ratio = Some((self.figure / raw, of));
+    pub fn with_ratio(mut self, baseline: f64, baseline_name: &'static str) -> Self {
+        self.ratio = Some((self.figure / baseline, baseline_name));
         self
     }
 
@@ -50,10 +50,10 @@ impl BenchReportRow {
             Some(BenchPassLimit::Below(n)) => format!("< {}", format_bench_number(n)),
             None => String::new(),
         };
-        let verdict = match (self.bound.is_some(), self.misses_bound()) {
-            (false, _) => "",
-            (true, false) => "met",
-            (true, true) => "MISSED",
+        let verdict = match self.bound {
+            None => "",
+            Some(_) if self.misses_bound() => "MISSED",
+            Some(_) => "met",
         };
         let ratio = self.ratio.map_or(String::new(), |(ratio, of)| format!("{ratio:.2} x {of}"));
         let figure = format_bench_number(self.figure);

@@ -61,10 +61,11 @@ impl ExportSource {
         if selection.user.is_some() {
             self.read_memberships(&mut filter)?;
         }
+
         RoomReader::new(&self.tables).read_all(&mut filter)?;
         self.read_users(&mut filter)?;
         self.read_bans(|user, Ban { until, reason }| filter.push_ban(user, until, reason))?;
-        Ok(filter.withheld)
+        Ok(filter.withheld_messages)
     }
 
     fn read_memberships(&self, filter: &mut RecordFilter) -> Result<()> {
@@ -75,7 +76,8 @@ impl ExportSource {
         })?;
         self.read_user_table(Table::JoinedRooms, |row, rooms: NameSet| {
             for room in rooms.names().filter_map(Room::new) {
-                filter.add_membership(&row.user, (row.ns.clone(), room), None);
+                let left = None;
+                filter.add_membership(&row.user, (row.ns.clone(), room), left);
             }
             Ok(())
         })
@@ -100,8 +102,10 @@ impl ExportSource {
     /// Reads the bans that were in force when the backup was taken.
     fn read_bans(&self, mut each: impl FnMut(User, Ban) -> Result<()>) -> Result<()> {
         self.read_table(Table::Bans, |key, ban: Ban| {
-            let user = keys::last_text_in_key(&key[..1], key).and_then(User::new).ok_or_else(malformed_key)?;
-            if ban.until.is_none_or(|until| until > self.made_at) { each(user, ban) } else { Ok(()) }
+            let table_prefix = &key[..1];
+            let user = keys::last_text_in_key(table_prefix, key).and_then(User::new).ok_or_else(malformed_key)?;
+            let is_in_force = ban.until.is_none_or(|until| until > self.made_at);
+            if is_in_force { each(user, ban) } else { Ok(()) }
         })
     }
 
@@ -123,8 +127,12 @@ impl ExportSource {
         mut each: impl FnMut(&[u8], T) -> Result<()>,
     ) -> Result<()> {
         let mut cursor = self.tables.cursor(table as u8)?;
-        while cursor.next_with_prefix(&[], |key, value| each(key, decode_state_value(value)?))?.is_some() {}
-        Ok(())
+        loop {
+            let row = cursor.next_with_prefix(&[], |key, value| each(key, decode_state_value(value)?))?;
+            if row.is_none() {
+                return Ok(());
+            }
+        }
     }
 }
 

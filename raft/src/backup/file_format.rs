@@ -73,9 +73,11 @@ pub(super) fn write_backup<W: Write>(
 ) -> Result<W> {
     let about = codec::encode_with_envelope(EnvelopeKind::Backup, about)?;
     let length = (about.len() as u32).to_be_bytes();
-    let parts = [format!("{BACKUP_MAGIC_PREFIX}{BACKUP_FORMAT_VERSION}\n").as_bytes(), &length, &about].concat();
-    out.write_all(&parts).map_err(|e| Error::unavailable(format!("the backup's receiver has disconnected: {e}")))?;
-    let mut writer = SnapshotWriter::begin(out, &applied_point_without_log(durable), Path::new("the backup"))?;
+    let magic_line = format!("{BACKUP_MAGIC_PREFIX}{BACKUP_FORMAT_VERSION}\n");
+    let preamble = [magic_line.as_bytes(), &length, &about].concat();
+    out.write_all(&preamble).map_err(|e| Error::unavailable(format!("the backup's receiver has disconnected: {e}")))?;
+    let name_in_errors = Path::new("the backup");
+    let mut writer = SnapshotWriter::begin(out, &applied_point_without_log(durable), name_in_errors)?;
     durable.copy_to(snapshot, &mut writer)?;
     writer.finish()
 }

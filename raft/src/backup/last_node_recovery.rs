@@ -9,14 +9,18 @@
 //! - The old files are only read until the new node is complete. The log is applied to a copy, because an uncommitted
 //!   entry must never reach the old node's state.
 
-use std::{path::Path, pin::pin, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    pin::pin,
+    sync::Arc,
+};
 
 use futures_util::{
     FutureExt, StreamExt, TryStreamExt,
     future::{BoxFuture, LocalBoxFuture, join_all},
 };
 use openraft::{
-    EntryPayload,
+    EntryPayload, Membership,
     storage::{RaftLogReader, RaftStateMachine},
 };
 use serde::de::DeserializeOwned;
@@ -42,8 +46,7 @@ use crate::{
         space::DiskThresholds,
     },
     error::{Error, Result},
-    keys,
-    level::KNOWN,
+    keys, level,
     machine::StateMachine,
     net::connect::handshake::{ListenerAtAddress, identify_listener_at_address, reports_majority},
     observe::MetricsObserverHandle,
@@ -93,6 +96,50 @@ pub struct RecoveredCluster {
     pub counts: BackupCounts,
 }
 
+/// What holds after the last log entry, committed or not.
+struct LogEnd {
+    index: u64,
+    members: Membership<NodeId, Peer>,
+    time_of_day: Stamp,
+}
+
+impl LogEnd {
+    /// Starts from the checkpoint, and scans the later entries without applying them.
+    async fn read(files: &mut NodeFiles) -> Result<Self> {
+        let applied = files.initial_state.point.as_ref();
+        let mut members = match applied {
+            Some(point) => StoredMembership::try_from(point.membership.clone())?.membership().clone(),
+            None => Default::default(),
+        };
+        // The time of day is the state's clock plus a shift, which accounts for leaps of the wall clocks.
+        let mut clock: Stamp = read_meta_row(&files.initial_state.kv, "clock")?;
+        let mut shift_ms = read_meta_row::<Shifts>(&files.initial_state.kv, "shifts")?.last().ms;
+        let mut index = applied.and_then(|point| point.index()).unwrap_or_default();
+
+        let first_unapplied = if applied.is_some() { index + 1 } else { index };
+        let entries = files.log.entries_stream(first_unapplied..).await;
+        let mut entries = pin!(entries);
+        while let Some(entry) = entries.next().await {
+            let entry = entry.map_err(Error::fatal)?;
+            index = entry.log_id.index;
+            match entry.payload {
+                EntryPayload::Membership(newer) => members = newer,
+                EntryPayload::Normal(EncodedBatch(batch)) => {
+                    let batch: Batch = codec::decode(EnvelopeKind::Batch, &batch)?;
+                    clock = clock.max(batch.stamp);
+                    for command in &batch.commands {
+                        if let Command::Shift { ms, .. } = command {
+                            shift_ms = *ms;
+                        }
+                    }
+                }
+                EntryPayload::Blank => {}
+            }
+        }
+        Ok(Self { index, members, time_of_day: clock.saturating_add_signed(shift_ms) })
+    }
+}
+
 impl SurvivingNode {
     /// Opens the directory as the node itself would.
     ///
@@ -106,7 +153,7 @@ impl SurvivingNode {
                     data.display()
                 )));
             }
-            let files = NodeFiles::open(data, DiskThresholds::default(), &MetricsObserverHandle::default()).await?;
+            let mut files = NodeFiles::open(data, DiskThresholds::default(), &MetricsObserverHandle::default()).await?;
             resolver::add_known_addresses(&address_file::read(data));
             let ClusterBinding::Settled { cluster, .. } = files.identity.cluster_binding().clone() else {
                 return Err(Error::refused(format!(
@@ -114,35 +161,8 @@ impl SurvivingNode {
                     data.display()
                 )));
             };
-            let applied = files.initial_state.point.as_ref();
-            let mut members = match applied {
-                Some(point) => StoredMembership::try_from(point.membership.clone())?.membership().clone(),
-                None => Default::default(),
-            };
-            let mut clock: Stamp = read_meta_row(&files.initial_state.kv, "clock")?;
-            let mut shift = read_meta_row::<Shifts>(&files.initial_state.kv, "shifts")?.last().ms;
-            let mut index = applied.and_then(|point| point.index()).unwrap_or_default();
-            let mut log = files.log.clone();
-            let first_unapplied = if applied.is_some() { index + 1 } else { index };
-            let entries = log.entries_stream(first_unapplied..).await;
-            let mut entries = pin!(entries);
-            while let Some(entry) = entries.next().await {
-                let entry = entry.map_err(Error::fatal)?;
-                index = entry.log_id.index;
-                match entry.payload {
-                    EntryPayload::Membership(newer) => members = newer,
-                    EntryPayload::Normal(EncodedBatch(batch)) => {
-                        let batch: Batch = codec::decode(EnvelopeKind::Batch, &batch)?;
-                        clock = clock.max(batch.stamp);
-                        for command in &batch.commands {
-                            if let Command::Shift { ms, .. } = command {
-                                shift = *ms;
-                            }
-                        }
-                    }
-                    EntryPayload::Blank => {}
-                }
-            }
+            let log_end = LogEnd::read(&mut files).await?;
+            let members = log_end.members;
             let me = files.identity.node();
             let voters: Vec<NodeId> = members.voter_ids().collect();
             if !voters.contains(&me) && members.get_node(&me).is_none() {
@@ -156,8 +176,7 @@ impl SurvivingNode {
                 .map(|(id, peer)| OldClusterPeer { id: *id, peer: peer.clone(), voter: voters.contains(id) })
                 .collect();
             let own_peer = members.get_node(&me).cloned().unwrap_or_default();
-            let last = (index, clock.saturating_add_signed(shift));
-            Ok(Self { files, cluster, others, me: own_peer, last })
+            Ok(Self { files, cluster, others, me: own_peer, last: (log_end.index, log_end.time_of_day) })
         }
         .boxed()
     }
@@ -178,11 +197,25 @@ impl SurvivingNode {
             .await
     }
 
+    async fn check_no_voter_is_up(&self) -> Result<()> {
+        for (voter, listener) in self.probe_others().await.into_iter().filter(|(other, _)| other.voter) {
+            if voter.is_up(&listener) {
+                return Err(Error::refused(format!("{} is up and is a voter", voter.peer)));
+            }
+            if matches!(listener, ListenerAtAddress::Unresolved) {
+                return Err(unresolved_node_refusal(&voter.peer.addr));
+            }
+        }
+        Ok(())
+    }
+
     /// Refuses if a node last known as a learner is in a cluster with a majority.
     pub(crate) async fn check_no_learner_has_leader(&self) -> Result<()> {
         let learners = self.others.iter().filter(|other| !other.voter);
-        let probes = learners.map(async |other| reports_majority(&other.peer.addr, other.id).await.then_some(other));
-        let Some(OldClusterPeer { peer, .. }) = join_all(probes).await.into_iter().flatten().next() else {
+        let probes = learners.map(async |other| (other, reports_majority(&other.peer.addr, other.id).await));
+        let Some((OldClusterPeer { peer, .. }, _)) =
+            join_all(probes).await.into_iter().find(|(_, has_leader)| *has_leader)
+        else {
             return Ok(());
         };
         Err(Error::refused(format!(
@@ -199,41 +232,41 @@ impl SurvivingNode {
     /// is unchanged after any error.
     pub fn recover(self) -> LocalBoxFuture<'static, Result<RecoveredCluster>> {
         async move {
-            for (voter, listener) in self.probe_others().await.into_iter().filter(|(other, _)| other.voter) {
-                if voter.is_up(&listener) {
-                    return Err(Error::refused(format!("{} is up and is a voter", voter.peer)));
-                }
-                if matches!(listener, ListenerAtAddress::Unresolved) {
-                    return Err(unresolved_node_refusal(&voter.peer.addr));
-                }
-            }
+            self.check_no_voter_is_up().await?;
             self.check_no_learner_has_leader().await?;
+
             let NodeFiles { identity, log, snapshots, mut checkpoints, initial_state, .. } = self.files;
             let directory = identity.directory();
-            let size =
+            let snapshot_bytes =
                 snapshots.newest_header().and_then(|(path, _)| path.metadata().ok()).map_or(0, |file| file.len());
-            check_space_for_node(&directory.path, size + log.entry_bytes())?;
-            // The checkpoint holds only committed entries, so snapshotting it is harmless to the old node.
-            let newest = snapshots.newest_header().and_then(|(_, point)| point.index());
-            if initial_state.point.as_ref().and_then(|point| point.index()) > newest {
+            check_space_for_node(&directory.path, snapshot_bytes + log.entry_bytes())?;
+
+            // The replay starts from a snapshot. The checkpoint is all committed, so taking one is harmless.
+            let snapshot_index = snapshots.newest_header().and_then(|(_, point)| point.index());
+            let checkpoint_index = initial_state.point.as_ref().and_then(|point| point.index());
+            if checkpoint_index > snapshot_index {
                 checkpoints.snapshot().await.map_err(Error::fatal)??;
             }
             drop(initial_state);
             checkpoints.close();
+
             let successor = SuccessorNode::prepare(directory)?;
             let scratch = successor.dir.join("replay");
             std::fs::create_dir(&scratch).map_err(|e| crate::disk::fatal_io_error("create", &scratch, &e))?;
-            let open_state = replay_log_onto_snapshot(&log, snapshots, &scratch).await?;
+            let replayed = replay_log_onto_snapshot(&log, snapshots, &scratch).await?;
             log.close().await?;
-            let mut durable = DurableRows::scan_snapshot(open_state()?)?;
+
+            // The result is read twice: first to select the durable rows, and then to copy them.
+            let mut durable = DurableRows::scan_snapshot(SnapshotReader::open(&replayed)?)?;
             let position = durable.last_command_position()?;
             let time = durable.last_command_time()?;
+            let is_declared_lost = true;
             #[expect(
                 clippy::disallowed_methods,
                 reason = "skips the positions that the old cluster may have used until now"
             )]
-            durable.add_predecessor(Predecessor::new(self.cluster, position, time, wall_clock(), true))?;
-            let rows = open_state()?;
+            durable.add_predecessor(Predecessor::new(self.cluster, position, time, wall_clock(), is_declared_lost))?;
+            let rows = SnapshotReader::open(&replayed)?; // An open file stays readable after its removal.
             std::fs::remove_dir_all(&scratch).map_err(|e| crate::disk::fatal_io_error("remove", &scratch, &e))?;
             let cluster = create_cluster_from_rows(successor, &durable, rows, self.me).await?;
             Ok(RecoveredCluster { cluster, counts: durable.counts })
@@ -243,32 +276,35 @@ impl SurvivingNode {
 }
 
 fn read_meta_row<T: DeserializeOwned + Default>(kv: &Kv, name: &str) -> Result<T> {
-    Ok(kv.get(&keys::meta_row_key(name)).map(|row| decode_state_value(&row)).transpose()?.unwrap_or_default())
+    match kv.get(&keys::meta_row_key(name)) {
+        Some(row) => decode_state_value(&row),
+        None => Ok(T::default()),
+    }
 }
 
-/// Applies the whole log on top of the newest snapshot, in `scratch`. Returns a function that opens the resulting
-/// state, which can be called repeatedly while the file exists.
-async fn replay_log_onto_snapshot(
-    log: &Log,
-    snapshots: Snapshots,
-    scratch: &Path,
-) -> Result<impl Fn() -> Result<SnapshotReader> + use<>> {
+/// Applies the whole log on top of the newest snapshot, in `scratch`. Returns the path of a snapshot of the result.
+async fn replay_log_onto_snapshot(log: &Log, snapshots: Snapshots, scratch: &Path) -> Result<PathBuf> {
     let state = scratch.join("state");
     let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &snapshots));
     let (checkpoints, loaded) = opening.await.map_err(Error::fatal)??;
     let applied = loaded.point.as_ref().and_then(|point| point.applied).map(LogId::from);
     // Nothing reads the feed. The token is cancelled up front, because a stopping node does not wait for its player.
-    let feed = mpsc::channel(1).0;
+    let (feed, _) = mpsc::channel(1);
     let stop = CancellationToken::new();
     stop.cancel();
-    let written = Snapshots::open(&scratch.join("snapshots"))?;
+    let scratch_snapshots = Snapshots::open(&scratch.join("snapshots"))?;
+    let no_node_id = 0;
+    let no_proposals = Arc::new(Proposals::default());
     let (mut machine, closed) =
-        StateMachine::open(0, KNOWN, checkpoints, loaded, written, Arc::new(Proposals::default()), feed, stop)?;
+        StateMachine::open(no_node_id, level::KNOWN, checkpoints, loaded, scratch_snapshots, no_proposals, feed, stop)?;
+
     let mut log = log.clone();
-    let entries = log.entries_stream(applied.map_or(0, |id| id.index + 1)..).await;
-    machine.apply(pin!(entries.map_ok(|entry| (entry, None)))).await.map_err(Error::fatal)?;
+    let first_unapplied = applied.map_or(0, |id| id.index + 1);
+    let entries = log.entries_stream(first_unapplied..).await;
+    let without_responders = entries.map_ok(|entry| (entry, None));
+    machine.apply(pin!(without_responders)).await.map_err(Error::fatal)?;
     let (path, _) = machine.snapshot().await?;
     drop(machine);
     _ = closed.await;
-    Ok(move || SnapshotReader::open(&path))
+    Ok(path)
 }

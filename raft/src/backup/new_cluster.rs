@@ -38,22 +38,25 @@ pub(super) async fn create_cluster_from_rows(
 ) -> Result<ClusterId> {
     let dir = &successor.dir;
     let cluster = new_cluster_id()?;
-    let stored = StoredIdentity::new_in_cluster(cluster.clone())?;
+    let identity = StoredIdentity::new_in_cluster(cluster.clone())?;
     let snapshots = Snapshots::open(&dir.join("snapshots"))?;
-    snapshots
-        .write_from_callback(&initial_applied_point(stored.node, peer, durable), |file| durable.copy_to(rows, file))?;
-    // Build the checkpoint now, or the first start would have to. This needs its own thread, because opening sled takes
-    // most of a stack.
+    snapshots.write_from_callback(&initial_applied_point(identity.node, peer, durable), |file| {
+        durable.copy_to(rows, file)
+    })?;
+    // Build the checkpoint now, to spare the first start. Opening sled takes most of a stack, hence the thread.
     let state = dir.join("state");
     let build = move || {
         let (mut checkpoints, loaded) = Checkpoints::open(&state, &snapshots)?;
         drop(loaded);
         checkpoints.close();
-        checkpoints.health().failed().map_or(Ok(()), |why| Err(Error::fatal(why)))
+        match checkpoints.health().failed() {
+            Some(why) => Err(Error::fatal(why)),
+            None => Ok(()),
+        }
     };
     tokio::task::spawn_blocking(build).await.map_err(Error::fatal)??;
-    write_initial_log(&dir.join("log"), stored.node).await?;
-    stored.write_to(dir)?;
+    write_initial_log(&dir.join("log"), identity.node).await?;
+    identity.write_to(dir)?;
     successor.install()?;
     Ok(cluster)
 }

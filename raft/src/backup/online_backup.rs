@@ -26,14 +26,14 @@ pub struct TakenBackup {
 impl TakenBackup {
     /// Scans the snapshot through the first reader, which is slow, and keeps the second for `write`.
     fn from_snapshot(
-        [first, rows]: [SnapshotReader; 2],
+        [scanned, rows]: [SnapshotReader; 2],
         reserve: ReserveGuard,
         cluster: ClusterId,
         version: String,
     ) -> Result<Self> {
         #[expect(clippy::disallowed_methods, reason = "dates a backup")]
         let made_at = wall_clock();
-        let durable = DurableRows::scan_snapshot(first)?;
+        let durable = DurableRows::scan_snapshot(scanned)?;
         let position = durable.last_command_position()?;
         let clock = durable.last_command_time()?;
         let level = durable.cluster_level()?;

@@ -58,11 +58,14 @@ impl Backup {
             let mut durable = self.summarize_rows()?;
             check_space_for_node(data, self.size_bytes())?;
             let BackupHeader { cluster, position, clock, .. } = self.about.clone();
+            // Unlike a recovery, a restore does not declare that the old cluster has lost its majority.
+            let is_declared_lost = false;
             #[expect(
                 clippy::disallowed_methods,
                 reason = "skips the positions that the old cluster may have used until now"
             )]
-            durable.add_predecessor(Predecessor::new(cluster, position, clock, wall_clock(), false))?;
+            durable.add_predecessor(Predecessor::new(cluster, position, clock, wall_clock(), is_declared_lost))?;
+
             let directory = DataDirectory::acquire(data)?;
             // Check again under the lock, in case a node was started there meanwhile.
             check_directory_empty(&directory.path)?;

@@ -129,8 +129,8 @@ type EmptyRooms = BTreeMap<Vec<u8>, EmptyRoomRows>;
 
 #[derive(Debug)]
 struct EmptyRoomRows {
-    floor: Position,
-    rows: KvChecksum,
+    last_trimmed: Position,
+    checksum: KvChecksum,
 }
 
 impl DurableRows {
@@ -234,59 +234,48 @@ impl DurableRows {
         } else if is_key_in_table(key, Table::Rooms) {
             counts.rooms += 1;
             let record: RoomRecord = decode_state_value(value)?;
-            if record.members + record.entries == 0 {
-                let mut empty = EmptyRoomRows { floor: record.floor, rows: KvChecksum::default() };
-                empty.rows.add(key, value);
+            if record.members == 0 && record.entries == 0 {
+                let mut empty = EmptyRoomRows { last_trimmed: record.floor, checksum: KvChecksum::default() };
+                empty.checksum.add(key, value);
                 maybe_empty.insert(room_or_user_prefix(key), empty);
             }
         } else if is_key_in_table(key, Table::Conversations) {
             // Keep an empty conversation, because a sweep deletes it later together with its pair.
             maybe_empty.remove(&room_or_user_prefix(key));
-        } else if PER_ROOM_TABLES.iter().any(|table| is_key_in_table(key, *table))
+        } else if is_key_in_any_table(key, &PER_ROOM_TABLES)
             && let Some(empty) = maybe_empty.get_mut(&room_or_user_prefix(key))
         {
-            let has_content = if is_key_in_table(key, Table::RoomChanges) {
-                decode_state_value::<RoomChanges>(value)?.deletions != 0
-            } else if is_key_in_table(key, Table::MemberEventCounts) {
-                decode_state_value::<MemberEventCounts>(value)?.entries != 0
-            } else if is_key_in_table(key, Table::RoomData) {
-                decode_state_value::<RoomData>(value)?.json.is_some()
-            } else {
-                false
-            };
-            if has_content {
+            if is_room_content(key, value)? {
                 maybe_empty.remove(&room_or_user_prefix(key));
             } else {
-                empty.rows.add(key, value);
+                empty.checksum.add(key, value);
             }
         }
         Ok(())
     }
 
-    /// Drops empty rooms, just as the state deletes a room when its last member leaves. The `swept` row records where
-    /// their history ended.
-    fn exclude_empty_rooms(&mut self, empty: EmptyRooms) -> Result<()> {
+    /// Drops empty rooms, as the state would. The `swept` row holds the last trimmed position of any deleted room.
+    fn exclude_empty_rooms(&mut self, empty_rooms: EmptyRooms) -> Result<()> {
         let mut swept: Position = self.read_meta("swept")?.unwrap_or_default();
-        for empty in empty.values() {
-            self.checksum.pairs = self.checksum.pairs.wrapping_sub(empty.rows.pairs);
-            self.checksum.hash = self.checksum.hash.wrapping_sub(empty.rows.hash);
+        for room in empty_rooms.values() {
+            self.checksum.pairs = self.checksum.pairs.wrapping_sub(room.checksum.pairs);
+            self.checksum.hash = self.checksum.hash.wrapping_sub(room.checksum.hash);
             self.counts.rooms -= 1;
-            swept = swept.max(empty.floor);
+            swept = swept.max(room.last_trimmed);
         }
         if swept > Position(0) {
             self.put_meta("swept", &swept);
         }
-        self.empty_rooms = empty;
+        self.empty_rooms = empty_rooms;
         Ok(())
     }
 
     /// Returns the value to back up for a row, or `None` if it is excluded. `meta` rows are copied separately.
     fn kept_value<'a>(&self, key: &[u8], value: &'a [u8]) -> Result<Option<Cow<'a, [u8]>>> {
         let is_excluded = is_key_in_table(key, Table::Meta)
-            || BACKUP_EXCLUDED_TABLES.iter().any(|table| is_key_in_table(key, *table))
+            || is_key_in_any_table(key, &BACKUP_EXCLUDED_TABLES)
             || self.is_guest_row(key)
-            || (PER_ROOM_TABLES.iter().any(|table| is_key_in_table(key, *table))
-                && self.empty_rooms.contains_key(&room_or_user_prefix(key)));
+            || (is_key_in_any_table(key, &PER_ROOM_TABLES) && self.empty_rooms.contains_key(&room_or_user_prefix(key)));
         if is_excluded {
             return Ok(None);
         }
@@ -295,7 +284,7 @@ impl DurableRows {
         }
         let mut record: RoomRecord = decode_state_value(value)?;
         let guests = self.guests_per_room.get(&room_or_user_prefix(key)).copied().unwrap_or(0);
-        if record.entered + guests == 0 {
+        if record.entered == 0 && guests == 0 {
             return Ok(Some(value.into()));
         }
         record.entered = 0;
@@ -306,19 +295,28 @@ impl DurableRows {
 
     /// True if the row belongs to a guest.
     fn is_guest_row(&self, key: &[u8]) -> bool {
-        let owner = match key.split_first() {
-            Some(_) if PER_USER_TABLES.iter().any(|table| is_key_in_table(key, *table)) => room_or_user_prefix(key),
-            Some((&table, names)) if table == Table::Members as u8 => {
-                let mut texts = names.split_inclusive(|byte| *byte == 0);
-                let ns = texts.next();
-                let _room = texts.next();
-                let user = texts.next();
-                [ns, user].into_iter().flatten().collect::<Vec<_>>().concat()
-            }
-            _ => return false,
-        };
-        self.guests.contains(&owner)
+        if is_key_in_any_table(key, &PER_USER_TABLES) {
+            self.guests.contains(&room_or_user_prefix(key))
+        } else {
+            is_key_in_table(key, Table::Members) && self.guests.contains(&user_of_member_key(key))
+        }
     }
+}
+
+fn is_room_content(key: &[u8], value: &[u8]) -> Result<bool> {
+    if is_key_in_table(key, Table::RoomChanges) {
+        Ok(decode_state_value::<RoomChanges>(value)?.deletions != 0)
+    } else if is_key_in_table(key, Table::MemberEventCounts) {
+        Ok(decode_state_value::<MemberEventCounts>(value)?.entries != 0)
+    } else if is_key_in_table(key, Table::RoomData) {
+        Ok(decode_state_value::<RoomData>(value)?.json.is_some())
+    } else {
+        Ok(false)
+    }
+}
+
+fn is_key_in_any_table(key: &[u8], tables: &[Table]) -> bool {
+    tables.iter().any(|table| is_key_in_table(key, *table))
 }
 
 fn is_key_in_table(key: &[u8], table: Table) -> bool {
@@ -327,7 +325,19 @@ fn is_key_in_table(key: &[u8], table: Table) -> bool {
 
 /// The first two names of a key: a room or a user, with its namespace.
 fn room_or_user_prefix(key: &[u8]) -> Vec<u8> {
-    key.get(1..).unwrap_or_default().split_inclusive(|byte| *byte == 0).take(2).collect::<Vec<_>>().concat()
+    names_in_key(key).take(2).flatten().copied().collect()
+}
+
+fn user_of_member_key(key: &[u8]) -> Vec<u8> {
+    let mut names = names_in_key(key);
+    let ns = names.next().unwrap_or_default();
+    let _room = names.next();
+    let user = names.next().unwrap_or_default();
+    [ns, user].concat()
+}
+
+fn names_in_key(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    key.get(1..).unwrap_or_default().split_inclusive(|byte| *byte == 0)
 }
 
 fn names_as_key(names: [&str; 2]) -> Vec<u8> {

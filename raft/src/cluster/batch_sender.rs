@@ -5,7 +5,7 @@
 
 mod window;
 
-use std::{iter, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesOrdered};
@@ -100,17 +100,23 @@ impl BatchSender {
 
     /// Runs one incarnation, from its first command to its end.
     async fn run_incarnation(&self) -> Result<()> {
-        let is_cold = self.proposals.incarnation() == 0 && self.rollback.wait_until_passed().await == Start::Cold;
+        let is_first_in_process = self.proposals.incarnation() == 0;
+        let is_cold = is_first_in_process && self.rollback.wait_until_passed().await == Start::Cold;
         let incarnation = self.next_incarnation().await?;
         self.proposals.begin_incarnation(incarnation);
         tracing::info!(incarnation, "this node is starting in its cluster");
-        let commands: Vec<_> =
-            iter::once(self.start_command(is_cold)).chain(self.own_vote.first_declaration()).collect();
+
+        // The first batch announces the incarnation, and whether this node can take over a vote.
+        let mut commands = vec![self.start_command(is_cold)];
+        commands.extend(self.own_vote.first_declaration());
         let tickets = commands.iter().map(|_| Ticket::fire_and_forget()).collect();
-        let first = self.proposals.start_batch(self.local.node(), incarnation, 1, commands, tickets);
-        if self.send_until_applied(&first).await?.over {
+        let sequence = 1;
+        let first = self.proposals.start_batch(self.local.node(), incarnation, sequence, commands, tickets);
+        let has_incarnation_ended = self.send_until_applied(&first).await?.over;
+        if has_incarnation_ended {
             return Ok(());
         }
+
         self.proposals.accept();
         self.started.send_replace(true);
         let mut window = BatchWindow::default();
@@ -137,14 +143,15 @@ impl BatchSender {
         window.remove_applied(progress.borrow().sequence);
         let mut attempts: FuturesOrdered<_> = window.batches().cloned().map(attempt).collect();
         // Batches up to this sequence number have had their attempt, and need a retry unless they are applied.
-        let mut attempted = 0;
+        let mut attempted_up_to = 0;
         loop {
             let applied = *progress.borrow_and_update();
             if applied.over || applied.incarnation != incarnation {
                 return None;
             }
             window.remove_applied(applied.sequence);
-            if let Some(oldest) = window.batches().next().filter(|oldest| oldest.sequence <= attempted) {
+            if let Some(oldest) = window.batches().next().filter(|oldest| oldest.sequence <= attempted_up_to) {
+                // Until the retry succeeds, only the applied batches count as committed.
                 self.proposals.mark_committed_up_to(applied.sequence);
                 return Some(oldest.clone());
             }
@@ -154,10 +161,10 @@ impl BatchSender {
                 _ = progress.changed() => {}
                 () = leaders.wait_for(|now| *now != leader) => {
                     leader = leaders.current();
-                    attempted = newest;
+                    attempted_up_to = newest;
                     attempts = FuturesOrdered::new();
                 }
-                Some(sequence) = attempts.next() => attempted = sequence,
+                Some(sequence) = attempts.next() => attempted_up_to = sequence,
                 Some(batch) = self.next_batch(window, OwnBatchProgress { sequence: newest, ..applied }) => {
                     attempts.push_back(attempt(batch.clone()));
                     window.push(batch, Instant::now());
@@ -222,7 +229,7 @@ impl BatchSender {
 
     /// Sends a batch until this node has applied it or its incarnation has ended.
     async fn send_until_applied(&self, batch: &Batch) -> Result<OwnBatchProgress> {
-        let progress = || self.wait_until_batch_applied(batch);
+        let until_applied = || self.wait_until_batch_applied(batch);
         loop {
             let mut leaders = self.leader.consensus.watch_leader();
             // Watch the leader's id, which is known even if the leader is no longer a member and has no address. In
@@ -230,11 +237,11 @@ impl BatchSender {
             let leader = leaders.current();
             tokio::select! {
                 biased;
-                last = progress() => return last,
+                progress = until_applied() => return progress,
                 sent = self.send_once(batch) => {
                     sent?;
-                    if let Ok(last) = tokio::time::timeout(BATCH_RETRY_DELAY, progress()).await {
-                        return last;
+                    if let Ok(progress) = tokio::time::timeout(BATCH_RETRY_DELAY, until_applied()).await {
+                        return progress;
                     }
                 }
                 // Abandon the call to the old leader as soon as another is elected.
@@ -258,14 +265,14 @@ impl BatchSender {
                 .await
                 .map(FromLeader::Leader)
         };
-        let request =
+        let remote_request =
             || Ok(CallRequest::Forward { batch: codec::encode_with_envelope(EnvelopeKind::Batch, batch)?.into() });
-        let read = |response| match response {
+        let index_from_response = |response| match response {
             CallResponse::Forwarded(BatchForwardResult::Accepted { index }) => Some(FromLeader::Leader(index)),
             CallResponse::Forwarded(BatchForwardResult::NotLeader { .. }) => Some(FromLeader::not_leader()),
             _ => None,
         };
-        self.leader.request(BATCH_SEND_TIMEOUT, append_locally, request, read).await
+        self.leader.request(BATCH_SEND_TIMEOUT, append_locally, remote_request, index_from_response).await
     }
 }
 
@@ -296,10 +303,13 @@ fn refuse_growth_on_full_disk(space: &SpaceMonitor, replica: &Replica, batch: &m
     let Some(full_for) = space.full_for() else { return Ok(()) };
     let may_replace =
         full_for >= FULL_LEADER_RETRY_WINDOW && replica.read(|state| state.cluster_supports(level::FULL_DISK_REFUSALS));
-    let mut refused = batch.commands.iter_mut().filter(|command| !command.works_on_full_disk()).peekable();
-    if space.is_exhausted() || (refused.peek().is_some() && !may_replace) {
+    let mut growing = batch.commands.iter_mut().filter(|command| !command.works_on_full_disk()).peekable();
+    let adds_data = growing.peek().is_some();
+    // An exhausted disk has no space even for deletions.
+    let refuses_whole_batch = space.is_exhausted() || (adds_data && !may_replace);
+    if refuses_whole_batch {
         return space.check_not_full();
     }
-    refused.for_each(|command| *command = Command::DiskFull);
+    growing.for_each(|command| *command = Command::DiskFull);
     Ok(())
 }

@@ -116,8 +116,9 @@ impl Clock {
 
     /// The command that makes the cluster follow a leap of all wall clocks, if one is due.
     pub fn due_shift_command(&self) -> Option<Command> {
-        self.with_timekeeper(|time, log, now| {
-            Some(Command::Shift { seen: log.shift.since, ms: time.due_shift(log, now)? })
+        self.with_timekeeper(|timekeeper, replicated, now| {
+            let ms = timekeeper.due_shift(replicated, now)?;
+            Some(Command::Shift { seen: replicated.shift.since, ms })
         })
     }
 
@@ -136,8 +137,8 @@ impl Clock {
     }
 
     fn with_timekeeper<T>(&self, f: impl FnOnce(&mut Timekeeper, ReplicatedTime, Instant) -> T) -> T {
-        let log = self.replicated_time();
-        f(&mut self.timekeeper.lock(), log, Instant::now())
+        let replicated = self.replicated_time();
+        f(&mut self.timekeeper.lock(), replicated, Instant::now())
     }
 
     /// Compares the clocks periodically. Never returns.
@@ -160,6 +161,7 @@ impl Clock {
         if voters.iter().any(|(id, _)| *id == self.node) {
             clocks.push((self.node, stamp_to_i64(local_clock)));
         }
+
         let Some(median) = median_clock(voters.len(), clocks.iter().map(|(_, clock)| *clock).collect()) else { return };
         let is_wrong = |clock: i64| clock.saturating_sub(median).abs() > CLOCK_SKEW_MAX_MS;
         let verdict = ClockVerdict {
@@ -168,9 +170,10 @@ impl Clock {
         };
         self.log_verdict(&verdict);
         *self.verdict.lock() = Some(verdict);
+
         let trusted_time = if is_wrong(stamp_to_i64(local_clock)) { median.unsigned_abs() } else { local_clock };
-        let log = self.replicated_time();
-        if let Some(leap_ms) = self.timekeeper.lock().observe_wall_clock(log, trusted_time, at) {
+        let replicated = self.replicated_time();
+        if let Some(leap_ms) = self.timekeeper.lock().observe_wall_clock(replicated, trusted_time, at) {
             tracing::warn!("{}", describe_clock_leap(leap_ms));
         }
     }
@@ -180,7 +183,8 @@ impl Clock {
         match self.peers.call(voter, &peer.addr, &CallRequest::Probe, CLOCK_PROBE_TIMEOUT).await {
             // The voter read its clock about half-way between request and response.
             Ok(CallResponse::Probe(probed)) => {
-                Some((voter, stamp_to_i64(probed.clock_ms.saturating_sub(saturating_millis(since.elapsed() / 2)))))
+                let one_way_ms = saturating_millis(since.elapsed() / 2);
+                Some((voter, stamp_to_i64(probed.clock_ms.saturating_sub(one_way_ms))))
             }
             _ => None,
         }
@@ -238,7 +242,8 @@ mod tests {
     fn one_wrong_clock_of_three_is_the_only_one_off_the_median() {
         for wrong in [HOUR_MS, -HOUR_MS, 24 * HOUR_MS, -180_000, i64::MAX / 2] {
             let now = 50 * HOUR_MS;
-            assert_eq!(median_clock(3, vec![now + wrong, now, now + 40]), Some(if wrong > 0 { now + 40 } else { now }));
+            let nearest_right_clock = if wrong > 0 { now + 40 } else { now };
+            assert_eq!(median_clock(3, vec![now + wrong, now, now + 40]), Some(nearest_right_clock));
         }
     }
 

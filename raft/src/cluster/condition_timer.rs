@@ -75,7 +75,7 @@ mod tests {
         assert!(!timer.has_held_for(&"a", SECOND, begin + 2 * SECOND));
         assert_eq!(timer.held_at_least(3 * SECOND, begin + 3 * SECOND), ["b"]);
         timer.add_holding("b", begin + 3 * SECOND);
-        assert_eq!(timer.held_at_least(3 * SECOND, begin + 3 * SECOND), ["b"], "a second finding changes nothing");
+        assert_eq!(timer.held_at_least(3 * SECOND, begin + 3 * SECOND), ["b"], "adding it again keeps its timer");
         timer.forget(&"b");
         assert_eq!(timer.held_at_least(Duration::ZERO, begin + 3 * SECOND), ["a"]);
     }
@@ -84,14 +84,11 @@ mod tests {
     fn a_new_leader_counts_silence_from_its_election() {
         let begin = Instant::now();
         let leads_since = begin + 10 * SECOND;
-        for (last_response, silent) in
-            [(None, 5), (Some(begin), 5), (Some(begin + 12 * SECOND), 3), (Some(begin + 20 * SECOND), 0)]
-        {
-            assert_eq!(
-                time_since_node_contact(last_response, leads_since, begin + 15 * SECOND),
-                silent * SECOND,
-                "{last_response:?}"
-            );
-        }
+        let now = begin + 15 * SECOND;
+        let silence = |last_response| time_since_node_contact(last_response, leads_since, now);
+        assert_eq!(silence(None), 5 * SECOND);
+        assert_eq!(silence(Some(begin)), 5 * SECOND, "a response from before the election");
+        assert_eq!(silence(Some(begin + 12 * SECOND)), 3 * SECOND);
+        assert_eq!(silence(Some(begin + 20 * SECOND)), Duration::ZERO, "a response after `now`");
     }
 }

@@ -173,24 +173,24 @@ mod tests {
         hashes_at_common_index(&histories).map(|(index, hashes)| compare_hashes(index, hashes, before))
     }
 
-    fn diverged_nodes(histories: &[(NodeId, &[(u64, u128)])]) -> Vec<NodeId> {
-        let divergence = find_divergence(histories, None).expect("comparable").expect("they differ");
-        divergence.wrong.into_iter().collect()
+    /// Compares the hashes of nodes 1, 2 and so on, all at the same index.
+    fn divergence_of(hashes: &[u128]) -> Divergence {
+        let index = 7;
+        let histories = (1..).zip(hashes).map(|(node, hash)| (node, vec![(index, *hash)])).collect();
+        let (index, hashes) = hashes_at_common_index(&histories).expect("comparable");
+        compare_hashes(index, hashes, None).expect("they differ")
     }
 
     #[test]
     fn nodes_that_differ_from_the_majority_are_wrong() {
-        assert_eq!(diverged_nodes(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])]), [3]);
-        assert_eq!(diverged_nodes(&[(1, &[(7, 99)]), (2, &[(7, 10)]), (3, &[(7, 10)])]), [1]);
-        assert_eq!(
-            diverged_nodes(&[(1, &[(7, 1)]), (2, &[(7, 1)]), (3, &[(7, 1)]), (4, &[(7, 2)]), (5, &[(7, 3)])]),
-            [4, 5]
-        );
+        assert_eq!(divergence_of(&[10, 10, 99]).wrong, BTreeSet::from([3]));
+        assert_eq!(divergence_of(&[99, 10, 10]).wrong, BTreeSet::from([1]));
+        assert_eq!(divergence_of(&[10, 10, 10, 98, 99]).wrong, BTreeSet::from([4, 5]));
     }
 
     #[test]
     fn the_advice_for_a_wrong_node_begins_with_keeping_its_directory() {
-        let divergence = find_divergence(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])], None).unwrap().unwrap();
+        let divergence = divergence_of(&[10, 10, 99]);
         let text = describe_divergence(&divergence, |id| format!("n{id}"));
         assert!(text.starts_with("the state of n3 differs from that of the majority: stop it and keep"), "{text}");
         assert!(text.find("do not delete").unwrap() < text.find("empty directory").unwrap(), "{text}");
@@ -198,11 +198,11 @@ mod tests {
 
     #[test]
     fn divergence_without_a_majority_marks_no_further_node_as_wrong() {
-        assert!(diverged_nodes(&[(1, &[(7, 10)]), (2, &[(7, 99)])]).is_empty());
-        assert!(diverged_nodes(&[(1, &[(7, 1)]), (2, &[(7, 2)]), (3, &[(7, 3)])]).is_empty());
-        // A wrong node stays wrong while a member of the majority is away.
-        let before = find_divergence(&[(1, &[(7, 1)]), (2, &[(7, 1)]), (3, &[(7, 2)])], None).unwrap();
-        let later = find_divergence(&[(1, &[(8, 1)]), (3, &[(8, 2)])], before.as_ref()).unwrap().unwrap();
+        assert!(divergence_of(&[10, 99]).wrong.is_empty());
+        assert!(divergence_of(&[10, 98, 99]).wrong.is_empty());
+        // Node 3 stays wrong while node 2, a member of the majority, is away.
+        let before = divergence_of(&[10, 10, 99]);
+        let later = find_divergence(&[(1, &[(8, 10)]), (3, &[(8, 99)])], Some(&before)).unwrap().unwrap();
         assert_eq!(later.wrong, BTreeSet::from([3]));
     }
 

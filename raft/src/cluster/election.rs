@@ -88,8 +88,9 @@ impl Election {
     /// Responds to a pre-vote without asking openraft, whose lease is longer and which is silent while it syncs a vote.
     pub fn pre_vote(&self, request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
         let sample = self.sample();
-        let is_granted = self.rollback.may_lead(request.last_log_id)
-            && self.state.lock().grants_pre_vote(&sample, request.vote, request.last_log_id);
+        let has_known_commits = self.rollback.may_lead(request.last_log_id);
+        let is_granted =
+            has_known_commits && self.state.lock().grants_pre_vote(&sample, request.vote, request.last_log_id);
         VoteResponse::new(sample.vote, sample.last_entry, is_granted)
     }
 
@@ -101,11 +102,13 @@ impl Election {
     fn sample(&self) -> Sample {
         let Self { consensus, .. } = self;
         let vote = consensus.vote();
+        let last_entry = consensus.log.last_log_id();
+        let (voter_sets, _) = consensus.voter_sets();
         Sample {
             node: self.local.node(),
             vote,
-            last_entry: consensus.log.last_log_id(),
-            voter_sets: consensus.voter_sets().0,
+            last_entry,
+            voter_sets,
             is_leader_disconnected: self.local.peer_liveness(vote.leader_id().voted_for).is_gone(),
             since_contact: consensus.last_cluster_contact().map(|at| at.elapsed()),
             since_vote: consensus.log.time_since_vote(),
@@ -129,17 +132,20 @@ impl Election {
 
     async fn request_pre_votes(&self, vote: Vote) {
         let raft = &self.consensus.raft;
-        // Workaround: fake a leadership transfer to end openraft's lease, which would prevent the pre-vote. Any target
-        // but this node will do, hence the inverted id. openraft ignores the notice if this node has voted since.
-        let notice = TransferLeaderRequest::new(vote, !self.local.node(), None);
+        // Workaround: fake a leadership transfer to end openraft's lease, which would prevent the pre-vote. openraft
+        // ignores the notice if this node has voted since.
+        let any_other_node = !self.local.node();
+        let last_log_id = None;
+        let notice = TransferLeaderRequest::new(vote, any_other_node, last_log_id);
         // An error means that Raft has stopped, which is reported elsewhere.
         _ = raft.handle_transfer_leader(notice).await;
-        _ = raft.trigger().elect(true).await;
+        let with_pre_vote = true;
+        _ = raft.trigger().elect(with_pre_vote).await;
     }
 
     async fn request_votes(&self, lost_leader: Vote) {
-        // An error means that Raft has stopped, which is reported elsewhere.
-        _ = self.consensus.raft.trigger().elect(false).await;
+        let with_pre_vote = false;
+        _ = self.consensus.raft.trigger().elect(with_pre_vote).await;
         let name = self.consensus.name_of(lost_leader.leader_id().voted_for);
         tracing::info!("a majority has lost the leader {name}. This node is starting an election");
     }

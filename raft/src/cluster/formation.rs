@@ -180,7 +180,7 @@ impl Formation {
                 self.local.dir().display()
             ))),
             ClusterBinding::Proposed { cluster, .. } if initialized => {
-                let settled = self.compare_and_swap_binding(&binding, settled_binding(cluster.clone()))?;
+                let settled = self.compare_and_swap_binding(&binding, settled_member_binding(cluster.clone()))?;
                 Ok(settled.then_some(FormationOutcome::Member { cluster }))
             }
             ClusterBinding::Settled { cluster, .. } if initialized => Ok(Some(FormationOutcome::Member { cluster })),
@@ -224,8 +224,9 @@ impl Formation {
             }
         }
         // This node's own response must not hide that the others refuse its secret.
+        let has_other_responded = nodes.iter().any(|probed| probed.node != self.local.node());
         match (refusal, failure) {
-            (Some(why), _) if nodes.iter().all(|probed| probed.node == self.local.node()) => Err(why),
+            (Some(why), _) if !has_other_responded => Err(why),
             (_, Some(why)) if nodes.is_empty() => Err(why),
             _ => Ok(nodes),
         }
@@ -242,10 +243,11 @@ impl Formation {
             tracing::warn!("{why}. This node is joining cluster {cluster} as a new node");
         }
         let is_settled = matches!(before, ClusterBinding::Settled { .. })
-            || self.compare_and_swap_binding(before, settled_binding(cluster.clone()))?;
+            || self.compare_and_swap_binding(before, settled_member_binding(cluster.clone()))?;
         if !is_settled {
             return Ok(None);
         }
+
         let request = CallRequest::Join { id: self.local.node(), peer: self.local.peer.clone() };
         let mut why = format!("cluster {cluster} has no leader now");
         for node in seen.nodes.values().filter(|node| node.formed) {
@@ -283,8 +285,8 @@ impl Formation {
             ));
             return Ok(None);
         }
-        // The cluster exists from here on, unless this node accepted another founder's proposal while it waited for the
-        // responses.
+
+        // Step 3. It fails if this node accepted another founder's proposal while it waited for the responses.
         let founder = self.local.node();
         let held = ClusterBinding::Proposed { cluster: cluster.clone(), founder, members: members.clone() };
         let exists = self.compare_and_swap_binding(
@@ -337,10 +339,12 @@ impl Formation {
             )));
         }
         let ids: Vec<NodeId> = members.iter().map(|(id, _)| *id).collect();
-        if !ids.is_sorted_by(|a, b| a < b) || ids.first() != Some(&from) || !ids.contains(&me) {
+        let is_well_formed = ids.is_sorted_by(|a, b| a < b) && ids.first() == Some(&from) && ids.contains(&me);
+        if !is_well_formed {
             return Err(Error::refused("the member ids must be sorted, start with the founder and include this node"));
         }
-        let is_allowed =
+
+        let is_founder_allowed =
             self.listed_nodes.lock().as_ref().is_some_and(|listed| listed.allows_founder(cluster, members));
         let mut identity = self.local.identity();
         self.check_may_form(&identity)?;
@@ -350,9 +354,8 @@ impl Formation {
                 return Err(Error::refused(format!("has agreed to cluster {cluster} of node {founder:016x}")));
             }
             ClusterBinding::Settled { cluster, .. } => return Err(Error::refused(format!("is in cluster {cluster}"))),
-            // A founder may give up its own proposal, because nobody else can settle it. It has just learned that its
-            // id is not the lowest.
-            ClusterBinding::Nowhere | ClusterBinding::Proposed { .. } if is_allowed => {}
+            // If this node has a proposal of its own, it gives that up, because `from` has a lower id.
+            ClusterBinding::Nowhere | ClusterBinding::Proposed { .. } if is_founder_allowed => {}
             ClusterBinding::Nowhere | ClusterBinding::Proposed { .. } => {
                 return Err(Error::refused(
                     "waits for the nodes in its own --join, which does not lead to the founder",
@@ -412,6 +415,7 @@ impl Formation {
     }
 }
 
-fn settled_binding(cluster: ClusterId) -> ClusterBinding {
+/// The binding of a node other than the founder, which alone keeps the founding members.
+fn settled_member_binding(cluster: ClusterId) -> ClusterBinding {
     ClusterBinding::Settled { cluster, founding: Vec::new() }
 }

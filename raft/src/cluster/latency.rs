@@ -20,7 +20,8 @@ impl Latency {
         let of_quorum = |part: fn(&Self) -> Duration| {
             let mut times: Vec<Duration> = responding.iter().map(part).collect();
             times.sort_unstable();
-            times.into_iter().take(majority(voters)).next_back().unwrap_or_default()
+            times.truncate(majority(voters));
+            times.last().copied().unwrap_or_default()
         };
         Self { round_trip: of_quorum(|latency| latency.round_trip), sync: of_quorum(|latency| latency.sync) }
     }
@@ -55,7 +56,7 @@ mod tests {
         let latency = |ms| Latency { round_trip: Duration::from_millis(ms), sync: Duration::from_millis(ms) };
         assert_eq!(Latency::of_quorum(3, &[1000, 1, 2].map(latency)), latency(2));
         assert_eq!(Latency::of_quorum(3, &[1000, 1].map(latency)), latency(1000));
-        assert_eq!(Latency::of_quorum(5, &[7, 1].map(latency)), latency(7));
+        assert_eq!(Latency::of_quorum(5, &[7, 1].map(latency)), latency(7), "without a majority, the slowest counts");
         assert_eq!(Latency::of_quorum(0, &[]), latency(0));
     }
 }

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     clock::Clock,
     divergence::DivergenceChecker,
-    progress::{ProgressMonitor, ServiceLevel, Stall, StallCause},
+    progress::{ProgressMonitor, ServiceLevel, StallCause},
     raft_handle::RaftHandle,
 };
 use crate::{
@@ -94,20 +94,21 @@ impl Leadership {
         if self.clock.is_voter_skewed(node) {
             return Some(UnfitToLead::WrongClock);
         }
-        let has_withdrawn = self.progress.verdict().service != ServiceLevel::Serve;
-        // If this node is the one that has stalled, a successor's stalled link to it is not the successor's fault.
-        let is_own_fault = |stall: Stall| !(has_withdrawn && stall.cause == StallCause::Link);
-        let is_stalled = if node == self.local.node() {
-            has_withdrawn
-        } else {
-            self.progress
-                .report_of(node)
-                .is_some_and(|report| report.is_degraded && report.stall.is_some_and(is_own_fault))
-        };
-        is_stalled.then_some(UnfitToLead::Stalled)
+        self.has_stalled(node).then_some(UnfitToLead::Stalled)
     }
 
-    /// True if that node was permanently removed from the cluster, as far as this node knows.
+    fn has_stalled(&self, node: NodeId) -> bool {
+        let has_this_node_stalled = self.progress.verdict().service != ServiceLevel::Serve;
+        if node == self.local.node() {
+            return has_this_node_stalled;
+        }
+        let Some(report) = self.progress.report_of(node) else { return false };
+        let Some(stall) = report.stall else { return false };
+        // If this node has stalled too, the other's stalled link to it is not the other's fault.
+        let is_caused_by_this_node = has_this_node_stalled && stall.cause == StallCause::Link;
+        report.is_degraded && !is_caused_by_this_node
+    }
+
     pub fn is_removed(&self, node: NodeId) -> bool {
         (node == self.local.node() && *self.local.expelled().borrow())
             || self.replica.read(|state| state.is_removed(node))
@@ -119,17 +120,20 @@ impl Leadership {
         loop {
             let unfit = self.unfit_reason(self.local.node());
             let leads = self.consensus.leading_term().is_some();
-            self.set_transfer_expiry(leads && unfit.is_none_or(|why| why.may_campaign(true)));
-            let (why, pause) = match unfit {
+            let is_leaderless = true; // As the cluster would be after a failed transfer.
+            let may_stand_again = unfit.is_none_or(|why| why.may_campaign(is_leaderless));
+            self.enable_openraft_election_timer(leads && may_stand_again);
+
+            let (transfer_reason, retry_delay) = match unfit {
                 Some(why) => (Some(why.to_string()), UNFIT_LEADER_RETRY_DELAY),
                 None if leads && !self.consensus.is_voter(self.local.node()) => {
                     (Some("it is no longer a voter".to_owned()), UNFIT_LEADER_RETRY_DELAY)
                 }
                 None => (self.consensus.space.full_reason(), FULL_DISK_LEADER_RETRY_DELAY),
             };
-            if let Some(why) = why
+            if let Some(why) = transfer_reason
                 && leads
-                && last_transfer.is_none_or(|at| at.elapsed() >= pause)
+                && last_transfer.is_none_or(|at| at.elapsed() >= retry_delay)
             {
                 last_transfer = Some(Instant::now());
                 tracing::warn!("this node is the leader but should not be: {why}. Transferring leadership");
@@ -139,12 +143,12 @@ impl Leadership {
         }
     }
 
-    /// Sets whether this leader stands for election again after a failed transfer. It accepts no writes until then, and
-    /// no other node may be able to win. Only openraft's own election timer can make a leader stand.
-    fn set_transfer_expiry(&self, expires: bool) {
+    /// A leader accepts no writes after a failed transfer until it is elected again, and no other node may be able to
+    /// win. Only openraft's own election timer can make a leader stand, so that timer runs while this node leads.
+    fn enable_openraft_election_timer(&self, enabled: bool) {
         let settings = self.consensus.raft.runtime_config();
-        if settings.is_elect_enabled() != expires {
-            settings.elect(expires);
+        if settings.is_elect_enabled() != enabled {
+            settings.elect(enabled);
         }
     }
 
@@ -176,9 +180,10 @@ impl Leadership {
     /// `Refused` with the reason when that node must not lead.
     pub async fn transfer_leadership_to(&self, to: NodeId) -> Result<()> {
         self.check_may_lead(to)?;
-        let is_down = self.consensus.probes.of(to).is_some_and(|node| !node.responds());
-        let if_connected = || (!self.is_gone(to)).then_some(to);
-        if (is_down && !self.is_up(to)) || self.wait_for_successor(if_connected).await.is_none() {
+        let fails_probes = self.consensus.probes.of(to).is_some_and(|node| !node.responds());
+        let is_silent = fails_probes && !self.acks_heartbeats(to);
+        let unless_killed = || if self.seems_killed(to) { None } else { Some(to) };
+        if is_silent || self.wait_for_successor(unless_killed).await.is_none() {
             return Err(Error::refused(format!("{} does not respond", self.consensus.name_of(to))));
         }
         self.transfer_unchecked(to).await;
@@ -216,12 +221,12 @@ impl Leadership {
         }
     }
 
-    fn is_up(&self, node: NodeId) -> bool {
-        self.consensus.has_responded_recently(node) && !self.is_gone(node)
+    fn acks_heartbeats(&self, node: NodeId) -> bool {
+        self.consensus.has_responded_recently(node) && !self.seems_killed(node)
     }
 
-    /// True if that node seems to have been killed. A transfer to it would stop all writes until an election.
-    fn is_gone(&self, node: NodeId) -> bool {
+    /// True if that node's connection closed after its last response. A transfer to it would stall all writes.
+    fn seems_killed(&self, node: NodeId) -> bool {
         self.local.peer_liveness(node).is_gone_after(self.consensus.last_response_of(node).map(|at| at.elapsed()))
     }
 
@@ -230,7 +235,7 @@ impl Leadership {
         let me = self.local.node();
         let lags = self.consensus.replication_lags();
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
-        let candidates = voters.filter(|id| *id != me && self.is_up(*id) && self.unfit_reason(*id).is_none());
+        let candidates = voters.filter(|id| *id != me && self.acks_heartbeats(*id) && self.unfit_reason(*id).is_none());
         let availabilities = self.replica.read(|state| state.availabilities());
         let (leaving, staying): (Vec<_>, Vec<_>) =
             candidates.partition(|id| availabilities.get(id) == Some(&Availability::Leaving));
@@ -260,15 +265,20 @@ mod tests {
             first_in_succession_order(leader, voters.iter().copied().filter(|(id, _)| *id != leader))
         };
         let equal = [(2, Some(0)), (5, Some(0)), (NodeId::MAX, Some(0))];
-        assert_eq!([2, 5, NodeId::MAX].map(|leader| next(leader, &equal)), [Some(5), Some(NodeId::MAX), Some(2)]);
-        assert_eq!(next(2, &[(5, None), (7, Some(3)), (8, Some(1))]), Some(8));
+        assert_eq!(next(2, &equal), Some(5));
+        assert_eq!(next(5, &equal), Some(NodeId::MAX));
+        assert_eq!(next(NodeId::MAX, &equal), Some(2), "the ids wrap around");
+        let lagging = [(5, None), (7, Some(3)), (8, Some(1))];
+        assert_eq!(next(2, &lagging), Some(8), "an unknown lag counts as the greatest");
         assert_eq!(next(2, &[]), None);
     }
 
     #[test]
     fn a_node_with_a_wrong_clock_campaigns_only_if_nobody_leads() {
-        let stands = |why: UnfitToLead| [false, true].map(|leaderless| why.may_campaign(leaderless));
-        assert_eq!(stands(UnfitToLead::WrongClock), [false, true]);
-        assert_eq!([UnfitToLead::Removed, UnfitToLead::Diverged].map(stands), [[false; 2]; 2]);
+        for leaderless in [false, true] {
+            assert_eq!(UnfitToLead::WrongClock.may_campaign(leaderless), leaderless);
+            assert!(!UnfitToLead::Removed.may_campaign(leaderless));
+            assert!(!UnfitToLead::Diverged.may_campaign(leaderless));
+        }
     }
 }

@@ -107,9 +107,8 @@ impl LogRetention {
     async fn request_snapshot(&self, stats: &LogStats, state: &mut LogRetentionHistory) {
         let is_pending = state
             .last_request
-            .is_some_and(|(at, when)| stats.snapshot < Some(at) && when.elapsed() < SNAPSHOT_RETRY_DELAY);
-        // If a snapshot would fill the disk, a compaction shortens the log: it may use the reserve, and keeps one
-        // snapshot.
+            .is_some_and(|(index, when)| stats.snapshot < Some(index) && when.elapsed() < SNAPSHOT_RETRY_DELAY);
+        // If a snapshot would fill the disk, leave it to a compaction, which has reserved space for one.
         if is_pending || self.consensus.space.would_snapshot_fill_disk() {
             return;
         }
@@ -128,7 +127,7 @@ impl LogRetention {
 
     /// Verifies the snapshot that ends at `index`, which another node has rejected.
     async fn verify_snapshot(&self, index: u64, state: &mut LogRetentionHistory) {
-        if state.last_verified.is_some_and(|(at, when)| at == index && when.elapsed() < SNAPSHOT_VERIFY_INTERVAL) {
+        if state.last_verified.is_some_and(|(last, when)| last == index && when.elapsed() < SNAPSHOT_VERIFY_INTERVAL) {
             return;
         }
         state.last_verified = Some((index, Instant::now()));
@@ -152,15 +151,21 @@ impl LogRetention {
         if repaired != path { self.snapshots.quarantine(&path) } else { Ok(()) }
     }
 
+    /// Rereads the directory when Raft reports a new snapshot, which counts only once its file is there.
+    fn refresh_snapshot_files(&self, files: &mut Option<SnapshotFilesSummary>, newest: u64) {
+        if files.is_some_and(|files| files.newest == newest) {
+            return;
+        }
+        *files = match self.snapshot_files() {
+            Some(on_disk) if on_disk.newest >= newest => Some(SnapshotFilesSummary { newest, older: on_disk.older }),
+            _ => None,
+        };
+    }
+
     fn log_stats(&self, files: &mut Option<SnapshotFilesSummary>) -> LogStats {
         let metrics = self.consensus.metrics();
-        if let Some(newest) = metrics.snapshot.map(|id| id.index)
-            && files.is_none_or(|files| files.newest != newest)
-        {
-            *files = self
-                .snapshot_files()
-                .filter(|files| files.newest >= newest)
-                .map(|files| SnapshotFilesSummary { newest, ..files });
+        if let Some(newest) = metrics.snapshot.map(|id| id.index) {
+            self.refresh_snapshot_files(files, newest);
         }
         let snapshot = files.map(|files| files.newest);
         let purged = metrics.purged.map(|id| id.index);
@@ -168,6 +173,8 @@ impl LogRetention {
         // Without an older snapshot, the fallback is the beginning of the log.
         let fallback_from = files.map(|files| files.older.map_or(0, |index| index + 1));
         let held = self.first_entries_that_peers_need().into_iter().chain(fallback_from);
+        let is_within_hold_limit =
+            |first: &u64| self.log.bytes_after(first.saturating_sub(1)) < LOG_HELD_FOR_PEERS_BYTES_MAX;
         let members = self.consensus.members();
         let rank = members.iter().filter(|(node, _)| *node < self.node).count();
         LogStats {
@@ -177,9 +184,7 @@ impl LogRetention {
             purged,
             bytes_since_snapshot: snapshot.map_or_else(|| self.log.entry_bytes(), |index| self.log.bytes_after(index)),
             keep_from: snapshot.map_or(0, |index| self.log.first_index_within_bytes(index, TRAILING_LOG_BYTES)),
-            held_from: held
-                .filter(|first| self.log.bytes_after(first.saturating_sub(1)) < LOG_HELD_FOR_PEERS_BYTES_MAX)
-                .min(),
+            held_from: held.filter(is_within_hold_limit).min(),
             is_sending: sending.is_some(),
             node_rank: (rank as u64, members.len() as u64),
         }
@@ -194,8 +199,10 @@ impl LogRetention {
                 && self.consensus.last_response_of(**node).is_some_and(|at| at.elapsed() < FOLLOWER_LOG_HOLD_TIMEOUT)
         });
         // Nodes that need purged entries are waiting for a snapshot, so `transfers` accounts for them.
-        let matched = reachable.filter_map(|(_, matched)| matched.map(|id| id.index)).filter(|at| Some(*at) >= purged);
-        matched.chain(self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX)).map(|index| index + 1).collect()
+        let matched = reachable.filter_map(|(_, matched)| matched.map(|id| id.index));
+        let catching_up_from_log = matched.filter(|index| Some(*index) >= purged);
+        let receiving_snapshot = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX);
+        catching_up_from_log.chain(receiving_snapshot).map(|last_index| last_index + 1).collect()
     }
 
     fn snapshot_files(&self) -> Option<SnapshotFilesSummary> {

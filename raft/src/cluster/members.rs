@@ -124,7 +124,7 @@ impl MembershipManager {
     pub async fn run(self: Arc<Self>) {
         let mut last_poll = None::<Instant>;
         let mut failed_at = None::<Instant>;
-        let mut logged = String::new();
+        let mut logged_error = String::new();
         loop {
             next_tick(MEMBERSHIP_CHECK_INTERVAL).await;
             let now = Instant::now();
@@ -137,24 +137,25 @@ impl MembershipManager {
                 }
                 last_poll = Some(Instant::now());
             }
+
             if !leads {
                 continue;
             }
-            self.set_no_vote_reason("");
+            self.clear_no_vote_reason();
             if failed_at.is_some_and(|at| now.duration_since(at) < MEMBERSHIP_STEP_RETRY_DELAY) {
                 continue;
             }
             if let Err(e) = self.run_next_step().await {
                 let text = e.to_string();
                 // The first attempt may come before the node has started, so only a repeated failure is logged.
-                if failed_at.is_some() && text != logged {
+                if failed_at.is_some() && text != logged_error {
                     tracing::warn!("retrying a membership change: {text}");
-                    logged = text;
+                    logged_error = text;
                 }
                 failed_at = Some(Instant::now());
             } else {
                 failed_at = None;
-                logged.clear();
+                logged_error.clear();
             }
         }
     }
@@ -186,6 +187,7 @@ impl MembershipManager {
         let gives_a_vote = !matches!(change, MembershipChange::Remove { .. });
         let warm_up = if gives_a_vote { LEARNER_PROMOTION_DELAY + NODE_UP_TIMEOUT } else { NODE_UP_TIMEOUT };
         tokio::time::sleep_until(since + warm_up).await;
+
         self.track_members(Instant::now());
         let Some((view, config_id)) = self.view_if_leader() else { return Ok(FromLeader::not_leader()) };
         if view.expected_voters.is_none() {
@@ -220,6 +222,7 @@ impl MembershipManager {
         if let Err(why) = self.check_new_address(id, &peer.addr).await {
             return FromLeader::Leader(Err(why));
         }
+
         let Ok(_guard) = timeout(MEMBERSHIP_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return FromLeader::Leader(Err("another change is under way".to_owned()));
         };
@@ -231,14 +234,17 @@ impl MembershipManager {
         if existing.as_ref() == Some(&peer) {
             return FromLeader::Leader(Ok(()));
         }
-        if existing.as_ref().is_none_or(|existing| existing.name != peer.name)
-            && let Err(why) = check_node_name_free(&view, id, &peer.name)
-        {
+        let has_new_name = existing.as_ref().is_none_or(|existing| existing.name != peer.name);
+        if has_new_name && let Err(why) = check_node_name_free(&view, id, &peer.name) {
             return FromLeader::Leader(Err(why));
         }
         let admitted = match existing {
             Some(_) => self.execute_step(&view, config_id, MembershipStep::UpdatePeer(id, peer.clone())).await,
-            None => self.consensus.raft.add_learner(id, peer.clone(), false).await.map(|_| ()).map_err(map_write_error),
+            None => {
+                let wait_for_catch_up = false;
+                let added = self.consensus.raft.add_learner(id, peer.clone(), wait_for_catch_up).await;
+                added.map(drop).map_err(map_write_error)
+            }
         };
         if admitted.is_ok() {
             tracing::info!(node = %peer, id, "cluster member");
@@ -266,20 +272,23 @@ impl MembershipManager {
         change: &MembershipChange,
         within: Duration,
     ) -> Result<std::result::Result<(), String>> {
-        let read = |response| match response {
+        let remote_request = || Ok(CallRequest::Change(change.clone()));
+        let parse_response = |response| match response {
             CallResponse::Changed(changed) => Some(changed),
             _ => None,
         };
-        self.leader.request(within, self.execute_change(change), || Ok(CallRequest::Change(change.clone())), read).await
+        self.leader.request(within, self.execute_change(change), remote_request, parse_response).await
     }
 
     /// Like [`MembershipManager::list`], whichever node leads.
     pub async fn list_via_leader(&self, within: Duration) -> Result<Vec<Member>> {
-        let read = |response| match response {
+        let list_locally = async { Ok(self.list()) };
+        let remote_request = || Ok(CallRequest::Members);
+        let parse_response = |response| match response {
             CallResponse::Members(members) => Some(members),
             _ => None,
         };
-        self.leader.request(within, async { Ok(self.list()) }, || Ok(CallRequest::Members), read).await
+        self.leader.request(within, list_locally, remote_request, parse_response).await
     }
 
     /// Lists all members. Only the leader can do that.
@@ -290,17 +299,14 @@ impl MembershipManager {
         };
         let member = |(node, peer): (NodeId, Peer)| {
             let status = view.members.get(&node)?;
+            let lost_entry_note = self.acked.lost_index(node).map(lost_log_entry_remark);
             Some(Member {
                 node,
                 peer,
                 voter: view.is_voter(node),
                 lag: status.lag,
                 silent_ms: status.silent_for.as_millis().try_into().unwrap_or(u64::MAX),
-                note: self
-                    .acked
-                    .lost_index(node)
-                    .map(lost_log_entry_remark)
-                    .or_else(|| learner_no_vote_reason(&view, node)),
+                note: lost_entry_note.or_else(|| learner_no_vote_reason(&view, node)),
             })
         };
         FromLeader::Leader(self.consensus.members().into_iter().filter_map(member).collect())
@@ -321,15 +327,16 @@ impl MembershipManager {
             down: ConditionTimer::default(),
             unreachable: ConditionTimer::default(),
         }));
+
         let near = self.consensus.replication_lags().into_iter().filter(|(_, lag)| *lag < CAUGHT_UP_LAG_MAX);
         tracker.near_log_end.set_holding(near.map(|(id, _)| id), now);
         let responses = self.consensus.last_responses(term).unwrap_or_default();
         let members = self.consensus.members();
         let others = members.iter().map(|(id, _)| *id).filter(|id| *id != self.node);
-        let responds = |id: &NodeId| is_recent(responses.get(id).copied(), now);
+        let acks_heartbeats = |id: &NodeId| is_recent(responses.get(id).copied(), now);
         let fails_probes = |id: &NodeId| self.consensus.probes.of(*id).is_some_and(|probed| !probed.responds());
-        tracker.down.set_holding(others.clone().filter(|id| !responds(id) || self.is_stalled(*id)), now);
-        tracker.unreachable.set_holding(others.filter(|id| !responds(id) && fails_probes(id)), now);
+        tracker.down.set_holding(others.clone().filter(|id| !acks_heartbeats(id) || self.is_stalled(*id)), now);
+        tracker.unreachable.set_holding(others.filter(|id| !acks_heartbeats(id) && fails_probes(id)), now);
     }
 
     fn is_stalled(&self, id: NodeId) -> bool {
@@ -394,8 +401,9 @@ impl MembershipManager {
     fn may_forget(&self, state: &State, voters: impl Iterator<Item = NodeId>) -> bool {
         let level_of_voters = level::common(voters.map(|id| state.node(id).map(|node| node.info.levels)));
         let has_opted_in = self.takes_votes || state.has_node_that_takes_votes();
-        level_of_voters.is_some_and(|common| level::supports(common, level::VOTE_TRANSFER))
-            && (has_opted_in || level_of_voters == state.level())
+        let is_supported = level_of_voters.is_some_and(|common| level::supports(common, level::VOTE_TRANSFER));
+        let keeps_level = level_of_voters == state.level();
+        is_supported && (has_opted_in || keeps_level)
     }
 
     async fn execute_step(&self, view: &MembershipView, config_id: Option<LogId>, step: MembershipStep) -> Result<()> {
@@ -458,12 +466,16 @@ impl MembershipManager {
         let is_undeclared =
             self.takes_votes && !self.replica.read(|state| state.availabilities().contains_key(&self.node));
         if self.consensus.is_voter(self.node) || is_undeclared {
-            return self.set_no_vote_reason("");
+            return self.clear_no_vote_reason();
         }
         if let Ok(members) = self.list_via_leader(MEMBER_LIST_TIMEOUT).await {
             let me = members.into_iter().find(|member| member.node == self.node);
             self.set_no_vote_reason(&me.and_then(|me| me.note).unwrap_or_default());
         }
+    }
+
+    fn clear_no_vote_reason(&self) {
+        self.set_no_vote_reason("");
     }
 
     fn set_no_vote_reason(&self, text: &str) {

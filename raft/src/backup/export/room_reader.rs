@@ -22,17 +22,19 @@ use crate::{
 /// Fixed, so that the records do not depend on where the stored pages were split.
 const IMPORT_KEYS_PER_RECORD: usize = 128;
 
+/// The time and digest of a message from another chat system, which make its import idempotent.
+type ImportKey = (u64, u64);
 /// A stored page of import keys: its upper bound, then the keys.
-type ImportKeyPage = ((u64, u64), Vec<(u64, u64)>);
+type ImportKeyPage = (ImportKey, Vec<ImportKey>);
 
 pub struct RoomReader<'a> {
     tables: &'a SnapshotTables,
-    cursors: BTreeMap<u8, TableCursor<'a>>,
+    cursors_by_table: BTreeMap<u8, TableCursor<'a>>,
 }
 
 impl<'a> RoomReader<'a> {
     pub fn new(tables: &'a SnapshotTables) -> Self {
-        Self { tables, cursors: BTreeMap::new() }
+        Self { tables, cursors_by_table: BTreeMap::new() }
     }
 
     pub fn read_all(&mut self, filter: &mut RecordFilter) -> Result<()> {
@@ -54,7 +56,7 @@ impl<'a> RoomReader<'a> {
         let changes: Option<RoomChanges> = self.next_value(&key(Table::RoomChanges))?;
         let imports: ImportRecord = self.next_value(&key(Table::Imports))?.unwrap_or_default();
         Ok(ExportedRoom {
-            digest: 0,
+            digest: 0, // The import computes it.
             data: self.next_value(&key(Table::RoomData))?.and_then(|data: RoomData| data.json),
             conversation: self.read_conversation(ns, room)?,
             floor: record.floor,
@@ -73,10 +75,14 @@ impl<'a> RoomReader<'a> {
         };
         let mut rows: Vec<(&User, ConversationUser)> = Vec::new();
         for user in &users {
-            rows.extend(self.next_value(&keys::conversation_user_key(ns, room, user))?.map(|row| (user, row)));
+            if let Some(row) = self.next_value(&keys::conversation_user_key(ns, room, user))? {
+                rows.push((user, row));
+            }
         }
+        // Older conversations lack these rows.
+        let are_writers_known = rows.len() == users.len();
         let writers = rows.iter().filter(|(_, row)| row.has_written).map(|(user, _)| (*user).clone());
-        let writers = (rows.len() == users.len()).then(|| writers.collect());
+        let writers = are_writers_known.then(|| writers.collect());
         Ok(Some(ExportedConversation { users, guests, writers }))
     }
 
@@ -113,15 +119,16 @@ impl<'a> RoomReader<'a> {
         };
         let reactions = changes.emojis.into_iter().map(reaction).collect();
         let message = ExportedMessage { id: position, at, user, text, fields, mid, edited, revision, reactions };
-        filter.push_message(message, changes.edited)
+        let last_edit_position = changes.edited;
+        filter.push_message(message, last_edit_position)
     }
 
     fn read_members(&mut self, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {
         let [events, members] = [Table::MemberEvents, Table::Members].map(|table| keys::per_room_key(table, ns, room));
-        // These fit in memory, because a room keeps a bounded number of member events.
-        let mut times = BTreeMap::new();
+        // Join times come from the member events. These fit in memory, because a room keeps a bounded number.
+        let mut event_times = BTreeMap::new();
         while let Some(RoomEntry { position, at, .. }) = self.next_value(&events)? {
-            times.insert(position, at);
+            event_times.insert(position, at);
         }
         let user_of = |key: &[u8]| User::new(keys::last_text_in_key(&members, key)?);
         while let Some((user, MembershipSpans { spans, .. })) = self.next_row(&members, user_of)? {
@@ -129,7 +136,7 @@ impl<'a> RoomReader<'a> {
                 filter.push_room_item(RoomItem::Member {
                     user,
                     joined: span.joined,
-                    at: times.get(&span.joined).copied(),
+                    at: event_times.get(&span.joined).copied(),
                 })?;
             }
         }
@@ -150,7 +157,8 @@ impl<'a> RoomReader<'a> {
 
     /// Reads the next value whose key begins with `prefix`.
     fn next_value<T: DeserializeOwned>(&mut self, prefix: &[u8]) -> Result<Option<T>> {
-        Ok(self.next_row(prefix, |_| Some(()))?.map(|((), value)| value))
+        let ignore_key = |_: &[u8]| Some(());
+        Ok(self.next_row(prefix, ignore_key)?.map(|(_, value)| value))
     }
 
     fn next_row<K, T: DeserializeOwned>(
@@ -158,9 +166,10 @@ impl<'a> RoomReader<'a> {
         prefix: &[u8],
         parse_key: impl FnOnce(&[u8]) -> Option<K>,
     ) -> Result<Option<(K, T)>> {
-        let cursor = match self.cursors.entry(prefix[0]) {
+        let table = prefix[0];
+        let cursor = match self.cursors_by_table.entry(table) {
             Entry::Occupied(open) => open.into_mut(),
-            Entry::Vacant(new) => new.insert(self.tables.cursor(prefix[0])?),
+            Entry::Vacant(new) => new.insert(self.tables.cursor(table)?),
         };
         cursor.next_with_prefix(prefix, |key, value| {
             Ok((parse_key(key).ok_or_else(malformed_key)?, decode_state_value(value)?))

@@ -34,14 +34,13 @@ pub struct RecordFilter<'a> {
     /// For each room, the last position where the selected user is known to have had access.
     access_ends: BTreeMap<RoomName, Position>,
     room: Option<CurrentRoom>,
-    /// Number of messages whose content was withheld.
-    pub withheld: u64,
+    pub withheld_messages: u64,
 }
 
 struct CurrentRoom {
     name: RoomName,
     /// The room's header record, until it is written. It is omitted if nothing in the room is selected.
-    unwritten: Option<Box<ExportedRoom>>,
+    pending_header: Option<Box<ExportedRoom>>,
     conversation_users: Vec<User>,
     /// If set, only this user's messages are selected.
     only_author: Option<User>,
@@ -49,12 +48,14 @@ struct CurrentRoom {
 
 impl<'a> RecordFilter<'a> {
     pub fn new(selection: &'a ExportSelection, write: &'a mut dyn FnMut(ExportRecord) -> Result<()>) -> Self {
-        Self { selection, write, bans: BTreeMap::new(), access_ends: BTreeMap::new(), room: None, withheld: 0 }
+        Self { selection, write, bans: BTreeMap::new(), access_ends: BTreeMap::new(), room: None, withheld_messages: 0 }
     }
 
     pub fn add_banned_user(&mut self, user: User) {
         if selects(&self.selection.user, &user) {
-            self.bans.insert(user, self.selection.user.is_some() || self.selection.ns.is_none());
+            // For a namespace or room, `select_ban` picks the ban later if the user turns out to be a member.
+            let is_selected = self.selection.user.is_some() || self.selection.ns.is_none();
+            self.bans.insert(user, is_selected);
         }
     }
 
@@ -73,24 +74,23 @@ impl<'a> RecordFilter<'a> {
         let conversation_users =
             about.conversation.as_ref().map_or(Vec::new(), |conversation| conversation.users.clone());
         conversation_users.iter().for_each(|user| self.select_ban(user));
-        let may_read = |user: &User| conversation_users.contains(user) && !self.bans.contains_key(user);
-        let only_author = self.selection.user.clone().filter(|user| !may_read(user));
+        let may_read_all = |user: &User| conversation_users.contains(user) && !self.bans.contains_key(user);
+        let only_author = self.selection.user.clone().filter(|user| !may_read_all(user));
         let about = match only_author {
             Some(_) => ExportedRoom { conversation: about.conversation, ..ExportedRoom::default() },
             None => about,
         };
         let name = (ns.clone(), room.clone());
-        self.room = Some(CurrentRoom { name, unwritten: Some(about.into()), conversation_users, only_author });
+        self.room = Some(CurrentRoom { name, pending_header: Some(about.into()), conversation_users, only_author });
     }
 
     /// Writes the current room if it has data but none of its items were selected.
     pub fn end_room(&mut self) -> Result<()> {
-        let unwritten = self.room.as_ref().and_then(|room| room.unwritten.as_ref());
-        if unwritten.is_some_and(|about| about.data.is_some()) { self.write_in_room(None) } else { Ok(()) }
+        let pending_header = self.room.as_ref().and_then(|room| room.pending_header.as_ref());
+        if pending_header.is_some_and(|about| about.data.is_some()) { self.write_in_room(None) } else { Ok(()) }
     }
 
-    /// `edited` is the position of the message's last edit.
-    pub fn push_message(&mut self, mut message: ExportedMessage, edited: Position) -> Result<()> {
+    pub fn push_message(&mut self, mut message: ExportedMessage, last_edit: Position) -> Result<()> {
         let Some(CurrentRoom { name, only_author: Some(user), conversation_users, .. }) = &self.room else {
             return self.write_in_room(Some(RoomItem::Message(message)));
         };
@@ -105,9 +105,10 @@ impl<'a> RecordFilter<'a> {
             reaction.users = vec![user.clone()];
         }
         if message.user == user {
-            if edited > self.access_ends.get(name).copied().unwrap_or_default() {
+            let access_end = self.access_ends.get(name).copied().unwrap_or_default();
+            if last_edit > access_end {
                 message.withhold_content();
-                self.withheld += 1;
+                self.withheld_messages += 1;
             }
             return self.write_in_room(Some(RoomItem::Message(message)));
         }
@@ -159,10 +160,11 @@ impl<'a> RecordFilter<'a> {
 
     /// Writes the current room's header record if it is still pending, and then the item.
     fn write_in_room(&mut self, item: Option<RoomItem>) -> Result<()> {
-        let Some(CurrentRoom { name: (ns, room), unwritten, .. }) = &mut self.room else { return Ok(()) };
-        let begin = unwritten.take().map(|about| ExportRecord::Room { ns: ns.clone(), room: room.clone(), about });
+        let Some(CurrentRoom { name: (ns, room), pending_header, .. }) = &mut self.room else { return Ok(()) };
+        let header =
+            pending_header.take().map(|about| ExportRecord::Room { ns: ns.clone(), room: room.clone(), about });
         let item = item.map(|item| ExportRecord::InRoom { ns: ns.clone(), room: room.clone(), item });
-        begin.into_iter().chain(item).try_for_each(&mut *self.write)
+        header.into_iter().chain(item).try_for_each(&mut *self.write)
     }
 }
 

@@ -57,8 +57,7 @@ mod tests {
     use super::*;
     use crate::command::{SessionEpoch, Sid};
 
-    /// Sends batches of this size until the window is full.
-    fn filled_window(round_trip: Duration, bytes: usize) -> BatchWindow {
+    fn filled_window(round_trip: Duration, batch_bytes: usize) -> BatchWindow {
         let mut window = BatchWindow::default();
         let mut now = Instant::now();
         let by = SessionEpoch { sid: Sid::from_random([1; _]), generation: 1 };
@@ -66,7 +65,7 @@ mod tests {
             assert!(window.0.is_empty() || delay >= BATCH_SPACING);
             now += delay;
             let sequence = window.0.len() as u64 + 1;
-            let commands = vec![Command::Note { by: by.clone(), note: vec![0; bytes] }];
+            let commands = vec![Command::Note { by: by.clone(), note: vec![0; batch_bytes] }];
             window.push(Arc::new(Batch { node: 1, incarnation: 1, sequence, stamp: 0, commands }), now);
         }
         window
@@ -74,9 +73,16 @@ mod tests {
 
     #[test]
     fn the_window_grows_with_the_round_trip_up_to_its_limits() {
-        let size = |micros, bytes| filled_window(Duration::from_micros(micros), bytes).0.len();
-        assert_eq!([0, 200, 2000, 40_000, 900_000].map(|micros| size(micros, 10)), [1, 1, 5, 64, 64]);
-        assert_eq!([100_000, 1_000_000].map(|bytes| size(40_000, bytes)), [3, 1]);
+        let size = |round_trip, bytes| filled_window(round_trip, bytes).0.len();
+        let millis = Duration::from_millis;
+        let few_bytes = 10;
+        assert_eq!(size(Duration::ZERO, few_bytes), 1);
+        assert_eq!(size(Duration::from_micros(200), few_bytes), 1, "two round trips are shorter than the spacing");
+        assert_eq!(size(millis(2), few_bytes), 5, "the first batch, and one for each of the 4 ms in transit");
+        assert_eq!(size(millis(40), few_bytes), 64, "the limit on batches");
+        assert_eq!(size(millis(900), few_bytes), 64, "the limit on batches");
+        assert_eq!(size(millis(40), 100_000), 3, "the third batch passes the limit on bytes");
+        assert_eq!(size(millis(40), 1_000_000), 1);
     }
 
     #[test]

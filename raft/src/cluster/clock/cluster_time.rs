@@ -79,9 +79,9 @@ impl Timekeeper {
         } else {
             0
         };
-        // Below level 4, setting the wall clocks back also sets the state's clock back.
-        let is_ahead = estimate >= log.clock || (self.has_agreed && !log.can_shift);
-        if estimate > 0 && is_ahead {
+        // Without shifts, the clock follows the wall clocks backwards too, so an estimate behind the log can be right.
+        let may_lag_the_log = self.has_agreed && !log.can_shift;
+        if estimate > 0 && (estimate >= log.clock || may_lag_the_log) {
             // Keep the reference point. Moving it on every call would lose a fraction of a millisecond each time.
             return estimate;
         }
@@ -108,16 +108,20 @@ impl Timekeeper {
             0 => 0,
             clock => self.wall_offset_ms(log, clock, now),
         };
-        let is_new = self.leap.is_none_or(|leap| leap.off_ms.abs_diff(off_ms) > CLOCK_SKEW_MAX_MS.unsigned_abs());
-        if off_ms.abs() > CLOCK_SKEW_MAX_MS && is_new {
+        let is_leap = off_ms.abs() > CLOCK_SKEW_MAX_MS;
+        let differs_from_last_leap =
+            self.leap.is_none_or(|leap| leap.off_ms.abs_diff(off_ms) > CLOCK_SKEW_MAX_MS.unsigned_abs());
+        if is_leap && differs_from_last_leap {
             self.leap = Some(ClockLeap { off_ms, first_seen: now });
         }
-        if off_ms.abs() <= CLOCK_SKEW_MAX_MS || (!log.can_shift && self.accepts_leap(off_ms, now)) {
-            self.set_reference_point(wall.saturating_add_signed(-log.shift.ms), log, now);
+        let must_stamps_leap = !log.can_shift && self.accepts_leap(off_ms, now);
+        if !is_leap || must_stamps_leap {
+            let clock_matching_wall = wall.saturating_add_signed(-log.shift.ms);
+            self.set_reference_point(clock_matching_wall, log, now);
             self.has_agreed = true;
             self.leap = None;
         }
-        if is_new { self.pending_leap_ms() } else { None }
+        if differs_from_last_leap { self.pending_leap_ms() } else { None }
     }
 
     /// The shift that the log should have, if the wall clocks have leapt and the leap is accepted.
@@ -142,7 +146,9 @@ impl Timekeeper {
     /// The wall clocks minus the time of day.
     fn wall_offset_ms(&self, log: ReplicatedTime, clock: Stamp, now: Instant) -> i64 {
         let Some((wall, at)) = self.last_wall else { return 0 };
-        stamp_to_i64(wall + elapsed_ms(at, now)).saturating_sub(stamp_to_i64(clock).saturating_add(log.shift.ms))
+        let wall_now = stamp_to_i64(wall + elapsed_ms(at, now));
+        let time_of_day = stamp_to_i64(clock).saturating_add(log.shift.ms);
+        wall_now.saturating_sub(time_of_day)
     }
 
     fn accepts_leap(&self, off_ms: i64, now: Instant) -> bool {
@@ -167,86 +173,90 @@ mod tests {
     struct TimekeeperSimulation {
         log: ReplicatedTime,
         keeper: Timekeeper,
+        begun: Instant,
         now: Instant,
-        /// The error of the wall clocks.
-        wrong_ms: i64,
+        wall_error_ms: i64,
     }
 
     impl TimekeeperSimulation {
-        fn stopped_at(clock: Stamp, wrong_ms: i64) -> Self {
+        fn starting_with_state_clock(clock: Stamp) -> Self {
             let now = Instant::now();
             let log = ReplicatedTime { clock, shift: Shift::default(), can_shift: true };
             let mut keeper = Timekeeper::new(now);
             keeper.state_clock(log, now);
-            Self { log, keeper, now, wrong_ms }
+            Self { log, keeper, begun: now, now, wall_error_ms: 0 }
         }
 
-        /// Compares the clocks every two seconds and follows accepted leaps. Returns the final error in seconds.
-        fn run_for(&mut self, seconds: u64, begun: Instant) -> i64 {
+        fn true_time(&self) -> Stamp {
+            START_TIME_MS + elapsed_ms(self.begun, self.now)
+        }
+
+        /// Compares the clocks every two seconds and follows accepted leaps. Returns the time of day's error in
+        /// seconds.
+        fn error_after(&mut self, seconds: u64) -> i64 {
             for _ in 0..seconds / 2 {
                 self.now += Duration::from_secs(2);
-                let right = START_TIME_MS + elapsed_ms(begun, self.now);
-                self.keeper.observe_wall_clock(self.log, right.saturating_add_signed(self.wrong_ms), self.now);
+                let wall = self.true_time().saturating_add_signed(self.wall_error_ms);
+                self.keeper.observe_wall_clock(self.log, wall, self.now);
                 self.log.clock = self.keeper.state_clock(self.log, self.now);
                 if let Some(ms) = self.keeper.due_shift(self.log, self.now) {
                     self.log.shift = Shift { since: self.log.clock, ms };
                 }
             }
             let time = self.keeper.time_of_day(self.log, self.now).expect("a time");
-            (stamp_to_i64(time) - stamp_to_i64(START_TIME_MS + elapsed_ms(begun, self.now))) / 1000
+            (stamp_to_i64(time) - stamp_to_i64(self.true_time())) / 1000
         }
     }
 
     #[test]
     fn a_persistent_leap_shifts_the_time_of_day_but_not_the_state_clock() {
-        for leap in [HOUR_MS, -HOUR_MS, 30 * 24 * HOUR_MS, 50 * 366 * 24 * HOUR_MS] {
-            let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS, 0);
-            let begun = cluster.now;
-            assert_eq!(cluster.run_for(10, begun), 0);
-            cluster.wrong_ms = leap;
-            assert_eq!(cluster.run_for(18, begun), 0, "{leap}: it may be a transient fault");
-            cluster.wrong_ms = 0;
-            assert_eq!(cluster.run_for(40, begun), 0, "{leap}");
-            cluster.wrong_ms = leap;
-            assert_eq!(cluster.run_for(24, begun), leap / 1000, "{leap}: it has lasted");
-            assert_eq!(stamp_to_i64(cluster.log.clock) / 1000, stamp_to_i64(START_TIME_MS) / 1000 + 92, "{leap}");
-            cluster.wrong_ms = 0;
-            assert_eq!(cluster.run_for(24, begun), 0, "{leap}: and back");
+        for leap in [HOUR_MS, -HOUR_MS, 30 * 24 * HOUR_MS, 50 * YEAR_MS] {
+            let mut cluster = TimekeeperSimulation::starting_with_state_clock(START_TIME_MS);
+            assert_eq!(cluster.error_after(10), 0);
+            cluster.wall_error_ms = leap;
+            assert_eq!(cluster.error_after(18), 0, "{leap}: under 20 s, it may be a transient fault");
+            cluster.wall_error_ms = 0;
+            assert_eq!(cluster.error_after(40), 0, "{leap}");
+            cluster.wall_error_ms = leap;
+            assert_eq!(cluster.error_after(24), leap / 1000, "{leap}: it has lasted");
+            assert_eq!(cluster.log.clock / 1000, cluster.true_time() / 1000, "{leap}: the state's clock has not leapt");
+            cluster.wall_error_ms = 0;
+            assert_eq!(cluster.error_after(24), 0, "{leap}: and back");
         }
     }
 
     #[test]
     fn a_leap_after_a_cluster_restart_is_accepted_at_once_unless_it_is_years() {
         for off in [8 * HOUR_MS, -9 * HOUR_MS] {
-            let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS.saturating_add_signed(-off), 0);
-            let begun = cluster.now;
-            cluster.keeper.observe_wall_clock(cluster.log, START_TIME_MS, begun);
-            assert!(cluster.keeper.is_shift_pending(cluster.log, begun));
-            assert_eq!(cluster.run_for(2, begun), 0);
+            let mut cluster =
+                TimekeeperSimulation::starting_with_state_clock(START_TIME_MS.saturating_add_signed(-off));
+            cluster.keeper.observe_wall_clock(cluster.log, START_TIME_MS, cluster.now);
+            assert!(cluster.keeper.is_shift_pending(cluster.log, cluster.now));
+            assert_eq!(cluster.error_after(2), 0);
             assert!(!cluster.keeper.is_shift_pending(cluster.log, cluster.now));
         }
-        // A machine without a battery is in 1970 until a time server responds.
-        let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS - 60_000, -stamp_to_i64(START_TIME_MS));
-        let begun = cluster.now;
-        assert_eq!(cluster.run_for(6, begun), -60);
-        cluster.wrong_ms = 0;
-        assert_eq!(cluster.run_for(2, begun), 0);
+        // A machine without a battery was off for a minute, and is in 1970 until a time server responds.
+        let mut cluster = TimekeeperSimulation::starting_with_state_clock(START_TIME_MS - 60_000);
+        cluster.wall_error_ms = -stamp_to_i64(START_TIME_MS);
+        assert_eq!(cluster.error_after(6), -60);
+        cluster.wall_error_ms = 0;
+        assert_eq!(cluster.error_after(2), 0);
     }
 
     #[test]
     fn small_differences_are_corrected_and_below_level_4_the_stamps_follow_a_leap() {
-        let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS, 4000);
-        let begun = cluster.now;
-        assert_eq!(cluster.run_for(2, begun), 4);
+        let mut cluster = TimekeeperSimulation::starting_with_state_clock(START_TIME_MS);
+        cluster.wall_error_ms = 4000;
+        assert_eq!(cluster.error_after(2), 4, "the time of day follows the wall clocks at once");
         assert_eq!(cluster.log.shift, Shift::default());
+
         for leap in [HOUR_MS, -HOUR_MS] {
-            let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS, 0);
+            let mut cluster = TimekeeperSimulation::starting_with_state_clock(START_TIME_MS);
             cluster.log.can_shift = false;
-            let begun = cluster.now;
-            cluster.run_for(10, begun);
-            cluster.wrong_ms = leap;
-            assert_eq!(cluster.run_for(18, begun), 0);
-            assert_eq!(cluster.run_for(6, begun), leap / 1000);
+            cluster.error_after(10);
+            cluster.wall_error_ms = leap;
+            assert_eq!(cluster.error_after(18), 0, "the leap is debounced for 20 s");
+            assert_eq!(cluster.error_after(6), leap / 1000);
             assert_eq!(cluster.log.shift, Shift::default());
         }
     }
@@ -254,10 +264,10 @@ mod tests {
     #[test]
     fn frequent_reads_do_not_slow_the_clock() {
         let begun = Instant::now();
-        let log = TimekeeperSimulation::stopped_at(START_TIME_MS, 0).log;
+        let log = TimekeeperSimulation::starting_with_state_clock(START_TIME_MS).log;
         let mut keeper = Timekeeper::new(begun);
         let readings = (0..=100_000).map(|n| keeper.state_clock(log, begun + Duration::from_micros(20 * n)));
-        assert_eq!(readings.last(), Some(START_TIME_MS + 2000));
+        assert_eq!(readings.last(), Some(START_TIME_MS + 2000), "100,000 steps of 20 µs are 2 s");
     }
 
     #[test]
@@ -269,6 +279,7 @@ mod tests {
         assert_eq!(keeper.state_clock(empty, now), START_TIME_MS, "a new cluster begins with the wall clock");
         let shift = Shift { since: START_TIME_MS - 5000, ms: HOUR_MS };
         let log = ReplicatedTime { clock: START_TIME_MS.saturating_add_signed(-HOUR_MS), shift, can_shift: true };
-        assert_eq!((keeper.state_clock(log, now), keeper.time_of_day(log, now)), (log.clock, Some(START_TIME_MS)));
+        assert_eq!(keeper.state_clock(log, now), log.clock, "an unseen shift voids the node's own estimate");
+        assert_eq!(keeper.time_of_day(log, now), Some(START_TIME_MS));
     }
 }

@@ -76,7 +76,10 @@ pub fn decide(
         None if support_left.is_zero() => ELECTION_TICK,
         None => support_left,
     };
-    let wait = state.failover.next_deadline().map_or(timer_wait, |at| at.saturating_sub(now).min(timer_wait));
+    let wait = match state.failover.next_deadline() {
+        Some(deadline) => timer_wait.min(deadline.saturating_sub(now)),
+        None => timer_wait,
+    };
     (state, Decision { action, wait })
 }
 

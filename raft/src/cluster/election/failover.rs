@@ -59,12 +59,16 @@ impl Failover {
     /// Advances the failover, and returns its next action.
     pub fn step(&mut self, sample: &Sample, eligibility: Eligibility, event: Event, now: Duration) -> Option<Action> {
         let current = self.suspicion.take().filter(|suspicion| suspicion.leader == sample.vote);
-        let mut suspicion = match event {
-            Event::PeerDisconnected if suspects_leader(sample) && self.lost_leader != Some(sample.vote) => {
-                Suspicion { poll_at: Some(now), ..current.unwrap_or_else(|| Suspicion::new(sample, now)) }
-            }
-            _ => current?,
+        let has_leader_disconnected = matches!(event, Event::PeerDisconnected) && suspects_leader(sample);
+        let is_loss_confirmed = self.lost_leader == Some(sample.vote);
+        let mut suspicion = if has_leader_disconnected && !is_loss_confirmed {
+            Suspicion { poll_at: Some(now), ..current.unwrap_or_else(|| Suspicion::new(sample, now)) }
+        } else {
+            current?
         };
+        let is_long_leaderless = false;
+        let may_campaign = eligibility.may_campaign(is_long_leaderless);
+
         if let Event::Polled(poll) = event {
             suspicion.is_polling = false;
             match (poll.dial, rank_if_majority_agrees(sample, &poll.lost_by)) {
@@ -73,7 +77,7 @@ impl Failover {
                 (DialOutcome::Lost, Some(rank)) => {
                     self.lost_leader = Some(sample.vote);
                     if rank == 0 {
-                        return eligibility.may_campaign(false).then_some(Action::RequestVotes);
+                        return may_campaign.then_some(Action::RequestVotes);
                     }
                     suspicion.poll_at = None;
                     suspicion.pre_vote_at = suspicion.pre_vote_at.min(now + sample.latency.election_round() * rank);
@@ -81,8 +85,9 @@ impl Failover {
                 _ => suspicion.poll_at = Some(now + FAILOVER_POLL_INTERVAL),
             }
         }
+
         if now >= suspicion.pre_vote_at {
-            let stands = self.lease_left(sample).is_zero() && eligibility.may_campaign(false);
+            let stands = self.lease_left(sample).is_zero() && may_campaign;
             return stands.then_some(Action::RequestPreVotes);
         }
         let is_poll_due = suspicion.next_poll().is_some_and(|at| now >= at);
@@ -133,8 +138,11 @@ impl Suspicion {
             None => sample.latency.lease(sample.base_timeout),
         };
         let leader = sample.vote.leader_id().voted_for;
-        let followers: Vec<_> = sample.voters().into_iter().filter(|id| *id != leader).map(|id| (id, 0)).collect();
-        let rank = candidate_rank(leader, sample.node, 0, &followers);
+        // The others' logs are unknown, so rank the followers as if all were equally long.
+        let last_index = 0;
+        let followers: Vec<_> =
+            sample.voters().into_iter().filter(|id| *id != leader).map(|id| (id, last_index)).collect();
+        let rank = candidate_rank(leader, sample.node, last_index, &followers);
         let round = sample.latency.election_round();
         // Allow an extra half round, because the others may have heard from the leader a moment later.
         let pre_vote_at = now + lease_left + round / 2 + round * rank;
@@ -173,8 +181,12 @@ mod tests {
 
     #[test]
     fn the_longest_log_campaigns_first_and_ranks_are_unique() {
-        let ranks = |voters: [(NodeId, u64); 4]| voters.map(|(me, last)| candidate_rank(5, me, last, &voters));
-        assert_eq!(ranks([(2, 9), (4, 9), (6, 9), (NodeId::MAX, 9)]), [2, 3, 0, 1]);
-        assert_eq!(ranks([(2, 9), (4, 10), (6, 8), (NodeId::MAX, 9)]), [2, 0, 3, 1]);
+        let leader = 5;
+        let ranks =
+            |voters: [(NodeId, u64); 4]| voters.map(|(me, last_index)| candidate_rank(leader, me, last_index, &voters));
+        let equal_logs = [(2, 9), (4, 9), (6, 9), (NodeId::MAX, 9)];
+        assert_eq!(ranks(equal_logs), [2, 3, 0, 1], "6 is first, then the ids wrap around");
+        let unequal_logs = [(2, 9), (4, 10), (6, 8), (NodeId::MAX, 9)];
+        assert_eq!(ranks(unequal_logs), [2, 0, 3, 1], "4 has the longest log, and 6 the shortest");
     }
 }

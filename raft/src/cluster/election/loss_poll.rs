@@ -48,8 +48,8 @@ impl Election {
         let request = CallRequest::HasLost { term: leader.leader_id().term };
         let poll = async |(id, peer): (NodeId, Peer)| {
             let response = self.peers.call(id, &peer.addr, &request, poll_timeout(self.consensus.latency())).await;
-            let Ok(CallResponse::Lost(last_index)) = response else { return None };
-            Some((id, last_index?))
+            let Ok(CallResponse::Lost(Some(last_index))) = response else { return None };
+            Some((id, last_index))
         };
         let mut others = self.consensus.voters();
         others.retain(|(id, _)| *id != self.local.node() && *id != leader.leader_id().voted_for);

@@ -32,12 +32,15 @@ use crate::{
 
 type ScriptResult<T> = Result<T, Box<dyn Error>>;
 
+const SCRIPT_SEED: u64 = 1;
+
 fn ids(names: &str) -> impl Iterator<Item = NodeId> {
     names.bytes().map(|name| NodeId::from(name - b'a'))
 }
 
 fn pairs(from: &str, to: &str) -> Vec<(NodeId, NodeId)> {
-    ids(from).flat_map(|from| ids(to).filter(move |to| *to != from).map(move |to| (from, to))).collect()
+    let all = ids(from).flat_map(|sender| ids(to).map(move |receiver| (sender, receiver)));
+    all.filter(|(sender, receiver)| sender != receiver).collect()
 }
 
 fn millis(text: &str) -> ScriptResult<Duration> {
@@ -54,7 +57,7 @@ impl goldenscript::Runner for Cluster {
 impl Cluster {
     fn execute(&mut self, command: &str, words: &[&str]) -> ScriptResult<String> {
         match (command, words) {
-            ("cluster", [size]) => *self = Self::new(size.parse()?, 1),
+            ("cluster", [size]) => *self = Self::new(size.parse()?, SCRIPT_SEED),
             ("voters", sets) => self.voter_sets = sets.iter().map(|set| ids(set).collect()).collect(),
             ("cut", [one, other]) => {
                 self.set_links(one, other, Link::Drops);
@@ -140,7 +143,24 @@ impl Cluster {
 
 #[test]
 fn elections_match_the_golden_scripts() {
-    run_golden_scripts("election", || Cluster::new(3, 1));
+    run_golden_scripts("election", || Cluster::new(3, SCRIPT_SEED));
+}
+
+fn random_faults_then_repair(rng: &mut FaultRng, nodes: &str) -> Vec<String> {
+    let mut script = Vec::new();
+    for _ in 0..8 {
+        let one = char::from(rng.pick(nodes.as_bytes()));
+        let other = char::from(rng.pick(nodes.as_bytes()));
+        script.push(match rng.below(4) {
+            0 => format!("{} {one}", rng.pick(&["kill", "kill", "start", "pause", "resume"])),
+            1 => format!("{} {one} {nodes}", rng.pick(&["cut", "drop", "firewall", "disconnect"])),
+            2 => format!("delay {one} {other} {}", rng.between(1, 900)),
+            _ => format!("sync {one} {}", rng.between(1, 900)),
+        });
+        script.push(format!("run {}", rng.pick(&[2, 50, 1200])));
+    }
+    script.extend(["heal".to_owned(), format!("start {nodes}"), format!("resume {nodes}"), format!("sync {nodes} 1")]);
+    script
 }
 
 #[test]
@@ -148,30 +168,13 @@ fn after_any_faults_all_nodes_follow_one_leader_and_keep_it() {
     for seed in 0..100 {
         let mut rng = FaultRng::new(seed);
         let nodes = rng.pick(&["abc", "abcde"]);
-        let mut script = Vec::new();
-        for _ in 0..8 {
-            let one = char::from(rng.pick(nodes.as_bytes()));
-            let other = char::from(rng.pick(nodes.as_bytes()));
-            script.push(match rng.below(4) {
-                0 => format!("{} {one}", rng.pick(&["kill", "kill", "start", "pause", "resume"])),
-                1 => format!("{} {one} {nodes}", rng.pick(&["cut", "drop", "firewall", "disconnect"])),
-                2 => format!("delay {one} {other} {}", rng.between(1, 900)),
-                _ => format!("sync {one} {}", rng.between(1, 900)),
-            });
-            script.push(format!("run {}", rng.pick(&[2, 50, 1200])));
-        }
-        script.extend([
-            "heal".to_owned(),
-            format!("start {nodes}"),
-            format!("resume {nodes}"),
-            format!("sync {nodes} 1"),
-        ]);
-
+        let script = random_faults_then_repair(&mut rng, nodes);
         let mut cluster = Cluster::new(nodes.len() as u64, seed);
         for line in &script {
             let words: Vec<_> = line.split(' ').collect();
             cluster.execute(words[0], &words[1..]).unwrap();
         }
+
         cluster.run(Duration::from_secs(4));
         let roles = cluster.roles();
         let leader = cluster.nodes.values().find(|node| node.leads()).map(|node| node.vote);

@@ -138,12 +138,11 @@ impl AddressClaimMonitor {
             return;
         }
         let newest = self.local.address_claims.newest.borrow().clone();
-        // Ignore a claim by this node's own cluster: a replacement for a lost node is claimed before it joins.
-        let Some(AddressClaim { cluster, caller }) =
-            newest.filter(|claim| self.local.cluster().as_ref() != Some(&claim.cluster))
-        else {
+        let Some(AddressClaim { cluster, caller }) = newest else { return };
+        // Ignore a claim by this node's own cluster, which calls a lost node's replacement before that has joined.
+        if self.local.cluster().as_ref() == Some(&cluster) {
             return;
-        };
+        }
         let own = ClaimedCluster {
             is_alone: self.is_alone(),
             age: if is_founder { Some(self.opened_at.elapsed()) } else { data_directory_age(self.local.dir()) },
@@ -191,7 +190,8 @@ impl AddressClaimMonitor {
              member's data directory, or with an empty one and --join if that data is lost. If it belongs here, \
              remove the member from that cluster (moim node remove), or stop that cluster's nodes if it was abandoned"
         );
-        if self.warning.send_replace(Some(warning.clone())).is_none() {
+        let previous = self.warning.send_replace(Some(warning.clone()));
+        if previous.is_none() {
             tracing::warn!("{warning}");
         }
     }
@@ -211,14 +211,14 @@ mod tests {
 
     #[test]
     fn only_a_lone_node_that_is_new_or_empty_yields() {
-        let yields =
-            |is_alone, age, has_data| ClaimedCluster { is_alone, age, has_data, has_predecessor: false }.must_yield();
-        let new = Some(Duration::ZERO);
-        let old = Some(NEW_CLUSTER_AGE_MAX);
-        assert!(yields(true, new, true) && !yields(false, new, false));
-        assert!(!ClaimedCluster { is_alone: true, age: new, has_data: false, has_predecessor: true }.must_yield());
-        for age in [old, None] {
-            assert!(yields(true, age, false) && !yields(true, age, true));
+        let lone_and_empty =
+            ClaimedCluster { is_alone: true, age: Some(Duration::ZERO), has_data: false, has_predecessor: false };
+        assert!(ClaimedCluster { has_data: true, ..lone_and_empty }.must_yield(), "it is new");
+        assert!(!ClaimedCluster { is_alone: false, ..lone_and_empty }.must_yield());
+        assert!(!ClaimedCluster { has_predecessor: true, ..lone_and_empty }.must_yield());
+        for age in [Some(NEW_CLUSTER_AGE_MAX), None] {
+            assert!(ClaimedCluster { age, ..lone_and_empty }.must_yield(), "it is not new, but empty");
+            assert!(!ClaimedCluster { age, has_data: true, ..lone_and_empty }.must_yield());
         }
     }
 }

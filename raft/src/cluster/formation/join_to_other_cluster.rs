@@ -118,8 +118,12 @@ impl Formation {
                 sample.cluster
             );
         }
-        let status = &decision.status;
-        self.foreign_cluster.send_if_modified(|before| std::mem::replace(before, status.clone()) != *status);
+        self.foreign_cluster.send_if_modified(|status| {
+            let has_changed = *status != decision.status;
+            *status = decision.status.clone();
+            has_changed
+        });
+        // The mark tells the next process that this node was serving first.
         if decision.stores_mark
             && let Err(error) = self.local.identity().mark_served_clients()
         {

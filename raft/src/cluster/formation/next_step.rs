@@ -91,7 +91,8 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
     let expect = me.expect as usize;
     if me.expect == EXPECTED_NODES_JOIN_ONLY {
         let waiting = formation_wait_message("a cluster to join", seen);
-        if waiting.contains(NOT_A_PEER_PORT) {
+        let has_wrong_port = waiting.contains(NOT_A_PEER_PORT);
+        if has_wrong_port {
             return FormationStep::Wait(waiting);
         }
         return FormationStep::Wait(format!(
@@ -99,21 +100,10 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
              With node.take-votes, start one seed node without --join instead"
         ));
     }
-    if let Some(other) = seen.nodes.values().find(|node| node.expect == EXPECTED_NODES_JOIN_ONLY) {
-        return FormationStep::Wait(format!(
-            "{} was started without --expect, this node with --expect {expect}: use the same number on all nodes",
-            other.peer
-        ));
+    if let Some(why) = why_others_cannot_form(me, seen) {
+        return FormationStep::Wait(why);
     }
-    if let Some(other) = seen.nodes.values().find(|node| node.expect != me.expect) {
-        return FormationStep::Wait(format!(
-            "{} was started with --expect {}, this node with --expect {expect}: use the same number on all nodes",
-            other.peer, other.expect
-        ));
-    }
-    if let Some((peer, why)) = seen.nodes.values().find_map(|node| Some((&node.peer, node.barred.as_ref()?))) {
-        return FormationStep::Wait(format!("waiting for {peer}: {why}"));
-    }
+
     let mut members: FoundingMembers =
         seen.nodes.values().chain([me]).map(|node| (node.node, node.peer.clone())).collect();
     members.sort_by_key(|(id, _)| *id);
@@ -126,6 +116,7 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
             ));
         }
     }
+
     if found < expect {
         return FormationStep::Wait(formation_wait_message(&format!("{} of {expect} nodes", expect - found), seen));
     }
@@ -144,10 +135,29 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
     }
 }
 
+fn why_others_cannot_form(me: &ProbeResponse, seen: &FormationProbeResults) -> Option<String> {
+    let expect = me.expect;
+    if let Some(other) = seen.nodes.values().find(|node| node.expect == EXPECTED_NODES_JOIN_ONLY) {
+        return Some(format!(
+            "{} was started without --expect, this node with --expect {expect}: use the same number on all nodes",
+            other.peer
+        ));
+    }
+    if let Some(other) = seen.nodes.values().find(|node| node.expect != expect) {
+        return Some(format!(
+            "{} was started with --expect {}, this node with --expect {expect}: use the same number on all nodes",
+            other.peer, other.expect
+        ));
+    }
+    let (peer, why) = seen.nodes.values().find_map(|node| Some((&node.peer, node.barred.as_ref()?)))?;
+    Some(format!("waiting for {peer}: {why}"))
+}
+
 fn formation_wait_message(what: &str, seen: &FormationProbeResults) -> String {
-    match seen.missing.join("; ") {
-        missing if missing.is_empty() => format!("waiting for {what}"),
-        missing => format!("waiting for {what}: {missing}"),
+    if seen.missing.is_empty() {
+        format!("waiting for {what}")
+    } else {
+        format!("waiting for {what}: {}", seen.missing.join("; "))
     }
 }
 
@@ -167,18 +177,38 @@ mod tests {
     use super::*;
     use crate::raft::Peer;
 
-    /// A node without a cluster, started with `--expect`.
-    fn unformed(id: NodeId, expect: u64) -> ProbeResponse {
+    /// A node without a cluster, started with `--expect 3`.
+    fn unformed(id: NodeId) -> ProbeResponse {
+        expecting(3, id)
+    }
+
+    fn join_only(id: NodeId) -> ProbeResponse {
+        expecting(EXPECTED_NODES_JOIN_ONLY, id)
+    }
+
+    fn expecting_one(id: NodeId) -> ProbeResponse {
+        expecting(1, id)
+    }
+
+    fn expecting(expect: u64, id: NodeId) -> ProbeResponse {
         let peer = Peer { name: format!("n{id}"), addr: format!("127.0.0.1:{id}") };
         ProbeResponse { node: id, peer, cluster: None, formed: false, expect, barred: None, clock_ms: 0 }
     }
 
     fn formed(id: NodeId, cluster: &str) -> ProbeResponse {
-        ProbeResponse { cluster: Some(cluster.to_owned()), formed: true, ..unformed(id, 3) }
+        ProbeResponse { cluster: Some(cluster.to_owned()), formed: true, ..unformed(id) }
     }
 
-    /// The step of `me`, if `others` respond to its probes and `missing` addresses do not.
-    fn step(me: ProbeResponse, others: impl IntoIterator<Item = ProbeResponse>, missing: usize) -> FormationStep {
+    fn step(me: ProbeResponse, others: impl IntoIterator<Item = ProbeResponse>) -> FormationStep {
+        step_with_missing(0, me, others)
+    }
+
+    /// The step of `me`, if `missing` addresses do not respond to its probes and `others` do.
+    fn step_with_missing(
+        missing: usize,
+        me: ProbeResponse,
+        others: impl IntoIterator<Item = ProbeResponse>,
+    ) -> FormationStep {
         let nodes = others.into_iter().map(|node| (node.node, node)).collect();
         next_formation_step(
             &me,
@@ -198,74 +228,76 @@ mod tests {
 
     #[test]
     fn the_node_with_the_lowest_id_proposes_the_lowest_ids() {
-        assert_eq!(proposed(step(unformed(1, 3), [unformed(4, 3), unformed(2, 3), unformed(3, 3)], 0)), [1, 2, 3]);
-        assert!(wait_reason(step(unformed(2, 3), [unformed(1, 3), unformed(3, 3)], 0)).contains("n1"));
-        assert_eq!(proposed(step(unformed(1, 1), [], 0)), [1]);
+        assert_eq!(proposed(step(unformed(1), [unformed(4), unformed(2), unformed(3)])), [1, 2, 3]);
+        assert!(wait_reason(step(unformed(2), [unformed(1), unformed(3)])).contains("n1"));
+        assert_eq!(proposed(step(expecting_one(1), [])), [1]);
     }
 
     /// The missing nodes could be forming a cluster at the same time.
     #[test]
     fn nodes_that_are_no_majority_wait_for_all_known_nodes() {
-        assert_eq!(proposed(step(unformed(1, 3), [unformed(2, 3), unformed(3, 3)], 2)), [1, 2, 3]);
-        assert!(wait_reason(step(unformed(1, 3), [unformed(2, 3), unformed(3, 3)], 3)).contains("all 6 nodes"));
-        assert!(wait_reason(step(unformed(1, 1), [], 1)).contains("all 2 nodes"));
-        assert_eq!(proposed(step(unformed(1, 1), [unformed(2, 1)], 0)), [1]);
+        assert_eq!(proposed(step_with_missing(2, unformed(1), [unformed(2), unformed(3)])), [1, 2, 3]);
+        assert!(wait_reason(step_with_missing(3, unformed(1), [unformed(2), unformed(3)])).contains("all 6 nodes"));
+        assert!(wait_reason(step_with_missing(1, expecting_one(1), [])).contains("all 2 nodes"));
+        assert_eq!(proposed(step(expecting_one(1), [expecting_one(2)])), [1]);
     }
 
     #[test]
     fn a_missing_expect_flag_is_reported() {
-        let why = wait_reason(step(unformed(1, EXPECTED_NODES_JOIN_ONLY), [unformed(2, EXPECTED_NODES_JOIN_ONLY)], 1));
+        let why = wait_reason(step_with_missing(1, join_only(1), [join_only(2)]));
         assert!(why.starts_with("waiting for a cluster to join: it does not respond. To form a new one"), "{why}");
-        let why = wait_reason(step(unformed(1, 3), [unformed(2, EXPECTED_NODES_JOIN_ONLY), unformed(3, 3)], 0));
+        let why = wait_reason(step(unformed(1), [join_only(2), unformed(3)]));
         assert!(why.starts_with("n2@127.0.0.1:2 was started without --expect"), "{why}");
     }
 
     #[test]
     fn duplicate_names_prevent_forming() {
         let named = |id, name: &str| ProbeResponse {
-            peer: Peer { name: name.to_owned(), ..unformed(id, 3).peer },
-            ..unformed(id, 3)
+            peer: Peer { name: name.to_owned(), ..unformed(id).peer },
+            ..unformed(id)
         };
-        let why = wait_reason(step(named(1, "a"), [named(2, "b"), named(3, "a")], 0));
+        let why = wait_reason(step(named(1, "a"), [named(2, "b"), named(3, "a")]));
         assert_eq!(why, "a@127.0.0.1:1 and a@127.0.0.1:3 have the same name: give each node its own --name");
     }
 
     #[test]
     fn joining_a_cluster_is_preferred_to_forming_one() {
         let join = FormationStep::Join { cluster: "one".to_owned() };
-        assert_eq!(step(unformed(1, 3), [unformed(2, 3), unformed(3, 3), formed(4, "one")], 0), join);
-        assert_eq!(step(formed(1, "one"), [formed(4, "one")], 0), join);
-        assert!(wait_reason(step(unformed(1, 3), [formed(4, "one"), formed(5, "two")], 0)).contains("two clusters"));
-        assert!(wait_reason(step(formed(1, "one"), [formed(4, "two")], 0)).contains("a different cluster"));
-        assert!(
-            wait_reason(step(formed(1, "one"), [unformed(2, 3), unformed(3, 3)], 0)).contains("a node of its cluster")
-        );
+        assert_eq!(step(unformed(1), [unformed(2), unformed(3), formed(4, "one")]), join);
+        assert_eq!(step(formed(1, "one"), [formed(4, "one")]), join);
+        assert!(wait_reason(step(unformed(1), [formed(4, "one"), formed(5, "two")])).contains("two clusters"));
+        assert!(wait_reason(step(formed(1, "one"), [formed(4, "two")])).contains("a different cluster"));
+        assert!(wait_reason(step(formed(1, "one"), [unformed(2), unformed(3)])).contains("a node of its cluster"));
     }
 
     #[test]
     fn a_node_barred_from_forming_may_still_join_a_cluster() {
-        let barred = |id| ProbeResponse { barred: Some("lost".to_owned()), ..unformed(id, 3) };
-        assert_eq!(wait_reason(step(barred(1), [unformed(2, 3), unformed(3, 3)], 0)), "lost");
-        assert!(wait_reason(step(unformed(1, 3), [barred(2), unformed(3, 3)], 0)).contains("n2@127.0.0.1:2: lost"));
-        assert_eq!(step(barred(1), [formed(2, "one")], 0), FormationStep::Join { cluster: "one".to_owned() });
+        let barred = |id| ProbeResponse { barred: Some("lost".to_owned()), ..unformed(id) };
+        assert_eq!(wait_reason(step(barred(1), [unformed(2), unformed(3)])), "lost");
+        assert!(wait_reason(step(unformed(1), [barred(2), unformed(3)])).contains("n2@127.0.0.1:2: lost"));
+        assert_eq!(step(barred(1), [formed(2, "one")]), FormationStep::Join { cluster: "one".to_owned() });
     }
 
     #[test]
     fn unlisted_founder_is_allowed_only_if_the_listed_nodes_cannot_do_without_it() {
-        let members: FoundingMembers = [1, 2, 3].map(|id| (id, unformed(id, 3).peer)).to_vec();
+        let members: FoundingMembers = [1, 2, 3].map(|id| (id, unformed(id).peer)).to_vec();
         let cluster = "one".to_owned();
         let allows = |others: &[ProbeResponse], missing: usize| {
             let nodes = others.iter().map(|node| (node.node, node.clone())).collect();
             let seen = FormationProbeResults { nodes, missing: vec![String::new(); missing] };
             ListedNodes::probed(&[], &seen).allows_founder(&cluster, &members)
         };
-        assert!(!allows(&[unformed(3, 3)], 1), "the missing node may still start");
-        assert!(allows(&[unformed(3, 3)], 0), "two nodes are too few");
-        assert!(allows(&[unformed(1, 3)], 1), "the founder is listed");
-        let bound = ProbeResponse { cluster: Some(cluster.clone()), ..unformed(3, 3) };
-        assert!(allows(&[bound], 1), "an earlier version agrees to any founder");
+        let none_missing = 0;
+        let one_missing = 1;
+        assert!(!allows(&[unformed(3)], one_missing), "the missing node may still start");
+        assert!(allows(&[unformed(3)], none_missing), "two nodes are too few");
+        assert!(allows(&[unformed(1)], one_missing), "the founder is listed");
+        let bound = ProbeResponse { cluster: Some(cluster.clone()), ..unformed(3) };
+        assert!(allows(&[bound], one_missing), "a listed node has agreed, as an earlier version does to any founder");
+
         let before_first_round = |join: [&str; 2]| ListedNodes::unprobed(&join.map(str::to_owned));
         assert!(!before_first_round(["b:1", "c:1"]).allows_founder(&cluster, &members));
-        assert!(before_first_round(["127.0.0.1:1", "c:1"]).allows_founder(&cluster, &members));
+        let founder_address = "127.0.0.1:1";
+        assert!(before_first_round([founder_address, "c:1"]).allows_founder(&cluster, &members));
     }
 }

@@ -51,7 +51,10 @@ impl RetentionPolicy {
     pub fn last_index_to_purge(self, stats: &LogStats) -> Option<u64> {
         let snapshot = stats.snapshot?;
         let trailing_entries = TRAILING_LOG_ENTRIES.min(self.snapshot_every);
-        let first_trailing = stats.keep_from.max((snapshot + 1).saturating_sub(trailing_entries)).min(snapshot + 1);
+        let first_after_snapshot = snapshot + 1;
+        let first_by_bytes = stats.keep_from.min(first_after_snapshot);
+        let first_by_count = first_after_snapshot.saturating_sub(trailing_entries);
+        let first_trailing = first_by_bytes.max(first_by_count);
         let first_kept = stats.held_from.map_or(first_trailing, |held| held.min(first_trailing));
         let upto = first_kept.checked_sub(1)?;
         stats.purged.is_none_or(|purged| upto > purged).then_some(upto)
@@ -66,19 +69,20 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_due_by_bytes_of_log_and_large_ones_are_rarer() {
-        let stats = |since, size| LogStats {
+        let stats = |log_bytes, state_bytes| LogStats {
             applied: 900,
             snapshot: Some(100),
-            bytes_since_snapshot: since,
-            state_bytes: size,
+            bytes_since_snapshot: log_bytes,
+            state_bytes,
             node_rank: (0, 3),
             ..LogStats::default()
         };
         assert!(!BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES - 1, 0)));
         assert!(BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES, 0)));
-        assert!(!BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES, 1 << 30)));
-        assert!(BYTES_ONLY.is_snapshot_due(&stats(1 << 29, 1 << 30)));
-        assert!(RetentionPolicy { snapshot_every: 800 }.is_snapshot_due(&stats(1, 0)));
+        let large_state = 1 << 30;
+        assert!(!BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES, large_state)));
+        assert!(BYTES_ONLY.is_snapshot_due(&stats(large_state / 2, large_state)));
+        assert!(RetentionPolicy { snapshot_every: 800 }.is_snapshot_due(&stats(1, 0)), "900 - 100 entries are new");
         assert!(!RetentionPolicy { snapshot_every: 801 }.is_snapshot_due(&stats(1, 0)));
         let nothing_new = LogStats { applied: 100, ..stats(SNAPSHOT_AFTER_LOG_BYTES, 0) };
         assert!(!BYTES_ONLY.is_snapshot_due(&nothing_new));
@@ -94,11 +98,10 @@ mod tests {
                 ..LogStats::default()
             })
         };
-        assert!(
-            due(0, SNAPSHOT_AFTER_LOG_BYTES)
-                && !due(1, SNAPSHOT_AFTER_LOG_BYTES)
-                && !due(2, SNAPSHOT_AFTER_LOG_BYTES + SNAPSHOT_AFTER_LOG_BYTES / 6)
-        );
+        assert!(due(0, SNAPSHOT_AFTER_LOG_BYTES));
+        assert!(!due(1, SNAPSHOT_AFTER_LOG_BYTES));
+        let threshold_of_rank_1 = SNAPSHOT_AFTER_LOG_BYTES + SNAPSHOT_AFTER_LOG_BYTES / 6;
+        assert!(!due(2, threshold_of_rank_1));
         assert!((0..3).all(|rank| due(rank, SNAPSHOT_AFTER_LOG_BYTES * 3 / 2)));
     }
 
@@ -115,9 +118,13 @@ mod tests {
         let stats =
             LogStats { applied: 5000, snapshot: Some(4000), keep_from: 3000, purged: Some(10), ..LogStats::default() };
         assert_eq!(BYTES_ONLY.last_index_to_purge(&stats), Some(2999));
-        assert_eq!(RetentionPolicy { snapshot_every: 300 }.last_index_to_purge(&stats), Some(3700));
+        assert_eq!(
+            RetentionPolicy { snapshot_every: 300 }.last_index_to_purge(&stats),
+            Some(3700),
+            "300 entries trail"
+        );
         assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(51), ..stats }), Some(50));
-        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(11), ..stats }), None);
+        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(11), ..stats }), None, "10 is purged");
         assert_eq!(
             BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(0), purged: None, ..stats }),
             None,

@@ -82,7 +82,7 @@ impl LocalMember {
         if self.started { self.availability == Some(Availability::Unfit) } else { self.is_reachable || self.is_up }
     }
 
-    fn stays(&self) -> bool {
+    fn is_staying(&self) -> bool {
         self.is_up && !self.is_leaving()
     }
 }
@@ -107,7 +107,7 @@ impl LocalView {
     }
 
     fn exit_ends_quorum(&self) -> bool {
-        let staying = self.other_voters().filter(|voter| voter.stays()).count();
+        let staying = self.other_voters().filter(|voter| voter.is_staying()).count();
         self.voters.contains(&self.me) && staying < majority(self.voters.len())
     }
 
@@ -116,12 +116,12 @@ impl LocalView {
         if !self.exit_ends_quorum() {
             return Vec::new();
         }
-        self.other_voters().filter(|voter| !voter.stays()).map(|voter| voter.name.clone()).collect()
+        self.other_voters().filter(|voter| !voter.is_staying()).map(|voter| voter.name.clone()).collect()
     }
 
     /// True if this node reaches every voter that the cluster counts on.
     pub fn reaches_live_voters(&self) -> bool {
-        self.other_voters().all(|voter| voter.is_reachable || !voter.started || voter.is_leaving())
+        self.other_voters().filter(|voter| voter.started && !voter.is_leaving()).all(|voter| voter.is_reachable)
     }
 
     fn other_voters(&self) -> impl Iterator<Item = &LocalMember> {
@@ -172,9 +172,10 @@ impl LocalView {
         }
         let outgoing = self.outgoing_voter(me)?;
         let voters = self.voters.len();
-        let running = self.other_voters().filter(|voter| voter.started && voter.stays()).count();
+        let running = self.other_voters().filter(|voter| voter.started && voter.is_staying()).count();
         let is_replacement = outgoing.name == me.name;
-        if !is_replacement && running > majority(voters) {
+        let can_lose_another = running > majority(voters);
+        if can_lose_another && !is_replacement {
             return None;
         }
         let by = if is_replacement { String::new() } else { format!(" --by {}", me.name) };
@@ -189,6 +190,6 @@ impl LocalView {
     /// The voter whose name this node has taken (after a lost disk), or else one that is down or leaving.
     fn outgoing_voter(&self, me: &LocalMember) -> Option<&LocalMember> {
         let namesake = self.other_voters().find(|voter| voter.name == me.name);
-        namesake.or_else(|| self.other_voters().find(|voter| !voter.started || !voter.stays()))
+        namesake.or_else(|| self.other_voters().find(|voter| !voter.started || !voter.is_staying()))
     }
 }

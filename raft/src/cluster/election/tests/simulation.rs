@@ -68,7 +68,7 @@ enum Message {
     HasLost {
         term: u64,
     },
-    Lost {
+    HasLostResponse {
         last_index: Option<u64>,
     },
     Disconnect,
@@ -100,7 +100,7 @@ struct Process {
     state: State,
     started_at: Duration,
     wakes_at: Duration,
-    contact_at: Option<Duration>,
+    last_contact_at: Option<Duration>,
     vote_synced_at: Option<Duration>,
     leads_since: Option<Duration>,
     disconnected: BTreeSet<NodeId>,
@@ -151,16 +151,18 @@ impl Node {
 impl Cluster {
     /// A cluster that `a` leads in term 1. Its last heartbeat left half an interval ago.
     pub fn new(size: u64, seed: u64) -> Self {
+        let term = 1;
+        let leader = 0;
         let node = |id| Node {
-            vote: Vote::new_committed(1, 0),
-            last_entry: entry(1, 1),
+            vote: Vote::new_committed(term, leader),
+            last_entry: entry(term, 1),
             sync: STEP,
             unfit: None,
             fixed_random: None,
             is_dead: false,
             is_paused: false,
             latency: Latency::default(),
-            process: Process { leads_since: (id == 0).then_some(Duration::ZERO), ..Process::default() },
+            process: Process { leads_since: (id == leader).then_some(Duration::ZERO), ..Process::default() },
         };
         let mut cluster = Self {
             now: Duration::ZERO,
@@ -185,7 +187,7 @@ impl Cluster {
 
     pub fn kill(&mut self, id: NodeId) {
         for to in self.ids() {
-            self.send(id, to, Duration::ZERO, Message::Disconnect);
+            self.disconnect(id, to);
         }
         self.node(id).is_dead = true;
         self.node(id).process = Process::default();
@@ -197,7 +199,7 @@ impl Cluster {
     }
 
     pub fn disconnect(&mut self, from: NodeId, to: NodeId) {
-        self.send(from, to, Duration::ZERO, Message::Disconnect);
+        self.send(from, to, Message::Disconnect);
     }
 
     /// Tells each node the current latency of its quorum, as probes eventually would.
@@ -248,10 +250,10 @@ impl Cluster {
         if now >= self.nodes[&id].process.wakes_at || is_tick(ELECTION_TIMEOUT) {
             self.decide(id, Event::Timeout);
         }
-        let Process { leads_since, contact_at, .. } = self.nodes[&id].process;
+        let Process { leads_since, last_contact_at, .. } = self.nodes[&id].process;
         if let Some(since) = leads_since
             && is_tick(HEARTBEAT_INTERVAL)
-            && !should_pause_heartbeats(now - contact_at.unwrap_or(since))
+            && !should_pause_heartbeats(now - last_contact_at.unwrap_or(since))
         {
             self.send_heartbeats(id);
         }
@@ -265,7 +267,7 @@ impl Cluster {
             last_entry: Some(node.last_entry),
             voter_sets: self.voter_sets.clone(),
             is_leader_disconnected: node.process.disconnected.contains(&node.vote.leader_id().voted_for),
-            since_contact: node.process.contact_at.map(|at| self.now - at),
+            since_contact: node.process.last_contact_at.map(|at| self.now - at),
             since_vote: node.process.vote_synced_at.map(|at| self.now.saturating_sub(at)),
             latency: node.latency,
             base_timeout: ELECTION_TIMEOUT,
@@ -300,17 +302,18 @@ impl Cluster {
         let mut awaited = sample.voters();
         awaited.retain(|other| {
             let (outcome, _) = self.dial(id, *other);
-            *other != id && *other != leader.voted_for && outcome != DialOutcome::Lost
+            let fails_at_once = outcome == DialOutcome::Lost;
+            *other != id && *other != leader.voted_for && !fails_at_once
         });
         for to in &awaited {
-            self.send(id, *to, Duration::ZERO, Message::HasLost { term: leader.term });
+            self.send(id, *to, Message::HasLost { term: leader.term });
         }
-        let (dial, time) = self.dial(id, leader.voted_for);
+        let (dial, dial_time) = self.dial(id, leader.voted_for);
         self.node(id).process.poll = Some(RunningPoll {
             outcome: LossPoll { dial, lost_by: Vec::new() },
             awaited,
-            dial_ends_at: self.now + time,
-            deadline: self.now + poll_timeout(sample.latency).max(time),
+            dial_ends_at: self.now + dial_time,
+            deadline: self.now + poll_timeout(sample.latency).max(dial_time),
         });
     }
 
@@ -347,7 +350,7 @@ impl Cluster {
         self.record(id, format!("stands in term {}", vote.leader_id().term));
         self.accept_vote(id, vote);
         self.send_to_others(id, self.sync_left(id), Message::Vote { vote, last_entry });
-        self.send(id, id, self.sync_left(id), Message::VoteResponse { vote, is_granted: true });
+        self.send_after_sync(id, id, Message::VoteResponse { vote, is_granted: true });
     }
 
     fn count_vote(&mut self, id: NodeId, voter: NodeId) {
@@ -360,9 +363,9 @@ impl Cluster {
         self.record(id, format!("leads in term {term}"));
         self.accept_vote(id, Vote::new_committed(term, id));
         let node = self.node(id);
-        node.last_entry = entry(term, node.last_entry.index + 1);
+        node.last_entry = entry(term, node.last_entry.index + 1); // A new leader appends a blank entry.
         node.process.leads_since = Some(now);
-        node.process.contact_at = None;
+        node.process.last_contact_at = None;
         self.send_heartbeats(id);
     }
 
@@ -373,10 +376,10 @@ impl Cluster {
 
     fn count_ack(&mut self, id: NodeId, follower: NodeId, sent_at: Duration) {
         self.node(id).process.acks.insert(follower, sent_at);
-        let Process { acks, contact_at, .. } = &self.nodes[&id].process;
+        let Process { acks, last_contact_at, .. } = &self.nodes[&id].process;
         let acked = acks.iter().filter(|(_, at)| **at >= sent_at).map(|(other, _)| *other);
         if self.is_quorum(&acked.chain([id]).collect()) {
-            self.node(id).process.contact_at = Some(sent_at).max(*contact_at);
+            self.node(id).process.last_contact_at = Some(sent_at).max(*last_contact_at);
         }
     }
 
@@ -390,15 +393,11 @@ impl Cluster {
                 if !is_granted {
                     self.record(id, format!("refuses the pre-vote of {}", name(from)));
                 }
-                self.send(
-                    id,
-                    from,
-                    Duration::ZERO,
-                    Message::PreVoteResponse { requested: vote, vote: sample.vote, is_granted },
-                );
+                self.send(id, from, Message::PreVoteResponse { requested: vote, vote: sample.vote, is_granted });
             }
             Message::PreVoteResponse { requested, is_granted: true, .. } => {
-                if requested == self.next_vote(id) && !self.nodes[&id].process.pre_votes.is_empty() {
+                let is_pre_voting = !self.nodes[&id].process.pre_votes.is_empty();
+                if is_pre_voting && requested == self.next_vote(id) {
                     self.count_pre_vote(id, from);
                 }
             }
@@ -406,21 +405,16 @@ impl Cluster {
                 let is_granted = Some(last_entry) >= sample.last_entry && self.accept_vote(id, vote);
                 let verb = if is_granted { "votes for" } else { "refuses" };
                 self.record(id, format!("{verb} {} in term {}", name(from), vote.leader_id().term));
-                self.send(
-                    id,
-                    from,
-                    self.sync_left(id),
-                    Message::VoteResponse { vote: self.nodes[&id].vote, is_granted },
-                );
+                self.send_after_sync(id, from, Message::VoteResponse { vote: self.nodes[&id].vote, is_granted });
             }
             Message::VoteResponse { vote, is_granted: true } if vote == sample.vote => self.count_vote(id, from),
             Message::Heartbeat { vote, last_entry, sent_at } => {
                 if self.accept_vote(id, vote) {
                     self.node(id).process.state.record_leader_request(vote);
-                    self.node(id).process.contact_at = Some(self.now);
+                    self.node(id).process.last_contact_at = Some(self.now);
                     self.node(id).last_entry = last_entry;
                 }
-                self.send(id, from, Duration::ZERO, Message::HeartbeatResponse { vote: self.nodes[&id].vote, sent_at });
+                self.send(id, from, Message::HeartbeatResponse { vote: self.nodes[&id].vote, sent_at });
             }
             Message::HeartbeatResponse { vote, sent_at } if vote == sample.vote && self.nodes[&id].leads() => {
                 self.count_ack(id, from, sent_at)
@@ -439,9 +433,9 @@ impl Cluster {
                     LossResponse::LostIfDialFails => self.dial(id, sample.vote.leader_id().voted_for),
                 };
                 let last_index = (outcome == DialOutcome::Lost).then(|| sample.last_index());
-                self.send(id, from, time, Message::Lost { last_index });
+                self.send_after(time, id, from, Message::HasLostResponse { last_index });
             }
-            Message::Lost { last_index } => {
+            Message::HasLostResponse { last_index } => {
                 if let Some(poll) = &mut self.node(id).process.poll
                     && poll.awaited.remove(&from)
                 {
@@ -493,7 +487,15 @@ impl Cluster {
         self.links.get(&(from, to)).copied().unwrap_or(Link::Delays(STEP))
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, after: Duration, message: Message) {
+    fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
+        self.send_after(Duration::ZERO, from, to, message);
+    }
+
+    fn send_after_sync(&mut self, from: NodeId, to: NodeId, message: Message) {
+        self.send_after(self.sync_left(from), from, to, message);
+    }
+
+    fn send_after(&mut self, after: Duration, from: NodeId, to: NodeId, message: Message) {
         if let Link::Delays(delay) = self.link(from, to) {
             self.in_flight.push(InFlight { from, to, arrives_at: self.now + after + delay, message });
         }
@@ -501,7 +503,7 @@ impl Cluster {
 
     fn send_to_others(&mut self, from: NodeId, after: Duration, message: Message) {
         for to in self.ids().into_iter().filter(|to| *to != from) {
-            self.send(from, to, after, message);
+            self.send_after(after, from, to, message);
         }
     }
 

@@ -37,13 +37,13 @@ pub struct Sample<'a> {
 /// What a node remembers between polls.
 #[derive(Clone, Copy, Debug)]
 pub struct History {
-    seniority: ServedOrNewcomer,
+    seniority: Seniority,
     was_refused: bool,
 }
 
 /// Whether this node served clients before any other node refused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ServedOrNewcomer {
+enum Seniority {
     /// Not decided yet. Holds the number of polls so far.
     Unknown(u32),
     Served,
@@ -62,7 +62,7 @@ pub struct Decision {
 impl History {
     /// `has_served` is the mark that an earlier process has stored.
     pub fn new(has_served: bool) -> Self {
-        let seniority = if has_served { ServedOrNewcomer::Served } else { ServedOrNewcomer::Unknown(0) };
+        let seniority = if has_served { Seniority::Served } else { Seniority::Unknown(0) };
         Self { seniority, was_refused: false }
     }
 
@@ -77,7 +77,7 @@ impl History {
 
     /// True if the node is alone, and does not know yet whether it was there first.
     fn may_be_newcomer(&self, own: &OwnClusterFacts) -> bool {
-        own.is_alone && matches!(self.seniority, ServedOrNewcomer::Unknown(_))
+        own.is_alone && matches!(self.seniority, Seniority::Unknown(_))
     }
 
     /// True if the decision depends on the listeners. After a refusal it does not, so that slow addresses cannot delay
@@ -91,12 +91,12 @@ pub fn decide(history: History, sample: &Sample) -> (History, Decision) {
     let is_alone = sample.own.is_alone;
     let is_refused = !sample.refusals.is_empty();
     let seniority = match history.seniority {
-        ServedOrNewcomer::Unknown(polls) if is_alone => {
-            decide_served_or_newcomer(sample.node, is_refused, &sample.listeners, polls + 1)
+        Seniority::Unknown(polls) if is_alone => {
+            decide_seniority(sample.node, is_refused, &sample.listeners, polls + 1)
         }
         decided => decided,
     };
-    let has_served = seniority == ServedOrNewcomer::Served;
+    let has_served = seniority == Seniority::Served;
     let decision = Decision {
         status: if is_alone {
             resolve_cluster_conflict(sample.cluster, &sample.refusals, has_served, &sample.own.predecessors)
@@ -104,7 +104,7 @@ pub fn decide(history: History, sample: &Sample) -> (History, Decision) {
             ForeignClusterStatus::default()
         },
         logs_refusals: is_refused && !history.was_refused,
-        stores_mark: has_served && seniority != history.seniority,
+        stores_mark: has_served && history.seniority != Seniority::Served,
         polls_again: is_alone,
     };
     (History { seniority, was_refused: history.was_refused || is_refused }, decision)
@@ -112,12 +112,7 @@ pub fn decide(history: History, sample: &Sample) -> (History, Decision) {
 
 /// Decides from one poll whether another node was there first. A refusal proves that, even if its sender has since
 /// stopped. A closed port proves that no node is there, whereas an unreachable address takes several polls.
-fn decide_served_or_newcomer(
-    me: NodeId,
-    was_refused: bool,
-    listeners: &[ListenerAtAddress],
-    polls: u32,
-) -> ServedOrNewcomer {
+fn decide_seniority(me: NodeId, was_refused: bool, listeners: &[ListenerAtAddress], polls: u32) -> Seniority {
     let is_other = |listener: &ListenerAtAddress| match listener {
         ListenerAtAddress::Node(there) => there.node != me,
         ListenerAtAddress::Silent => true,
@@ -127,11 +122,11 @@ fn decide_served_or_newcomer(
         matches!(listener, ListenerAtAddress::Unreachable | ListenerAtAddress::Unresolved)
     };
     if was_refused || listeners.iter().any(is_other) {
-        ServedOrNewcomer::Newcomer
+        Seniority::Newcomer
     } else if polls < JOIN_UNREACHABLE_POLLS_MIN && listeners.iter().any(is_unreachable) {
-        ServedOrNewcomer::Unknown(polls)
+        Seniority::Unknown(polls)
     } else {
-        ServedOrNewcomer::Served
+        Seniority::Served
     }
 }
 
@@ -139,13 +134,13 @@ fn decide_served_or_newcomer(
 fn resolve_cluster_conflict(
     cluster: &str,
     refusals: &[String],
-    served: bool,
+    has_served: bool,
     predecessors: &[ClusterId],
 ) -> ForeignClusterStatus {
     let is_from_live_predecessor = |why: &&String| {
-        why.contains(REFUSAL_HAS_MAJORITY_SUFFIX) && predecessors.iter().any(|before| why.contains(before))
+        why.contains(REFUSAL_HAS_MAJORITY_SUFFIX) && predecessors.iter().any(|predecessor| why.contains(predecessor))
     };
-    let decisive_refusal = if served { refusals.iter().find(is_from_live_predecessor) } else { refusals.first() };
+    let decisive_refusal = if has_served { refusals.iter().find(is_from_live_predecessor) } else { refusals.first() };
     if let Some(why) = decisive_refusal {
         ForeignClusterStatus { gives_way: split_brain_message(cluster, why), ..ForeignClusterStatus::default() }
     } else if let Some(why) = refusals.first() {

@@ -94,21 +94,24 @@ impl goldenscript::Runner for JoinRunner {
 
 #[test]
 fn join_check_matches_the_golden_scripts() {
-    let runner =
-        || JoinRunner { history: History::new(false), has_mark: false, is_alone: true, predecessors: Vec::new() };
+    let has_mark = false;
+    let runner = || JoinRunner { history: History::new(has_mark), has_mark, is_alone: true, predecessors: Vec::new() };
     run_golden_scripts("join", runner);
 }
 
 #[test]
 fn only_a_possible_newcomer_waits_and_only_for_its_refusals() {
-    let allows_start = |has_served, is_alone| {
-        let own = OwnClusterFacts { is_alone, predecessors: Vec::new() };
+    let awaited_steps = |history: History, own: &OwnClusterFacts| -> Vec<Step> {
         let steps = [Step::Probe, Step::IdentifyListeners, Step::Decide, Step::Sleep, Step::Stop];
-        steps.map(|step| History::new(has_served).allows_start_before(step, &own))
+        steps.into_iter().filter(|step| !history.allows_start_before(*step, own)).collect()
     };
-    assert_eq!(allows_start(false, true), [false, true, false, true, true]);
-    assert_eq!(allows_start(true, true), [true; 5], "it has served clients");
-    assert_eq!(allows_start(false, false), [true; 5], "it is not alone");
+    let never_served = History::new(false);
+    let has_served = History::new(true);
+    let alone = OwnClusterFacts { is_alone: true, predecessors: Vec::new() };
+    let with_peers = OwnClusterFacts { is_alone: false, predecessors: Vec::new() };
+    assert!(matches!(awaited_steps(never_served, &alone)[..], [Step::Probe, Step::Decide]));
+    assert!(awaited_steps(has_served, &alone).is_empty());
+    assert!(awaited_steps(never_served, &with_peers).is_empty());
 }
 
 #[test]
