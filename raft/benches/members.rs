@@ -81,6 +81,7 @@ async fn run_members_bench(members: u64) -> ExitCode {
     measure_random_joins(&mut node, &mut workload, &mut report).await;
     node.close().await;
 
+    // Install the snapshot on a second, empty node.
     let mut other = BenchStateMachine::open(&dir.path().join("b"));
     let received = dir.path().join("received");
     fs::copy(&snapshot.snapshot.path, &received).expect("a copy");
@@ -198,7 +199,7 @@ struct MemberWorkload {
     members: u64,
     rooms: u64,
     sequence: u64,
-    /// Total time cpu_before in `apply`, including waits.
+    /// Total time spent in `apply`, including waits.
     apply_time: Duration,
 }
 
@@ -228,7 +229,7 @@ impl MemberWorkload {
         }
     }
 
-    /// Joins users to rooms in random order. Returns the number of joins and the time they took.
+    /// Joins scattered users to rooms that are new to them. Returns the number of joins and the time they took.
     async fn join_random_rooms(&mut self, node: &mut BenchStateMachine, joins: u64) -> (u64, Duration) {
         const USER_STRIDE: u64 = 7_919_777;
         let before = self.apply_time;
@@ -295,6 +296,7 @@ impl BenchLimitChecker {
 /// CPU seconds of all threads of this process.
 fn process_cpu_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // `utime` and `stime` are fields 12 and 13 after the command's name, which is in parentheses.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
     fields.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / CPU_TICKS_PER_SECOND
 }

@@ -5,7 +5,7 @@
 //!
 //! | caller | facts | decides |
 //! | --- | --- | --- |
-//! | a node, for a request or replay | the token and the state | all but commands; whether to propose a command |
+//! | a node, for a request or replay | the token and the state | reads, and whether to propose a command |
 //! | `apply` | the state and [`TokenRights::ALL`] | commands; whose presence and receipts a room receives |
 //! | the player | the token and the played effects | which sockets receive an event |
 //!
@@ -35,7 +35,7 @@ pub enum Right {
 /// The rights of a session's token for one room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenRights {
-    /// The highest right whose patterns match the room's name.
+    /// The highest right that the token lists for this room, by a name pattern.
     pub listed: Right,
     /// True if the token may not write anywhere.
     pub is_read_only: bool,
@@ -51,11 +51,11 @@ pub struct Membership {
     pub is_member: bool,
     /// True if an operator made the user a member.
     pub is_granted: bool,
-    /// True if this session ended a granted membership, and may restore it.
+    /// True if this session left a granted room, and may join it again.
     pub may_rejoin: bool,
-    /// True if this session joined with `only: "session"`.
+    /// True if this session joined without making its user a member (`only: "session"`).
     pub has_entered: bool,
-    /// True if this session left with `only: "session"`.
+    /// True if this session left while its user stays a member (`only: "session"`).
     pub is_silenced: bool,
 }
 
@@ -116,12 +116,13 @@ pub enum Action {
 }
 
 impl AccessFacts {
-    /// Allows an action, or returns why it is refused.
+    /// Allows an action, or returns the first reason to refuse it.
     pub fn check(&self, action: Action) -> Result<(), Refusal> {
         let Self { token, membership, room } = *self;
         let require = |condition: bool, refusal| if condition { Ok(()) } else { Err(refusal) };
         let permit = |condition| require(condition, Refusal::Forbidden);
 
+        // The token's patterns override an operator's grant, but do not apply to the user's own conversations.
         let is_conversation = matches!(room, RoomKind::Conversation(_));
         let is_listed = !is_conversation && token.listed != Right::None;
         let right = if is_listed {
@@ -160,13 +161,11 @@ impl AccessFacts {
         }
     }
 
-    /// True if [`AccessFacts::check`] allows the action.
     pub fn allows(&self, action: Action) -> bool {
         self.check(action).is_ok()
     }
 
-    /// True if the session has the right to the action. It may still be refused, for example if the session is not in
-    /// the room.
+    /// True unless the action is `Forbidden`. It may still be refused, for example if the session is not in the room.
     pub fn has_right(&self, action: Action) -> bool {
         self.check(action) != Err(Refusal::Forbidden)
     }

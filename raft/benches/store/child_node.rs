@@ -1,5 +1,5 @@
-//! Runs a store node in a child process of the benchmark. The node reads one request per line from standard input, and
-//! responds to each with one line.
+//! Runs a store node in a child process of the benchmark. The node prints its listen address, reads the peer addresses
+//! from standard input, and then responds to each request line with a line of `name=number` pairs.
 
 use std::{
     io::{BufRead, Write},
@@ -16,7 +16,6 @@ use tokio::net::TcpListener;
 
 use crate::load_generator::{self, WriteStallProbe};
 
-/// Environment variables that give a child its data directory, listen address and cluster secret.
 pub const DATA_DIR_VAR: &str = "MOIM_BENCH_DATA";
 pub const LISTEN_ADDR_VAR: &str = "MOIM_BENCH_LISTEN";
 pub const CLUSTER_SECRET_VAR: &str = "MOIM_BENCH_SECRET";
@@ -84,6 +83,7 @@ async fn run_noop_player(mut feeds: Feeds) {
     }
 }
 
+/// `from` and `count` are a range of session numbers. `write` starts the `probe`, and `written` stops it.
 async fn handle_bench_request(store: &Store, probe: &mut Option<WriteStallProbe>, line: &str) -> String {
     let mut words = line.split(' ');
     let verb = words.next().unwrap_or_default();

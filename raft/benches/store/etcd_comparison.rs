@@ -53,12 +53,11 @@ impl EtcdCluster {
         Some(Self { nodes })
     }
 
-    /// Total CPU seconds used by all nodes.
     pub fn cpu_seconds(&self) -> f64 {
         self.nodes.iter().map(|node| crate::process_cluster::process_cpu_seconds(node.child.id())).sum()
     }
 
-    /// Writes through the leader from `clients` concurrent clients.
+    /// Writes through the leader from `clients` concurrent clients. The first tenth of `time` is an uncounted warm-up.
     pub fn measure_puts(&self, clients: usize, time: Duration) -> EtcdPutStats {
         let leader = self.leader_address();
         let from = Instant::now() + time / 10;

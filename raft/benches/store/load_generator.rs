@@ -12,17 +12,14 @@ use moim_raft::{
 };
 use tokio::{sync::oneshot, task::JoinSet, time::sleep};
 
-/// Number of concurrent calls while sessions are opened and resumed.
 const CONCURRENT_SESSION_CALLS: u64 = 512;
 /// Batch size of `Command::Lost`, as when many transports close at once.
 const LOST_SESSIONS_PER_COMMAND: usize = 1000;
-/// Each user joins the rooms in a different order.
 const ROOM_COUNT: u64 = 5000;
 /// Coprime with `ROOM_COUNT`, so that a user visits every room before any repeats.
 const ROOM_STRIDE: u64 = 613;
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// Combined results of all proposers.
 pub struct LoadStats {
     done: u64,
     failed: u64,
@@ -48,7 +45,7 @@ impl fmt::Display for LoadStats {
     }
 }
 
-/// Opens these sessions, each with its own user.
+/// Opens these sessions. Session number `i` belongs to user number `i`.
 pub async fn open_sessions(store: &Store, sessions: Range<u64>) -> String {
     propose_per_session(store, sessions, open_session_command).await
 }
@@ -60,7 +57,6 @@ pub async fn resume_sessions(store: &Store, sessions: Range<u64>) -> String {
     propose_per_session(store, sessions, command).await
 }
 
-/// Records that the sessions have lost their transports.
 pub async fn mark_sessions_lost(store: &Store, sessions: Range<u64>) -> String {
     let begun = Instant::now();
     let epochs: Vec<SessionEpoch> = sessions.map(nth_session_epoch).collect();
@@ -101,7 +97,7 @@ async fn propose_per_session(
     format!("ms={} failed={failed}", begun.elapsed().as_millis())
 }
 
-/// Proposes a command until it is accepted. Returns the reply, and whether it latencies_us a retry.
+/// Proposes a command until it is accepted. Returns the reply, and whether that took a retry.
 async fn propose_with_retry(store: &Store, command: Command) -> (Reply, bool) {
     let mut retried = false;
     loop {
@@ -134,6 +130,7 @@ pub async fn measure_join_load(store: &Store, sessions: Range<u64>, proposers: u
     stats
 }
 
+/// Returns the latencies and the number of failures, counting only joins between `from` and `until`.
 async fn run_join_proposer(store: Store, users: Vec<u64>, from: Instant, until: Instant) -> (Vec<u32>, u64) {
     let mut latencies_us = Vec::new();
     let mut failed = 0;
@@ -199,7 +196,7 @@ pub fn open_session_command(i: u64) -> Command {
     Command::Open { sid: nth_sid(i), ns: bench_namespace(), user: nth_user(i), guest: false, pid: nth_pid(i) }
 }
 
-/// The `round`-th join of a user. Each round picks a different room.
+/// The `round`-th join of a user.
 pub fn join_room_command(user: u64, round: u64) -> Command {
     Command::Join { by: nth_session_epoch(user), room: nth_room(user + round * ROOM_STRIDE) }
 }

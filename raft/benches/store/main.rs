@@ -5,8 +5,10 @@
 //! ```
 //!
 //! Results depend on the machine and its load, so each figure is printed with its limit and with a raw baseline
-//! measured at about the same time. CPU time covers all three nodes and their proposers, and is the figure least
-//! affected by other load. The exit code is 1 if a limit is missed.
+//! measured at about the same time. The exit code is 1 if a limit is missed.
+//!
+//! Each node is a child process that generates its own load on request, and responds with named figures. For example,
+//! `join FIRST_SESSION SESSIONS PROPOSERS MS` returns `done`, `failed`, `rate` and latencies in microseconds.
 //!
 //! The rows are `alone`, `one`, `far`, `encrypted`, `join`, `session`, `transfer`, `kill` and `etcd` (if installed).
 //! All run by default, and `--quick` shortens them. Each row starts a new cluster, whose nodes must end up with the
@@ -31,9 +33,7 @@ use report::{
     BenchReportRow,
 };
 
-/// Number of proposers in the concurrent rows.
 const PROPOSER_COUNT: usize = 256;
-/// Number of sessions whose users join rooms.
 const SESSION_COUNT: u64 = 8192;
 const NODE_COUNT: usize = 3;
 
@@ -120,7 +120,6 @@ impl StoreBench {
         Duration::from_secs(if self.quick { 2 } else { 6 })
     }
 
-    /// Measures and prints the disk's current raw sync speed.
     fn measure_disk_baseline(&mut self) -> BaselineTiming {
         let raw =
             raw_io_baseline::measure_raw_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), self.measurement_time() / 6);
@@ -129,7 +128,6 @@ impl StoreBench {
         raw
     }
 
-    /// Measures the cost of a join without disk or network.
     fn measure_command_cost(&mut self) {
         let cost = command_cpu_cost::measure_join_cpu_cost(if self.quick { 1000 } else { 4000 });
         let note = format!("encoding {:.2} us, decoding {:.2} us", cost.encode, cost.decode);
@@ -257,7 +255,7 @@ impl StoreBench {
         cluster.compare_states_and_stop();
     }
 
-    /// Measures the longest wait of a client on a third node during a leadership transfer.
+    /// Measures the longest wait of a client on a follower during a leadership transfer.
     fn measure_leader_transfers(&mut self) {
         let rounds = 9;
         let gaps = self.measure_write_stalls(rounds, |cluster, leader| {
@@ -284,6 +282,7 @@ impl StoreBench {
             let leader = cluster.leader();
             let client = cluster.follower();
             let session = cluster.open_sessions(client, 1);
+            // The node writes continuously from the `write` request until the `written` request.
             cluster.request_figures(client, &format!("write {session}"));
             sleep(Duration::from_millis(500));
             disrupt(&mut cluster, leader);

@@ -23,8 +23,9 @@ const CPU_TICKS_PER_SECOND: f64 = 100.0;
 
 pub struct BenchCluster {
     dir: TempDir,
-    /// Each node's listen address, and the address that its peers dial.
+    /// Each node's listen address.
     listen: Vec<String>,
+    /// The address that each node's peers dial, which may be a delay proxy.
     peers: Vec<String>,
     nodes: Vec<BenchNodeProcess>,
     /// If this is not empty, the nodes encrypt their links.
@@ -39,7 +40,6 @@ struct BenchNodeProcess {
     output: BufReader<ChildStdout>,
 }
 
-/// The numbers in a node's response, by name.
 pub type BenchNodeFigures = HashMap<String, f64>;
 
 impl BenchCluster {
@@ -49,12 +49,10 @@ impl BenchCluster {
         Self::start_with_link_delay(size, Duration::ZERO)
     }
 
-    /// Like `start`, with encrypted links.
     pub fn start_encrypted(size: usize) -> Self {
         Self::start_with_link_options(size, Duration::ZERO, "a secret that is long enough for a cluster")
     }
 
-    /// Like `start`, with a delay between the nodes.
     pub fn start_with_link_delay(size: usize, delay: Duration) -> Self {
         Self::start_with_link_options(size, delay, "")
     }
@@ -122,6 +120,7 @@ impl BenchCluster {
         (self.leader() + 1) % self.nodes.len()
     }
 
+    /// Sends node `i` a request line, and parses its response of `name=number` pairs.
     pub fn request_figures(&mut self, i: usize, request: &str) -> BenchNodeFigures {
         self.nodes[i].write_line(request);
         let line = self.nodes[i].read_line();
@@ -138,7 +137,6 @@ impl BenchCluster {
         from
     }
 
-    /// Total CPU time used by all nodes.
     pub fn cpu_time(&self) -> CpuTimeByThread {
         let mut total = CpuTimeByThread::default();
         for node in &self.nodes {
@@ -164,7 +162,6 @@ impl BenchCluster {
         self.wait_until_ready();
     }
 
-    /// Checks that all nodes have the same state, and stops them.
     pub fn compare_states_and_stop(mut self) {
         assert!(self.states_match(), "the nodes' states differ");
     }
@@ -250,15 +247,13 @@ impl CpuTimeByThread {
     }
 }
 
-/// CPU seconds of a process and its threads.
 pub fn process_cpu_seconds(pid: u32) -> f64 {
     cpu_seconds_from_stat(Path::new(&format!("/proc/{pid}/stat")))
 }
 
 fn cpu_seconds_from_stat(file: &Path) -> f64 {
     let stat = std::fs::read_to_string(file).unwrap_or_default();
-    // The name of the command is in parentheses and may contain anything. `utime` and `stime` are fields 12 and 13
-    // after it.
+    // `utime` and `stime` are fields 12 and 13 after the command's name, which is in parentheses and may be anything.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
     fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / CPU_TICKS_PER_SECOND
 }

@@ -39,7 +39,6 @@ impl BaselineTiming {
     }
 }
 
-/// Repeatedly appends to a file and syncs it.
 pub fn measure_raw_fsync(dir: &Path, time: Duration) -> BaselineTiming {
     measure_fsync_of_file(&dir.join("sync"), time)
 }

@@ -19,7 +19,6 @@ use crate::{
     state::{Ban, MembershipSpans, NameSet, Profile, StoredReadMark, decode_state_value},
 };
 
-/// A verified backup that is ready to be exported.
 pub struct ExportSource {
     tables: SnapshotTables,
     made_at: Stamp,
@@ -47,13 +46,14 @@ impl ExportSource {
         self.write_records(selection, write).map(drop)
     }
 
-    /// Like [`ExportSource::for_each`], but returns the number of messages whose content was withheld.
+    /// Like [`ExportSource::for_each`], but returns the number of edited messages that a user's export left blank.
     pub(crate) fn write_records(
         &self,
         selection: &ExportSelection,
         write: &mut dyn FnMut(ExportRecord) -> Result<()>,
     ) -> Result<u64> {
         let mut filter = RecordFilter::new(selection, write);
+        // What is selected depends on bans and memberships, so the filter learns them before any record is written.
         self.read_bans(|user, _| {
             filter.add_banned_user(user);
             Ok(())
@@ -136,7 +136,7 @@ impl ExportSource {
     }
 }
 
-/// The key of a row that belongs to a user.
+/// The key of a row that belongs to a user. Only some tables have a room in it.
 struct UserRow {
     ns: Namespace,
     user: User,

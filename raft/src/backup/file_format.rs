@@ -6,9 +6,8 @@
 //! [a snapshot]                   the state's durable rows, in checksummed parts of a megabyte
 //! ```
 //!
-//! A truncated, damaged or newer file is refused by the time it is read to the end, and every reader reads that far
-//! before writing anything. Released formats stay readable forever, so any change needs a new version in the first
-//! line.
+//! Every reader reads the whole file before writing anything, and refuses one that is truncated, damaged or newer.
+//! Released formats stay readable forever, so any change needs a new version in the first line.
 
 use std::{
     fs::File,
@@ -32,7 +31,6 @@ use crate::{
     wire::{WireMembership, WireStoredMembership},
 };
 
-/// Start of the first line, before the format version.
 const BACKUP_MAGIC_PREFIX: &str = "moim backup ";
 const BACKUP_FORMAT_VERSION: u32 = 1;
 const MAGIC_LINE_BYTES_MAX: u64 = 32;
@@ -64,7 +62,7 @@ impl BackupHeader {
     }
 }
 
-/// Writes a backup. `durable` must be the result of scanning the same snapshot.
+/// Writes a backup. `durable` says which rows to copy, and must come from a scan of the same snapshot.
 pub(super) fn write_backup<W: Write>(
     mut out: W,
     about: &BackupHeader,
@@ -91,7 +89,6 @@ fn applied_point_without_log(durable: &DurableRows) -> AppliedPoint {
 /// An open backup whose header has been read.
 #[derive(Debug)]
 pub struct Backup {
-    /// Used in error messages.
     path: PathBuf,
     file: File,
     pub about: BackupHeader,
@@ -116,8 +113,8 @@ impl Backup {
         Ok(Self { path: name.to_owned(), file: input.into_inner(), about, rows_offset })
     }
 
-    /// Like [`Backup::from_file`], for a stream. Its rows are copied to the empty file `spool`, because a restore reads
-    /// them twice.
+    /// Like [`Backup::from_file`], for a stream. A restore reads the rows twice, so they are copied to the empty
+    /// `spool`.
     #[doc(hidden)]
     pub fn from_stream(mut input: impl BufRead, name: &Path, mut spool: File) -> Result<Self> {
         let about = read_preamble(&mut input, name)?;
@@ -140,7 +137,6 @@ impl Backup {
         self.summarize_rows().map(|_| ())
     }
 
-    /// Reads the whole file, and returns a summary of its rows.
     pub(super) fn summarize_rows(&self) -> Result<DurableRows> {
         let rows = self.open_rows().and_then(DurableRows::scan_snapshot).map_err(|e| damaged_backup_error(e.why()))?;
         // The header has its own checksum, so this only fails if two backups were mixed.

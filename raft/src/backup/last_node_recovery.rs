@@ -61,7 +61,6 @@ use crate::{
 pub struct SurvivingNode {
     files: NodeFiles,
     pub cluster: ClusterId,
-    /// The cluster's other nodes, as last known to this one.
     pub others: Vec<OldClusterPeer>,
     /// Name and address of this node.
     pub me: Peer,
@@ -89,7 +88,6 @@ impl OldClusterPeer {
     }
 }
 
-/// A new cluster, started from the surviving node's data.
 #[derive(Debug)]
 pub struct RecoveredCluster {
     pub cluster: ClusterId,
@@ -181,8 +179,7 @@ impl SurvivingNode {
         .boxed()
     }
 
-    /// Returns the other nodes that respond at their last known address, or accept connections there without
-    /// responding.
+    /// Returns the other nodes that respond, or at least accept connections, at their last known address.
     pub fn reachable_nodes(&self) -> LocalBoxFuture<'_, Vec<OldClusterPeer>> {
         async move {
             let probed = self.probe_others().await.into_iter();
@@ -191,7 +188,6 @@ impl SurvivingNode {
         .boxed_local()
     }
 
-    /// Returns each other node with the listener at its last known address.
     async fn probe_others(&self) -> Vec<(&OldClusterPeer, ListenerAtAddress)> {
         join_all(self.others.iter().map(async |other| (other, identify_listener_at_address(&other.peer.addr).await)))
             .await

@@ -1,5 +1,4 @@
-//! Creates a new cluster from an earlier one's durable rows, by writing all files of its first node and then installing
-//! them.
+//! Creates a new cluster from an earlier one's durable rows, by writing and then installing its first node's files.
 
 use std::path::Path;
 
@@ -26,10 +25,10 @@ const NEW_CLUSTER_FIRST_LOG_ID: WireLogId = WireLogId { term: 1, node: 0, index:
 /// Size of the new node's files (the snapshot and the checkpoint built from it), as a multiple of the snapshot's.
 const NODE_TO_SNAPSHOT_SIZE_RATIO: u64 = 3;
 
-/// Prepares and installs the first node of a new cluster with these rows, and returns the cluster's id. The directory
-/// is unchanged until the installation commits.
+/// Writes and installs the first node of a new cluster, and returns the cluster's id. The data directory is unchanged
+/// until the installation commits.
 ///
-/// `peer` is the node's name and address until it first starts.
+/// `durable` selects which of the `rows` to keep. `peer` is the node's name and address until it first starts.
 pub(super) async fn create_cluster_from_rows(
     successor: SuccessorNode<'_>,
     durable: &DurableRows,
@@ -86,8 +85,7 @@ fn initial_applied_point(node: NodeId, peer: Peer, durable: &DurableRows) -> App
     }
 }
 
-/// Writes a log that continues after the snapshot. The vote carries the snapshot's term, so the node leads in a later
-/// one.
+/// Writes an empty log that follows the snapshot. Its vote has the snapshot's term, so the node leads a later one.
 async fn write_initial_log(dir: &Path, node: NodeId) -> Result<()> {
     let mut log = Log::open(dir, wal::WalOptions::default())?;
     let vote = WireVote { term: NEW_CLUSTER_FIRST_LOG_ID.term, node, committed: true };

@@ -24,7 +24,7 @@ pub struct TakenBackup {
 }
 
 impl TakenBackup {
-    /// Scans the snapshot through the first reader, which is slow, and keeps the second for `write`.
+    /// Scans the snapshot through one reader, which is slow, and keeps the other for `write`.
     fn from_snapshot(
         [scanned, rows]: [SnapshotReader; 2],
         reserve: ReserveGuard,
@@ -73,8 +73,7 @@ impl Store {
         .boxed()
     }
 
-    /// Takes a backup of this node's data, which may lack the newest commands. It needs no quorum, and is marked as
-    /// stale.
+    /// Takes a backup without a quorum. It may lack the newest commands, and is marked as stale.
     ///
     /// # Errors
     /// `Unavailable` without free space for one more snapshot.

@@ -29,7 +29,6 @@ use crate::{
     state::Predecessor,
 };
 
-/// The result of a restore.
 #[derive(Debug)]
 pub struct RestoredBackup {
     pub about: BackupHeader,
@@ -69,7 +68,7 @@ impl Backup {
             let directory = DataDirectory::acquire(data)?;
             // Check again under the lock, in case a node was started there meanwhile.
             check_directory_empty(&directory.path)?;
-            // The node sets its own name and address when it starts.
+            // The peer is a placeholder: the node sets its own name and address when it starts.
             let cluster = create_cluster_from_rows(
                 SuccessorNode::prepare(&directory)?,
                 &durable,

@@ -1,8 +1,8 @@
 //! Selects the rows that a backup keeps: everything except nodes, sessions and the data that ends with them.
 //!
 //! The snapshot is read twice in key order, so that memory does not grow with the state. [`DurableRows::scan_snapshot`]
-//! selects the rows and computes their checksum, and [`DurableRows::copy_to`] copies them. Only the small `meta` table,
-//! the guests, and rooms occupied only by sessions stay in memory.
+//! selects the rows and computes their checksum, and [`DurableRows::copy_to`] copies them. A key is a table's byte
+//! followed by names, each ending in `\0`.
 
 use std::{
     borrow::Cow,
@@ -106,11 +106,10 @@ pub struct BackupCounts {
     pub members: u64,
     pub messages: u64,
     pub bans: u64,
-    /// Sessions that were left out.
     pub sessions: u64,
 }
 
-/// The result of the first pass over a snapshot.
+/// The result of the first pass: the small `meta` table, and what is needed to filter the others.
 #[derive(Debug, Default)]
 pub struct DurableRows {
     meta: BTreeMap<KeyBytes, ValueBytes>,
@@ -177,7 +176,7 @@ impl DurableRows {
         self.read_meta("level")
     }
 
-    /// Makes this the first state of a new cluster.
+    /// Makes this the first state of a new cluster, whose positions and webhook events start after the skipped range.
     pub fn add_predecessor(&mut self, predecessor: Predecessor) -> Result<()> {
         self.put_meta("position", &predecessor.skipped);
         self.put_meta("outbox", &Outbox::with_gap_at(predecessor.skipped));
@@ -195,8 +194,8 @@ impl DurableRows {
         self.meta.insert(keys::meta_row_key(name), encode_state_value(value));
     }
 
-    /// Processes a row in the first pass. Any rows it depends on are in earlier tables, except those that decide
-    /// whether a room is empty.
+    /// Processes a row in the first pass. Sessions sort before members, and members before rooms, so guests are known
+    /// in time. A room stays in `maybe_empty` only until a later table shows that it has content.
     fn scan_row(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
         if is_key_in_table(key, Table::Meta) {
             if !NODE_META_KEYS.iter().any(|name| *keys::meta_row_key(name) == *key) {
@@ -212,6 +211,7 @@ impl DurableRows {
             }
         }
         let Some(kept) = self.kept_value(key, value)? else {
+            // The only memberships that are left out are those of guests.
             if is_key_in_table(key, Table::Members) {
                 *self.guests_per_room.entry(room_or_user_prefix(key)).or_default() += 1;
             }
@@ -240,7 +240,7 @@ impl DurableRows {
                 maybe_empty.insert(room_or_user_prefix(key), empty);
             }
         } else if is_key_in_table(key, Table::Conversations) {
-            // Keep an empty conversation, because a sweep deletes it later together with its pair.
+            // Keep an empty conversation: a sweep deletes it later, together with the rows that refer to it.
             maybe_empty.remove(&room_or_user_prefix(key));
         } else if is_key_in_any_table(key, &PER_ROOM_TABLES)
             && let Some(empty) = maybe_empty.get_mut(&room_or_user_prefix(key))
@@ -282,6 +282,7 @@ impl DurableRows {
         if !is_key_in_table(key, Table::Rooms) {
             return Ok(Some(value.into()));
         }
+        // A room's counters must not include guests, or sessions that entered it without a membership.
         let mut record: RoomRecord = decode_state_value(value)?;
         let guests = self.guests_per_room.get(&room_or_user_prefix(key)).copied().unwrap_or(0);
         if record.entered == 0 && guests == 0 {
@@ -293,7 +294,6 @@ impl DurableRows {
         Ok(Some(encode_state_value(&record).into_vec().into()))
     }
 
-    /// True if the row belongs to a guest.
     fn is_guest_row(&self, key: &[u8]) -> bool {
         if is_key_in_any_table(key, &PER_USER_TABLES) {
             self.guests.contains(&room_or_user_prefix(key))

@@ -35,7 +35,6 @@ use crate::{
 /// How long the leader may take to append, commit and respond before the batch is retried.
 const BATCH_SEND_TIMEOUT: Duration = Duration::from_secs(2);
 const BATCH_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Delay between the end of an incarnation and the start of the next one.
 const NEXT_INCARNATION_DELAY: Duration = Duration::from_millis(200);
 /// How long a leader with a full disk lets batches be retried, in case a node with free space takes over.
 const FULL_LEADER_RETRY_WINDOW: Duration = Duration::from_secs(1);
@@ -77,8 +76,8 @@ impl BatchSender {
         }
     }
 
-    /// Probes the other nodes until they expel this removed node. A removed voter keeps voting until then, because the
-    /// membership change that removes it may need its vote.
+    /// Probes the other nodes until one *expels* this removed node by refusing it. A removed voter keeps voting until
+    /// then, because the membership change that removes it may need its vote.
     pub async fn wait_for_expulsion(&self) -> Error {
         tracing::info!("this node was removed from its cluster. It stops as soon as Raft does not need its vote");
         let mut expelled = self.local.expelled();
@@ -160,6 +159,7 @@ impl BatchSender {
                 biased;
                 _ = progress.changed() => {}
                 () = leaders.wait_for(|now| *now != leader) => {
+                    // Everything that went to the old leader counts as failed.
                     leader = leaders.current();
                     attempted_up_to = newest;
                     attempts = FuturesOrdered::new();
@@ -176,6 +176,7 @@ impl BatchSender {
     /// Waits for commands, and batches them once the window allows it. Returns `None` if the window is full.
     async fn next_batch(&self, window: &BatchWindow, after: OwnBatchProgress) -> Option<Arc<Batch>> {
         self.proposals.wait_for_commands().await;
+        // With a round trip of zero, the window holds a single batch.
         let round_trip = match self.local.round_trips.most_distant() {
             Some(round_trip) if self.proposals.cluster_supports(level::PIPELINING) => round_trip,
             _ => Duration::ZERO,
@@ -201,8 +202,7 @@ impl BatchSender {
         Ok(())
     }
 
-    /// Persists the next incarnation number. The write holds neither a lock nor a runtime thread, so that the node
-    /// still responds if its disk hangs.
+    /// Persists the next incarnation number, holding no lock or runtime thread, so the node responds if its disk hangs.
     async fn next_incarnation(&self) -> Result<u64> {
         // The state has caught up by now, so it knows every earlier start of this node.
         let last_in_state = self.replica.read(|state| state.node(self.local.node()).map_or(0, |node| node.incarnation));
@@ -212,6 +212,7 @@ impl BatchSender {
         Ok(incarnation)
     }
 
+    /// After a *cold* start, when all voters start together and may have lost entries, positions skip ahead.
     fn start_command(&self, is_cold: bool) -> Command {
         let info = self.node_info.clone();
         self.replica.read(|state| {
@@ -232,8 +233,7 @@ impl BatchSender {
         let until_applied = || self.wait_until_batch_applied(batch);
         loop {
             let mut leaders = self.leader.consensus.watch_leader();
-            // Watch the leader's id, which is known even if the leader is no longer a member and has no address. In
-            // that case the batch waits for the next leader.
+            // Watch the leader's id rather than its address, which a leader that is no longer a member lacks.
             let leader = leaders.current();
             tokio::select! {
                 biased;

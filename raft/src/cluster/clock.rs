@@ -1,12 +1,13 @@
 //! Provides the timestamps for the log, and checks the nodes' wall clocks.
 //!
 //! The leader stamps each batch, and the stamps determine on all nodes which history is trimmed and which message ids
-//! are forgotten. Because operators, hypervisors and time servers change wall clocks, each node periodically compares
-//! its clock with the voters'. A node with a wrong clock is not ready, and `leadership` keeps it from leading. If all
-//! clocks leap together, `cluster_time` decides whether to accept the leap.
+//! are forgotten. Because wall clocks can be changed, each node periodically compares its clock with the voters'. A
+//! node with a wrong clock is not ready, and `leadership` keeps it from leading.
 //!
-//! Invariants: the median decides, so one wrong clock never makes the right ones look wrong. If two halves disagree, no
-//! clock counts as wrong. Stamps follow the monotonic clock, so they do not leap with the wall clocks.
+//! The stamps form the *state's clock*, which follows the monotonic clock. The *time of day* is that plus a *shift*,
+//! which changes when all wall clocks leap together and `cluster_time` accepts the leap.
+//!
+//! The median decides, so one wrong clock cannot make the right ones look wrong. If two halves disagree, none is wrong.
 
 mod cluster_time;
 
@@ -49,7 +50,6 @@ pub fn wall_clock() -> Stamp {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis().try_into().unwrap_or(Stamp::MAX))
 }
 
-/// Compares this node's clock with the voters', and keeps the cluster's time.
 pub(crate) struct Clock {
     node: NodeId,
     consensus: RaftHandle,
@@ -57,11 +57,9 @@ pub(crate) struct Clock {
     replica: Arc<Replica>,
     verdict: Mutex<Option<ClockVerdict>>,
     timekeeper: Mutex<Timekeeper>,
-    /// The time of day as it was last computed, and when that was.
     cached_time: Mutex<Option<(Stamp, Instant)>>,
 }
 
-/// Result of the last conclusive comparison.
 #[derive(Clone, Debug)]
 struct ClockVerdict {
     /// This node's clock minus the median.
@@ -82,8 +80,7 @@ impl Clock {
         }
     }
 
-    /// Difference between this node's clock and the median of the voters, positive if this clock is ahead. `None`
-    /// before the first result.
+    /// This node's clock minus the voters' median. `None` before the first result.
     pub fn skew_ms(&self) -> Option<i64> {
         self.verdict.lock().as_ref().map(|verdict| verdict.skew_ms)
     }
@@ -114,7 +111,8 @@ impl Clock {
         time
     }
 
-    /// The command that makes the cluster follow a leap of all wall clocks, if one is due.
+    /// The command that makes the cluster follow a leap of all wall clocks, if one is due. `seen` fences off a late
+    /// one.
     pub fn due_shift_command(&self) -> Option<Command> {
         self.with_timekeeper(|timekeeper, replicated, now| {
             let ms = timekeeper.due_shift(replicated, now)?;
@@ -141,7 +139,6 @@ impl Clock {
         f(&mut self.timekeeper.lock(), replicated, Instant::now())
     }
 
-    /// Compares the clocks periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.compare_clocks().await;
@@ -211,8 +208,7 @@ fn describe_clock_leap(ms: i64) -> String {
     )
 }
 
-/// Median of the received clocks. `None` if they are not a majority of the voters, or if two halves disagree so much
-/// that neither can be trusted.
+/// Median of the received clocks. `None` without a majority of the `voters`, or if the two middle ones disagree.
 fn median_clock(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
     if clocks.len() < majority(voters) {
         return None;

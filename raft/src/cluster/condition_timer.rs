@@ -1,5 +1,4 @@
-//! Measures how long a node has been silent or a condition has held, for the leader's decisions. Callers pass the
-//! current time, so tests need not wait.
+//! Measures how long a node has been silent or a condition has held. Callers pass the time, so tests need not wait.
 
 use std::{collections::HashMap, hash::Hash, time::Duration};
 
@@ -37,7 +36,6 @@ impl<T: Eq + Hash> ConditionTimer<T> {
         self.0.get(condition).map_or(Duration::ZERO, |since| now.saturating_duration_since(*since))
     }
 
-    /// Conditions that have held for at least `time`.
     pub fn held_at_least(&self, time: Duration, now: Instant) -> Vec<T>
     where
         T: Clone,

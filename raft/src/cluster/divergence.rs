@@ -43,7 +43,6 @@ pub const DIVERGENCE_ADVICE: &str = "stop it and keep its data directory: move i
 /// State hashes by applied index, oldest first.
 pub(crate) type StateHashHistory = Vec<(u64, u128)>;
 
-/// A mismatch between the nodes' states.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Divergence {
     /// The applied index that was compared.
@@ -53,7 +52,6 @@ pub struct Divergence {
     pub wrong: BTreeSet<NodeId>,
 }
 
-/// Compares this node's state with the other nodes'.
 pub(crate) struct DivergenceChecker {
     node: NodeId,
     consensus: RaftHandle,
@@ -72,12 +70,10 @@ impl DivergenceChecker {
         self.current.borrow().clone()
     }
 
-    /// True if the majority contradicts that node's state.
     pub fn has_node_diverged(&self, node: NodeId) -> bool {
         self.current.borrow().as_ref().is_some_and(|divergence| divergence.wrong.contains(&node))
     }
 
-    /// Compares the states periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             let compared = self.compare_states().await;
@@ -164,7 +160,8 @@ fn describe_divergence(divergence: &Divergence, name: impl Fn(NodeId) -> String)
 mod tests {
     use super::*;
 
-    /// Returns `None` if the histories share no index, and `Some(None)` if the states are equal.
+    /// Each history is `(node, [(index, hash)])`. Returns `None` if they share no index, and `Some(None)` if they
+    /// agree.
     fn find_divergence(
         histories: &[(NodeId, &[(u64, u128)])],
         before: Option<&Divergence>,

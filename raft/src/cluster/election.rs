@@ -42,7 +42,7 @@ pub(crate) struct Election {
     leadership: Arc<Leadership>,
     rollback: Arc<RollbackCheck>,
     peers: Arc<Peers>,
-    /// See [`ELECTION_TIMEOUT`](super::limits::ELECTION_TIMEOUT).
+    /// The election timeout, before the measured round trip is added.
     base_timeout: Duration,
     state: Mutex<State>,
 }
@@ -62,8 +62,10 @@ impl Election {
     /// Stands for election whenever there is no leader. Never returns.
     pub async fn run(self: Arc<Self>) {
         self.consensus.wait_until_members_are_known().await;
+        // A node whose disk went back in time must not stand.
         self.rollback.wait_until_passed().await;
         let began = Instant::now();
+        // The running poll of the voters. Without one, this never completes.
         let mut poll = pending().boxed().fuse();
         let mut event = Event::Timeout;
         loop {
@@ -79,7 +81,7 @@ impl Election {
                 outcome = &mut poll => Event::Polled(outcome),
                 () = self.local.wait_for_peer_disconnect() => Event::PeerDisconnected,
                 () = sleep(wait) => Event::Timeout,
-                // A vote can end a lease early.
+                // Sample periodically too, since a new vote can end a lease before `wait` is over.
                 () = next_tick(self.base_timeout) => Event::Timeout,
             };
         }
@@ -94,7 +96,6 @@ impl Election {
         VoteResponse::new(sample.vote, sample.last_entry, is_granted)
     }
 
-    /// Records the arrival of a request from the current leader.
     pub fn record_leader_request(&self, leader: Vote) {
         self.state.lock().record_leader_request(leader);
     }

@@ -20,8 +20,9 @@
 //! settle only that. Hence at most one of two overlapping proposals settles. A refusal in step 2 stores nothing, so it
 //! can only keep a proposal from settling.
 //!
-//! Two disjoint proposals require N ≥ 2 × `expect` known nodes. In that case a founder continues only once it sees all
-//! N, so both would choose the same lowest ids. None of this protects nodes that were given disjoint lists.
+//! A proposal has `expect` members, so two disjoint ones require N ≥ 2 × `expect` known nodes. In that case a founder
+//! waits to see all N, so both would choose the same lowest ids. Nodes that were given disjoint lists are not
+//! protected.
 //!
 //! # Crashes
 //!
@@ -31,10 +32,8 @@
 //!
 //! If a founder loses its disk between steps 1 and 3, its members stay bound and report it, and an operator clears
 //! their directories, which hold no data yet. An emptied directory that once belonged to a cluster takes no part in
-//! forming ([`Identity::check_may_form`]). A node that lost its whole disk cannot tell, and without `--join` it founds
-//! a new cluster. It yields when its former cluster calls (`claimed_address`).
-//!
-//! [`Identity::check_may_form`]: crate::disk::identity::Identity::may_form
+//! forming. A node that lost its whole disk cannot tell, and without `--join` it founds a new cluster. It stops serving
+//! when its former cluster calls (`claimed_address`).
 
 mod claimed_address;
 mod join_to_other_cluster;
@@ -63,7 +62,6 @@ use crate::{
 const FORMATION_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const FORMATION_ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Result of forming, for this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FormationOutcome {
     /// This node is the founder. Raft has to be initialised with these members now.
@@ -79,7 +77,7 @@ pub struct Formation {
     peers: Arc<Peers>,
     consensus: Arc<dyn Consensus>,
     expected_voters: usize,
-    /// `None` until [`Formation::run`] is called.
+    /// The nodes that `--join` leads to. `None` until [`Formation::run`] is called.
     listed_nodes: Mutex<Option<ListedNodes>>,
     waiting: watch::Sender<String>,
     foreign_cluster: watch::Sender<ForeignClusterStatus>,
@@ -138,19 +136,20 @@ impl Formation {
         }
     }
 
+    /// Probes once and acts on the results. Returns `None` if another round is needed.
     async fn run_round(&self, join: &[String]) -> Result<Option<FormationOutcome>> {
         if let Some(outcome) = self.existing_cluster().await? {
             return Ok(Some(outcome));
         }
         let before = self.cluster_binding();
         let seen = self.probe_addresses(join, &before).await;
+        // A node that is bound to another founder waits until that cluster has formed or was given up.
         if let ClusterBinding::Proposed { cluster, founder, .. } = &before
             && *founder != self.local.node()
             && !seen.nodes.values().any(|node| node.formed && node.cluster.as_ref() == Some(cluster))
         {
             if seen.nodes.get(founder).is_some_and(|founder| founder.cluster.as_ref() != Some(cluster)) {
-                // The founder held this proposal before this node accepted it, and the probe came later, so the founder
-                // must have given it up.
+                // The founder held the proposal before this node accepted it, so it has given it up since.
                 self.compare_and_swap_binding(&before, ClusterBinding::Nowhere)?;
             } else {
                 self.set_wait_reason(waiting_for_founder_message(cluster, *founder, &seen));
@@ -179,6 +178,7 @@ impl Formation {
                  the directory aside, and start with an empty one",
                 self.local.dir().display()
             ))),
+            // The founder has replicated to this node, so the proposal has settled.
             ClusterBinding::Proposed { cluster, .. } if initialized => {
                 let settled = self.compare_and_swap_binding(&binding, settled_member_binding(cluster.clone()))?;
                 Ok(settled.then_some(FormationOutcome::Member { cluster }))
@@ -266,6 +266,7 @@ impl Formation {
         Ok(None)
     }
 
+    /// Runs the founder's side of the two-phase commit.
     async fn form_new_cluster(&self, members: FoundingMembers) -> Result<Option<FormationOutcome>> {
         let Some(cluster) = self.store_proposal(&members)? else { return Ok(None) };
         let request = &CallRequest::Form { cluster: cluster.clone(), members: members.clone() };
@@ -296,8 +297,7 @@ impl Formation {
         Ok(exists.then_some(FormationOutcome::Found { cluster, members }))
     }
 
-    /// Stores this node's proposal, keeping the cluster id of an earlier one. Returns `None` if the node is bound to
-    /// another founder.
+    /// Stores this node's proposal, reusing the cluster id if it still holds one. `None` if it is bound elsewhere.
     fn store_proposal(&self, members: &FoundingMembers) -> Result<Option<ClusterId>> {
         let mut identity = self.local.identity();
         self.check_may_form(&identity)?;
@@ -314,8 +314,7 @@ impl Formation {
         Ok(Some(cluster))
     }
 
-    /// Responds to formation requests. Returns `None` for all others, including `Join`, which only the leader can
-    /// serve.
+    /// Responds to formation requests. Returns `None` for all others, including `Join`, which only the leader serves.
     pub async fn handle_peer_request(&self, from: &RemoteNode, request: &CallRequest) -> Option<CallResponse> {
         match request {
             CallRequest::Probe => Some(CallResponse::Probe(self.probe_response())),
@@ -326,6 +325,7 @@ impl Formation {
         }
     }
 
+    /// Step 2: binds this node to the founder `from`, or returns why it refuses.
     async fn accept_proposal(&self, from: NodeId, cluster: &ClusterId, members: &FoundingMembers) -> Result<()> {
         let me = self.local.node();
         if self.consensus.initialized().await? {

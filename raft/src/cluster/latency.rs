@@ -36,7 +36,7 @@ impl Latency {
         self.election_timeout(base) * 2
     }
 
-    /// How long a candidate has to win and announce it. A voter's sync may wait behind another one.
+    /// How long a candidate has to win and announce it: two round trips, and a sync that may wait behind another one.
     pub fn election_round(self) -> Duration {
         FAILOVER_CANDIDATE_DELAY + (self.round_trip + self.sync) * 2
     }

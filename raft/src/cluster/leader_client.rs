@@ -8,7 +8,6 @@ use crate::{
     net::{CallRequest, CallResponse, FromLeader, Peers},
 };
 
-/// Sends requests to whichever node leads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LeaderClient {
     pub consensus: RaftHandle,

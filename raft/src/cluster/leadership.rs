@@ -12,9 +12,8 @@
 //! Invariants:
 //! - Leadership is transferred only to fit nodes, whether a drain, an operator or a membership change requests it. The
 //!   old leader checks this, because openraft lets a node take over even when its elections are disabled.
-//! - A leader transfers leadership when it becomes unfit. It also does when its disk is full (`space`), which does not
-//!   count as unfit because all others may be as full. Finally, it does when it is no longer a voter, since openraft
-//!   would let it keep leading. Such a node may have had to campaign in order to commit its own demotion.
+//! - A leader transfers leadership when it becomes unfit, or is no longer a voter, since openraft would let it keep
+//!   leading. It also does when its disk is full, which does not count as unfit because all others may be as full.
 //! - A cluster is never left without a node that may lead. If a node with a wrong clock has the longest log, it leads
 //!   until another has caught up.
 
@@ -43,7 +42,6 @@ const UNFIT_LEADER_RETRY_DELAY: Duration = Duration::from_secs(2);
 const FULL_DISK_LEADER_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long a leader waits for a voter that can take over.
 const FIND_SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long the successor has to take over in a leadership transfer.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +70,6 @@ impl fmt::Display for UnfitToLead {
     }
 }
 
-/// Decides which nodes may lead, and transfers leadership between them.
 pub(crate) struct Leadership {
     pub local: Arc<LocalNode>,
     pub consensus: RaftHandle,
@@ -190,6 +187,8 @@ impl Leadership {
         Ok(())
     }
 
+    /// Checks that `node` is fit to lead.
+    ///
     /// # Errors
     /// `Refused` with the reason when that node must not lead.
     pub fn check_may_lead(&self, node: NodeId) -> Result<()> {
@@ -244,7 +243,6 @@ impl Leadership {
     }
 }
 
-/// The voter with the lowest [`leader_succession_sort_key`].
 fn first_in_succession_order(leader: NodeId, voters: impl Iterator<Item = (NodeId, Option<u64>)>) -> Option<NodeId> {
     voters.min_by_key(|(id, lag)| leader_succession_sort_key(leader, *id, lag.unwrap_or(u64::MAX))).map(|(id, _)| id)
 }

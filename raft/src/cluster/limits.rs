@@ -7,9 +7,9 @@
 //!  0.6 s  2 × ELECTION_TIMEOUT          the leader's lease expires: a follower may vote for another node
 //!  0.9 s  3 × ELECTION_TIMEOUT          a follower stands for election; after 1.2 s at the latest
 //!  1 s    NODE_UP_TIMEOUT               a node is no longer up: it can neither take over nor become a voter
-//!  1.5 s  READY_WITHOUT_LEADER_TIMEOUT  a node without a leader that has a quorum is not ready: it gets no clients
+//!  1.5 s  READY_WITHOUT_LEADER_TIMEOUT  a node cut off from a working leader is not ready: it gets no clients
 //!  2 s    LINK_STALL_AGE                the node reports its link as stalled
-//!  3 s    NO_QUORUM_TIMEOUT             such a node refuses proposals at once, instead of letting them wait
+//!  3 s    NO_QUORUM_TIMEOUT             a cut-off node refuses proposals at once, instead of letting them wait
 //!         HEARTBEAT_PAUSE_THRESHOLD     a leader without a quorum pauses its heartbeats, so that others can elect one
 //!         DEAD_NODE_TIMEOUT             a silent learner is removed or forgotten if a running node has its name
 //!  4 s    WRONG_CLOCK_CAMPAIGN_DELAY    a node with a wrong clock may stand for election
@@ -33,7 +33,6 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use crate::aliases::cluster_limits::*;
 
-/// How often a leader sends heartbeats.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Base timeout of elections. A leader's lease lasts twice this time. A node then waits between once and twice this
 /// time before it stands.
@@ -57,9 +56,8 @@ pub const HEARTBEAT_PAUSE_DURATION: Duration = Duration::from_secs(2);
 pub const WRONG_CLOCK_CAMPAIGN_DELAY: Duration = Duration::from_secs(4);
 /// The log is kept for a node that lacks entries and has responded within this time.
 pub const FOLLOWER_LOG_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
-/// A cluster that an operator has recovered as another one counts as lost after this time without a quorum.
+/// After this long without a quorum, a cluster gives way to one that an operator has recovered from its data.
 pub const LOST_CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the nodes compare their clocks.
 pub const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often a node probes each of the others for its progress.

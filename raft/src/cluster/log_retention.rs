@@ -8,10 +8,9 @@
 //!
 //! * Purged entries are in a snapshot file that is synced and has its final name. (openraft only checks the snapshot
 //!   that it knows; this module also checks the directory.)
-//! * Two snapshots are kept, and unless that is very far, the log reaches back to the older one (or to the beginning,
-//!   while there is only one). Startup falls back to it if both the newest snapshot and the checkpoint are damaged.
-//! * Trailing entries stay behind each snapshot, so that a restarted node catches up from the log and needs no
-//!   snapshot.
+//! * Two snapshots are kept, and within a size limit the log reaches back to the older one (or to the beginning, while
+//!   there is only one). Startup falls back to it if both the newest snapshot and the checkpoint are damaged.
+//! * Trailing entries stay behind each snapshot, so that a restarted node can catch up from the log alone.
 //! * While a snapshot is being sent, no other is written and the log after it is kept, as is any log that a reachable
 //!   node still needs. Otherwise a slow node would never catch up, because each snapshot would be too old on arrival.
 //!   This is limited in both time and bytes.
@@ -55,6 +54,7 @@ pub(crate) struct LogRetention {
     pub consensus: RaftHandle,
     pub log: Log,
     pub snapshots: Snapshots,
+    /// The snapshots being sent to other nodes.
     pub transfers: Arc<OutgoingSnapshots>,
     /// A snapshot is due after this many entries, however small. It also caps the entries kept behind the newest
     /// snapshot, except for any that another node needs.
@@ -70,7 +70,6 @@ struct SnapshotFilesSummary {
     older: Option<u64>,
 }
 
-/// What the retention task remembers between checks.
 #[derive(Default)]
 struct LogRetentionHistory {
     files: Option<SnapshotFilesSummary>,
@@ -78,7 +77,6 @@ struct LogRetentionHistory {
     last_request: Option<(u64, Instant)>,
     /// The index of the last snapshot that was verified, and when.
     last_verified: Option<(u64, Instant)>,
-    /// Time of the last warning about a lack of free space.
     last_warning: Option<Instant>,
 }
 

@@ -7,8 +7,7 @@
 //! - A removal is logged as a command ([`Command::Removed`]) before Raft's configuration changes. If the leader stops
 //!   in between, the id is still never reused, and the next leader completes the removal. It likewise completes a
 //!   change that was interrupted in a joint configuration.
-//! - A removed voter keeps voting until Raft no longer needs it. Only then do the others expel it (see
-//!   [`crate::net::LocalNode`]).
+//! - A removed voter keeps voting until Raft no longer needs it. Only then do the others refuse its connections.
 //!
 //! # Moving votes
 //!
@@ -89,6 +88,7 @@ pub(crate) struct MembershipManager {
     pub proposals: Arc<Proposals>,
     pub leader: LeaderClient,
     pub acked: Arc<FollowerAcks>,
+    /// The `node.replace-after` and `node.timeout` settings.
     pub replace_after: Duration,
     pub node_timeout: Duration,
     /// The `node.take-votes` setting.
@@ -98,7 +98,6 @@ pub(crate) struct MembershipManager {
     pub state: MembershipChangeState,
 }
 
-/// State that all changes on this node share.
 #[derive(Default)]
 pub(crate) struct MembershipChangeState {
     /// Held while a change is made.
@@ -114,13 +113,14 @@ struct LeaderTracker {
     since: Instant,
     /// Nodes that are near the end of the log.
     near_log_end: ConditionTimer<NodeId>,
-    /// Members that are silent or stalled. Unlike `silent_for`, this never includes time before they were admitted.
+    /// Members that are silent or stalled, counted from their admission at the earliest.
     down: ConditionTimer<NodeId>,
     /// Members that fail both heartbeats and probes.
     unreachable: ConditionTimer<NodeId>,
 }
 
 impl MembershipManager {
+    /// On the leader, makes the automatic changes. On a learner, keeps `learner_note` current.
     pub async fn run(self: Arc<Self>) {
         let mut last_poll = None::<Instant>;
         let mut failed_at = None::<Instant>;
@@ -170,7 +170,7 @@ impl MembershipManager {
         }
     }
 
-    /// Executes an operator's change if this node leads.
+    /// Executes an operator's change if this node leads. The inner error says why the change is refused.
     ///
     /// # Errors
     /// `Unavailable` when the change did not finish in time. It may still finish.
@@ -191,7 +191,7 @@ impl MembershipManager {
         self.track_members(Instant::now());
         let Some((view, config_id)) = self.view_if_leader() else { return Ok(FromLeader::not_leader()) };
         if view.expected_voters.is_none() {
-            // The expected number must be stored before the first change, which could alter it.
+            // The expected number of voters defaults to the current one, so store it before a change alters that.
             self.execute_step(&view, config_id, MembershipStep::SetExpected(view.voters().len() as u64)).await?;
         }
         let step = match plan_membership_change(&view, change) {
@@ -201,6 +201,7 @@ impl MembershipManager {
         };
         tracing::info!(?step, "an operator requested a membership change");
         self.execute_step(&view, config_id, step.clone()).await?;
+        // A change that needs another leader is not done yet: `not_leader` sends the caller to the successor.
         match step {
             MembershipStep::TransferLeadership if self.consensus.leading_term().is_some() => {
                 Ok(FromLeader::Leader(Err(self.leadership.why_no_successor())))
@@ -210,8 +211,7 @@ impl MembershipManager {
         }
     }
 
-    /// Adds an empty node as a learner if this node leads. An existing member keeps its role, and its name and address
-    /// are updated.
+    /// Adds an empty node as a learner if this node leads. For an existing member, updates only its name and address.
     pub async fn admit_learner(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
         if self.consensus.leading_term().is_none() {
             return FromLeader::not_leader();
@@ -280,7 +280,6 @@ impl MembershipManager {
         self.leader.request(within, self.execute_change(change), remote_request, parse_response).await
     }
 
-    /// Like [`MembershipManager::list`], whichever node leads.
     pub async fn list_via_leader(&self, within: Duration) -> Result<Vec<Member>> {
         let list_locally = async { Ok(self.list()) };
         let remote_request = || Ok(CallRequest::Members);
@@ -397,7 +396,7 @@ impl MembershipManager {
     }
 
     /// True if learners may be forgotten. A learner on an older version holds back the cluster's level, which keeps a
-    /// rollback possible. Only a cluster that has opted in to moving votes gives that up without an operator.
+    /// rollback possible. Forgetting may raise that level only if the cluster has opted in to moving votes.
     fn may_forget(&self, state: &State, voters: impl Iterator<Item = NodeId>) -> bool {
         let level_of_voters = level::common(voters.map(|id| state.node(id).map(|node| node.info.levels)));
         let has_opted_in = self.takes_votes || state.has_node_that_takes_votes();
@@ -447,9 +446,8 @@ impl MembershipManager {
         self.proposals.push_and_wait(command).await.map(drop)
     }
 
-    /// Raises the cluster's expected number of voters if this node expects more, so that an operator can grow the
-    /// cluster. It is never lowered, because that would take away votes. Each call repeats the proposal until it has
-    /// been applied.
+    /// Proposes more voters if this node expects more than the cluster, so that an operator can grow it. The number is
+    /// never lowered, because that would take away votes.
     fn raise_expected_voters(&self) {
         let known = self.replica.read(|state| state.expected_voters());
         if let (Some(known), Some(voters)) = (known, self.expect)
@@ -460,7 +458,6 @@ impl MembershipManager {
         }
     }
 
-    /// Asks the leader why this node is still a learner, and publishes the reason in `learner_note`.
     async fn fetch_no_vote_reason(&self) {
         // Until this node has declared that it takes votes, the leader would advise it like an ordinary learner.
         let is_undeclared =

@@ -1,4 +1,6 @@
 //! Reads a backup room by room for an export, as a merge join over the tables whose keys begin with a room.
+//!
+//! Each table has one cursor, which only moves forward and skips the rows that nobody asks for.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -60,6 +62,7 @@ impl<'a> RoomReader<'a> {
             data: self.next_value(&key(Table::RoomData))?.and_then(|data: RoomData| data.json),
             conversation: self.read_conversation(ns, room)?,
             floor: record.floor,
+            // A floor is the position of the last thing that was trimmed: here, a deletion or an edit.
             changes_floor: changes.as_ref().map(|changes| changes.floor.max(changes.trimmed_edit)),
             reactions_closed: changes.map_or(Position(0), |changes| changes.closed),
             imported: imports.messages,
@@ -155,7 +158,6 @@ impl<'a> RoomReader<'a> {
         if pending.is_empty() { Ok(()) } else { filter.push_room_item(RoomItem::ImportKeys(pending)) }
     }
 
-    /// Reads the next value whose key begins with `prefix`.
     fn next_value<T: DeserializeOwned>(&mut self, prefix: &[u8]) -> Result<Option<T>> {
         let ignore_key = |_: &[u8]| Some(());
         Ok(self.next_row(prefix, ignore_key)?.map(|(_, value)| value))

@@ -1,11 +1,11 @@
 //! Decides which records go into an export.
 //!
-//! - A namespace or room includes its members' bans, and a conversation includes the blocks between its users. The
-//!   import decides which of them apply to its cluster.
+//! - An export of a namespace or room includes its members' bans, and that of a conversation the blocks between its
+//!   users. The import decides which of them apply to its cluster.
 //! - A user's export contains their conversations, but from other rooms only what they did themselves. Their right to
 //!   read those rooms depends on a token, which the state does not know.
-//! - An operator can edit a message after its author has lost access. The state does not record who made an edit, so
-//!   the content is withheld unless the author still had access at the time.
+//! - An operator can edit a message after its author has lost access. The state does not record who made an edit, so a
+//!   user's export withholds the content unless the user still had access at the time.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +33,7 @@ pub struct RecordFilter<'a> {
     bans: BTreeMap<User, bool>,
     /// For each room, the last position where the selected user is known to have had access.
     access_ends: BTreeMap<RoomName, Position>,
+    /// The last room that began. If the selection names a room, this is still that room when user items arrive.
     room: Option<CurrentRoom>,
     pub withheld_messages: u64,
 }
@@ -42,7 +43,7 @@ struct CurrentRoom {
     /// The room's header record, until it is written. It is omitted if nothing in the room is selected.
     pending_header: Option<Box<ExportedRoom>>,
     conversation_users: Vec<User>,
-    /// If set, only this user's messages are selected.
+    /// If set, only this user's messages and reactions are selected.
     only_author: Option<User>,
 }
 
@@ -59,7 +60,7 @@ impl<'a> RecordFilter<'a> {
         }
     }
 
-    /// Records a membership, with its end in `left` if it has ended. Call this after adding all bans.
+    /// Records a membership, and in `left` its end. Call this after adding all bans, since a banned user has no access.
     pub fn add_membership(&mut self, user: &User, room: RoomName, left: Option<Position>) {
         if self.selection.user.as_ref() == Some(user) && !self.bans.contains_key(user) {
             self.access_ends.insert(room, left.unwrap_or(Position(u64::MAX)));
@@ -84,7 +85,7 @@ impl<'a> RecordFilter<'a> {
         self.room = Some(CurrentRoom { name, pending_header: Some(about.into()), conversation_users, only_author });
     }
 
-    /// Writes the current room if it has data but none of its items were selected.
+    /// Writes the current room's header if it has data but none of its items were selected.
     pub fn end_room(&mut self) -> Result<()> {
         let pending_header = self.room.as_ref().and_then(|room| room.pending_header.as_ref());
         if pending_header.is_some_and(|about| about.data.is_some()) { self.write_in_room(None) } else { Ok(()) }
@@ -94,7 +95,7 @@ impl<'a> RecordFilter<'a> {
         let Some(CurrentRoom { name, only_author: Some(user), conversation_users, .. }) = &self.room else {
             return self.write_in_room(Some(RoomItem::Message(message)));
         };
-        // An operator can post under any name, even in a conversation between two other users.
+        // Skip a conversation between two other users, even though an operator may have posted there under this name.
         if !conversation_users.is_empty() && !conversation_users.contains(user) {
             return Ok(());
         }
@@ -112,6 +113,7 @@ impl<'a> RecordFilter<'a> {
             }
             return self.write_in_room(Some(RoomItem::Message(message)));
         }
+        // Of someone else's message, only the user's reactions are exported.
         message.reactions.into_iter().try_for_each(|reaction| {
             let reaction = RoomItem::Reaction { message: message.id, user: user.clone(), emoji: reaction.emoji };
             self.write_in_room(Some(reaction))

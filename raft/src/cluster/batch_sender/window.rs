@@ -30,7 +30,6 @@ impl BatchWindow {
         self.0.push_back(SentBatch { bytes: batch.commands.iter().map(Command::size).sum(), batch, at: now });
     }
 
-    /// Removes the batches up to this sequence number.
     pub fn remove_applied(&mut self, sequence: u64) {
         while self.0.pop_front_if(|sent| sent.batch.sequence <= sequence).is_some() {}
     }
@@ -43,7 +42,7 @@ impl BatchWindow {
     /// Time until the next batch may be sent, or `None` if one must be applied first.
     pub fn delay_of_next(&self, round_trip: Duration, now: Instant) -> Option<Duration> {
         let Some(newest) = self.0.back() else { return Some(Duration::ZERO) };
-        // A follower's batch takes two round trips.
+        // A follower's batch takes two round trips. While the oldest is in transit, one more may follow per `spacing`.
         let in_transit = round_trip * 2;
         let spacing = BATCH_SPACING.max(in_transit / (BATCHES_IN_FLIGHT_MAX - 1));
         let bytes: usize = self.0.iter().map(|sent| sent.bytes).sum();

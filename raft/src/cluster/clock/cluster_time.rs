@@ -1,16 +1,16 @@
 //! Tracks the cluster's time on one node, and decides which leaps of the wall clocks to accept.
 //!
-//! The state's clock advances with each node's monotonic clock. The wall clocks correct it as long as they are within
-//! [`CLOCK_SKEW_MAX_MS`] of it. A larger difference means that all of them have leapt. One reading does not prove that,
-//! so leaps are debounced:
+//! The *state's clock* stamps the log, and advances with each node's monotonic clock. The *time of day* is that clock
+//! plus a *shift*. Wall clocks correct it as long as they are within [`CLOCK_SKEW_MAX_MS`] of it. A larger difference
+//! means that all of them have leapt. One reading does not prove that, so leaps are debounced:
 //!
 //! | leap | accepted |
 //! | --- | --- |
 //! | under a year, seen by the first comparison after a start | at once: the whole cluster may have been off |
 //! | any other | when every comparison during [`CLOCK_LEAP_DEBOUNCE`] has seen it |
 //!
-//! An accepted leap becomes a [`Command::Shift`](crate::command::Command::Shift), the offset from the state's clock to
-//! the time of day. Format levels below 4 have no such offset, so there the stamps themselves leap.
+//! An accepted leap becomes a [`Command::Shift`](crate::command::Command::Shift). Format levels below 4 have no shift,
+//! so there the stamps themselves leap.
 
 use std::time::Duration;
 
@@ -23,19 +23,17 @@ use crate::{
     state::{State, clock_shifts::Shift},
 };
 
-/// How long a leap must persist before it is accepted.
 pub const CLOCK_LEAP_DEBOUNCE: Duration = Duration::from_secs(20);
 /// The longest leap that is accepted immediately after a start. Machines without a battery boot with a date that is
 /// many years off, and fetch the right one a moment later.
 const YEAR_MS: i64 = 366 * 24 * 3_600_000;
 
-/// The time-related part of the replicated state.
+/// The time as the replicated log last recorded it.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicatedTime {
     /// The state's clock; zero before the first command.
     pub clock: Stamp,
     pub shift: Shift,
-    /// True if the cluster's level supports shifts.
     pub can_shift: bool,
 }
 
@@ -48,13 +46,13 @@ impl ReplicatedTime {
 
 #[derive(Debug)]
 pub struct Timekeeper {
-    /// The state's clock at `read_at`, under the shift that was made at `shift_since`.
+    /// The reference point: the state's clock at `read_at`, valid while the shift made at `shift_since` is in force.
     state_clock: Stamp,
     shift_since: Stamp,
     read_at: Instant,
     /// The wall clocks' reading at the last comparison, and when it was taken.
     last_wall: Option<(Stamp, Instant)>,
-    /// True once the wall clocks have agreed with the log.
+    /// True once the wall clocks have agreed with the time of day, since this process started.
     has_agreed: bool,
     leap: Option<ClockLeap>,
 }
@@ -62,6 +60,7 @@ pub struct Timekeeper {
 /// A difference that every comparison since `first_seen` has shown.
 #[derive(Clone, Copy, Debug)]
 struct ClockLeap {
+    /// The wall clocks minus the time of day.
     off_ms: i64,
     first_seen: Instant,
 }
@@ -95,7 +94,7 @@ impl Timekeeper {
         self.read_at = now;
     }
 
-    /// The state's clock plus its shift, or `None` if the cluster has no time yet.
+    /// `None` if the cluster has no time yet.
     pub fn time_of_day(&mut self, log: ReplicatedTime, now: Instant) -> Option<Stamp> {
         let clock = self.state_clock(log, now);
         (clock > 0).then(|| clock.saturating_add_signed(log.shift.ms))
@@ -105,6 +104,7 @@ impl Timekeeper {
     pub fn observe_wall_clock(&mut self, log: ReplicatedTime, wall: Stamp, now: Instant) -> Option<i64> {
         self.last_wall = Some((wall, now));
         let off_ms = match self.state_clock(log, now) {
+            // A new cluster has no time to leap from.
             0 => 0,
             clock => self.wall_offset_ms(log, clock, now),
         };
@@ -133,7 +133,7 @@ impl Timekeeper {
         is_due.then(|| log.shift.ms.saturating_add(off_ms))
     }
 
-    /// Length of the leap that is not accepted yet.
+    /// Length of a leap that is being debounced. Right after a start, a leap under a year skips the debounce.
     pub fn pending_leap_ms(&self) -> Option<i64> {
         self.leap.map(|leap| leap.off_ms).filter(|off_ms| self.has_agreed || off_ms.abs() >= YEAR_MS)
     }
@@ -169,7 +169,7 @@ mod tests {
     const HOUR_MS: i64 = 3_600_000;
     const START_TIME_MS: Stamp = 1_700_000_000_000;
 
-    /// A one-node cluster whose log accepts whatever the timekeeper proposes.
+    /// A one-node cluster whose log accepts whatever the timekeeper proposes. The true time starts at `START_TIME_MS`.
     struct TimekeeperSimulation {
         log: ReplicatedTime,
         keeper: Timekeeper,

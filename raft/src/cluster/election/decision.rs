@@ -6,11 +6,12 @@
 //! this node's vote is synced ── one round ───▶┘
 //! ```
 //!
-//! A node neither stands nor grants a pre-vote until both the lease and the round are over, so that a slow election is
-//! not interrupted by the next one. All three durations follow the measured [latency](Sample::latency).
+//! A *round* is the time that a candidate gets to win. A node neither stands nor grants a pre-vote until both the lease
+//! and the round are over, so that a slow election is not interrupted by the next one. All three durations follow the
+//! measured [latency](Sample::latency).
 //!
-//! The lease does not apply to a real vote, whose candidate is backed by a majority or a leadership transfer and has
-//! raised its term. That term deposes the leader anyway, so refusing would only prolong the time without one.
+//! The lease does not apply to a real vote, whose raised term deposes the leader anyway. Refusing would only prolong
+//! the time without one.
 
 use std::time::Duration;
 
@@ -58,12 +59,14 @@ pub fn decide(
     event: Event,
     now: Duration,
 ) -> (State, Decision) {
+    // `failover` stands early if the leader's process has died, and takes precedence over the timer.
     let mut action = state.failover.step(sample, eligibility, event, now);
     let support_left = state.support_left(sample);
     state.timer = support_left.is_zero().then(|| advance_timer(state.timer, sample, now));
 
     if state.timer.is_some_and(|timer| timer.time_left(sample).is_zero()) {
         state.timer = None;
+        // After this long without a leader, even a node with a wrong clock may stand.
         let is_leaderless = sample.since_contact.unwrap_or(now) >= WRONG_CLOCK_CAMPAIGN_DELAY;
         if action.is_none() && eligibility.may_campaign(is_leaderless) {
             action = Some(Action::RequestPreVotes);
@@ -106,12 +109,10 @@ impl State {
         last_entry >= sample.last_entry && vote >= sample.vote && self.support_left(sample).is_zero()
     }
 
-    /// See [`Failover::loss_response`].
     pub fn loss_response(&self, sample: &Sample, term: u64) -> LossResponse {
         self.failover.loss_response(sample, term)
     }
 
-    /// See [`Failover::record_leader_request`].
     pub fn record_leader_request(&mut self, leader: Vote) {
         self.failover.record_leader_request(leader);
     }

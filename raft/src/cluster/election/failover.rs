@@ -16,8 +16,8 @@
 //! Invariants:
 //! - Safety does not depend on the lease. Voters still compare terms and logs, and a quorum confirms each read. A false
 //!   suspicion costs one leader change.
-//! - Candidates are staggered, longest log first, because two candidates in one term split the vote. Only the first
-//!   skips the pre-vote, so the others do not disturb an election that is slower than expected.
+//! - Candidates are staggered by *rank*, longest log first, because two candidates in one term split the vote. Only
+//!   rank 0 skips the pre-vote, so the others do not disturb an election that is slower than expected.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -52,12 +52,13 @@ struct Suspicion {
     is_polling: bool,
     /// When to poll next. A poll that is still running finishes first.
     poll_at: Option<Duration>,
+    /// When this node stands, unless it has stood as rank 0 by then.
     pre_vote_at: Duration,
 }
 
 impl Failover {
-    /// Advances the failover, and returns its next action.
     pub fn step(&mut self, sample: &Sample, eligibility: Eligibility, event: Event, now: Duration) -> Option<Action> {
+        // Every early return ends the suspicion, because it is put back only at the end.
         let current = self.suspicion.take().filter(|suspicion| suspicion.leader == sample.vote);
         let has_leader_disconnected = matches!(event, Event::PeerDisconnected) && suspects_leader(sample);
         let is_loss_confirmed = self.lost_leader == Some(sample.vote);
@@ -154,7 +155,6 @@ impl Suspicion {
     }
 }
 
-/// True if this node is a voter whose leader has disconnected.
 fn suspects_leader(sample: &Sample) -> bool {
     let follows = sample.vote.is_committed() && sample.vote.leader_id().voted_for != sample.node;
     follows && sample.is_leader_disconnected && sample.voters().contains(&sample.node)
@@ -168,7 +168,7 @@ fn rank_if_majority_agrees(sample: &Sample, lost_by: &[(NodeId, u64)]) -> Option
     is_majority.then(|| candidate_rank(leader, sample.node, sample.last_index(), lost_by))
 }
 
-/// How many of `voters`, given as id and last log index, precede `me` by [`leader_succession_sort_key`].
+/// How many of `voters`, given as id and last log index, precede `me`. Ties go to the next id after the leader's.
 fn candidate_rank(leader: NodeId, me: NodeId, last_index: u64, voters: &[(NodeId, u64)]) -> u32 {
     // The leader's last index is unknown, so lag is measured from the highest possible one.
     let order = |id: NodeId, last: u64| leader_succession_sort_key(leader, id, u64::MAX - last);

@@ -39,7 +39,7 @@ impl Election {
             LossResponse::NotLost => false,
             LossResponse::LostIfDialFails => self.dial_leader(sample.vote).await == DialOutcome::Lost,
         };
-        // The leader's last entries may have arrived during the dial.
+        // Read the index only now, because the leader's last entries may have arrived during the dial.
         is_lost.then(|| self.consensus.log.last_index().unwrap_or(0))
     }
 

@@ -38,7 +38,6 @@ pub struct Eligibility {
     pub has_known_commits: bool,
 }
 
-/// What triggered a decision.
 #[derive(Clone, Debug)]
 pub enum Event {
     Timeout,
@@ -58,7 +57,6 @@ pub enum Action {
     RequestVotes,
 }
 
-/// Outcome of [`Action::PollVoters`].
 #[derive(Clone, Debug)]
 pub struct LossPoll {
     pub dial: DialOutcome,
@@ -66,7 +64,7 @@ pub struct LossPoll {
     pub lost_by: Vec<(NodeId, u64)>,
 }
 
-/// Outcome of a new connection to the leader.
+/// Outcome of a new connection to the leader. A timeout counts as `Unknown`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DialOutcome {
     Alive,
@@ -97,7 +95,7 @@ impl Sample {
 }
 
 impl Eligibility {
-    /// True if this node may stand. `is_leaderless` is true if the cluster has had no leader for a while.
+    /// True if this node may stand. After a while without a leader (`is_leaderless`), a wrong clock is no obstacle.
     pub fn may_campaign(&self, is_leaderless: bool) -> bool {
         !self.leads && self.has_known_commits && self.unfit.is_none_or(|why| why.may_campaign(is_leaderless))
     }

@@ -1,9 +1,8 @@
 //! Decides how a node reacts when another cluster expects one of its members at this node's address.
 //!
 //! A member that starts with an empty directory and no `--join` founds a new cluster. Its former cluster keeps calling
-//! it, and each such call is a [claim](AddressClaim). A claim counts only if the caller proves the secret. Nodes
-//! without a secret listen on loopback and trust every local process, which could join them and change everything
-//! anyway.
+//! it, and each such call is a [claim](AddressClaim). A claim counts only if the caller proves the secret. Without a
+//! secret any caller counts, but such nodes listen only on loopback.
 //!
 //! | the claimed node | then |
 //! | --- | --- |
@@ -12,9 +11,8 @@
 //! | is alone, and holds no data | yields |
 //! | is established, or has other nodes | serves, and warns: the claim may be stale |
 //!
-//! A node that yields refuses all proposals and peers and is not ready, but deletes nothing. This outlasts the calls
-//! and survives a restart, because the node is still a second cluster when the first is down or has replaced the
-//! member.
+//! A node that *yields* refuses all proposals and peers and is not ready, but deletes nothing. It stays so even after a
+//! restart, because it is still a second cluster when the first is down or has replaced the member.
 
 use std::{
     convert::Infallible,
@@ -47,7 +45,6 @@ const FIRST_CLAIM_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 /// How long an established node warns of a claim. It outlasts the caller's backoff.
 const CLAIM_WARNING_DURATION: Duration = Duration::from_secs(15);
 
-/// Facts about this node's own cluster that decide how it reacts to a claim.
 #[derive(Clone, Copy)]
 struct ClaimedCluster {
     is_alone: bool,
@@ -59,7 +56,6 @@ struct ClaimedCluster {
 }
 
 impl ClaimedCluster {
-    /// Implements the table in the module comment.
     fn must_yield(self) -> bool {
         let is_new = self.age.is_some_and(|age| age < NEW_CLUSTER_AGE_MAX);
         self.is_alone && !self.has_predecessor && (is_new || !self.has_data)
@@ -127,6 +123,7 @@ impl AddressClaimMonitor {
         let mut claims = self.local.address_claims.newest.subscribe();
         loop {
             self.react_to_newest_claim(is_founder).await;
+            // Wait for the next claim, and drop the warning if none comes in time.
             while timeout(CLAIM_WARNING_DURATION, claims.changed()).await.is_err() {
                 self.warning.send_replace(None);
             }

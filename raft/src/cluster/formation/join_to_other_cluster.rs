@@ -29,7 +29,6 @@ use crate::{
     net::{CallRequest, Peers, connect::handshake::identify_listener_at_address},
 };
 
-/// How often a lone node polls the `--join` addresses.
 const JOIN_ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Facts about a node's own cluster that decide how it reacts to another one.
@@ -49,13 +48,12 @@ pub struct ForeignClusterStatus {
 }
 
 impl Formation {
-    /// Announces that [`Formation::watch_foreign_cluster`] will run.
+    /// Makes `wait_for_join_check` block until [`Formation::watch_foreign_cluster`] lets the node start.
     pub(crate) fn expect_join_check(&self) {
         self.is_join_unchecked.send_replace(true);
     }
 
-    /// Waits until a possible newcomer has finished its first poll, so that it admits no client before it sees a
-    /// refusal.
+    /// Waits for the first poll of a possible newcomer, so that it admits no client before it sees a refusal.
     pub(crate) async fn wait_for_join_check(&self) {
         // The sender lives in `self`, so there is no error.
         _ = self.is_join_unchecked.subscribe().wait_for(|is_unchecked| !is_unchecked).await;
@@ -68,6 +66,7 @@ impl Formation {
         local_cluster: impl Fn() -> OwnClusterFacts,
     ) {
         let mut history = History::new(self.local.identity().has_served_clients());
+        // Even with nothing to check, the loop runs once, to let the node start.
         let (mut step, cluster) = match self.cluster_binding() {
             ClusterBinding::Settled { cluster, .. } if !join.is_empty() => (Step::Probe, cluster),
             _ => (Step::Stop, ClusterId::default()),

@@ -1,5 +1,7 @@
-//! Decides whether a node without a cluster should join one, propose one or wait, based on its probes of the `--join`
-//! addresses. The decision is pure, so each case can be tested alone.
+//! Decides from its probes of the `--join` addresses whether a node joins a cluster, proposes one or waits. Does no
+//! I/O.
+//!
+//! The proposer is the *founder*. A node is `formed` once its cluster id is final, even if it is not admitted yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,9 +44,8 @@ impl ListedNodes {
         }
     }
 
-    /// True if this node may accept the first of `members` as its founder. If the listed nodes are enough for a
-    /// cluster, they are the intended voters, so an unlisted founder is refused, unless one of them has already agreed
-    /// to it: they can then no longer form a cluster without it.
+    /// True if this node may accept the first of `members` as its founder. An unlisted founder is accepted only if the
+    /// listed nodes cannot form a cluster without it: they are too few, or one of them has already agreed to it.
     pub(super) fn allows_founder(&self, cluster: &ClusterId, members: &FoundingMembers) -> bool {
         let is_listed =
             members.first().is_some_and(|(id, peer)| self.ids.contains(id) || self.addresses.contains(&peer.addr));

@@ -23,6 +23,7 @@ pub struct LogStats {
     pub keep_from: u64,
     /// First entry that must be kept, for another node or to continue from the older snapshot.
     pub held_from: Option<u64>,
+    /// True while a snapshot is being sent to another node.
     pub is_sending: bool,
     /// Rank of this node among all nodes by id, and the number of nodes.
     pub node_rank: (u64, u64),
@@ -30,15 +31,14 @@ pub struct LogStats {
 
 #[derive(Clone, Copy, Debug)]
 pub struct RetentionPolicy {
-    /// Limits both the entries since the last snapshot and those kept behind it. It matters for tests, and for many
-    /// tiny entries, each of which takes memory.
+    /// Limits both the entries since the last snapshot and those kept behind it, since even tiny entries take memory.
     pub snapshot_every: u64,
 }
 
 impl RetentionPolicy {
     pub fn is_snapshot_due(self, stats: &LogStats) -> bool {
         let (rank, nodes) = stats.node_rank;
-        // The last node's threshold is up to 1.5 times the first node's.
+        // Nodes should not all write at once, so the threshold grows with the rank, up to 1.5 times the first node's.
         let staggered = |bound: u64| bound + bound / 2 * rank / nodes.max(1);
         let entries = stats.snapshot.map_or(stats.applied, |snapshot| stats.applied.saturating_sub(snapshot));
         let bytes = SNAPSHOT_AFTER_LOG_BYTES.max(stats.state_bytes / 2);
@@ -47,7 +47,6 @@ impl RetentionPolicy {
         entries > 0 && is_log_long && !is_deferred
     }
 
-    /// Last entry to purge; `None` if there is nothing to purge.
     pub fn last_index_to_purge(self, stats: &LogStats) -> Option<u64> {
         let snapshot = stats.snapshot?;
         let trailing_entries = TRAILING_LOG_ENTRIES.min(self.snapshot_every);

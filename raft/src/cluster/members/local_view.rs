@@ -1,4 +1,5 @@
-//! What each node decides for itself while votes move to spares: whether it may exit, and whether it is ready.
+//! What each node decides for itself while votes move to *spares* (learners that are fit to take one): whether it may
+//! exit, and whether it is ready.
 //!
 //! Together these let a tool that knows only SIGTERM and `/readyz` replace every machine:
 //! - A node that takes votes is ready only if the cluster can afford the next stop.
@@ -19,7 +20,6 @@ use crate::{
     raft::NodeId,
 };
 
-/// The cluster's members as one node sees them.
 #[derive(Clone, Debug)]
 pub(super) struct LocalView {
     pub me: NodeId,
@@ -71,13 +71,13 @@ impl LocalMember {
         self.availability == Some(Availability::Leaving)
     }
 
-    /// Only the replicated state counts here. A probe that fails under load must not let a needed voter exit.
+    /// Ignores reachability, because a probe that fails under load must not let a needed voter exit.
     fn is_spare(&self) -> bool {
         self.started && self.availability == Some(Availability::Spare)
     }
 
-    /// A node declares whether it takes votes when it starts. Until then, any running learner may turn out to be a
-    /// spare.
+    /// A node declares `Unfit` when it starts if it takes votes, and `Spare` once it has caught up. Before it has
+    /// started, any running learner may turn out to be such a node.
     fn may_become_spare(&self) -> bool {
         if self.started { self.availability == Some(Availability::Unfit) } else { self.is_reachable || self.is_up }
     }
@@ -162,6 +162,7 @@ impl LocalView {
                     .to_owned(),
             );
         }
+        // Without an outgoing voter, no swap is due and the spare is ready.
         let outgoing = self.outgoing_voter(me)?;
         Some(format!("the voter {} is down or stopping, and a spare is about to take its vote", outgoing.name))
     }
@@ -170,6 +171,7 @@ impl LocalView {
         if self.voters.contains(&self.me) {
             return None;
         }
+        // If no voter is on its way out, an ordinary learner is ready.
         let outgoing = self.outgoing_voter(me)?;
         let voters = self.voters.len();
         let running = self.other_voters().filter(|voter| voter.started && voter.is_staying()).count();

@@ -1,5 +1,6 @@
 //! A cluster in simulated time. Its nodes run the real election logic. The network, the disks and openraft's part
-//! (counting votes, comparing terms and logs) are modelled.
+//! (counting votes, comparing terms and logs) are modelled. As in openraft, a `Vote` is a term and a candidate, and is
+//! *committed* once that candidate has won.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -65,6 +66,7 @@ enum Message {
         vote: Vote,
         sent_at: Duration,
     },
+    /// Asks whether the receiver has lost the leader of this term. The response has an index only if it has.
     HasLost {
         term: u64,
     },
@@ -104,6 +106,7 @@ struct Process {
     vote_synced_at: Option<Duration>,
     leads_since: Option<Duration>,
     disconnected: BTreeSet<NodeId>,
+    /// Empty unless a pre-vote is running.
     pre_votes: BTreeSet<NodeId>,
     votes: BTreeSet<NodeId>,
     /// Send time of the last heartbeat that each follower has acknowledged.
@@ -129,7 +132,6 @@ pub struct Cluster {
     rng: FaultRng,
 }
 
-/// Nodes are named `a`, `b` and so on.
 pub fn name(id: NodeId) -> char {
     char::from(b'a' + id as u8)
 }
@@ -317,7 +319,6 @@ impl Cluster {
         });
     }
 
-    /// Outcome and duration of a new connection.
     fn dial(&self, from: NodeId, to: NodeId) -> (DialOutcome, Duration) {
         let target = &self.nodes[&to];
         match (self.link(from, to), self.link(to, from)) {
@@ -374,6 +375,7 @@ impl Cluster {
         self.send_to_others(id, Duration::ZERO, Message::Heartbeat { vote, last_entry, sent_at: self.now });
     }
 
+    /// A leader's last contact is the send time of the newest heartbeat that a quorum has acknowledged.
     fn count_ack(&mut self, id: NodeId, follower: NodeId, sent_at: Duration) {
         self.node(id).process.acks.insert(follower, sent_at);
         let Process { acks, last_contact_at, .. } = &self.nodes[&id].process;
@@ -419,6 +421,7 @@ impl Cluster {
             Message::HeartbeatResponse { vote, sent_at } if vote == sample.vote && self.nodes[&id].leads() => {
                 self.count_ack(id, from, sent_at)
             }
+            // Any other response is a refusal or is stale, and matters only if it reveals a higher vote.
             Message::PreVoteResponse { vote, .. }
             | Message::VoteResponse { vote, .. }
             | Message::HeartbeatResponse { vote, .. } => {

@@ -1,5 +1,5 @@
-//! Decides from each poll of the `--join` addresses whether a node that is alone in its cluster stays ready. Does no
-//! I/O.
+//! Decides from each poll of the `--join` addresses whether a node that is alone in its cluster stays ready. If they
+//! lead to another cluster, the node that served clients first stays ready, and the *newcomer* does not. Does no I/O.
 
 use super::{ForeignClusterStatus, OwnClusterFacts};
 use crate::{
@@ -11,7 +11,6 @@ use crate::{
 /// An address that is unreachable for this many polls is assumed to have no node.
 const JOIN_UNREACHABLE_POLLS_MIN: u32 = 10;
 
-/// The steps of a poll, in their order.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     /// Ask each address whether it refuses this node.
@@ -23,7 +22,6 @@ pub enum Step {
     Stop,
 }
 
-/// The results of one poll.
 pub struct Sample<'a> {
     pub node: NodeId,
     pub cluster: &'a str,
@@ -60,7 +58,7 @@ pub struct Decision {
 }
 
 impl History {
-    /// `has_served` is the mark that an earlier process has stored.
+    /// `has_served` is true if an earlier process recorded that it served clients.
     pub fn new(has_served: bool) -> Self {
         let seniority = if has_served { Seniority::Served } else { Seniority::Unknown(0) };
         Self { seniority, was_refused: false }
@@ -80,8 +78,7 @@ impl History {
         own.is_alone && matches!(self.seniority, Seniority::Unknown(_))
     }
 
-    /// True if the decision depends on the listeners. After a refusal it does not, so that slow addresses cannot delay
-    /// it.
+    /// True if the decision depends on the listeners. A refusal settles it, without waiting for slow addresses.
     pub fn needs_listeners(&self, sample: &Sample) -> bool {
         self.may_be_newcomer(&sample.own) && sample.refusals.is_empty()
     }
@@ -130,7 +127,8 @@ fn decide_seniority(me: NodeId, was_refused: bool, listeners: &[ListenerAtAddres
     }
 }
 
-/// Implements the parent module's table for a lone node.
+/// A newcomer gives way to any refusal. A node that has served only warns, unless it started from the refusing
+/// cluster's data and that cluster still has its majority. A refusal's text names its cluster.
 fn resolve_cluster_conflict(
     cluster: &str,
     refusals: &[String],

@@ -3,7 +3,7 @@
 //! | command | |
 //! | --- | --- |
 //! | `poll LISTENER… [refused_by=CLUSTER] [majority=true] [times=N]` | polls, and prints the last decision |
-//! | `restart` | the node keeps only its stored mark |
+//! | `restart` | the node forgets all but its stored mark, which says that it has served clients |
 //! | `grow` | the node is no longer alone |
 //! | `predecessor CLUSTER` | the node started from that cluster's data |
 
