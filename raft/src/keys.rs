@@ -96,6 +96,7 @@ use crate::{
 };
 
 const KEY_TEXT_TERMINATOR: u8 = 0;
+const ROOM_DIGEST_BYTES: usize = 16;
 
 /// The tables, by the first byte of their keys.
 #[derive(Clone, Copy)]
@@ -177,8 +178,7 @@ impl TableKeyBuilder {
     }
 
     fn push_text(mut self, text: &str) -> Self {
-        // Names, sids and the names of meta rows contain no zero byte.
-        debug_assert!(!text.as_bytes().contains(&KEY_TEXT_TERMINATOR));
+        debug_assert!(!text.as_bytes().contains(&KEY_TEXT_TERMINATOR), "names and sids contain no zero byte");
         self.0.extend_from_slice(text.as_bytes());
         self.0.push(KEY_TEXT_TERMINATOR);
         self
@@ -191,7 +191,8 @@ impl TableKeyBuilder {
 
     /// Adds a 16-byte digest of a socket room's name, which may be long and contain any byte. `None` means all sockets.
     fn push_room_digest(mut self, room: Option<&str>) -> Self {
-        self.0.extend_from_slice(&room.map(Sha256::digest).unwrap_or_default()[..16]);
+        let digest = room.map(Sha256::digest).unwrap_or_default();
+        self.0.extend_from_slice(&digest[..ROOM_DIGEST_BYTES]);
         self
     }
 

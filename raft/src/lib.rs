@@ -49,7 +49,7 @@ pub mod raft;
 pub mod command;
 pub mod access;
 #[cfg(debug_assertions)]
-pub mod fail;
+pub mod fail; // Fail points, which tests can arm in debug builds.
 #[cfg(not(debug_assertions))]
 mod fail;
 pub mod wire;

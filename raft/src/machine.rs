@@ -59,6 +59,12 @@ pub enum Play {
     Installed,
 }
 
+#[derive(PartialEq)]
+enum When {
+    Now,
+    IfDue,
+}
+
 /// The writing side of the state. openraft owns it.
 pub struct StateMachine {
     replica: Arc<Replica>,
@@ -70,8 +76,8 @@ pub struct StateMachine {
     checkpointed_id: Option<LogId>,
     checkpointed_level: Option<Level>,
     /// Number of written checkpoints whose overlay was dropped from memory.
-    released_overlays: u64,
-    /// Set if entries arrive without their batches.
+    dropped_overlays: u64,
+    /// Loads each entry's batch just before it is applied, if the log omits batches to save memory.
     payloads: Option<PayloadLoader>,
     /// Dropped after all other fields, and therefore after a clean stop has written its last checkpoint.
     _alive: oneshot::Sender<()>,
@@ -95,7 +101,7 @@ impl StateMachine {
         let replica = Arc::new(Replica::open(node, levels, proposals, loaded)?);
         let checkpointed_id = replica.lock().applied;
         let checkpointed_level = replica.read(|state| state.level());
-        let (alive, gone) = oneshot::channel();
+        let (alive, dropped) = oneshot::channel();
         let machine = Self {
             replica,
             checkpoints,
@@ -104,11 +110,11 @@ impl StateMachine {
             stop,
             checkpointed_id,
             checkpointed_level,
-            released_overlays: 0,
+            dropped_overlays: 0,
             payloads: None,
             _alive: alive,
         };
-        Ok((machine, gone))
+        Ok((machine, dropped))
     }
 
     pub(crate) fn set_payload_loader(&mut self, loader: PayloadLoader) {
@@ -143,17 +149,14 @@ impl StateMachine {
         }
     }
 
-    /// Starts a checkpoint if enough has changed, or if `force` is set.
-    fn checkpoint_if_due(&mut self, force: bool) {
+    fn start_checkpoint(&mut self, when: When) {
         self.drop_checkpointed_overlays();
         let (changes, point, level) = {
             let mut inner = self.replica.lock();
             let kv = inner.state.kv();
             self.checkpoints.state_size().record_applied(kv.growth());
-            if !force && self.checkpoints.is_busy() {
-                return;
-            }
-            if !force && kv.changed_bytes() < CHECKPOINT_AFTER_BYTES {
+            let is_due = !self.checkpoints.is_busy() && kv.changed_bytes() >= CHECKPOINT_AFTER_BYTES;
+            if when == When::IfDue && !is_due {
                 return;
             }
             let point = inner.applied_point();
@@ -173,7 +176,7 @@ impl StateMachine {
     fn ensure_checkpoint(&mut self) {
         let applied = self.replica.lock().applied;
         if applied != self.checkpointed_id {
-            self.checkpoint_if_due(true);
+            self.start_checkpoint(When::Now);
         }
     }
 
@@ -213,8 +216,8 @@ impl StateMachine {
     /// snapshot captures exactly this state.
     fn begin_snapshot(&mut self) -> ResultReceiver<(PathBuf, AppliedPoint)> {
         match self.checkpointed_id {
-            // A snapshot needs a checkpoint even if nothing is applied yet.
-            None => self.checkpoint_if_due(true),
+            // `ensure_checkpoint` would skip an empty state, but a snapshot needs a checkpoint even then.
+            None => self.start_checkpoint(When::Now),
             Some(_) => self.ensure_checkpoint(),
         }
         self.checkpoints.snapshot()
@@ -222,8 +225,8 @@ impl StateMachine {
 
     /// Drops the overlays of checkpoints that were written: the memtable or sled has their changes now.
     fn drop_checkpointed_overlays(&mut self) {
-        while self.released_overlays < self.checkpoints.written() {
-            self.released_overlays += 1;
+        while self.dropped_overlays < self.checkpoints.written() {
+            self.dropped_overlays += 1;
             let written = self.replica.lock().state.kv_mut().pop_frozen_overlay();
             if let Some(written) = written {
                 self.checkpoints.discard(written);
@@ -243,7 +246,7 @@ impl StateMachine {
         let waiting = self.replica.lock().state.kv().changed_bytes();
         if waiting >= CHECKPOINT_AFTER_BYTES * CHECKPOINT_BACKLOG_FACTOR && self.checkpoints.is_busy() {
             self.checkpoints.wait_idle().await?;
-            self.checkpoint_if_due(false);
+            self.start_checkpoint(When::IfDue);
         }
         Ok(())
     }
@@ -267,7 +270,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 entry = payloads.load(entry).await?;
             }
             self.apply_entry(entry).await?;
-            self.checkpoint_if_due(false);
+            self.start_checkpoint(When::IfDue);
             self.wait_for_checkpoint_backlog().await?;
             if let Some(responder) = responder {
                 responder.send(EmptyApplyResponse);
@@ -291,7 +294,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let point = point.ok_or_else(|| Error::fatal("a snapshot without a log position"))?;
         self.checkpointed_id = point.applied.map(LogId::from);
         // The installation was queued behind all earlier checkpoints, so they are written.
-        self.released_overlays = self.checkpoints.written();
+        self.dropped_overlays = self.checkpoints.written();
         let index = point.applied.map_or(0, |id| id.index);
         let old_kv = self.replica.install_snapshot(kv, point)?;
         self.checkpoints.retire(old_kv);

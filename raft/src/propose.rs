@@ -210,7 +210,8 @@ impl Proposals {
         tickets: Vec<Ticket>,
     ) -> Batch {
         self.observer.notify(Observation::Batch(commands.len()));
-        drop(self.take_in_flight(|flight| flight.incarnation != incarnation || flight.sequence >= sequence));
+        let is_earlier = |flight: &InFlightBatch| flight.incarnation == incarnation && flight.sequence < sequence;
+        drop(self.take_in_flight(|flight| !is_earlier(flight)));
         self.in_flight.lock().push_back(InFlightBatch {
             incarnation,
             sequence,
@@ -218,7 +219,7 @@ impl Proposals {
             since: Instant::now(),
             is_committed: false,
         });
-        Batch { node, incarnation, sequence, stamp: 0, commands }
+        Batch { node, incarnation, sequence, stamp: 0, commands } // The leader sets the stamp.
     }
 
     /// Removes batches in flight. The caller drops them outside the lock, because dropping fails their tickets.
@@ -302,9 +303,10 @@ impl Proposals {
     /// each command's outcome. A node that was live therefore starts a new incarnation, because sessions that this
     /// process does not know may be attached to it.
     pub fn resume_from_snapshot(&self, incarnation: Incarnation, sequence: u64, live: bool) {
-        let was_live = self.is_incarnation_live();
+        let was_live_before_snapshot = self.is_incarnation_live();
+        let has_ended_in_log = !live;
         drop(self.record_progress(OwnBatchProgress { incarnation, sequence, over: false }));
-        if was_live || !live {
+        if was_live_before_snapshot || has_ended_in_log {
             self.end_incarnation(incarnation);
         }
     }
@@ -323,11 +325,13 @@ impl Proposals {
     pub fn end_incarnation(&self, incarnation: Incarnation) {
         drop(self.take_in_flight(|flight| flight.incarnation <= incarnation));
         self.progress.send_if_modified(|progress| {
-            let is_new = progress.incarnation < incarnation || (progress.incarnation == incarnation && !progress.over);
-            if is_new {
-                *progress = OwnBatchProgress { incarnation, sequence: progress.sequence, over: true };
+            let is_recorded =
+                progress.incarnation > incarnation || (progress.incarnation == incarnation && progress.over);
+            if is_recorded {
+                return false;
             }
-            is_new
+            *progress = OwnBatchProgress { incarnation, sequence: progress.sequence, over: true };
+            true
         });
     }
 

@@ -8,7 +8,8 @@ use crate::state::{
 
 #[test]
 fn user_index_backfill_matches_its_golden_file() {
-    check_golden_variants("state_user_index_backfill", vec![After(b"\x26/\0ada\0".to_vec()), Done]);
+    let last_indexed_key = b"\x26/\0ada\0".to_vec(); // A table's byte, a namespace and a user.
+    check_golden_variants("state_user_index_backfill", vec![After(last_indexed_key), Done]);
 }
 
 #[test]

@@ -58,10 +58,11 @@ fn handshake_messages_match_golden_files() {
 
 #[test]
 fn peer_frames_match_golden_files() {
+    let is_retryable = true;
     let bodies = [
         FrameBody::Request(static_bytes("ask")),
         FrameBody::Reply(static_bytes("answer")),
-        FrameBody::Failed(true, "why".to_owned()),
+        FrameBody::Failed(is_retryable, "why".to_owned()),
         FrameBody::OneWay(static_bytes("bus")),
     ];
     check_golden_variants("frame_what", bodies.to_vec());
@@ -98,7 +99,7 @@ fn peer_calls_match_golden_files() {
             CallRequest::Padding(vec![0; 3].into()),
         ],
     );
-    let probed = ProbeResponse {
+    let probe_response = ProbeResponse {
         node: 7,
         peer: sample_peer("n2"),
         cluster: Some(SAMPLE_CLUSTER_ID.to_owned()),
@@ -114,7 +115,7 @@ fn peer_calls_match_golden_files() {
         vec![
             CallResponse::Forwarded(BatchForwardResult::Accepted { index: 812 }),
             CallResponse::ReadIndex(FromLeader::NotLeader { leader: Some(1) }),
-            CallResponse::Probe(probed),
+            CallResponse::Probe(probe_response),
             CallResponse::Form(Err("why".to_owned())),
             CallResponse::Join(FromLeader::Leader(Ok(()))),
             CallResponse::Ask(static_bytes("answer")),
@@ -152,13 +153,13 @@ fn raft_messages_match_golden_files() {
         ],
     );
     let last = Some(sample_log_id(812));
-    let changed = WireTransferLeaderResponse::VoteChanged { expected: sample_vote(), actual: sample_vote() };
+    let vote_changed = WireTransferLeaderResponse::VoteChanged { expected: sample_vote(), actual: sample_vote() };
     check_golden_variants(
         "raft_reply",
         vec![
             RaftResponse::Append(WireAppendResponse::Partial(last)),
             RaftResponse::Vote { vote: sample_vote(), granted: true, last },
-            RaftResponse::Transfer(changed),
+            RaftResponse::Transfer(vote_changed),
             RaftResponse::Progress(Some(Box::new(sample_progress_report()))),
         ],
     );
@@ -170,8 +171,8 @@ fn raft_messages_match_golden_files() {
         WireAppendResponse::HigherVote(sample_vote()),
     ];
     check_golden_variants("appended", appended.to_vec());
-    let behind = WireTransferLeaderResponse::LogNotFlushed { expected: last, actual: None };
-    check_golden_variants("transferred", vec![WireTransferLeaderResponse::Done, changed, behind]);
+    let log_not_flushed = WireTransferLeaderResponse::LogNotFlushed { expected: last, actual: None };
+    check_golden_variants("transferred", vec![WireTransferLeaderResponse::Done, vote_changed, log_not_flushed]);
 }
 
 #[test]

@@ -230,7 +230,7 @@ fn sample_applied_point(hash: u128, pairs: u64) -> AppliedPoint {
 /// Contents of a snapshot file.
 #[derive(Debug)]
 struct Snapshot {
-    #[allow(dead_code, reason = "shown")]
+    #[allow(dead_code, reason = "only read by `Debug`")]
     point: AppliedPoint,
     pairs: Vec<(Bytes, Bytes)>,
 }
@@ -284,7 +284,7 @@ fn wal_records_match_golden_files() {
         // A record borrows its bytes, so leak them. That is harmless in a test.
         let (kind, body) =
             parse(bytes.to_vec().leak(), GOLDEN_RECORD_OFFSET).ok_or_else(|| Error::refused("not a whole record"))?;
-        WalRecord::read(kind, body)?.ok_or_else(|| Error::refused("the record in front of a group"))
+        WalRecord::read(kind, body)?.ok_or_else(|| Error::refused("a group's header, not a `WalRecord`"))
     };
     GoldenCase { name: "record", samples, encode, decode }.check();
 }
@@ -356,7 +356,7 @@ fn room_entries_match_golden_files() {
     let entry = |what| RoomEntry { position: Position(812), at: 1_700_000_000_000, user: sample_user(), what };
     for entry in bodies.iter().cloned().map(entry) {
         let head: EntryHead =
-            codec::decode_leading_fields(&super::encode_body(&entry)).expect("each kind of entry has a head");
+            codec::decode_leading_fields(&super::encode_body(&entry)).expect("every entry begins like an `EntryHead`");
         assert_eq!((head.is_message(), head.user), (entry.what.message().is_some(), entry.user));
     }
     check_golden_body("state_entry", bodies.iter().cloned().map(entry).collect());
@@ -401,10 +401,11 @@ fn node_and_session_values_match_golden_files() {
         taken,
     };
     let reasons = [UnseatReason::Closed, UnseatReason::Expired, UnseatReason::Evicted, UnseatReason::Disconnected];
-    check_golden_body(
-        "state_end",
-        reasons.map(|why| end(why, Some((7, incarnation)))).into_iter().chain([end(reasons[0], None)]).collect(),
-    );
+    let taken_by = (7, incarnation);
+    let mut ends = reasons.map(|why| end(why, Some(taken_by))).to_vec();
+    let not_taken = None;
+    ends.push(end(UnseatReason::Closed, not_taken));
+    check_golden_body("state_end", ends);
     check_golden_body("state_taken", vec![vec![1_700_000_000_000_u64, 1_700_000_003_000]]);
 }
 
@@ -442,10 +443,12 @@ fn room_and_user_values_match_golden_files() {
 #[test]
 fn cluster_values_match_golden_files() {
     let incarnation = 3;
+    let last_command_at = 1_700_000_000_000;
+    let now = 0;
     let predecessor =
-        |is_over| Predecessor::new("abcdefghijklmnop".to_owned(), Position(812), 1_700_000_000_000, 0, is_over);
+        |is_over| Predecessor::new("abcdefghijklmnop".to_owned(), Position(812), last_command_at, now, is_over);
     check_golden_body("state_skipped", vec![vec![Position(812)..Position(900), Position(1000)..Position(1 << 45)]]);
-    check_golden_body("state_predecessors", vec![vec![predecessor(false), predecessor(true)]]);
+    check_golden_body("state_predecessors", vec![[false, true].map(predecessor).to_vec()]);
     check_golden_body("state_drain", vec![DrainToken { node: 7, incarnation }]);
     let drained = |node| DrainedNode { node, incarnation, since: 1_700_000_000_000 };
     let deploy = Deploy {

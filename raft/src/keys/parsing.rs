@@ -17,7 +17,7 @@ pub fn user_from_key(key: &[u8]) -> Option<(Namespace, User)> {
 }
 
 fn namespace_and_name_in_key(key: &[u8]) -> Option<(Namespace, &str)> {
-    let (ns, rest) = split_first_text_of_key(key.get(1..)?)?;
+    let (ns, rest) = split_first_text_of_key(strip_table_byte(key)?)?;
     let (name, _) = split_first_text_of_key(rest)?;
     Some((Namespace::new(ns)?, name))
 }
@@ -29,14 +29,13 @@ pub fn position_from_entry_key(key: &[u8]) -> Option<Position> {
 
 /// Expiry time and user of a ban, from its key in the table of ban expiries.
 pub fn parse_ban_expiry_key(key: &[u8]) -> Option<(Stamp, User)> {
-    let (until, user) = key.get(1..)?.split_first_chunk::<8>()?;
-    Some((u64::from_be_bytes(*until), User::new(last_text_in_key(&[], user)?)?))
+    let (until, user) = strip_table_byte(key)?.split_first_chunk::<8>()?;
+    Some((u64::from_be_bytes(*until), User::new(sole_text(user)?)?))
 }
 
 /// The text at the end of a key, after a prefix.
 pub fn last_text_in_key<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
-    let (text, rest) = split_first_text_of_key(key.get(prefix.len()..)?)?;
-    rest.is_empty().then_some(text)
+    sole_text(key.get(prefix.len()..)?)
 }
 
 /// The text right after a prefix, whatever follows it.
@@ -48,7 +47,16 @@ pub fn first_text_in_key<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
 /// Splits a key, or its remainder after a prefix, that consists of exactly two texts.
 pub fn split_key_into_two_texts(key: &[u8]) -> Option<(&str, &str)> {
     let (first, rest) = split_first_text_of_key(key)?;
-    Some((first, last_text_in_key(&[], rest)?))
+    Some((first, sole_text(rest)?))
+}
+
+fn strip_table_byte(key: &[u8]) -> Option<&[u8]> {
+    key.get(1..)
+}
+
+fn sole_text(bytes: &[u8]) -> Option<&str> {
+    let (text, rest) = split_first_text_of_key(bytes)?;
+    rest.is_empty().then_some(text)
 }
 
 fn split_first_text_of_key(bytes: &[u8]) -> Option<(&str, &[u8])> {
@@ -80,19 +88,23 @@ mod tests {
         let prefix = rooms_key_prefix(&ns);
         for (name, key) in names.iter().zip(&keys) {
             assert_eq!(last_text_in_key(&prefix, key), Some(*name));
-            assert_eq!(keys.iter().filter(|other| other.starts_with(key)).count(), 1);
-            let after = key_upper_bound_for_text(&prefix, name);
-            assert!(keys.iter().all(|other| (other > key) == (*other >= after)), "{name}");
+            assert_eq!(keys.iter().filter(|other| other.starts_with(key)).count(), 1, "a prefix only of itself");
+            let bound = key_upper_bound_for_text(&prefix, name);
+            assert!(
+                keys.iter().all(|other| (other > key) == (*other >= bound)),
+                "only keys after {name} reach its bound"
+            );
         }
     }
 
     #[test]
     fn malformed_key_does_not_parse() {
-        let key = namespace_key_prefix(Table::Rooms, &Namespace::new("/").expect("a name"));
         assert_eq!(split_key_into_two_texts(b"one\0two\0"), Some(("one", "two")));
         for malformed in [&b"one\0two"[..], b"one\0", b"one", b"", b"one\0two\0three\0"] {
             assert_eq!(split_key_into_two_texts(malformed), None);
         }
-        assert_eq!((last_text_in_key(&key, &key), first_text_in_key(&key, b"\x23")), (None, None));
+        let prefix = namespace_key_prefix(Table::Rooms, &Namespace::new("/").expect("a name"));
+        assert_eq!(last_text_in_key(&prefix, &prefix), None, "nothing follows the prefix");
+        assert_eq!(first_text_in_key(&prefix, &[Table::Rooms as u8]), None, "the key is shorter than the prefix");
     }
 }

@@ -103,8 +103,8 @@ impl Replica {
         let hashes = applied.iter().map(|id| (id.index, state.hash())).collect();
         let events = EventBuffer::empty_at(state.position());
         let inner = Mutex::new(ReplicaInner { state, applied, membership, hashes });
-        let applied = watch::channel(applied.map_or(0, |id| id.index)).0;
-        let failed = watch::channel(None).0;
+        let applied = watch::Sender::new(applied.map_or(0, |id| id.index));
+        let failed = watch::Sender::new(None);
         Ok(Self {
             node,
             inner,
@@ -187,20 +187,15 @@ impl Replica {
         self.check_is_next(id)?;
         let is_first_of_leader = matches!(entry.payload, EntryPayload::Blank);
         let batch = match entry.payload {
-            EntryPayload::Normal(EncodedBatch(bytes)) => Some(
-                codec::decode::<Batch>(EnvelopeKind::Batch, &bytes)
-                    .map_err(|e| Error::fatal(unknown_log_entry_message(id.index, &e)))?,
-            ),
+            EntryPayload::Normal(EncodedBatch(bytes)) => Some(self.decode_batch(id.index, &bytes)?),
             EntryPayload::Membership(membership) => {
                 self.lock().membership = StoredMembership::new(Some(id), membership);
                 None
             }
             EntryPayload::Blank => None,
         };
-        if let Some(batch) = &batch {
-            self.check_batch_levels_known(batch)?;
-        }
-        // Entries from before this start are not charged, because they may span hours.
+
+        // The observer charges users' quotas. Entries from before this start are exempt, because they may span hours.
         let observer = if self.playing.load(Ordering::Relaxed) { self.cost_observer.get() } else { None };
         let charge = |user, cost| {
             if let Some(observer) = observer {
@@ -218,15 +213,17 @@ impl Replica {
             inner.record_applied(id);
             outcome
         };
-        if let (Some(batch), Some(BatchOutcome::Applied(commands))) = (&batch, &outcome) {
-            log_new_messages(id.index, commands);
-            self.check_no_duplicate_node(batch)?;
-        }
+
         if is_first_of_leader && self.playing.load(Ordering::Relaxed) {
             return Ok(Some(Play::Led(id.leader_id.term)));
         }
+        let Some((batch, outcome)) = batch.zip(outcome) else { return Ok(None) };
+        if let BatchOutcome::Applied(commands) = &outcome {
+            log_new_messages(id.index, commands);
+            self.check_no_duplicate_node(&batch)?;
+        }
         // Runs outside the lock, because a dropped ticket calls back into code that may read the state.
-        Ok(batch.zip(outcome).and_then(|(batch, outcome)| self.batch_outcome_to_feed_item(&batch, outcome)))
+        Ok(self.batch_outcome_to_feed_item(&batch, outcome))
     }
 
     fn leader_event(&self, state: &State, term: u64) -> ClusterEvent {
@@ -273,8 +270,10 @@ impl Replica {
     }
 
     fn check_is_next(&self, id: LogId) -> Result<()> {
-        let is_gap = |last: &LogId| last.index + 1 != id.index && self.refuses_gaps.load(Ordering::Relaxed);
-        let Some(last) = self.lock().applied.filter(is_gap) else { return Ok(()) };
+        let Some(last) = self.lock().applied else { return Ok(()) };
+        if id.index == last.index + 1 || !self.refuses_gaps.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         Err(Error::refused(format!(
             "entry {} of the log cannot be applied after entry {}, because that would fork the state. Did nodes go \
              back to a snapshot of their disks? Move this node's data directory aside, keep it, and start with an \
@@ -283,12 +282,16 @@ impl Replica {
         )))
     }
 
-    /// Refuses a level that this version does not know, before any command of that level is applied.
-    fn check_batch_levels_known(&self, batch: &Batch) -> Result<()> {
-        batch.commands.iter().try_for_each(|command| match command {
-            Command::SetLevel(level) => self.check_level(*level),
-            _ => Ok(()),
-        })
+    /// Decodes a batch, and refuses it if it sets a level that this version does not know.
+    fn decode_batch(&self, index: u64, bytes: &[u8]) -> Result<Batch> {
+        let batch = codec::decode::<Batch>(EnvelopeKind::Batch, bytes)
+            .map_err(|e| Error::fatal(unknown_log_entry_message(index, &e)))?;
+        for command in &batch.commands {
+            if let Command::SetLevel(level) = command {
+                self.check_level(*level)?;
+            }
+        }
+        Ok(batch)
     }
 
     fn check_level(&self, level: Level) -> Result<()> {
@@ -329,6 +332,8 @@ impl Replica {
                 self.proposals.end_incarnation(*incarnation);
             }
         }
+
+        // Playing begins with the first batch that this process has proposed.
         if is_local && batch.incarnation == self.proposals.incarnation() {
             self.playing.store(true, Ordering::Relaxed);
         }
@@ -340,7 +345,8 @@ impl Replica {
                 self.proposals.fail_for_full_leader(ticket);
                 (applied, Ticket::fire_and_forget())
             }
-            ticket => (applied, ticket.unwrap_or_else(Ticket::fire_and_forget)),
+            Some(ticket) => (applied, ticket),
+            None => (applied, Ticket::fire_and_forget()),
         };
         Some(Play::Commands(commands.into_iter().zip(&batch.commands).map(with_ticket).collect()))
     }

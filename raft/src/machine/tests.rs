@@ -18,13 +18,14 @@ use crate::{
 };
 
 const PROPOSER_ID: NodeId = 1;
+const OWN_ID: NodeId = 2;
 
 fn open_test_state_machine(dir: &Path) -> StateMachine {
     let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a directory");
     let (checkpoints, loaded) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable directory");
     let (feed, _player) = mpsc::channel(1);
     let opened = StateMachine::open(
-        2,
+        OWN_ID,
         level::KNOWN,
         checkpoints,
         loaded,
@@ -33,7 +34,8 @@ fn open_test_state_machine(dir: &Path) -> StateMachine {
         feed,
         CancellationToken::new(),
     );
-    opened.expect("a usable checkpoint").0
+    let (machine, _dropped) = opened.expect("a usable checkpoint");
+    machine
 }
 
 fn command_batch_at_index(index: u64, commands: Vec<Command>) -> Batch {
@@ -64,7 +66,7 @@ async fn a_half_applied_entry_is_not_checkpointed_after_a_panic() {
 
     let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
-    assert_eq!(machine.replica.lock().state.hash(), before);
+    assert_eq!(machine.replica.lock().state.hash(), before, "dropping the machine must not have saved the half entry");
 }
 
 #[tokio::test]
@@ -80,6 +82,7 @@ async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
     let install = machine.checkpoints.install(&received, point.applied.map(LogId::from));
     drop(receive_checkpoint_result(install).await.expect("the snapshot is intact"));
     assert!(state_dir_exists("1") && state_dir_exists("2"), "the machine still reads the first checkpoint");
+
     std::fs::copy(&file, &received).expect("the disk has space");
     let Snapshot { meta, snapshot } = to_raft_snapshot(received, point).expect("a valid snapshot");
     machine.install_snapshot(&meta, snapshot).await.expect("the snapshot is intact");
@@ -104,7 +107,9 @@ async fn an_entry_that_is_not_the_next_stops_the_node() {
     let mut machine = open_test_state_machine(dir.path());
     machine.replica.refuse_gaps();
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
-    for index in [1, 3] {
+    let repeated = 1;
+    let after_gap = 3;
+    for index in [repeated, after_gap] {
         let entry = LogEntry::new(WireLogId { term: 1, node: PROPOSER_ID, index }.into(), EntryPayload::Blank);
         assert!(machine.apply_entry(entry).await.is_err());
     }

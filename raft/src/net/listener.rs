@@ -48,6 +48,7 @@ use crate::{
 const CONCURRENT_HANDSHAKES_MAX: usize = 256;
 /// Requests handled concurrently per connection. Reading pauses at this limit (backpressure).
 const REQUESTS_PER_CONNECTION_MAX: usize = 256;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// A connection that is silent for this long is closed, because the peer may have vanished without closing it. A live
 /// peer reconnects when it needs to.
@@ -148,21 +149,21 @@ impl PeerServer {
             return Ok(());
         }
         let id = upgrade_in_place::tunnel_id(&stream)?;
-        let other_end = match self.local.tunnel_pipes.get() {
+        let tunnel_end = match self.local.tunnel_pipes.get() {
             Some(pipes) => {
-                let [here, other_end] = Pipe::pair(id);
+                let [app_end, tunnel_end] = Pipe::pair(id);
                 // If the channel is full, the pipe is dropped, which closes the tunnel.
-                _ = pipes.try_send(here);
-                ByteStream::Pipe(other_end)
+                _ = pipes.try_send(app_end);
+                ByteStream::Pipe(tunnel_end)
             }
             None => {
-                let (here, other_end) = tunnel::loopback_pair().await?;
-                self.app.tunnel(here);
-                ByteStream::Tcp(other_end)
+                let (app_end, tunnel_end) = tunnel::loopback_pair().await?;
+                self.app.tunnel(app_end);
+                ByteStream::Tcp(tunnel_end)
             }
         };
         let runtime = self.local.runtimes.app_runtime();
-        let copying = async move { tunnel::run_tunnel(&self.local.tunnels, from, id, stream, other_end).await };
+        let copying = async move { tunnel::run_tunnel(&self.local.tunnels, from, id, stream, tunnel_end).await };
         // An error means that the application's runtime has shut down, and the tunnel with it.
         _ = AbortOnDropHandle::new(runtime.spawn(copying)).await;
         Ok(())
@@ -191,7 +192,7 @@ impl PeerServer {
     /// Starts requests in order, and handles them concurrently. Each response is sent as soon as it is ready.
     async fn serve_requests(self, stream: PeerStream, remote: RemoteNode) -> Result<()> {
         let (read, write) = stream.into_split();
-        let mut read = BufReader::with_capacity(64 << 10, read);
+        let mut read = BufReader::with_capacity(READ_BUFFER_BYTES, read);
         let (out, frames) = FrameOutbox::new();
         let mut work = JoinSet::new();
         work.spawn(run_frame_writer(frames, write));
@@ -205,20 +206,7 @@ impl PeerServer {
             if work.len() > REQUESTS_PER_CONNECTION_MAX {
                 work.join_next().await;
             }
-            let server = self.clone();
-            let remote = remote.clone();
-            let out = out.clone();
-            let mut respond = Box::pin(async move {
-                let response = server.handle_request(remote, body).await;
-                if frame.id == ONE_WAY_FRAME_ID {
-                    return;
-                }
-                let what = match response {
-                    Ok(body) => FrameBody::Reply(body),
-                    Err(e) => FrameBody::Failed(matches!(e, Error::Unavailable(_)), e.to_string()),
-                };
-                let _ = out.send(&Frame { id: frame.id, what }).await; // Fails when the peer is gone: nobody waits.
-            });
+            let mut respond = Box::pin(self.clone().respond(remote.clone(), frame.id, body, out.clone()));
             // The first poll passes an append or a batch to Raft. Do it here, because tasks start in any order, and a
             // pipelined request that overtakes another must be resent. A one-way request carries a commit index and
             // needs only this poll, since its sender repeats it.
@@ -228,6 +216,21 @@ impl PeerServer {
             }
         }
         Ok(())
+    }
+
+    async fn respond(self, remote: RemoteNode, id: u64, request: Bytes, out: FrameOutbox) {
+        let response = self.handle_request(remote, request).await;
+        if id == ONE_WAY_FRAME_ID {
+            return;
+        }
+        let what = match response {
+            Ok(body) => FrameBody::Reply(body),
+            Err(e) => {
+                let is_retryable = matches!(e, Error::Unavailable(_));
+                FrameBody::Failed(is_retryable, e.to_string())
+            }
+        };
+        let _ = out.send(&Frame { id, what }).await; // Fails when the peer is gone: nobody waits.
     }
 
     /// Reads the next frame. Its arrival, or the end of the connection, updates the node's liveness.

@@ -48,58 +48,54 @@ async fn accept_tls_if_offered(local: &LocalNode, stream: TcpStream) -> Result<P
     }
 }
 
-async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Result<RemoteNode> {
+async fn exchange_preambles(stream: &mut PeerStream) -> Result<()> {
     let preamble = PeerPreamble::read(stream).await?;
     if preamble != PeerPreamble::Foreign {
         // Sent even when no version is shared, so that the other side can report the mismatch.
         PeerPreamble::send(stream).await?;
     }
-    preamble.check_version_overlap()?;
+    preamble.check_version_overlap()
+}
+
+async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Result<RemoteNode> {
+    exchange_preambles(stream).await?;
     let theirs = receive_hello(stream).await?;
-    let mine = make_hello(local, theirs.lane, None)?;
+    let no_wanted_node = None;
+    let mine = make_hello(local, theirs.lane, no_wanted_node)?;
     send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
     if theirs.node == COMMAND_NODE_ID {
         let why = recovered_cluster_notice::command_refusal(local);
-        send_handshake_step(stream, &HandshakeStep::Refuse(why.clone())).await?;
+        send_refusal(stream, &why).await?;
         return Err(Error::unavailable(why));
     }
-    let HandshakeStep::Proof(proof) = receive_handshake_step(stream).await? else {
+
+    let HandshakeStep::Proof(their_proof) = receive_handshake_step(stream).await? else {
         return Err(unexpected_handshake_error());
     };
     let proofs = HandshakeProofInputs::new(local, stream, &theirs)?;
     let listener_hello = if stream.is_encrypted() { None } else { Some(&mine) };
-    let proved = proofs.verify(b"dialer", listener_hello, &proof);
-    if proved.is_ok()
-        && let Some(successor) = recovered_cluster_notice::successor_of(local, &theirs)
-    {
+    if let Err(e) = proofs.verify(b"dialer", listener_hello, &their_proof) {
+        if let Error::Refused(why) = &e {
+            send_refusal(stream, why).await?;
+        }
+        return Err(e);
+    }
+
+    // The dialer knows the secret, but its cluster may have been replaced, or it may not belong here.
+    if let Some(successor) = recovered_cluster_notice::successor_of(local, &theirs) {
         let is_alone = successor.is_alone;
         let proof = proofs.prove(recovered_cluster_notice::successor_proof_role(is_alone), Some(&mine))?;
         send_handshake_step(stream, &HandshakeStep::Heir { proof, is_alone }).await?;
         return Err(Error::refused(format!("{} belongs to a cluster that was replaced by this one", theirs.name)));
     }
-    let is_proved = proved.is_ok();
-    if is_proved {
-        check_not_yielded(local, stream, &theirs).await?;
-        record_address_claim(local, stream, &theirs);
-    }
-    let agreed = proved
-        .and_then(|()| check_hellos_compatible(&mine, &theirs, &theirs.wanted, mine.node))
-        .and_then(|()| refuse_plain_if_tls_expected(local, stream, &mine, &theirs))
-        .and_then(|()| local.check_certificate(stream, &theirs.name));
-    if let Err(Error::Refused(why)) = &agreed {
-        let are_settled = is_proved && mine.settled && theirs.settled;
-        let why = if are_settled {
-            recovered_cluster_notice::explain_cluster_mismatch(local, &theirs, why)
-        } else {
-            why.clone()
-        };
-        send_handshake_step(stream, &HandshakeStep::Refuse(why)).await?;
-    }
-    agreed?;
+    check_not_yielded(local, stream, &theirs).await?;
+    record_address_claim(local, stream, &theirs);
+    refuse_unless_compatible(local, stream, &mine, &theirs).await?;
     if is_same_cluster(&mine, &theirs) && local.is_removed(theirs.node) {
         send_handshake_step(stream, &HandshakeStep::Removed(proofs.prove(b"removed", Some(&mine))?)).await?;
         return Err(Error::refused(format!("{} (id {}) was removed from this cluster", theirs.name, theirs.node)));
     }
+
     let proof = proofs.prove(b"listener", Some(&mine))?;
     let lane = theirs.lane;
     let remote = remote_from_hello(theirs, lane);
@@ -107,14 +103,38 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     if lane != Lane::Call
         && let Err(e) = check_not_cloned_node(local, &remote).await
     {
-        send_handshake_step(stream, &HandshakeStep::Refuse(e.why().to_owned())).await?;
+        send_refusal(stream, e.why()).await?;
         return Err(e);
     }
     send_handshake_step(stream, &HandshakeStep::Proof(proof)).await?;
     Ok(remote)
 }
 
-/// Records a claim if the dialer, which has proved the secret, expected a different node at this address.
+async fn refuse_unless_compatible(
+    local: &LocalNode,
+    stream: &mut PeerStream,
+    mine: &Hello,
+    theirs: &Hello,
+) -> Result<()> {
+    let checked = check_hellos_compatible(mine, theirs, &theirs.wanted, mine.node)
+        .and_then(|()| refuse_plain_if_tls_expected(local, stream, mine, theirs))
+        .and_then(|()| local.check_certificate(stream, &theirs.name));
+    if let Err(Error::Refused(why)) = &checked {
+        let why = if mine.settled && theirs.settled {
+            recovered_cluster_notice::explain_cluster_mismatch(local, theirs, why)
+        } else {
+            why.clone()
+        };
+        send_refusal(stream, &why).await?;
+    }
+    checked
+}
+
+async fn send_refusal(stream: &mut PeerStream, why: &str) -> Result<()> {
+    send_handshake_step(stream, &HandshakeStep::Refuse(why.to_owned())).await
+}
+
+/// Records a *claim* if the dialer, which has proved the secret, expected a member of its cluster at this address.
 fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) {
     let wants_other = theirs.settled && theirs.wanted.is_some_and(|wanted| wanted != local.node());
     // A version without TLS may claim an address too, unless certificates are required.
@@ -140,8 +160,9 @@ async fn check_not_yielded(local: &LocalNode, stream: &mut PeerStream, theirs: &
         return Ok(());
     }
     let why = yielded_refusal(&local.peer.name);
-    if theirs.wanted.is_none() {
-        send_handshake_step(stream, &HandshakeStep::Refuse(why.clone())).await?;
+    let may_be_claiming = theirs.wanted.is_some();
+    if !may_be_claiming {
+        send_refusal(stream, &why).await?;
     }
     Err(Error::unavailable(why))
 }

@@ -39,11 +39,11 @@ pub async fn dial(
     wanted: Option<NodeId>,
 ) -> Result<(PeerStream, RemoteNode)> {
     if let Some(node) = wanted
-        && let Some(at) = local.address_hints.newer_address(node, addr)
+        && let Some(newer) = local.address_hints.newer_address(node, addr)
     {
-        match dial_with_backoff(local, &at, lane, wanted).await {
+        match dial_with_backoff(local, &newer, lane, wanted).await {
             Ok(reached) => return Ok(reached),
-            Err(_) => local.address_hints.forget_address(node, &at),
+            Err(_) => local.address_hints.forget_address(node, &newer),
         }
     }
     dial_with_backoff(local, addr, lane, wanted).await
@@ -83,8 +83,9 @@ pub(super) async fn dial_exact_address(
         }
     };
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-    let connected = timeout_at(deadline, connect_tcp(addr)).await.map_err(timed_out)??;
-    match timeout_at(deadline, handshake_as_dialer(local, addr, connected, lane, wanted)).await.map_err(timed_out)? {
+    let connected = timeout_at(deadline, connect_tcp(addr)).await.map_err(timed_out)?;
+    let handshake = handshake_as_dialer(local, addr, connected?, lane, wanted);
+    match timeout_at(deadline, handshake).await.map_err(timed_out)? {
         Err(Error::Refused(why)) => Err(Error::refused(format!("{addr}: {why}"))),
         Err(Error::Unavailable(why)) => Err(Error::unavailable(format!("{addr}: {why}"))),
         reached => reached,
@@ -99,8 +100,8 @@ async fn handshake_as_dialer(
     lane: Lane,
     wanted: Option<NodeId>,
 ) -> Result<(PeerStream, RemoteNode)> {
-    let encrypt = local.uses_tls() && !wanted.is_some_and(|node| local.peer_seems_to_lack_tls(node));
-    let mut stream = if encrypt {
+    let peer_lacks_tls = wanted.is_some_and(|node| local.peer_seems_to_lack_tls(node));
+    let mut stream = if local.uses_tls() && !peer_lacks_tls {
         match local.tls_config()?.connect(connected).await {
             Err(_) if !local.requires_tls() => PeerStream::Plain(connect_tcp(addr).await?),
             encrypted => encrypted?,
@@ -110,6 +111,7 @@ async fn handshake_as_dialer(
     };
     local.check_certificate(&stream, addr)?;
     let mut hellos = HelloExchange::start(local, &mut stream, lane, wanted).await?;
+
     if hellos.should_redial_with_tls(local, &stream) {
         let blocked = |e: Error| {
             let why = "both nodes support TLS, but something between them blocks it";
@@ -119,6 +121,7 @@ async fn handshake_as_dialer(
         local.check_certificate(&stream, addr)?;
         hellos = HelloExchange::start(local, &mut stream, lane, wanted).await?;
     }
+
     let remote = hellos.authenticate(local, &mut stream).await?;
     local.record_peer_encryption(remote.node, stream.is_encrypted());
     Ok((stream, remote))

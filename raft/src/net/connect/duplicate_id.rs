@@ -53,13 +53,13 @@ pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &Re
     // The connection is closed after the handshake, so the other side never has to verify this node in return.
     let dialed =
         timeout(CLONE_CHECK_DIAL_TIMEOUT, dial_exact_address(local, &addr, Lane::Call, Some(remote.node))).await;
-    if let Ok(Ok((_, there))) = dialed
-        && there.process != remote.process
+    if let Ok(Ok((_, original))) = dialed
+        && original.process != remote.process
     {
         let why = format!(
             "node {:016x} ({}) runs at {addr}, and {CLONE_REFUSAL}. To move the node, stop the process there first; to \
              add a node, start with an empty directory",
-            remote.node, there.name
+            remote.node, original.name
         );
         if local.refusals.should_log(&why) {
             tracing::warn!("a clone was refused: {why}");

@@ -81,7 +81,8 @@ impl HelloExchange {
         PeerPreamble::send(stream).await?;
         send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
         if stream.is_encrypted() {
-            let proof = HandshakeProofInputs::new(local, stream, &mine)?.prove(b"dialer", None)?;
+            let listener_hello = None;
+            let proof = HandshakeProofInputs::new(local, stream, &mine)?.prove(b"dialer", listener_hello)?;
             send_handshake_step(stream, &HandshakeStep::Proof(proof)).await?;
         }
         PeerPreamble::read(stream).await?.check_version_overlap()?;
@@ -147,11 +148,11 @@ pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddres
 
 /// True if node `id` listens at `addr` and reports that its cluster has a majority. Versions before level 20 never do.
 pub(crate) async fn reports_majority(addr: &str, id: NodeId) -> bool {
-    let Ok((node, mut stream)) = greet_listener(addr).await else { return false };
+    let Ok((remote, mut stream)) = greet_listener(addr).await else { return false };
     // An older version would otherwise wait for a proof.
     _ = stream.shutdown().await;
     let refusal = timeout(HANDSHAKE_TIMEOUT, receive_handshake_step(&mut stream)).await;
-    node.node == id && matches!(refusal, Ok(Err(Error::Refused(why))) if why.ends_with(REFUSAL_HAS_MAJORITY_SUFFIX))
+    remote.node == id && matches!(refusal, Ok(Err(Error::Refused(why))) if why.ends_with(REFUSAL_HAS_MAJORITY_SUFFIX))
 }
 
 /// Exchanges hellos as a CLI command. The error says what is at the address instead of a node.
@@ -163,32 +164,34 @@ async fn greet_listener(addr: &str) -> std::result::Result<(RemoteNode, PeerStre
         Ok(Err(_)) | Err(_) if resolver::is_unresolved(addr) => return Err(ListenerAtAddress::Unresolved),
         Ok(Err(_)) | Err(_) => return Err(ListenerAtAddress::Unreachable),
     };
-    let exchange = timeout(HANDSHAKE_TIMEOUT, async {
-        let mut stream = PeerStream::Plain(stream);
-        let mut nonce = [0; 32];
-        getrandom::fill(&mut nonce).map_err(Error::fatal)?;
-        let lane = Lane::Call;
-        let mine = Hello {
-            lane,
-            cluster: None,
-            settled: false,
-            node: COMMAND_NODE_ID,
-            name: "a command".to_owned(),
-            wanted: None,
-            levels: level::KNOWN,
-            level: None,
-            nonce,
-        };
-        PeerPreamble::send(&mut stream).await?;
-        send_handshake_step(&mut stream, &HandshakeStep::Hello(mine)).await?;
-        PeerPreamble::read(&mut stream).await?.check_version_overlap()?;
-        receive_hello(&mut stream).await.map(|theirs| (remote_from_hello(theirs, lane), stream))
-    });
-    match exchange.await {
-        Ok(Ok(greeted)) => Ok(greeted),
+    let mut stream = PeerStream::Plain(stream);
+    let exchanged = timeout(HANDSHAKE_TIMEOUT, exchange_hellos_as_command(&mut stream)).await;
+    match exchanged {
+        Ok(Ok(remote)) => Ok((remote, stream)),
         Ok(Err(_)) => Err(ListenerAtAddress::Nobody),
         Err(_) => Err(ListenerAtAddress::Silent),
     }
+}
+
+async fn exchange_hellos_as_command(stream: &mut PeerStream) -> Result<RemoteNode> {
+    let mut nonce = [0; 32];
+    getrandom::fill(&mut nonce).map_err(Error::fatal)?;
+    let lane = Lane::Call;
+    let mine = Hello {
+        lane,
+        cluster: None,
+        settled: false,
+        node: COMMAND_NODE_ID,
+        name: "a command".to_owned(),
+        wanted: None,
+        levels: level::KNOWN,
+        level: None,
+        nonce,
+    };
+    PeerPreamble::send(stream).await?;
+    send_handshake_step(stream, &HandshakeStep::Hello(mine)).await?;
+    PeerPreamble::read(stream).await?.check_version_overlap()?;
+    Ok(remote_from_hello(receive_hello(stream).await?, lane))
 }
 
 /// Refuses a plain connection between two nodes that support TLS, and any plain connection once the whole cluster does.
@@ -200,7 +203,8 @@ pub(super) fn refuse_plain_if_tls_expected(
     theirs: &Hello,
 ) -> Result<()> {
     let both_support_tls = tls::levels_support_tls(mine.levels) && tls::levels_support_tls(theirs.levels);
-    if stream.is_encrypted() || !local.uses_tls() || !(both_support_tls || local.requires_tls()) {
+    let expects_tls = local.uses_tls() && (both_support_tls || local.requires_tls());
+    if stream.is_encrypted() || !expects_tls {
         return Ok(());
     }
     Err(Error::refused(format!(
@@ -222,12 +226,13 @@ pub(super) fn check_hellos_compatible(
     {
         return Err(Error::refused(format!("expected node {wanted:016x}, but reached node {reached:016x}")));
     }
-    if mine.cluster == theirs.cluster || theirs.cluster.is_none() || mine.cluster.is_none() {
+    let may_share_cluster = mine.cluster == theirs.cluster || theirs.cluster.is_none() || mine.cluster.is_none();
+    if may_share_cluster {
         check_cluster_level_known(theirs, mine)?;
         check_cluster_level_known(mine, theirs)?;
     }
     let name = |cluster: &Option<ClusterId>| cluster.clone().unwrap_or_else(|| "none".to_owned());
-    let foreign = || {
+    let different_clusters = || {
         Err(Error::refused(format!(
             "different clusters: {} is in {}, {} is in {}",
             mine.name,
@@ -239,7 +244,7 @@ pub(super) fn check_hellos_compatible(
     if mine.lane == Lane::Call {
         // Nodes that have not settled in a cluster must talk to find one.
         if mine.settled && theirs.settled && mine.cluster != theirs.cluster {
-            return foreign();
+            return different_clusters();
         }
         return Ok(());
     }
@@ -247,7 +252,7 @@ pub(super) fn check_hellos_compatible(
         return Err(Error::refused(format!("node {:016x} is at both ends", mine.node)));
     }
     if mine.cluster.is_none() || mine.cluster != theirs.cluster {
-        return foreign();
+        return different_clusters();
     }
     Ok(())
 }

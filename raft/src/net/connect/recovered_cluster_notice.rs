@@ -35,7 +35,8 @@ pub(super) fn successor_of(local: &LocalNode, theirs: &Hello) -> Option<Successo
     }
     let cluster = theirs.cluster.as_ref()?;
     let view = local.cluster_view()?;
-    (view.succeeds(cluster) == Some(true)).then(|| SuccessorCluster { is_alone: view.members() == 1 })
+    let is_abandoned = view.succeeds(cluster)?;
+    is_abandoned.then(|| SuccessorCluster { is_alone: view.members() == 1 })
 }
 
 /// Appended to a refusal if the refusing node's cluster has several nodes and a majority.
@@ -49,7 +50,8 @@ pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &
         return why.to_owned();
     }
     let Some(view) = local.cluster_view() else { return why.to_owned() };
-    if view.succeeds(&there).is_some() {
+    let started_from_their_data = view.succeeds(&there).is_some();
+    if started_from_their_data {
         return format!(
             "cluster {there} was restored from a backup as cluster {here}, to which {} belongs: move this node's data \
              directory aside and start it again to join the new cluster",
@@ -71,9 +73,14 @@ pub(super) fn yield_to_successor_cluster(local: &LocalNode, successor: &Hello, i
     let old = local.cluster().unwrap_or_default();
     let new = successor.cluster.clone().unwrap_or_default();
     let recovered = format!("an operator has recovered cluster {old} as cluster {new} ({})", successor.name);
-    let (members, has_quorum) = local.cluster_view().map_or((0, false), |view| (view.members(), view.has_quorum()));
-    if members == 0 {
-        return cancel_pending_cluster_join(local).err().unwrap_or_else(|| Error::refused(recovered));
+    let view = local.cluster_view();
+    let was_admitted = view.is_some_and(|view| view.members() > 0);
+    let has_quorum = view.is_some_and(|view| view.has_quorum());
+    if !was_admitted {
+        return match cancel_pending_cluster_join(local) {
+            Ok(()) => Error::refused(recovered),
+            Err(e) => e,
+        };
     }
     if is_alone && has_quorum {
         return Error::refused(format!(

@@ -26,13 +26,15 @@ pub struct Liveness {
 impl Liveness {
     /// True if a connection closed and nothing has arrived since.
     pub fn is_gone(&self) -> bool {
-        self.gone.is_some_and(|gone| self.heard.is_none_or(|last_frame| gone <= last_frame))
+        let Some(since_disconnect) = self.gone else { return false };
+        self.heard.is_none_or(|since_frame| since_disconnect <= since_frame)
     }
 
     /// True if the node is gone, and disconnected after its last response, which was `response_age` ago. It was then
     /// killed or is restarting, rather than merely slow.
     pub(crate) fn is_gone_after(&self, response_age: Option<Duration>) -> bool {
-        self.is_gone() && response_age.is_none_or(|age| self.gone <= Some(age))
+        let Some(since_disconnect) = self.gone else { return false };
+        self.is_gone() && response_age.is_none_or(|since_response| since_disconnect <= since_response)
     }
 }
 
@@ -59,8 +61,9 @@ impl LivenessTracker {
         let mut peers = self.last.lock();
         let activity = peers.entry(node).or_default();
         // Keep the first of several disconnects, which is closest to the process's exit.
-        let is_same_disconnect = |gone: Instant| {
-            now - gone < DISCONNECT_MERGE_WINDOW && activity.last_frame.is_none_or(|last_frame| last_frame < gone)
+        let is_same_disconnect = |previous: Instant| {
+            let is_silent_since = activity.last_frame.is_none_or(|last_frame| last_frame < previous);
+            is_silent_since && now - previous < DISCONNECT_MERGE_WINDOW
         };
         if !activity.last_disconnect.is_some_and(is_same_disconnect) {
             activity.last_disconnect = Some(now);

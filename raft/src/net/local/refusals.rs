@@ -51,8 +51,10 @@ impl DialRefusals {
         if by_target.len() >= REMEMBERED_REFUSALS_MAX {
             by_target.clear();
         }
-        let backoff =
-            by_target.get(&target).map_or(DIAL_BACKOFF_MIN, |before| (before.backoff * 2).min(DIAL_BACKOFF_MAX));
+        let backoff = match by_target.get(&target) {
+            Some(previous) => (previous.backoff * 2).min(DIAL_BACKOFF_MAX),
+            None => DIAL_BACKOFF_MIN,
+        };
         by_target.insert(target, DialRefusal { why: why.to_owned(), at: Instant::now(), backoff });
     }
 
@@ -110,7 +112,10 @@ mod tests {
     #[test]
     fn the_same_refusal_is_logged_once() {
         let refusals = DialRefusals::default();
-        assert_eq!(["a", "b", "a", "b"].map(|why| refusals.should_log(why)), [true, true, false, false]);
+        assert!(refusals.should_log("a"));
+        assert!(refusals.should_log("b"));
+        assert!(!refusals.should_log("a"));
+        assert!(!refusals.should_log("b"));
     }
 
     #[test]

@@ -60,10 +60,14 @@ mod tests {
         let long = Duration::from_millis(40);
         round_trips.record(1, Duration::from_micros(200), start);
         round_trips.record(1, long, start);
-        assert_eq!((round_trips.to_distant(1), round_trips.most_distant()), (None, None));
+        assert_eq!((round_trips.to_distant(1), round_trips.most_distant()), (None, None), "one short sample is enough");
         round_trips.record(2, long * 2, start);
         assert_eq!(round_trips.most_distant(), Some(long * 2));
         round_trips.record(1, long, start + ROUND_TRIP_WINDOW);
-        assert_eq!((round_trips.to_distant(1), round_trips.most_distant()), (Some(long), Some(long)));
+        assert_eq!(
+            (round_trips.to_distant(1), round_trips.most_distant()),
+            (Some(long), Some(long)),
+            "older samples expired"
+        );
     }
 }

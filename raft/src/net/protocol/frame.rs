@@ -4,7 +4,7 @@
 //! limit *before* anything is allocated, and a checksum, which is verified before anything is decoded. A reader that
 //! finds anything else closes the connection, because after a wrong byte it cannot know where the next frame begins.
 
-use std::io;
+use std::{io, ops::Range};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -20,6 +20,9 @@ pub const FRAME_BYTES_MAX: usize = ENVELOPE_BODY_BYTES_MAX;
 
 /// Id of a frame that needs no response.
 pub const ONE_WAY_FRAME_ID: u64 = 0;
+
+/// An envelope's header is a format byte, a kind byte, the body's length, and its checksum.
+const HEADER_LENGTH_FIELD: Range<usize> = 2..6;
 
 /// One message of a multiplexed connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,8 +60,9 @@ pub async fn read_peer_frame<T: DeserializeOwned>(
         Err(e) => return Err(Error::unavailable(e)),
     }
     from.read_exact(&mut header[1..]).await.map_err(Error::unavailable)?;
-    let len = u32::from_be_bytes([header[2], header[3], header[4], header[5]]) as usize;
-    if header[0] != codec::ENVELOPE_FORMAT_VERSION || header[1] != EnvelopeKind::Frame as u8 {
+    let [format, kind, ..] = header;
+    let len = u32::from_be_bytes(header[HEADER_LENGTH_FIELD].try_into().expect("four bytes")) as usize;
+    if format != codec::ENVELOPE_FORMAT_VERSION || kind != EnvelopeKind::Frame as u8 {
         return Err(Error::refused("this is not a frame"));
     }
     if len > max {
@@ -96,10 +100,10 @@ mod tests {
     #[tokio::test]
     async fn a_declared_length_over_the_bound_is_refused_without_waiting_for_it() {
         let mut bytes = encode(&Frame { id: 1, what: FrameBody::OneWay(Bytes::new()) }).unwrap();
-        bytes[2..6].fill(0xff);
+        bytes[HEADER_LENGTH_FIELD].copy_from_slice(&u32::MAX.to_be_bytes());
         let Err(Error::Refused(why)) = read_peer_frame::<Frame>(&mut &bytes[..], FRAME_BYTES_MAX).await else {
             panic!()
         };
-        assert!(why.contains("4294967295"), "{why}");
+        assert!(why.contains(&u32::MAX.to_string()), "{why}");
     }
 }

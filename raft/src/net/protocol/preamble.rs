@@ -10,6 +10,9 @@ use crate::{
 };
 
 const PREAMBLE_MAGIC: [u8; 8] = *b"moimpeer";
+const PREAMBLE_BYTES: usize = PREAMBLE_MAGIC.len() + 2 * size_of::<u16>();
+const HTTP_RESPONSE_START: &[u8] = b"HT";
+const TLS_ALERT_START: &[u8] = b"\x15\x03";
 /// The lowest and highest protocol version that this binary speaks.
 pub const PEER_PROTOCOL_VERSIONS: (u16, u16) = (1, 1);
 
@@ -25,7 +28,7 @@ pub(in crate::net) enum PeerPreamble {
 }
 
 impl PeerPreamble {
-    fn parse(bytes: [u8; 12]) -> Self {
+    fn parse(bytes: [u8; PREAMBLE_BYTES]) -> Self {
         match bytes.strip_prefix(&PREAMBLE_MAGIC) {
             Some(&[a, b, c, d]) => Self::Moim { min: u16::from_be_bytes([a, b]), max: u16::from_be_bytes([c, d]) },
             _ => Self::Foreign,
@@ -33,11 +36,11 @@ impl PeerPreamble {
     }
 
     pub async fn read(stream: &mut PeerStream) -> Result<Self> {
-        let mut bytes = [0; 12];
+        let mut bytes = [0; PREAMBLE_BYTES];
         let (start, rest) = bytes.split_at_mut(2);
         stream.read_exact(start).await.map_err(Error::unavailable)?;
-        // The start of an HTTP response or of a TLS alert, which is shorter than a preamble.
-        if start == b"HT" || start == b"\x15\x03" {
+        // Check the first two bytes before waiting for the rest, because a TLS alert is shorter than a preamble.
+        if *start == *HTTP_RESPONSE_START || *start == *TLS_ALERT_START {
             return Err(Error::refused(NOT_A_PEER_PORT));
         }
         stream.read_exact(rest).await.map_err(Error::unavailable)?;

@@ -62,18 +62,27 @@ mod tests {
 
     #[test]
     fn only_acks_of_the_current_term_count() {
-        let acked = FollowerAcks::default();
-        let old = Vote::new(1, 7);
-        let new = Vote::new(2, 7);
-        assert_eq!(acked.acked_index(3, &old), None);
-        acked.record_ack(3, &old, 10);
-        acked.record_ack(3, &old, 9);
-        assert_eq!((acked.acked_index(3, &old), acked.acked_index(4, &old)), (Some(10), None));
-        acked.record_lost_entry(3, 8);
-        assert_eq!((acked.lost_index(3), acked.acked_index(3, &new), acked.lost_index(3)), (Some(8), None, None));
-        acked.record_ack(3, &new, 5);
-        acked.record_lost_entry(3, 5);
-        acked.record_ack(3, &new, 6);
-        assert_eq!((acked.acked_index(3, &new), acked.lost_index(3)), (Some(6), None), "it has it again");
+        let acks = FollowerAcks::default();
+        let leader = 7;
+        let follower = 3;
+        let other_follower = 4;
+        let old_term = Vote::new(1, leader);
+        let new_term = Vote::new(2, leader);
+        assert_eq!(acks.acked_index(follower, &old_term), None);
+        acks.record_ack(follower, &old_term, 10);
+        acks.record_ack(follower, &old_term, 9);
+        assert_eq!(acks.acked_index(follower, &old_term), Some(10), "the highest ack counts");
+        assert_eq!(acks.acked_index(other_follower, &old_term), None);
+
+        acks.record_lost_entry(follower, 8);
+        assert_eq!(acks.lost_index(follower), Some(8));
+        assert_eq!(acks.acked_index(follower, &new_term), None);
+        assert_eq!(acks.lost_index(follower), None, "asking with a new term forgets the follower");
+
+        acks.record_ack(follower, &new_term, 5);
+        acks.record_lost_entry(follower, 5);
+        acks.record_ack(follower, &new_term, 6);
+        assert_eq!(acks.acked_index(follower, &new_term), Some(6));
+        assert_eq!(acks.lost_index(follower), None, "a later ack shows that it has the entry again");
     }
 }

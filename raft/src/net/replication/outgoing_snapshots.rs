@@ -26,7 +26,7 @@ pub struct OutgoingSnapshots(Mutex<OutgoingSnapshotsState>);
 #[derive(Default)]
 struct OutgoingSnapshotsState {
     attempts: Vec<SnapshotSendAttempt>,
-    count: u64,
+    last_number: u64,
     /// When the bytes reserved so far will have been sent at the allowed rate.
     busy_until: Option<Instant>,
     /// Last index covered by a snapshot whose file may be damaged.
@@ -78,40 +78,40 @@ impl OutgoingSnapshotsState {
     /// Records a new attempt and returns its number. The new attempt replaces the earlier ones of the same transfer.
     fn begin_attempt(&mut self, target: NodeId, index: u64, now: Instant) -> u64 {
         self.prune(now);
-        let attempts = self.attempts.extract_if(.., |transfer| transfer.target == target && !transfer.arrived);
-        let began = attempts.map(|transfer| transfer.began).min().unwrap_or(now);
-        self.count += 1;
+        let earlier = self.attempts.extract_if(.., |attempt| attempt.target == target && !attempt.arrived);
+        let began = earlier.map(|attempt| attempt.began).min().unwrap_or(now);
+        self.last_number += 1;
         self.attempts.push(SnapshotSendAttempt {
-            number: self.count,
+            number: self.last_number,
             target,
             index,
             began,
             ended: None,
             arrived: false,
         });
-        self.count
+        self.last_number
     }
 
     fn end_attempt(&mut self, number: u64, now: Instant) {
-        if let Some(transfer) = self.attempt_mut(number) {
-            transfer.ended = Some(now);
+        if let Some(attempt) = self.attempt_mut(number) {
+            attempt.ended = Some(now);
         }
     }
 
     /// The attempt with this number; `None` once another one has replaced it.
     fn attempt_mut(&mut self, number: u64) -> Option<&mut SnapshotSendAttempt> {
-        self.attempts.iter_mut().find(|transfer| transfer.number == number)
+        self.attempts.iter_mut().find(|attempt| attempt.number == number)
     }
 
     fn prune(&mut self, now: Instant) {
         self.attempts
-            .retain(|transfer| transfer.ended.is_none_or(|at| now.duration_since(at) < SNAPSHOT_TRANSFER_LINGER));
+            .retain(|attempt| attempt.ended.is_none_or(|at| now.duration_since(at) < SNAPSHOT_TRANSFER_LINGER));
     }
 
     fn oldest_index(&mut self, timeout: Duration, now: Instant) -> Option<u64> {
         self.prune(now);
-        let counts = |transfer: &&SnapshotSendAttempt| now.duration_since(transfer.began) < timeout;
-        self.attempts.iter().filter(counts).map(|transfer| transfer.index).min()
+        let within_timeout = self.attempts.iter().filter(|attempt| now.duration_since(attempt.began) < timeout);
+        within_timeout.map(|attempt| attempt.index).min()
     }
 
     /// Reserves bandwidth for `bytes`, and returns when they may be sent.
@@ -125,14 +125,14 @@ impl OutgoingSnapshotsState {
 impl RunningTransfer {
     /// Records that the snapshot has arrived, so that the next one to this node counts as a new transfer.
     pub fn mark_arrived(self) {
-        if let Some(transfer) = self.transfers.0.lock().attempt_mut(self.number) {
-            transfer.arrived = true;
+        if let Some(attempt) = self.transfers.0.lock().attempt_mut(self.number) {
+            attempt.arrived = true;
         }
     }
 
     pub fn mark_file_maybe_damaged(self) {
         let mut state = self.transfers.0.lock();
-        if let Some(index) = state.attempt_mut(self.number).map(|transfer| transfer.index) {
+        if let Some(index) = state.attempt_mut(self.number).map(|attempt| attempt.index) {
             state.suspect_index = Some(index);
         }
     }
@@ -149,19 +149,23 @@ mod tests {
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3600);
+    const LINGER: Duration = SNAPSHOT_TRANSFER_LINGER;
+    const NODE_A: NodeId = 1;
+    const NODE_B: NodeId = 2;
 
     #[test]
     fn an_ended_transfer_counts_for_the_linger_time() {
         let transfers = Arc::new(OutgoingSnapshots::default());
-        let old = transfers.begin(1, 7);
-        let _new = transfers.begin(2, 9);
+        let ending = transfers.begin(NODE_A, 7);
+        let _running = transfers.begin(NODE_B, 9);
         assert_eq!(transfers.oldest_index(HOUR), Some(7));
-        drop(old);
+        drop(ending);
         let now = Instant::now();
-        let at = |timeout, now| transfers.0.lock().oldest_index(timeout, now);
-        assert_eq!(at(HOUR, now + SNAPSHOT_TRANSFER_LINGER / 2), Some(7));
-        assert_eq!(at(HOUR, now + SNAPSHOT_TRANSFER_LINGER * 3 / 2), Some(9));
-        assert_eq!(at(SNAPSHOT_TRANSFER_LINGER, now + SNAPSHOT_TRANSFER_LINGER * 3 / 2), None, "it takes too long");
+        let oldest_index = |timeout, now| transfers.0.lock().oldest_index(timeout, now);
+        assert_eq!(oldest_index(HOUR, now + LINGER / 2), Some(7));
+        assert_eq!(oldest_index(HOUR, now + LINGER * 3 / 2), Some(9));
+        let short_timeout = LINGER;
+        assert_eq!(oldest_index(short_timeout, now + LINGER * 3 / 2), None, "the running one takes too long");
     }
 
     #[test]
@@ -169,45 +173,40 @@ mod tests {
         let mut state = OutgoingSnapshotsState::default();
         let began = Instant::now();
         let mut now = began;
-        let timeout = SNAPSHOT_TRANSFER_LINGER * 10;
+        let timeout = LINGER * 10;
         while now.duration_since(began) < timeout {
-            let number = state.begin_attempt(1, 7, now);
+            let failing = state.begin_attempt(NODE_A, 7, now);
             assert_eq!(state.oldest_index(timeout, now), Some(7));
-            now += SNAPSHOT_TRANSFER_LINGER / 3;
-            state.end_attempt(number, now);
-            now += SNAPSHOT_TRANSFER_LINGER / 3;
+            now += LINGER / 3;
+            state.end_attempt(failing, now);
+            now += LINGER / 3;
         }
-        let number = state.begin_attempt(1, 7, now);
-        assert_eq!(state.oldest_index(timeout, now), None, "it was tried for long enough");
-        let other = state.begin_attempt(2, 8, now);
+        let last_retry = state.begin_attempt(NODE_A, 7, now);
+        assert_eq!(state.oldest_index(timeout, now), None, "the retries have used up the timeout");
+        let other = state.begin_attempt(NODE_B, 8, now);
         assert_eq!(state.oldest_index(timeout, now), Some(8), "a transfer to another node is timed separately");
         state.end_attempt(other, now);
 
-        state.attempt_mut(number).unwrap().arrived = true;
-        state.end_attempt(number, now);
-        let number = state.begin_attempt(1, 9, now + SNAPSHOT_TRANSFER_LINGER / 2);
-        assert_eq!(
-            state.oldest_index(timeout, now + SNAPSHOT_TRANSFER_LINGER * 2),
-            Some(9),
-            "the one before has arrived"
-        );
-        state.end_attempt(number, now + SNAPSHOT_TRANSFER_LINGER * 2);
-        let later = now + SNAPSHOT_TRANSFER_LINGER * 4;
-        state.begin_attempt(1, 10, later);
-        assert_eq!(
-            state.oldest_index(timeout, later + timeout - SNAPSHOT_TRANSFER_LINGER),
-            Some(10),
-            "the one before is long over"
-        );
+        state.attempt_mut(last_retry).unwrap().arrived = true;
+        state.end_attempt(last_retry, now);
+        let after_arrival = state.begin_attempt(NODE_A, 9, now + LINGER / 2);
+        now += LINGER * 2;
+        assert_eq!(state.oldest_index(timeout, now), Some(9), "the timeout restarts after an arrival");
+
+        state.end_attempt(after_arrival, now);
+        now += LINGER * 2;
+        state.begin_attempt(NODE_A, 10, now);
+        let just_before_timeout = now + timeout - LINGER;
+        assert_eq!(state.oldest_index(timeout, just_before_timeout), Some(10), "it also restarts after a long pause");
     }
 
     #[test]
     fn a_suspect_snapshot_is_reported_once() {
         let transfers = Arc::new(OutgoingSnapshots::default());
-        transfers.begin(1, 7).mark_arrived();
+        transfers.begin(NODE_A, 7).mark_arrived();
         assert_eq!(transfers.take_rejected_index(), None);
-        transfers.begin(1, 8).mark_file_maybe_damaged();
-        drop(transfers.begin(1, 9));
+        transfers.begin(NODE_A, 8).mark_file_maybe_damaged();
+        drop(transfers.begin(NODE_A, 9));
         assert_eq!((transfers.take_rejected_index(), transfers.take_rejected_index()), (Some(8), None));
     }
 
@@ -217,7 +216,7 @@ mod tests {
         let began = Instant::now();
         let last = (0..200).map(|_| state.reserve_bandwidth(1 << 20, began)).last().unwrap();
         let seconds = (last - began).as_secs_f64();
-        assert!((3.9..4.0).contains(&seconds), "200 MiB took {seconds} s");
+        assert!((3.9..4.0).contains(&seconds), "at 50 MiB/s, the 200th MiB started after {seconds} s");
         let later = last + HOUR;
         assert_eq!(state.reserve_bandwidth(1, later), later, "unused bandwidth is not saved up");
     }

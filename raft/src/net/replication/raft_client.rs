@@ -49,8 +49,8 @@ use crate::{
     raft::{EncodedBatch, LogEntry, LogId, NodeId, Peer, TypeConfig, Vote},
 };
 
-/// How often a client may log that the wrong node responds at its peer's address.
-const WRONG_PEER_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a client may log that the wrong node responds, or that its peer has lost entries.
+const PROBLEM_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout of one append. It is far longer than the heartbeat interval, because a follower whose disk stalls is slow,
 /// but not gone.
@@ -61,6 +61,7 @@ const VOTE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for pre-votes and probes, which do not wait for the disk.
 const DISKLESS_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_DIAL_TIMEOUT: Duration = HANDSHAKE_TIMEOUT.saturating_mul(2);
 
 /// Outcome of [`PeerClientFactory::probe`].
 pub(crate) enum ProbeOutcome {
@@ -70,7 +71,7 @@ pub(crate) enum ProbeOutcome {
 }
 
 /// Connections by node and address.
-type LinkSlots = Arc<Mutex<HashMap<(NodeId, String), Arc<OnDemandLink>>>>;
+type SharedLinks = Arc<Mutex<HashMap<(NodeId, String), Arc<OnDemandLink>>>>;
 
 /// Each peer's current address. openraft keeps a client for as long as it leads, even if the address changes.
 type PeerAddrs = Arc<Mutex<HashMap<NodeId, String>>>;
@@ -82,7 +83,7 @@ pub struct PeerClientFactory {
     addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
     /// The connection for urgent requests to each peer. Bounded by the addresses that this process has seen.
-    beat_links: LinkSlots,
+    beat_links: SharedLinks,
     transfers: Arc<OutgoingSnapshots>,
     append_grace: Duration,
 }
@@ -93,7 +94,7 @@ impl PeerClientFactory {
             local,
             addrs: PeerAddrs::default(),
             follower_acks: Arc::default(),
-            beat_links: LinkSlots::default(),
+            beat_links: SharedLinks::default(),
             transfers: Arc::default(),
             append_grace: Duration::ZERO,
         }
@@ -120,15 +121,15 @@ impl PeerClientFactory {
 
     /// Requests a node's progress, on the connection for urgent requests.
     pub(crate) async fn probe(&self, target: NodeId, node: &Peer, receiver_durable: DurablePoint) -> ProbeOutcome {
-        let slot = self.beat_link(target, node);
+        let on_demand_link = self.beat_link(target, node);
         let began = Instant::now();
         let exchange = async {
-            let link =
-                slot.get_or_dial(&self.local, &node.addr, Lane::Beat, Some(target), HANDSHAKE_TIMEOUT * 2).await?;
+            let link = on_demand_link
+                .get_or_dial(&self.local, &node.addr, Lane::Beat, Some(target), PROBE_DIAL_TIMEOUT)
+                .await?;
             let sent = Instant::now();
-            let response = link
-                .request(codec::body(&RaftRequest::Progress { receiver_durable })?.into(), DISKLESS_REQUEST_TIMEOUT)
-                .await;
+            let request = codec::body(&RaftRequest::Progress { receiver_durable })?;
+            let response = link.request(request.into(), DISKLESS_REQUEST_TIMEOUT).await;
             let report = match response.and_then(|body| codec::from_body(&body)) {
                 Ok(RaftResponse::Progress(report)) => report,
                 // Earlier versions refuse the request.
@@ -236,18 +237,20 @@ impl PeerClient {
         request: &RaftRequest,
         option: &RPCOption,
     ) -> Result<RaftResponse, RPCError<TypeConfig>> {
-        let (lane, slot, within) = match (self.lane, request) {
+        let openraft_timeout = option.hard_ttl();
+        let (lane, on_demand_link, within) = match (self.lane, request) {
             (Lane::Raft, RaftRequest::Append { .. }) => {
-                (Lane::Raft, &self.append_link, APPEND_REQUEST_TIMEOUT.max(option.hard_ttl()))
+                (Lane::Raft, &self.append_link, APPEND_REQUEST_TIMEOUT.max(openraft_timeout))
             }
             (_, RaftRequest::PreVote(_)) => (Lane::Beat, &self.beat_link, DISKLESS_REQUEST_TIMEOUT),
             (_, RaftRequest::Vote(_)) => (Lane::Beat, &self.beat_link, VOTE_REQUEST_TIMEOUT),
-            _ => (Lane::Beat, &self.beat_link, option.hard_ttl()),
+            _ => (Lane::Beat, &self.beat_link, openraft_timeout),
         };
-        let slot = Arc::clone(slot);
+        let on_demand_link = Arc::clone(on_demand_link);
         let deadline = Instant::now() + within;
         self.update_addr();
-        let link = slot.get_or_dial(&self.local, &self.addr, lane, Some(self.target), within).await.map_err(|e| {
+        let dialed = on_demand_link.get_or_dial(&self.local, &self.addr, lane, Some(self.target), within).await;
+        let link = dialed.map_err(|e| {
             self.log_wrong_peer(&e);
             RPCError::Unreachable(peer_unreachable_error(&e))
         })?;
@@ -286,14 +289,15 @@ impl PeerClient {
             _ => {}
         }
         let result = response?.into_append(sent.prev, sent.last).map_err(network_error)?;
+        let covers = |acked: Option<u64>, entry: &LogId| acked.is_some_and(|acked| entry.index <= acked);
         match &result {
             Ok(Some(acked)) => self.follower_acks.record_ack(self.target, &sent.vote, acked.index),
-            Err(AppendError::Conflict { log_id, .. }) if Some(log_id.index) <= sent.acked_before => {
+            Err(AppendError::Conflict { log_id, .. }) if covers(sent.acked_before, log_id) => {
                 return Err(self.report_lost_entry(log_id.index));
             }
             // The follower has the entry by now, and openraft would mistake the conflict for a log that went back.
             Err(AppendError::Conflict { log_id, .. })
-                if Some(log_id.index) <= self.follower_acks.acked_index(self.target, &sent.vote) =>
+                if covers(self.follower_acks.acked_index(self.target, &sent.vote), log_id) =>
             {
                 return Err(network_error(Error::unavailable("an append has overtaken the one before it")));
             }
@@ -305,14 +309,14 @@ impl PeerClient {
     /// Warns the operator if the wrong node responds at the peer's address. A peer that does not respond is routine.
     fn log_wrong_peer(&mut self, error: &Error) {
         if let Error::Refused(why) = error
-            && self.should_log_wrong_peer()
+            && self.should_log_problem()
         {
             tracing::warn!(node = format!("{:016x}", self.target), "a peer is not the expected node: {why}");
         }
     }
 
-    fn should_log_wrong_peer(&mut self) -> bool {
-        let due = self.logged_at.is_none_or(|at| at.elapsed() > WRONG_PEER_LOG_INTERVAL);
+    fn should_log_problem(&mut self) -> bool {
+        let due = self.logged_at.is_none_or(|at| at.elapsed() > PROBLEM_LOG_INTERVAL);
         if due {
             self.logged_at = Some(Instant::now());
         }
@@ -324,7 +328,7 @@ impl PeerClient {
     fn report_lost_entry(&mut self, index: u64) -> RPCError<TypeConfig> {
         self.follower_acks.record_lost_entry(self.target, index);
         let why = format!("it no longer has entry {index}, which it had acknowledged: its log was rolled back");
-        if self.should_log_wrong_peer() {
+        if self.should_log_problem() {
             tracing::error!(node = format!("{:016x}", self.target), addr = self.addr, "{why}");
         }
         RPCError::Unreachable(peer_unreachable_error(&Error::unavailable(why)))
@@ -352,7 +356,7 @@ impl PeerClient {
         .await;
         match &sent {
             Ok(_) => running.mark_arrived(),
-            Err(Error::Unavailable(_)) => {}
+            Err(Error::Unavailable(_)) => {} // The connection or the receiver failed, which is not the file's fault.
             Err(_) => running.mark_file_maybe_damaged(),
         }
         sent.map_err(|e| StreamingError::Network(NetworkError::new(&e)))
@@ -451,7 +455,8 @@ mod tests {
         let peer = Peer { name: "a".to_owned(), addr: "a:1".to_owned() };
         let local =
             LocalNode::new(Identity::open(directory.path().join("data")).unwrap(), peer.clone(), Secret::default());
-        let mut client = PeerClientFactory::new(Arc::new(local)).build_client(2, &peer, Lane::Raft);
+        let follower = 2;
+        let mut client = PeerClientFactory::new(Arc::new(local)).build_client(follower, &peer, Lane::Raft);
         let entry = |index| Some(LogId::from(WireLogId { term: 1, node: 1, index }));
         let append_after = |index| SentAppend {
             vote: Vote::new(1, 1),
@@ -464,9 +469,12 @@ mod tests {
         };
         let mut respond = |sent, response| client.check_append_response(&sent, Ok(RaftResponse::Append(response)));
 
-        assert!(matches!(respond(append_after(4), WireAppendResponse::Success), Ok(Ok(_))));
-        assert!(matches!(respond(append_after(5), WireAppendResponse::Conflict), Err(RPCError::Network(_))));
-        assert!(matches!(respond(append_after(6), WireAppendResponse::Conflict), Ok(Err(_))), "it lacks entry 6");
-        assert_eq!(client.follower_acks.lost_index(2), None);
+        let success = respond(append_after(4), WireAppendResponse::Success);
+        assert!(matches!(success, Ok(Ok(_))), "entry 5 is acknowledged");
+        let stale_conflict = respond(append_after(5), WireAppendResponse::Conflict);
+        assert!(matches!(stale_conflict, Err(RPCError::Network(_))), "it has entry 5 by now, so the append is retried");
+        let real_conflict = respond(append_after(6), WireAppendResponse::Conflict);
+        assert!(matches!(real_conflict, Ok(Err(_))), "it lacks entry 6, so openraft gets the conflict");
+        assert_eq!(client.follower_acks.lost_index(follower), None);
     }
 }

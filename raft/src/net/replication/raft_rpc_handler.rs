@@ -68,10 +68,12 @@ impl<SM: RaftStateMachine<TypeConfig>> RaftConsensus<SM> {
         let path = file.path.clone();
         let last = meta.last_log_id.as_ref().map(WireLogId::from);
         let check = self.check;
-        tokio::task::spawn_blocking(move || check(&path, last)).await.map_err(Error::fatal)??;
+        let checked = tokio::task::spawn_blocking(move || check(&path, last)).await.map_err(Error::fatal)?;
+        checked?;
         let response = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: file }).await;
         let response = response.map_err(Error::unavailable)?;
-        if response.vote == vote {
+        let is_sender_leader = response.vote == vote;
+        if is_sender_leader {
             self.leader_contact.record();
         }
         Ok(response.vote)

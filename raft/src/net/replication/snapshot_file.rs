@@ -43,7 +43,8 @@ impl IncomingSnapshot {
         remove_matching_files(dir, |other| other.starts_with(PARTIAL_SNAPSHOT_PREFIX) && other != name).map_err(io)?;
         let mut options = fs::OpenOptions::new();
         let file = options.create(true).truncate(false).read(true).write(true).mode(0o600).open(&path).map_err(io)?;
-        if file.metadata().map_err(io)?.len() > len {
+        let is_longer_than_snapshot = file.metadata().map_err(io)?.len() > len;
+        if is_longer_than_snapshot {
             file.set_len(0).map_err(io)?;
         }
         Ok(Self { path, file })
@@ -107,21 +108,27 @@ mod tests {
             ..(&SnapshotMeta::default()).into()
         }
     }
+
     #[test]
     fn a_partial_file_is_kept_only_for_the_same_snapshot() {
         let temp = tempfile::tempdir().unwrap();
-        fs::write(temp.path().join("incoming-3.tmp"), b"somebody has it").unwrap();
-        let open = |index, len| IncomingSnapshot::open(temp.path(), &snapshot_meta_at(index), len).unwrap();
-        open(7, 10).file.write_all_at(b"state", 0).unwrap();
-        assert_eq!(open(7, 10).file.metadata().unwrap().len(), 5);
-        assert_eq!(open(8, 10).file.metadata().unwrap().len(), 0);
-        assert_eq!(open(7, 10).file.metadata().unwrap().len(), 0);
-        open(7, 10).file.write_all_at(b"more than it has", 0).unwrap();
-        assert_eq!(open(7, 10).file.metadata().unwrap().len(), 0, "a longer file cannot belong to this snapshot");
-        open(7, 10).file.write_all_at(b"state", 0).unwrap();
-        open(7, 10).discard("");
-        assert_eq!(open(7, 10).file.metadata().unwrap().len(), 0);
-        assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 2);
+        fs::write(temp.path().join("incoming-3.tmp"), b"a complete snapshot").unwrap();
+        let snapshot_len = 10;
+        let open = |index| IncomingSnapshot::open(temp.path(), &snapshot_meta_at(index), snapshot_len).unwrap();
+        let kept_bytes = |index| open(index).file.metadata().unwrap().len();
+
+        open(7).file.write_all_at(b"state", 0).unwrap();
+        assert_eq!(kept_bytes(7), 5);
+        assert_eq!(kept_bytes(8), 0);
+        assert_eq!(kept_bytes(7), 0, "opening snapshot 8 deleted the file");
+
+        open(7).file.write_all_at(b"more than ten bytes", 0).unwrap();
+        assert_eq!(kept_bytes(7), 0, "a longer file cannot belong to this snapshot");
+
+        open(7).file.write_all_at(b"state", 0).unwrap();
+        open(7).discard("");
+        assert_eq!(kept_bytes(7), 0);
+        assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 2, "the complete file and one partial file");
     }
 
     #[test]
@@ -131,7 +138,8 @@ mod tests {
         for name in ["incoming-3.tmp", "identity", "incoming-3", "other.tmp", &part(7), &part(8)] {
             fs::write(temp.path().join(name), name).unwrap();
         }
-        remove_stale_snapshots(temp.path(), 7).unwrap();
+        let applied = 7;
+        remove_stale_snapshots(temp.path(), applied).unwrap();
         let mut left: Vec<_> = fs::read_dir(temp.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         left.sort();
         assert_eq!(left, ["identity", "incoming-3", &part(8), "other.tmp"]);

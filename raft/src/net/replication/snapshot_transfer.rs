@@ -94,37 +94,33 @@ pub(crate) async fn send_snapshot_file(
     transfers: &OutgoingSnapshots,
     step_timeout: Duration,
 ) -> Result<Vote> {
-    let mut from = File::open(&file.path).map_err(|e| snapshot_file_error("open", &file.path, &e))?;
-    let len = from.metadata().map_err(|e| snapshot_file_error("read", &file.path, &e))?.len();
-    write_snapshot_message(
-        stream,
-        &SnapshotTransferMessage::Offer { vote: vote.into(), meta: meta.into(), len },
-        step_timeout,
-    )
-    .await?;
+    let read_error = |e: io::Error| snapshot_file_error("read", &file.path, &e);
+    let mut source = File::open(&file.path).map_err(|e| snapshot_file_error("open", &file.path, &e))?;
+    let len = source.metadata().map_err(read_error)?.len();
+    let offer = SnapshotTransferMessage::Offer { vote: vote.into(), meta: meta.into(), len };
+    write_snapshot_message(stream, &offer, step_timeout).await?;
     let (mut offset, mut crc) = match read_snapshot_message(stream, step_timeout).await? {
-        SnapshotTransferMessage::Have { bytes, crc } => snapshot_resume_offset(&mut from, len, bytes, crc)
-            .await
-            .map_err(|e| snapshot_file_error("read", &file.path, &e))?,
+        SnapshotTransferMessage::Have { bytes, crc } => {
+            snapshot_resume_offset(&mut source, len, bytes, crc).await.map_err(read_error)?
+        }
         SnapshotTransferMessage::Failed(why) => return Err(Error::unavailable(why)),
         _ => return Err(snapshot_protocol_error()),
     };
+
     write_snapshot_message(stream, &SnapshotTransferMessage::From { offset }, step_timeout).await?;
+    let source = Arc::new(source);
     while offset < len {
-        let want = (len - offset).min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
-        let (returned, chunk) = run_blocking(move || {
-            let mut chunk = vec![0; want];
-            from.read_exact_at(&mut chunk, offset).map(|()| (from, chunk))
-        })
-        .await
-        .map_err(|e| snapshot_file_error("read", &file.path, &e))?;
-        from = returned;
+        let mut chunk = vec![0; (len - offset).min(SNAPSHOT_CHUNK_BYTES as u64) as usize];
+        let source = Arc::clone(&source);
+        let read_chunk = move || source.read_exact_at(&mut chunk, offset).map(|()| chunk);
+        let chunk = run_blocking(read_chunk).await.map_err(read_error)?;
         crc.update(&chunk);
         offset += chunk.len() as u64;
         transfers.throttle(chunk.len() as u64).await;
         write_snapshot_message(stream, &SnapshotTransferMessage::Chunk(chunk.into()), step_timeout).await?;
     }
     write_snapshot_message(stream, &SnapshotTransferMessage::End { crc: crc.finalize() }, step_timeout).await?;
+
     loop {
         match read_snapshot_message(stream, step_timeout).await? {
             SnapshotTransferMessage::Installing => {}
@@ -172,8 +168,14 @@ pub(crate) struct SnapshotReceiver {
     progress: Arc<SnapshotReceiveProgress>,
     /// Held by the transfer that is running.
     transfer_lock: Mutex<()>,
-    /// Term and number of the newest offer, which preempts an older transfer.
-    newest_offer: watch::Sender<(u64, u64)>,
+    /// The newest offer preempts any older transfer.
+    newest_offer: watch::Sender<NewestOffer>,
+}
+
+#[derive(Default)]
+struct NewestOffer {
+    term: u64,
+    number: u64,
 }
 
 struct SnapshotOffer {
@@ -194,16 +196,7 @@ impl SnapshotReceiver {
         else {
             return Err(snapshot_protocol_error());
         };
-        let mut offer_number = None;
-        self.newest_offer.send_if_modified(|(term, number)| {
-            if vote.term >= *term {
-                *term = vote.term;
-                *number += 1;
-                offer_number = Some(*number);
-            }
-            offer_number.is_some()
-        });
-        let outcome = match offer_number {
+        let outcome = match self.register_offer(vote.term) {
             None => Err(Error::refused("a newer leader is sending a snapshot")),
             Some(offer_number) => {
                 self.receive_and_install(stream, dir, consensus, offer_number, SnapshotOffer { vote, meta, len }).await
@@ -217,6 +210,20 @@ impl SnapshotReceiver {
         };
         write_snapshot_message(stream, &message, SNAPSHOT_IDLE_TIMEOUT).await?;
         result
+    }
+
+    /// Makes an offer the newest and returns its number; `None` if a later term has already made one.
+    fn register_offer(&self, term: u64) -> Option<u64> {
+        let mut number = None;
+        self.newest_offer.send_if_modified(|newest| {
+            if term < newest.term {
+                return false;
+            }
+            *newest = NewestOffer { term, number: newest.number + 1 };
+            number = Some(newest.number);
+            true
+        });
+        number
     }
 
     async fn receive_and_install(
@@ -239,8 +246,11 @@ impl SnapshotReceiver {
         let meta = meta.try_into()?;
         tokio::select! {
             received = receive_snapshot_file(stream, &incoming, len, &progress) => received?,
-            _ = newest.wait_for(|(_, number)| *number != offer_number) => return Err(Error::unavailable("a newer transfer has begun")),
+            _ = newest.wait_for(|offer| offer.number != offer_number) => {
+                return Err(Error::unavailable("a newer transfer has begun"));
+            }
         }
+
         let install = consensus.install(vote.into(), meta, incoming.finish()?);
         let mut install = std::pin::pin!(install);
         loop {
@@ -263,16 +273,14 @@ async fn receive_snapshot_file(
     progress: &SnapshotProgressGuard<'_>,
 ) -> Result<()> {
     let io = |e: io::Error| Error::fatal(format!("cannot write {}: {e}", incoming.path.display()));
-    let to = incoming.file.try_clone().map_err(io)?;
-    let have = to.metadata().map_err(io)?.len();
-    let (mut to, mut crc) =
-        run_blocking(move || file_prefix_checksum(&to, have).map(|crc| (to, crc))).await.map_err(io)?;
-    write_snapshot_message(
-        stream,
-        &SnapshotTransferMessage::Have { bytes: have, crc: crc.clone().finalize() },
-        SNAPSHOT_IDLE_TIMEOUT,
-    )
-    .await?;
+    let file = Arc::new(incoming.file.try_clone().map_err(io)?);
+
+    // Agree on the offset: after the bytes of an earlier transfer, or 0 if the sender's file differs from them.
+    let have = file.metadata().map_err(io)?.len();
+    let partial = Arc::clone(&file);
+    let mut crc = run_blocking(move || file_prefix_checksum(&partial, have)).await.map_err(io)?;
+    let message = SnapshotTransferMessage::Have { bytes: have, crc: crc.clone().finalize() };
+    write_snapshot_message(stream, &message, SNAPSHOT_IDLE_TIMEOUT).await?;
     let mut written = match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
         SnapshotTransferMessage::From { offset } if offset == have => have,
         SnapshotTransferMessage::From { offset: 0 } => {
@@ -281,7 +289,8 @@ async fn receive_snapshot_file(
         }
         _ => return Err(snapshot_protocol_error()),
     };
-    to.set_len(written).map_err(io)?;
+    file.set_len(written).map_err(io)?;
+
     loop {
         progress.set_progress(written, len);
         match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
@@ -292,10 +301,11 @@ async fn receive_snapshot_file(
                     return Err(incoming.discard(format!("a snapshot longer than its {len} bytes")));
                 }
                 crc.update(&chunk);
-                to = run_blocking(move || to.write_all_at(&chunk, at).map(|()| to)).await.map_err(io)?;
+                let file = Arc::clone(&file);
+                run_blocking(move || file.write_all_at(&chunk, at)).await.map_err(io)?;
             }
             SnapshotTransferMessage::End { crc: expected } if written == len && crc.clone().finalize() == expected => {
-                return run_blocking(move || to.sync_all()).await.map_err(io);
+                return run_blocking(move || file.sync_all()).await.map_err(io);
             }
             SnapshotTransferMessage::End { .. } => {
                 return Err(incoming.discard("the snapshot is damaged: length or checksum differ"));
@@ -319,10 +329,9 @@ async fn write_snapshot_message(
 }
 
 async fn read_snapshot_message(stream: &mut PeerStream, within: Duration) -> Result<SnapshotTransferMessage> {
-    let message = timeout(within, frame::read_peer_frame(stream, SNAPSHOT_FRAME_BYTES_MAX))
-        .await
-        .map_err(|_| snapshot_stalled_error(within))??;
-    message.ok_or_else(|| Error::unavailable("the other side ended the transfer"))
+    let read = frame::read_peer_frame(stream, SNAPSHOT_FRAME_BYTES_MAX);
+    let message = timeout(within, read).await.map_err(|_| snapshot_stalled_error(within))?;
+    message?.ok_or_else(|| Error::unavailable("the other side ended the transfer"))
 }
 
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
@@ -381,11 +390,15 @@ mod tests {
     async fn a_transfer_resumes_only_after_a_matching_prefix() {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all_at(b"statestate", 0).unwrap();
-        let mut from = async |bytes, crc| snapshot_resume_offset(&mut file, 10, bytes, crc).await.unwrap().0;
-        assert_eq!(from(5, crc32fast::hash(b"state")).await, 5);
-        assert_eq!(from(5, crc32fast::hash(b"other")).await, 0);
-        assert_eq!(from(11, crc32fast::hash(b"statestate!")).await, 0);
-        assert_eq!(from(10, crc32fast::hash(b"statestate")).await, 10);
+        let mut resume_offset = async |received: &str| {
+            let crc = crc32fast::hash(received.as_bytes());
+            let (offset, _) = snapshot_resume_offset(&mut file, 10, received.len() as u64, crc).await.unwrap();
+            offset
+        };
+        assert_eq!(resume_offset("state").await, 5);
+        assert_eq!(resume_offset("other").await, 0);
+        assert_eq!(resume_offset("statestate!").await, 0);
+        assert_eq!(resume_offset("statestate").await, 10);
     }
 
     #[tokio::test]
@@ -395,13 +408,13 @@ mod tests {
         let end = || SnapshotTransferMessage::End { crc };
         assert_eq!(receive_scripted_snapshot(10, vec![chunk(), chunk(), end()]).await.unwrap(), b"statestate");
         let refused = [
-            (10, vec![chunk(), chunk(), SnapshotTransferMessage::End { crc: crc ^ 1 }]),
-            (10, vec![chunk(), end()]),
-            (9, vec![chunk(), chunk(), end()]),
-            (10, vec![chunk(), SnapshotTransferMessage::Failed(String::new())]),
+            ("a wrong checksum", 10, vec![chunk(), chunk(), SnapshotTransferMessage::End { crc: crc ^ 1 }]),
+            ("a missing chunk", 10, vec![chunk(), end()]),
+            ("more bytes than offered", 9, vec![chunk(), chunk(), end()]),
+            ("an unexpected message", 10, vec![chunk(), SnapshotTransferMessage::Failed(String::new())]),
         ];
-        for (len, messages) in refused {
-            assert!(matches!(receive_scripted_snapshot(len, messages).await, Err(Error::Refused(_))));
+        for (fault, len, messages) in refused {
+            assert!(matches!(receive_scripted_snapshot(len, messages).await, Err(Error::Refused(_))), "{fault}");
         }
         assert!(
             matches!(receive_scripted_snapshot(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))),

@@ -160,7 +160,7 @@ async fn run_bus_sender(
     let mut link: Option<Link> = None;
     while let Some(frame) = frames.recv().await {
         release_from_backlog(&frame);
-        let waiting = frames.len();
+        let queued_before_attempt = frames.len();
         if link.as_ref().is_none_or(Link::is_closed) {
             let dialed = dial(&local, &addr, Lane::Bus, Some(node)).await;
             link = dialed.ok().map(|(stream, _)| Link::new(stream));
@@ -172,8 +172,8 @@ async fn run_bus_sender(
         backlog.is_unreachable.store(!is_sent, Relaxed);
         if !is_sent {
             link = None;
-            let mut lost = 1;
-            for _ in 0..waiting {
+            let mut lost = 1; // The frame that just failed.
+            for _ in 0..queued_before_attempt {
                 let Ok(frame) = frames.try_recv() else { break };
                 release_from_backlog(&frame);
                 lost += 1;

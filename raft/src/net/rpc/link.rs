@@ -44,6 +44,8 @@ pub const QUEUE_BYTES_MAX: usize = 8 << 20;
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 1024;
 /// A request that times out closes its link if nothing has arrived for this long.
 const LINK_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
+const IO_BUFFER_BYTES: usize = 64 << 10;
+const FRAMES_PER_FLUSH_MAX: usize = 64;
 
 /// The writing end of a connection: a bounded queue that [`run_frame_writer`] drains.
 #[derive(Clone)]
@@ -60,7 +62,7 @@ pub(crate) struct QueuedFrame {
 impl FrameOutbox {
     pub(crate) fn new() -> (Self, mpsc::Receiver<QueuedFrame>) {
         let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
-        #[expect(clippy::disallowed_methods, reason = "a link belongs to a node of the cluster")]
+        #[expect(clippy::disallowed_methods, reason = "only one authenticated peer can use up this semaphore")]
         (Self { queue, capacity: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }, frames)
     }
 
@@ -95,11 +97,12 @@ pub(crate) async fn run_frame_writer(frames: mpsc::Receiver<QueuedFrame>, mut to
 
 /// Writes the frames in batches, with one flush per batch.
 async fn write_frames(mut frames: mpsc::Receiver<QueuedFrame>, to: &mut BoxWriter) {
-    let mut to = BufWriter::with_capacity(64 << 10, to);
+    let mut to = BufWriter::with_capacity(IO_BUFFER_BYTES, to);
     let mut batch = Vec::new();
-    while frames.recv_many(&mut batch, 64).await > 0 {
+    while frames.recv_many(&mut batch, FRAMES_PER_FLUSH_MAX).await > 0 {
         for queued in batch.drain(..) {
-            if fail::point("peer-send").is_err() || to.write_all(&queued.bytes).await.is_err() {
+            let is_failure_injected = fail::point("peer-send").is_err();
+            if is_failure_injected || to.write_all(&queued.bytes).await.is_err() {
                 return;
             }
         }
@@ -135,13 +138,15 @@ impl Link {
         let pending = Arc::new(Mutex::new(PendingRequests::default()));
         let closed = CancellationToken::new();
         let mut tasks = JoinSet::new();
-        let guard = closed.clone().drop_guard();
+
+        let close_on_exit = closed.clone().drop_guard();
         tasks.spawn(async move {
             run_frame_writer(frames, write).await;
-            drop(guard);
+            drop(close_on_exit);
         });
+
         let ended = Arc::new(AtomicBool::new(false));
-        let guard = closed.clone().drop_guard();
+        let close_on_exit = closed.clone().drop_guard();
         let reader_pending = Arc::clone(&pending);
         let ended_flag = Arc::clone(&ended);
         tasks.spawn(async move {
@@ -149,7 +154,7 @@ impl Link {
                 tracing::debug!("a peer connection ended: {e}");
             }
             ended_flag.store(true, Ordering::Release);
-            drop(guard);
+            drop(close_on_exit);
         });
         Self { outbox, pending, closed, ended, _tasks: tasks }
     }
@@ -235,8 +240,9 @@ impl PendingResponse {
         };
         match outcome {
             Ok(Ok(FrameBody::Reply(body))) => Ok(body),
-            Ok(Ok(FrameBody::Failed(true, why))) => Err(Error::Unavailable(why)),
-            Ok(Ok(FrameBody::Failed(false, why))) => Err(Error::Refused(why)),
+            Ok(Ok(FrameBody::Failed(is_retryable, why))) => {
+                Err(if is_retryable { Error::Unavailable(why) } else { Error::Refused(why) })
+            }
             Ok(Ok(FrameBody::Request(_) | FrameBody::OneWay(_))) => {
                 Err(Error::refused("a request where a response was expected"))
             }
@@ -262,13 +268,14 @@ impl Drop for PendingResponse {
 }
 
 async fn dispatch_link_responses(from: BoxReader, pending: &Mutex<PendingRequests>) -> Result<()> {
-    let mut from = BufReader::with_capacity(64 << 10, from);
+    let mut from = BufReader::with_capacity(IO_BUFFER_BYTES, from);
     while let Some(Frame { id, what }) = frame::read_peer_frame(&mut from, FRAME_BYTES_MAX).await? {
         let mut pending = pending.lock();
-        let response = pending.responders.remove(&id);
-        pending.silent_since = (!pending.responders.is_empty()).then(Instant::now);
-        if let Some(response) = response {
-            let _ = response.send(what); // The caller may have stopped waiting.
+        let responder = pending.responders.remove(&id);
+        let owes_responses = !pending.responders.is_empty();
+        pending.silent_since = owes_responses.then(Instant::now);
+        if let Some(responder) = responder {
+            let _ = responder.send(what); // The caller may have stopped waiting.
         }
     }
     Ok(())

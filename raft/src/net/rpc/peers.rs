@@ -90,8 +90,8 @@ impl Peers {
     async fn send_call_to(&self, target: CallTarget, request: &CallRequest, within: Duration) -> Result<CallResponse> {
         let body = Bytes::from(codec::body(request)?);
         let deadline = Instant::now() + within;
-        let slot = self.on_demand_link_to(&target);
-        let link = slot.get_or_dial(&self.local, &target.addr, Lane::Call, target.node, within).await?;
+        let on_demand_link = self.on_demand_link_to(&target);
+        let link = on_demand_link.get_or_dial(&self.local, &target.addr, Lane::Call, target.node, within).await?;
         let response = link.request(body, deadline.saturating_duration_since(Instant::now())).await?;
         codec::from_body(&response)
     }
@@ -104,7 +104,10 @@ impl Peers {
     fn on_demand_link_to(&self, target: &CallTarget) -> Arc<OnDemandLink> {
         let mut links = self.links.lock();
         if links.len() >= CALL_LINKS_MAX {
-            links.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.open_link().is_some());
+            links.retain(|_, link| {
+                let is_in_use = Arc::strong_count(link) > 1;
+                is_in_use || link.open_link().is_some()
+            });
         }
         Arc::clone(links.entry(target.clone()).or_default())
     }

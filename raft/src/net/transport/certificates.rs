@@ -97,12 +97,16 @@ fn verify_chain(
     chain: &[CertificateDer<'_>],
 ) -> std::result::Result<(), String> {
     let [leaf, intermediates @ ..] = chain else { return Err("is missing".to_owned()) };
-    let signed = ParsedCertificate::try_from(leaf).and_then(|parsed| {
-        let algorithms = crypto_provider().signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, UnixTime::now(), algorithms)?;
-        Ok(names.is_empty() || names.iter().any(|name| verify_server_name(&parsed, name).is_ok()))
-    });
-    let is_named = signed.map_err(|error| match error {
+    let parsed = ParsedCertificate::try_from(leaf).map_err(describe_certificate_error)?;
+    let algorithms = crypto_provider().signature_verification_algorithms.all;
+    verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, UnixTime::now(), algorithms)
+        .map_err(describe_certificate_error)?;
+    let is_named = names.is_empty() || names.iter().any(|name| verify_server_name(&parsed, name).is_ok());
+    if is_named { Ok(()) } else { Err("has none of the names in peer-tls.names".to_owned()) }
+}
+
+fn describe_certificate_error(error: rustls::Error) -> String {
+    match error {
         // A different authority with the same name shows up as a bad signature.
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "is signed by a different CA".to_owned()
@@ -111,8 +115,7 @@ fn verify_chain(
             "has expired".to_owned()
         }
         error => format!("is not a server certificate, is not X.509 version 3, or is the CA's own ({error})"),
-    })?;
-    if is_named { Ok(()) } else { Err("has none of the names in peer-tls.names".to_owned()) }
+    }
 }
 
 #[expect(deprecated, reason = "aws-lc, which knows post-quantum algorithms, takes minutes to compile")]

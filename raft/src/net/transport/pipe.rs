@@ -196,7 +196,8 @@ mod tests {
     #[tokio::test]
     async fn writer_waits_for_the_reader_and_every_byte_arrives_before_the_end() {
         let [mut writer, mut reader] = streams();
-        let sent: Vec<u8> = (0..3 * PIPE_CAPACITY_BYTES).map(|n| (n % 251) as u8).collect();
+        let prime_period = 251;
+        let sent: Vec<u8> = (0..3 * PIPE_CAPACITY_BYTES).map(|n| (n % prime_period) as u8).collect();
         assert_eq!(writer.try_write(&sent).unwrap(), PIPE_CAPACITY_BYTES);
         assert!(writer.writable().now_or_never().is_none());
         let rest = sent[PIPE_CAPACITY_BYTES..].to_vec();
@@ -227,10 +228,12 @@ mod tests {
     #[test]
     fn unread_bytes_can_be_passed_to_a_new_pipe() {
         let [one, other] = Pipe::pair_with_unread(TunnelId::default(), [b"ab", b""]);
-        one.try_read_buf(&mut &mut [0][..]).unwrap();
+        let mut first_byte = [0];
+        one.try_read_buf(&mut first_byte.as_mut_slice()).unwrap();
         one.set_unlimited(true);
         assert_eq!(one.try_write(&[1; PIPE_CAPACITY_BYTES + 1]).unwrap(), PIPE_CAPACITY_BYTES + 1);
-        let [outgoing, incoming] = other.unread();
-        assert_eq!((&incoming[..], outgoing.len()), (&b"b"[..], PIPE_CAPACITY_BYTES + 1));
+        let [unread_by_other, unread_by_one] = other.unread();
+        assert_eq!(unread_by_one, b"b");
+        assert_eq!(unread_by_other.len(), PIPE_CAPACITY_BYTES + 1);
     }
 }

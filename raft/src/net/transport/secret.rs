@@ -161,7 +161,11 @@ fn parse_secret_file(file: &Path, content: &FileReadResult) -> Result<Vec<u8>> {
 fn warn_of_extra_secret_text(files: &[PathBuf], secrets: &[Vec<u8>]) {
     for (file, secret) in files.iter().zip(secrets) {
         let text = user_file::text(secret).unwrap_or_default();
-        if !text.is_empty() && !secret_encodings(user_file::extract_bare_secret(&text).as_bytes()).contains(secret) {
+        if text.is_empty() {
+            continue;
+        }
+        let bare = user_file::extract_bare_secret(&text);
+        if !secret_encodings(bare.as_bytes()).contains(secret) {
             tracing::warn!(
                 "--cluster-secret-file {}: it contains more than the secret, such as a name or a comment. All of it \
                  counts as the secret, so the files of all nodes must be the same",
@@ -181,14 +185,15 @@ fn is_certificate_or_public_key(secret: &[u8]) -> bool {
 pub(in crate::net) fn secret_encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     let text = user_file::text(secret).unwrap_or_default();
     let value = user_file::extract_bare_secret(&text);
-    // Decoding must not turn a long secret into one that can be guessed.
-    if value.is_empty() || value.len() < SECRET_LENGTH_MIN.min(secret.len() / 2) {
+    // Stripping quotes, a name or comments must not leave a guessable rest. A short secret may lose half its bytes.
+    let length_min = SECRET_LENGTH_MIN.min(secret.len() / 2);
+    if value.is_empty() || value.len() < length_min {
         return vec![secret.to_vec()];
     }
-    let quoted = [value.to_owned(), format!("{BYTE_ORDER_MARK}{value}"), format!("\"{value}\""), format!("'{value}'")];
+    let utf8 = [value.to_owned(), format!("{BYTE_ORDER_MARK}{value}"), format!("\"{value}\""), format!("'{value}'")];
     let utf16 = [format!("{BYTE_ORDER_MARK}{value}"), format!("{BYTE_ORDER_MARK}{value}\r\n")];
     let utf16 = utf16.map(|text| text.encode_utf16().flat_map(u16::to_le_bytes).collect());
-    [secret.to_vec()].into_iter().chain(quoted.map(String::into_bytes)).chain(utf16).collect()
+    [secret.to_vec()].into_iter().chain(utf8.map(String::into_bytes)).chain(utf16).collect()
 }
 
 #[cfg(test)]
@@ -211,18 +216,18 @@ mod tests {
     #[test]
     fn a_secret_is_never_printed() {
         assert!(!format!("{:?}", Secret::new("hunter2")).contains("hunter"));
-        for given in [
+        for secret_instead_of_path in [
             "hunter2".repeat(5),
             format!("/{}/{0}", "hunter2".repeat(5)),
             format!("-----BEGIN\n{}", "hunter2".repeat(5)),
         ] {
-            let why = Secret::open(vec![given.into()]).unwrap_err();
+            let why = Secret::open(vec![secret_instead_of_path.into()]).unwrap_err();
             assert!(!why.why().contains("hunter") && why.why().contains("put it in a file"), "{why}");
         }
         let temp = tempfile::tempdir().unwrap();
         for missing in [temp.path().join("no-directory").join("and-no-file-with-a-secret"), "secret".into()] {
             let why = Secret::open(vec![missing.clone()]).unwrap_err();
-            assert!(why.why().contains(missing.to_str().unwrap()), "{why}");
+            assert!(why.why().contains(missing.to_str().unwrap()), "a real path is shown: {why}");
         }
     }
 
@@ -232,7 +237,7 @@ mod tests {
         let [one, two] = ["one", "two"].map(|name| temp.path().join(name));
         // Two lines are one secret, as written by "openssl rand -base64 64".
         fs::write(&one, " first\nline\n").unwrap();
-        assert!(Secret::open(vec![one.clone(), two.clone()]).unwrap_err().why().contains("two"));
+        assert!(Secret::open(vec![one.clone(), two.clone()]).unwrap_err().why().contains("two"), "it is missing");
         fs::write(&two, "second").unwrap();
         let secret = Secret::open(vec![one.clone(), two.clone()]).unwrap();
         let reload = || secret.reload(&[user_file::read(&one), user_file::read(&two)]);
@@ -263,10 +268,10 @@ mod tests {
                 secret_encodings(secret.as_bytes()).contains(&form)
                     && secret_encodings(&form).contains(&secret.clone().into_bytes())
             );
-            assert_eq!(secret_encodings(&form)[0], form, "released nodes compare it");
+            assert_eq!(secret_encodings(&form)[0], form, "the given encoding comes first");
         }
-        let long = format!("{}: x", "n".repeat(40));
-        assert_eq!(secret_encodings(long.as_bytes()), [long.as_bytes()], "x can be guessed");
+        let long_name_short_value = format!("{}: x", "n".repeat(40)).into_bytes();
+        assert_eq!(secret_encodings(&long_name_short_value), [long_name_short_value.as_slice()], "x can be guessed");
         assert_eq!(secret_encodings(b""), [b""]);
     }
 

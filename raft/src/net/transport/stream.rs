@@ -32,12 +32,15 @@ impl PeerStream {
     pub(in crate::net) fn channel_binding(&self) -> Result<Vec<u8>> {
         let Self::Tls(stream) = self else { return Ok(Vec::new()) };
         let bytes = vec![0; CHANNEL_BINDING_BYTES];
+        let empty_context: Option<&[u8]> = Some(&[]);
         let exported = match &**stream {
             TlsStream::Client(stream) => {
-                stream.get_ref().1.export_keying_material(bytes, CHANNEL_BINDING_LABEL, Some(&[]))
+                let (_, connection) = stream.get_ref();
+                connection.export_keying_material(bytes, CHANNEL_BINDING_LABEL, empty_context)
             }
             TlsStream::Server(stream) => {
-                stream.get_ref().1.export_keying_material(bytes, CHANNEL_BINDING_LABEL, Some(&[]))
+                let (_, connection) = stream.get_ref();
+                connection.export_keying_material(bytes, CHANNEL_BINDING_LABEL, empty_context)
             }
         };
         exported.map_err(Error::fatal)

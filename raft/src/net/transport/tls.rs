@@ -73,8 +73,8 @@ impl PeerTlsConfig {
         let mut server = server.with_cert_resolver(resolver.clone());
         // Each handshake replaces the one ticket that it used.
         server.send_tls13_tickets = 1;
-        // Offer only X25519. The server would prefer P-384, which takes several times as long as the rest of a
-        // handshake.
+
+        // Offer only X25519: the server would prefer P-384, which takes several times as long as all the rest.
         let provider = Arc::new(CryptoProvider { kx_groups: vec![X25519], ..Arc::unwrap_or_clone(provider) });
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let client = client.map_err(Error::fatal)?.dangerous().with_custom_certificate_verifier(verifier);
@@ -140,7 +140,7 @@ impl ResolvesClientCert for CertificateResolver {
     }
 
     fn has_certs(&self) -> bool {
-        true
+        true // `resolve` decides for each handshake.
     }
 }
 
@@ -208,7 +208,7 @@ impl ClientCertVerifier for AnyCertificateVerifier {
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        false
+        false // A missing certificate is refused after the TLS handshake, with advice.
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -267,7 +267,7 @@ mod tests {
         accepted.write_u8(1).await.and(accepted.flush().await).unwrap();
         dialed.read_u8().await.unwrap();
         let PeerStream::Tls(tls) = &dialed else { unreachable!() };
-        let state = tls.get_ref().1;
+        let (_, state) = tls.get_ref();
         assert_eq!(state.negotiated_key_exchange_group().map(|group| group.name()), Some(NamedGroup::X25519));
         (state.handshake_kind().unwrap(), dialed.channel_binding().unwrap())
     }
@@ -286,6 +286,7 @@ mod tests {
         let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der()).into();
         let own = CertifiedKey::from_der(vec![own.cert.into()], key, &crypto_provider()).unwrap();
         certificates.set(Some(Arc::new(own)), None).unwrap();
-        assert_eq!(handshake(&client, &server).await.0, HandshakeKind::Full);
+        let (third_kind, _) = handshake(&client, &server).await;
+        assert_eq!(third_kind, HandshakeKind::Full);
     }
 }

@@ -115,8 +115,8 @@ pub(in crate::net) async fn run_tunnel(
     loop {
         match copy_both_ways(there, &here, &mut commands).await {
             Some(TunnelCommand::AwaitSuccessor) => {}
-            Some(TunnelCommand::Detach(successor)) => {
-                _ = successor.send(here);
+            Some(TunnelCommand::Detach(for_successor)) => {
+                _ = for_successor.send(here);
                 return;
             }
             Some(TunnelCommand::Resume(_)) | None => return,
@@ -127,7 +127,7 @@ pub(in crate::net) async fn run_tunnel(
         };
         let Some(TunnelCommand::Resume(resumed)) = command else { return };
         there = resumed;
-        if there.write_u8(TUNNEL_RESUME_ACK).await.and(there.flush().await).is_err() {
+        if there.write_u8(TUNNEL_RESUME_ACK).await.is_err() || there.flush().await.is_err() {
             return;
         }
     }
@@ -143,18 +143,15 @@ async fn copy_both_ways(
     let (mut from_there, mut to_there) = there.into_split();
     let mut from_here = here;
     let mut to_here = here;
-    let stop = CancellationToken::new();
-    let never = CancellationToken::new();
-    let set_unlimited = |is_unlimited| {
-        if let ByteStream::Pipe(pipe) = here {
-            pipe.set_unlimited(is_unlimited);
-        }
-    };
+    let stop_outward = CancellationToken::new();
+    let never_stop = CancellationToken::new();
     let mut outward = pin!(async {
-        let pumped = pump(&mut from_here, &mut to_there, &stop).await;
+        let pumped = pump(&mut from_here, &mut to_there, &stop_outward).await;
         to_there.shutdown().await.and(pumped)
     });
-    let mut inward = pin!(maybe_done(pump(&mut from_there, &mut to_here, &never)));
+    let mut inward = pin!(maybe_done(pump(&mut from_there, &mut to_here, &never_stop)));
+
+    // Copy until a command to park arrives, or one direction ends.
     let command = tokio::select! {
         biased;
         Some(command) = commands.recv() => Some(command),
@@ -171,13 +168,20 @@ async fn copy_both_ways(
         _ = timeout(HALF_CLOSE_TIMEOUT, outward).await;
         return None;
     };
-    // The waiting node stops first. Its end of stream tells the upgrading node that the request arrived.
+
+    // The node that is not upgrading stops sending first. The other stops when it reads that end of stream.
     if matches!(command, TunnelCommand::AwaitSuccessor) {
-        stop.cancel();
+        stop_outward.cancel();
     }
-    // The layers above may have stopped reading. The kernel buffers bound what is still in transit.
-    set_unlimited(true);
-    let ((), sent) = join(inward.as_mut().inspect(|()| stop.cancel()), outward).await;
-    set_unlimited(false);
-    matches!((inward.take_output(), sent), (Some(Ok(_)), Ok(StreamCopyEndReason::Stopped))).then_some(command)
+    // Drain without backpressure: the layers above may have stopped reading, and kernel buffers bound the rest.
+    if let ByteStream::Pipe(pipe) = here {
+        pipe.set_unlimited(true);
+    }
+    let ((), sent) = join(inward.as_mut().inspect(|()| stop_outward.cancel()), outward).await;
+    if let ByteStream::Pipe(pipe) = here {
+        pipe.set_unlimited(false);
+    }
+    let received_all = matches!(inward.take_output(), Some(Ok(_)));
+    let stopped_cleanly = matches!(sent, Ok(StreamCopyEndReason::Stopped));
+    (received_all && stopped_cleanly).then_some(command)
 }

@@ -73,7 +73,9 @@ where
             let mut pipeline = pipeline?;
             let (sent, response) = pipeline.next_response().await?;
             let outcome = pipeline.client.check_append_response(&sent, response);
-            let continues = !sent.is_partial && matches!(outcome, Ok(Ok(matched)) if matched == sent.last);
+            let is_fully_acked = matches!(outcome, Ok(Ok(matched)) if matched == sent.last);
+            // If the size limit left entries out, openraft's next request would leave a gap.
+            let continues = is_fully_acked && !sent.is_partial;
             Some((outcome, continues.then_some(pipeline)))
         })
     }
@@ -129,7 +131,8 @@ where
     }
 
     fn send(&mut self, link: &Link, rpc: AppendEntriesRequest<TypeConfig>) {
-        if rpc.entries.is_empty() {
+        let is_only_commit_index = rpc.entries.is_empty();
+        if is_only_commit_index {
             if let Ok(body) = codec::body(&RaftRequest::from(&rpc)) {
                 _ = link.try_send_one_way(body.into());
             }
@@ -137,7 +140,7 @@ where
         }
         let (sent, request) = self.client.prepare_append(rpc);
         if sent.is_partial {
-            self.requests = None;
+            self.requests = None; // The next request would leave a gap.
         }
         let pending = codec::body(&request).and_then(|body| link.try_request(body.into()));
         let response = async { codec::from_body(&pending?.wait(APPEND_REQUEST_TIMEOUT).await?) }.boxed();

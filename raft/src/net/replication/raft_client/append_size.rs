@@ -34,7 +34,8 @@ impl AppendSizeLimit {
     }
 
     pub fn record_failure(&mut self, bytes: usize, elapsed: Duration) {
-        if elapsed >= APPEND_REQUEST_TIMEOUT && bytes > APPEND_BYTES_MIN {
+        let has_timed_out = elapsed >= APPEND_REQUEST_TIMEOUT;
+        if has_timed_out && bytes > APPEND_BYTES_MIN {
             self.0 = (bytes / 4).clamp(APPEND_BYTES_MIN, self.0);
         }
     }
@@ -42,7 +43,8 @@ impl AppendSizeLimit {
     /// Records the success of an append that the limit truncated. Even a slow one raises the limit a little, because a
     /// follower with a slow disk needs large appends.
     pub fn record_success(&mut self, elapsed: Duration) {
-        let increase = if elapsed < APPEND_REQUEST_TIMEOUT / 4 { self.0 } else { self.0 / 16 };
+        let was_fast = elapsed < APPEND_REQUEST_TIMEOUT / 4;
+        let increase = if was_fast { self.0 } else { self.0 / 16 };
         self.0 = (self.0 + increase).min(APPEND_BYTES_MAX);
     }
 }
@@ -54,15 +56,19 @@ mod tests {
     #[test]
     fn only_the_timeout_of_a_large_append_lowers_the_limit_and_successes_raise_it() {
         let mut limit = AppendSizeLimit::new();
-        let fitting = |limit: &AppendSizeLimit| limit.fit([64 << 10; 64]).0;
+        let entries_that_fit = |limit: &AppendSizeLimit| {
+            let (count, _bytes) = limit.fit([64 << 10; 64]);
+            count
+        };
         limit.record_failure(100, APPEND_REQUEST_TIMEOUT);
         limit.record_failure(4 << 20, Duration::ZERO);
-        assert_eq!(fitting(&limit), 64);
+        assert_eq!(entries_that_fit(&limit), 64, "a small or quick failure changes nothing");
         limit.record_failure(4 << 20, APPEND_REQUEST_TIMEOUT);
-        assert_eq!((fitting(&limit), limit.fit([2 << 20, 1])), (16, (1, 2 << 20)));
+        assert_eq!(entries_that_fit(&limit), 16, "a quarter of 4 MiB holds 16 entries of 64 KiB");
+        assert_eq!(limit.fit([2 << 20, 1]), (1, 2 << 20), "an entry over the limit is sent alone");
         limit.record_success(APPEND_REQUEST_TIMEOUT / 2);
-        assert_eq!(fitting(&limit), 17);
+        assert_eq!(entries_that_fit(&limit), 17, "a slow success adds a sixteenth");
         limit.record_success(Duration::ZERO);
-        assert_eq!(fitting(&limit), 34);
+        assert_eq!(entries_that_fit(&limit), 34, "a fast success doubles the limit");
     }
 }

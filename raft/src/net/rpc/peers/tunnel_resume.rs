@@ -54,8 +54,11 @@ struct ResumeQueues {
 impl ResumeQueues {
     #[expect(clippy::disallowed_methods, reason = "only the inherited tunnels wait for a permit")]
     fn new() -> Self {
-        let [requests, responses, idle] = [REQUEST_RESUMES_MAX, RESPONSE_RESUMES_MAX, 0].map(Semaphore::new);
-        Self { requests, responses, idle }
+        Self {
+            requests: Semaphore::new(REQUEST_RESUMES_MAX),
+            responses: Semaphore::new(RESPONSE_RESUMES_MAX),
+            idle: Semaphore::new(0), // `resume_tunnels` adds the permits later.
+        }
     }
 
     /// Waits for a tunnel's turn. `request` and `response` complete when it qualifies for the respective queue.
@@ -85,18 +88,20 @@ impl Peers {
         let waiting_nodes = addresses.iter().filter(|(node, _)| tunnels.iter().any(|tunnel| tunnel.node == **node));
         let reports =
             join_all(waiting_nodes.map(|(node, addr)| self.read_traffic_report(*node, addr, &remote_traffic)));
+
         let resume = async |tunnel: ParkedStream| {
             let addr = addresses.get(&tunnel.node).ok_or_else(|| Error::unavailable("its node is not a member"))?;
-            let local = tunnel.end.readable();
-            let remote = remote_traffic[&tunnel.id].cancelled();
+            let has_bytes_here = tunnel.end.readable();
+            let has_bytes_there = remote_traffic[&tunnel.id].cancelled();
             let _permit = if is_outbound(&tunnel.id) {
-                queues.acquire(local, remote).await
+                queues.acquire(has_bytes_here, has_bytes_there).await
             } else {
-                queues.acquire(remote, local).await
+                queues.acquire(has_bytes_there, has_bytes_here).await
             };
             // Boxed, so that a tunnel needs little memory while it waits.
             Box::pin(self.resume_tunnel(tunnel, addr)).await
         };
+
         let results: FuturesUnordered<_> = tunnels.into_iter().map(resume).collect();
         let open_idle_queue = idle_start.map(|()| queues.idle.add_permits(IDLE_RESUMES_MAX));
         tokio::select! {
@@ -138,7 +143,8 @@ impl Peers {
 
     async fn dial_resume(&self, node: NodeId, addr: &str, id: &TunnelId) -> Result<PeerStream> {
         let (mut there, _) = dial(&self.local, addr, Lane::Resume, Some(node)).await?;
-        there.write_all(id).await.and(there.flush().await).map_err(Error::unavailable)?;
+        there.write_all(id).await.map_err(Error::unavailable)?;
+        there.flush().await.map_err(Error::unavailable)?;
         Ok(there)
     }
 }

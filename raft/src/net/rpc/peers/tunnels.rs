@@ -40,9 +40,9 @@ impl Peers {
             PeerStream::Plain(stream) => return Ok(stream),
             encrypted => encrypted,
         };
-        let (here, other_end) = tunnel::loopback_pair().await?;
-        self.spawn_tunnel(node, upgrade_in_place::tunnel_id(&encrypted)?, encrypted, other_end.into());
-        Ok(here)
+        let (caller_end, task_end) = tunnel::loopback_pair().await?;
+        self.spawn_tunnel(node, upgrade_in_place::tunnel_id(&encrypted)?, encrypted, task_end.into());
+        Ok(caller_end)
     }
 
     /// Like [`tunnel`](Self::tunnel), but returns a pipe if the tunnel is encrypted.
@@ -52,9 +52,9 @@ impl Peers {
             encrypted => encrypted,
         };
         let id = upgrade_in_place::tunnel_id(&encrypted)?;
-        let [here, other_end] = Pipe::pair(id).map(ByteStream::Pipe);
-        self.spawn_tunnel(node, id, encrypted, other_end);
-        Ok(here)
+        let [caller_end, task_end] = Pipe::pair(id).map(ByteStream::Pipe);
+        self.spawn_tunnel(node, id, encrypted, task_end);
+        Ok(caller_end)
     }
 
     async fn dial_tunnel(&self, node: NodeId, addr: &str) -> Result<PeerStream> {
@@ -83,15 +83,15 @@ impl Peers {
         keys: &HashSet<TunnelKey>,
         within: Duration,
     ) -> (Vec<ParkedStream>, bool) {
-        let leaving = self.local.tunnels.begin_parking(keys);
+        let parking = self.local.tunnels.begin_parking(keys);
         let deadline = Instant::now() + within;
         let notified = join_all(nodes.iter().map(|(node, peer)| {
-            let ids = leaving.iter().filter(|tunnel| tunnel.node == *node).map(|tunnel| tunnel.id).collect();
+            let ids = parking.iter().filter(|tunnel| tunnel.node == *node).map(|tunnel| tunnel.id).collect();
             async move { self.call(*node, &peer.addr, &CallRequest::ParkTunnels(ids), within).await.is_ok() }
         }));
         let are_all_notified = notified.await.into_iter().all(|is_notified| is_notified);
         let mut parked = Vec::new();
-        for ParkingTunnel { id, node, end } in leaving {
+        for ParkingTunnel { id, node, end } in parking {
             if let Ok(Ok(end)) = timeout_at(deadline, end).await {
                 parked.push(ParkedStream { id, node, end });
             }

@@ -224,15 +224,17 @@ impl TunnelRegistry {
 
     /// Waits until the successor of `node` has made no progress for [`TUNNEL_RESUME_TIMEOUT`].
     async fn resume_timeout(&self, node: NodeId) {
-        let deadline = || self.with_upgrade(node, |upgrade| upgrade.progress_at + TUNNEL_RESUME_TIMEOUT);
-        while let Some(deadline) = deadline().filter(|deadline| *deadline > Instant::now()) {
+        while let Some(deadline) = self.with_upgrade(node, |upgrade| upgrade.progress_at + TUNNEL_RESUME_TIMEOUT)
+            && deadline > Instant::now()
+        {
             sleep_until(deadline).await;
         }
     }
 
     /// True if `node` recently announced an upgrade in place, which briefly closes its port.
     pub(crate) fn is_upgrading(&self, node: NodeId) -> bool {
-        self.with_upgrade(node, |upgrade| upgrade.announced_at.elapsed() < TUNNEL_RESUME_TIMEOUT) == Some(true)
+        let announced_at = self.with_upgrade(node, |upgrade| upgrade.announced_at);
+        announced_at.is_some_and(|at| at.elapsed() < TUNNEL_RESUME_TIMEOUT)
     }
 
     fn with_upgrade<T>(&self, node: NodeId, access: impl FnOnce(&mut PeerUpgrade) -> T) -> Option<T> {
