@@ -3,7 +3,8 @@
 //! A key is the table's byte, followed by its parts. Texts end with a zero byte, which no name contains, so keys sort
 //! by name and no encoded name is a prefix of another. Positions and ids are big-endian, so they sort by number. The
 //! table bytes are stored: new ones may be added, but none may change. Zero is not a table, because a checkpoint keeps
-//! its log position there.
+//! its log position there. Below, `ns` is a namespace, `sid` a session's id, `pid` its secret for recovery, and `mid`
+//! the id that a client gave its message. A broadcast's *audience* is a socket room, or all sockets.
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
@@ -25,12 +26,12 @@
 //! | user event logs | ns, user | [`crate::state::UserEventLog`] |
 //! | members | ns, room, user | [`crate::state::MembershipSpans`] of a member |
 //! | joined rooms | ns, user | [`crate::state::NameSet`]: the rooms that the user is a member of |
-//! | dropped spans | ns, user | end of the last span whose row is gone, while the user has a session |
+//! | dropped spans | ns, user | end of the last membership whose row is gone, while the user has a session |
 //! | former members | ns, user, room | [`crate::state::MembershipSpans`], while the history still covers them |
 //! | leave index | ns, room, position of the leave | user: finds the spans to delete when the history is trimmed |
-//! | silenced sessions | ns, room, sid | |
+//! | silenced sessions | ns, room, sid | marks a session that has exited one of its user's rooms |
 //! | rooms | ns, room | [`crate::state::RoomRecord`] |
-//! | entered sessions | ns, room, sid | |
+//! | entered sessions | ns, room, sid | marks a session that has entered the room individually |
 //! | history | ns, room, position | [`crate::command::RoomEntry`]: a message (see below for older data) |
 //! | member events | ns, room, position | [`crate::command::RoomEntry`]: a join or leave |
 //! | member event counts | ns, room | [`crate::state::MemberEventCounts`] |
@@ -40,7 +41,7 @@
 //! | change index | ns, room, position | the position, and the message that was edited or reacted to there |
 //! | deletions | ns, room, position | [`crate::command::RoomEntry`]: the tombstone of a deleted message |
 //! | room changes | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
-//! | trimmed authors | ns, room, slot | [`crate::state::AuthorDigests`] |
+//! | trimmed authors | ns, room, slot in a ring | [`crate::state::AuthorDigests`]: who wrote trimmed messages |
 //! | room data | ns, room | [`crate::state::RoomData`] |
 //! | room origins | ns, room | the digest and the positions of the records that the room was imported from |
 //! | imports | ns, room | [`crate::state::ImportRecord`] |
@@ -80,7 +81,7 @@
 //! - the position, the clock, the [`crate::state::Shifts`] of the time of day, and the level;
 //! - the limits, the cluster's and each node's grace period, and the [`crate::command::PendingFall`];
 //! - each node's [`crate::command::Availability`], the drain token, the last [`crate::state::Deploy`] and its end flag;
-//! - the last trimmed entry of all emptied rooms, the last room deletion, and the end of leaves without a user event;
+//! - the positions of the last trim in any emptied room, the last room deletion, and the last unlogged leave;
 //! - the last compaction request, and the first deletion since;
 //! - the size of all broadcasts, the totals of rooms and users, the backfill of the user namespaces, and the
 //!   [`crate::state::Outbox`].
@@ -189,7 +190,7 @@ impl TableKeyBuilder {
         self
     }
 
-    /// Adds a 16-byte digest of a socket room's name, which may be long and contain any byte. `None` means all sockets.
+    /// Adds a digest of a socket room's name, which may be long and contain any byte. `None` (all sockets) is zeros.
     fn push_room_digest(mut self, room: Option<&str>) -> Self {
         let digest = room.map(Sha256::digest).unwrap_or_default();
         self.0.extend_from_slice(&digest[..ROOM_DIGEST_BYTES]);

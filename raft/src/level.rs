@@ -15,9 +15,9 @@
 //! - A level may also change what an older command does. `apply` then checks the state's level, so that all nodes
 //!   switch at the same log position.
 //!
-//! Each feature has a constant here, whose value is the level that introduced it. Code calls
-//! `cluster_supports(level::FEATURE)`: on [`State`](crate::state::State::cluster_supports) in `apply` and in reads, and
-//! on [`Store`](crate::Store::cluster_supports) everywhere else.
+//! Each feature has a constant here: its value is the level that introduced it, and its comment says what holds from
+//! then on. Code calls `cluster_supports(level::FEATURE)`: on [`State`](crate::state::State::cluster_supports) in
+//! `apply` and in reads, and on [`Store`](crate::Store::cluster_supports) everywhere else.
 //!
 //! The peer protocol's version ([`crate::net::protocol::preamble::PEER_PROTOCOL_VERSIONS`]) is independent of levels,
 //! and is negotiated for each connection.
@@ -35,8 +35,7 @@ pub type Level = u16;
 /// The level that every version knows. Its commands may be proposed before any level was set.
 pub const BASE: Level = 1;
 
-/// Declares each feature's constant and derives `HIGHEST` from them, so that [`KNOWN`] includes new levels
-/// automatically.
+/// Declares each feature's constant, and derives `HIGHEST` from them.
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident = $level:literal;)*) => {
         $($(#[$doc])* pub const $name: Level = $level;)*
@@ -50,9 +49,9 @@ macro_rules! features {
 }
 
 features! {
-    /// The limit on how often a session may be taken over is higher.
+    /// A session may be taken over by another connection more often.
     MORE_TAKEOVERS = 2;
-    /// The leader deletes `mid`s that are past their window.
+    /// The leader deletes the `mid`s (client ids that deduplicate messages) that are past their window.
     MID_EXPIRY = 2;
     /// The end of a drain is fenced by an incarnation, so a late command cannot end a newer drain.
     FENCED_UNDRAIN = 2;
@@ -89,7 +88,7 @@ features! {
     PEER_TLS = 3;
     /// A recovered cluster tells the old cluster's nodes that it has replaced them.
     SUCCESSOR_CLUSTERS = 3;
-    /// A node restores a client's offset after any event that ends in a string.
+    /// A node restores a client's offset after an event that ends in a string, which the client takes for an offset.
     OFFSET_RESTORE = 3;
 
     /// The time of day is stored apart from the state's clock, so that a wrong wall clock deletes nothing.
@@ -145,7 +144,7 @@ features! {
     /// A session without profile data keeps the stored profile.
     KEPT_PROFILES = 8;
 
-    /// A cold start skips positions, so that no id is reused if all nodes were rolled back to older data.
+    /// Starting all nodes at once skips positions, so that no id is reused if they were rolled back to older data.
     COLD_STARTS = 9;
 
     /// The state records deletions and compaction requests, and every node then compacts.
@@ -266,8 +265,7 @@ pub(crate) fn supports(level: Level, feature: Level) -> bool {
     level >= feature
 }
 
-/// The highest level that all members support. `None` if one has announced nothing yet, or if they have no level in
-/// common.
+/// The highest level that all members support. `None` if one has announced nothing yet, or if they share none.
 pub fn common(announced: impl IntoIterator<Item = Option<Levels>>) -> Option<Level> {
     let announced: Vec<Levels> = announced.into_iter().collect::<Option<_>>()?;
     let level = announced.iter().map(|levels| levels.max).min()?;

@@ -44,7 +44,7 @@ pub use crate::aliases::machine::*;
 const CHECKPOINT_AFTER_BYTES: usize = 32 << 20;
 /// Apply waits for the running checkpoint once the changes in memory reach this multiple of [`CHECKPOINT_AFTER_BYTES`].
 const CHECKPOINT_BACKLOG_FACTOR: usize = 6;
-/// The same multiple for bulk writers. They wait much earlier, so that apply never has to.
+/// The same multiple for bulk writers, such as imports. They wait much earlier, so that apply never has to.
 const BULK_BACKLOG_FACTOR: usize = 2;
 /// Capacity of the feed, in entries. Apply waits for the player while it is full.
 pub const FEED_ENTRIES: usize = 256;
@@ -125,7 +125,6 @@ impl StateMachine {
         self.replica.clone()
     }
 
-    /// Health of the checkpoints.
     pub fn health(&self) -> SledHealth {
         self.checkpoints.health()
     }
@@ -200,8 +199,8 @@ impl StateMachine {
         receive_checkpoint_result(self.begin_snapshot())
     }
 
-    /// Like [`StateMachine::snapshot`], for a backup. It makes no checkpoint of an empty state, so a node that has
-    /// applied nothing returns an error instead of an empty backup.
+    /// Like [`StateMachine::snapshot`], for a backup, which reads the file twice. It makes no checkpoint of an empty
+    /// state, so a node that has applied nothing returns an error instead of an empty backup.
     pub(crate) fn export(&mut self) -> impl Future<Output = Result<[SnapshotReader; 2]>> + use<> {
         self.ensure_checkpoint();
         receive_checkpoint_result(self.checkpoints.export())
@@ -356,7 +355,6 @@ fn newest_snapshot(snapshots: &Snapshots) -> Result<Option<SnapshotOf<TypeConfig
     snapshots.newest_header().map(|(path, point)| to_raft_snapshot(path, point)).transpose()
 }
 
-/// Describes a snapshot file to openraft.
 fn to_raft_snapshot(path: PathBuf, point: AppliedPoint) -> Result<SnapshotOf<TypeConfig, SnapshotFile>> {
     let wire = WireSnapshotMeta { last: point.applied, membership: point.membership };
     Ok(Snapshot { meta: wire.try_into()?, snapshot: SnapshotFile { path } })

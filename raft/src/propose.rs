@@ -65,8 +65,7 @@ pub struct OwnBatchProgress {
     pub over: bool,
 }
 
-/// The queue, the batches in flight, and the progress of earlier ones. Shared by the proposers, the sending task and
-/// apply. The data behind its locks is consistent between any two statements.
+/// The queue, the batches in flight, and the progress of earlier ones. Shared by proposers, the sender and apply.
 pub struct Proposals {
     queue: Mutex<ProposalQueue>,
     arrived: Notify,
@@ -152,7 +151,7 @@ impl Proposals {
         }
     }
 
-    /// Briefly refuses commands that [add data](Command::works_on_full_disk), because a disk is full.
+    /// Because a disk is full, briefly refuses all commands but those that [still work](Command::works_on_full_disk).
     pub(crate) fn refuse_growth(&self, why: &str) {
         self.queue.lock().refuse_growth(why, Instant::now() + FULL_DISK_REFUSAL_DURATION);
     }
@@ -178,7 +177,7 @@ impl Proposals {
         drop(self.take_in_flight(|_| true));
     }
 
-    /// Waits for commands and puts the next batch of them in flight.
+    /// Waits for commands, and puts them in flight as the batch that follows `after`.
     pub async fn next_batch(&self, node: u64, after: OwnBatchProgress) -> Batch {
         loop {
             if let Some(batch) = self.try_start_batch(node, after) {
@@ -188,7 +187,6 @@ impl Proposals {
         }
     }
 
-    /// Waits until the queue has a command.
     pub(crate) async fn wait_for_commands(&self) {
         while self.queued() == 0 {
             self.arrived.notified().await;
@@ -200,7 +198,7 @@ impl Proposals {
         (!commands.is_empty()).then(|| self.start_batch(node, after.incarnation, after.sequence + 1, commands, tickets))
     }
 
-    /// Puts a batch in flight, behind the earlier ones of its incarnation.
+    /// Puts a batch in flight, behind the earlier ones of its incarnation. Any other batch is dropped.
     pub fn start_batch(
         &self,
         node: u64,
@@ -287,8 +285,7 @@ impl Proposals {
             .any(|flight| flight.incarnation == batch.incarnation && flight.sequence == batch.sequence)
     }
 
-    /// True if this node's incarnation is live and `incarnation` is later, so that another process is running as this
-    /// node.
+    /// True if another process runs as this node: this one's incarnation is live, yet `incarnation` is later.
     pub fn is_superseded_by(&self, incarnation: Incarnation) -> bool {
         self.is_incarnation_live() && incarnation > self.incarnation()
     }
@@ -299,9 +296,9 @@ impl Proposals {
         progress.incarnation > 0 && progress.incarnation == self.incarnation() && !progress.over
     }
 
-    /// Continues after a snapshot was installed. The snapshot contains the progress of this node's batches, but not
-    /// each command's outcome. A node that was live therefore starts a new incarnation, because sessions that this
-    /// process does not know may be attached to it.
+    /// Continues from what an installed snapshot records about this node: its last batch, and whether it is `live`. The
+    /// snapshot lacks each command's outcome. A process that was live before it therefore ends its incarnation in any
+    /// case, because sessions that it does not know may be attached to it.
     pub fn resume_from_snapshot(&self, incarnation: Incarnation, sequence: u64, live: bool) {
         let was_live_before_snapshot = self.is_incarnation_live();
         let has_ended_in_log = !live;
@@ -311,6 +308,7 @@ impl Proposals {
         }
     }
 
+    /// Returns the tickets of the newest completed batch. Only a snapshot completes several, whose tickets all fail.
     fn record_progress(&self, progress: OwnBatchProgress) -> Vec<Ticket> {
         let is_complete =
             |flight: &InFlightBatch| flight.incarnation == progress.incarnation && flight.sequence <= progress.sequence;

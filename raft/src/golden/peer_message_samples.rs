@@ -1,4 +1,4 @@
-//! Golden samples of everything that nodes send to each other.
+//! Golden samples of everything that nodes send to each other. The values are arbitrary, but golden files pin them.
 
 use bytes::Bytes;
 

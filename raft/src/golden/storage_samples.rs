@@ -1,4 +1,4 @@
-//! Golden samples of what is stored on disk: commands, log entries and records, state values and small files.
+//! Golden samples of everything that is stored on disk. The values are arbitrary, but golden files pin them.
 
 use std::fs;
 
@@ -66,6 +66,7 @@ pub fn sample_message_fields() -> String {
     r#""replyTo":"00000000mk1""#.to_owned()
 }
 
+/// The golden file fixes the order, so other modules' samples are interleaved.
 fn sample_commands() -> Vec<Command> {
     let mid = Some("3f2a".to_owned());
     let text = r#"{"hello":"안녕"}"#.to_owned();
@@ -340,7 +341,7 @@ fn snapshot_file_matches_golden_file() {
     GoldenCase { name: "snapshot", samples, encode, decode }.check();
 }
 
-/// A stored state value, in sled or a snapshot, is a format byte followed by the bytes checked here and below.
+/// Here and below, a state value is checked without the format byte that precedes it in sled and in snapshots.
 #[test]
 fn room_entries_match_golden_files() {
     let message = RoomEntryBody::Message { text: "\"hi\"".to_owned(), mid: Some("3f2a".to_owned()) };

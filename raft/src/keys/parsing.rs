@@ -6,7 +6,6 @@ use crate::{
     disk::kv::KeyBytes,
 };
 
-/// The room of an entry, from the entry's key.
 pub fn room_from_entry_key(key: &[u8]) -> Option<(Namespace, Room)> {
     namespace_and_name_in_key(key).and_then(|(ns, room)| Some((ns, Room::new(room)?)))
 }
@@ -22,12 +21,10 @@ fn namespace_and_name_in_key(key: &[u8]) -> Option<(Namespace, &str)> {
     Some((Namespace::new(ns)?, name))
 }
 
-/// The position of an entry, from the entry's key.
 pub fn position_from_entry_key(key: &[u8]) -> Option<Position> {
     key.last_chunk().map(|bytes| Position(u64::from_be_bytes(*bytes)))
 }
 
-/// Expiry time and user of a ban, from its key in the table of ban expiries.
 pub fn parse_ban_expiry_key(key: &[u8]) -> Option<(Stamp, User)> {
     let (until, user) = strip_table_byte(key)?.split_first_chunk::<8>()?;
     Some((u64::from_be_bytes(*until), User::new(sole_text(user)?)?))

@@ -54,6 +54,7 @@ pub struct Replica {
     refuses_gaps: AtomicBool,
     pub(crate) cost_observer: OnceLock<CostObserver>,
     pub(crate) leader_lookup: OnceLock<LeaderLookup>,
+    /// The cluster's limits before this process's settings could change them.
     pub(crate) limits_at_start: OnceLock<LimitSchedule>,
     pub(crate) events: EventBuffer,
 }
@@ -137,7 +138,6 @@ impl Replica {
         read(&inner.state, inner.applied.as_ref().map_or(0, |id| id.index))
     }
 
-    /// Watches the last applied index.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
@@ -155,7 +155,7 @@ impl Replica {
         entry.copied().ok_or((oldest, newest))
     }
 
-    /// All remembered state hashes by index, oldest first.
+    /// All remembered `(index, hash)` pairs, oldest first.
     pub fn hashes(&self) -> Vec<(u64, u128)> {
         self.lock().hashes.iter().copied().collect()
     }
@@ -320,6 +320,7 @@ impl Replica {
         self.failed.subscribe()
     }
 
+    /// Tells `proposals` what the batch means for this node, and pairs its commands with their tickets.
     fn batch_outcome_to_feed_item(&self, batch: &Batch, outcome: BatchOutcome) -> Option<Play> {
         let is_local = batch.node == self.node;
         let tickets = if is_local { self.proposals.complete_batch(batch, &outcome) } else { Vec::new() };
@@ -341,6 +342,7 @@ impl Replica {
             return None;
         }
         let with_ticket = |(applied, command): (_, &Command)| match tickets.next() {
+            // A leader with a full disk has replaced the proposed command.
             Some(ticket) if matches!(command, Command::DiskFull) => {
                 self.proposals.fail_for_full_leader(ticket);
                 (applied, Ticket::fire_and_forget())

@@ -69,6 +69,7 @@ async fn a_half_applied_entry_is_not_checkpointed_after_a_panic() {
     assert_eq!(machine.replica.lock().state.hash(), before, "dropping the machine must not have saved the half entry");
 }
 
+/// Checkpoints are in directories numbered from 1, and installing a snapshot creates the next one.
 #[tokio::test]
 async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -78,6 +79,7 @@ async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
     let received = dir.path().join("received");
     let state_dir_exists = |name: &str| dir.path().join("state").join(name).exists();
 
+    // The first installation bypasses the machine, and the second goes through it.
     std::fs::copy(&file, &received).expect("the disk has space");
     let install = machine.checkpoints.install(&received, point.applied.map(LogId::from));
     drop(receive_checkpoint_result(install).await.expect("the snapshot is intact"));

@@ -54,7 +54,7 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 /// peer reconnects when it needs to.
 const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The layers above Raft, as peers see them.
+/// The layers above Raft, as peers see them. The *bus* carries their one-way frames, and a *tunnel* a byte stream.
 pub trait PeerApp: Send + Sync + 'static {
     /// Handles a request. An error is sent back; `Unavailable` tells the peer that a retry can help.
     fn call(&self, from: RemoteNode, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>>;
@@ -143,6 +143,7 @@ impl PeerServer {
         }
     }
 
+    /// A plain tunnel goes straight to the application. An encrypted one is copied to a pipe or a loopback connection.
     async fn serve_tunnel(self, stream: PeerStream, from: NodeId) -> Result<()> {
         if let PeerStream::Plain(stream) = stream {
             self.app.tunnel(stream);
@@ -169,6 +170,7 @@ impl PeerServer {
         Ok(())
     }
 
+    /// After upgrading in place, a peer reconnects a tunnel by its id, or asks which of its tunnels have traffic.
     async fn serve_resume(self, mut stream: PeerStream, from: NodeId) -> Result<()> {
         let mut id = TunnelId::default();
         let read = timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut id)).await;
@@ -208,8 +210,8 @@ impl PeerServer {
             }
             let mut respond = Box::pin(self.clone().respond(remote.clone(), frame.id, body, out.clone()));
             // The first poll passes an append or a batch to Raft. Do it here, because tasks start in any order, and a
-            // pipelined request that overtakes another must be resent. A one-way request carries a commit index and
-            // needs only this poll, since its sender repeats it.
+            // pipelined request that overtakes another must be resent. A one-way request only carries a commit index,
+            // which its sender repeats, so it is dropped after this poll. `unconstrained` prevents an early yield.
             let is_done = unconstrained(&mut respond).now_or_never().is_some();
             if !is_done && frame.id != ONE_WAY_FRAME_ID {
                 work.spawn(respond);
@@ -257,7 +259,7 @@ impl PeerServer {
         Ok(response.into())
     }
 
-    /// Refuses a peer whose proposed cluster this node has abandoned since the handshake.
+    /// Refuses a peer if this node has abandoned the peer's cluster since the handshake.
     fn check_same_cluster(&self, remote: &RemoteNode) -> Result<()> {
         if self.local.cluster() == remote.cluster {
             return Ok(());

@@ -66,8 +66,7 @@ pub trait ClusterView: Send + Sync + 'static {
     fn levels_of(&self, node: NodeId) -> Option<Levels>;
     /// True if a node was removed and Raft no longer needs its vote.
     fn is_removed(&self, node: NodeId) -> bool;
-    /// `Some` if this cluster started from the data of the given one; `Some(true)` if an operator has abandoned that
-    /// one.
+    /// `Some` if this cluster started from the given one's data; `Some(true)` if an operator has abandoned that one.
     fn succeeds(&self, _cluster: &str) -> Option<bool> {
         None
     }
@@ -94,7 +93,7 @@ pub struct LocalNode {
     /// Unset until there is a state.
     view: OnceLock<Box<dyn ClusterView>>,
     identity: Arc<Mutex<Identity>>,
-    /// Set to true when another node reports that this one was removed.
+    /// See [`LocalNode::expelled`].
     expelled: watch::Sender<bool>,
     /// See [`LocalNode::superseded`].
     superseded: watch::Sender<Option<String>>,
@@ -109,7 +108,7 @@ pub struct LocalNode {
     pub(super) address_hints: MovedNodeAddresses,
     pub(super) known_processes: VerifiedPeerProcesses,
     pub(crate) tunnels: TunnelRegistry,
-    /// Receives the encrypted tunnels that other nodes open, once the layers above accept pipes.
+    /// Passes tunnels that other nodes open to the layers above, as in-process pipes. If unset, loopback TCP is used.
     pub(crate) tunnel_pipes: OnceLock<mpsc::Sender<Pipe>>,
     pub(crate) runtimes: StoreAndAppRuntimes,
 }
@@ -150,7 +149,7 @@ impl LocalNode {
         }
     }
 
-    /// A copy of this node with another secret and, if given, other certificates.
+    /// This node's identity with another secret and, if given, other certificates. Connection state is not shared.
     pub(crate) fn with_credentials(&self, secret: Secret, certificates: Option<Certificates>) -> Self {
         let certificates = certificates.unwrap_or_else(|| self.certificates.clone());
         let local = Self::with_shared_identity(self.identity.clone(), self.peer.clone(), secret);
@@ -254,7 +253,6 @@ impl LocalNode {
         }
     }
 
-    /// A node's recorded address.
     pub(super) fn peer_address(&self, node: NodeId) -> Option<String> {
         self.view.get()?.addr_of(node)
     }
@@ -273,8 +271,7 @@ impl LocalNode {
         self.expelled.send_replace(true);
     }
 
-    /// Set to the reason once this node must stop: its cluster has a successor, or a history that differs from this
-    /// node's data.
+    /// Set to the reason once this node must stop: its cluster was replaced, or has a different history than its data.
     pub fn superseded(&self) -> watch::Receiver<Option<String>> {
         self.superseded.subscribe()
     }
@@ -287,8 +284,8 @@ impl LocalNode {
         self.view.get().map(AsRef::as_ref)
     }
 
-    /// The stored identity. Do not hold it across an `.await`. Each change syncs a small file, which happens only a few
-    /// times in a node's life. The file is written first, so a panic in between leaves nothing half done.
+    /// The stored identity. Do not hold it across an `.await`. A change blocks to sync a small file, but that is rare.
+    /// The file is written before the value in memory, so a panic in between leaves nothing half done.
     pub fn identity(&self) -> MutexGuard<'_, Identity> {
         self.identity.lock()
     }

@@ -1,4 +1,4 @@
-//! The listener's half of the [handshake](super::handshake).
+//! The listener's half of the [handshake](super::handshake). A node is *settled* once its choice of cluster is final.
 
 use tokio::{net::TcpStream, time::timeout};
 
@@ -26,7 +26,6 @@ use crate::{
     },
 };
 
-/// Performs the handshake on a newly accepted connection.
 pub async fn accept(local: &LocalNode, stream: TcpStream) -> Result<(PeerStream, RemoteNode)> {
     stream.set_nodelay(true).map_err(Error::unavailable)?;
     let handshake = timeout(HANDSHAKE_TIMEOUT, async {
@@ -37,7 +36,6 @@ pub async fn accept(local: &LocalNode, stream: TcpStream) -> Result<(PeerStream,
     handshake.await.unwrap_or_else(|_| Err(Error::unavailable("the handshake timed out")))
 }
 
-/// Starts TLS if the dialer does.
 async fn accept_tls_if_offered(local: &LocalNode, stream: TcpStream) -> Result<PeerStream> {
     let mut first = [0];
     stream.peek(&mut first).await.map_err(Error::unavailable)?;
@@ -63,6 +61,7 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     let no_wanted_node = None;
     let mine = make_hello(local, theirs.lane, no_wanted_node)?;
     send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
+    // A CLI command only asks who listens here, and proves nothing.
     if theirs.node == COMMAND_NODE_ID {
         let why = recovered_cluster_notice::command_refusal(local);
         send_refusal(stream, &why).await?;
@@ -73,6 +72,7 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
         return Err(unexpected_handshake_error());
     };
     let proofs = HandshakeProofInputs::new(local, stream, &theirs)?;
+    // Inside TLS, the dialer sends its proof before it has seen this side's hello.
     let listener_hello = if stream.is_encrypted() { None } else { Some(&mine) };
     if let Err(e) = proofs.verify(b"dialer", listener_hello, &their_proof) {
         if let Error::Refused(why) = &e {
@@ -99,7 +99,7 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     let proof = proofs.prove(b"listener", Some(&mine))?;
     let lane = theirs.lane;
     let remote = remote_from_hello(theirs, lane);
-    // The call lane checks each request instead, because the check itself dials that lane.
+    // The call lane checks each request instead: this check dials that lane, so two nodes would wait for each other.
     if lane != Lane::Call
         && let Err(e) = check_not_cloned_node(local, &remote).await
     {
@@ -151,7 +151,7 @@ fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) 
     }
 }
 
-/// Ends the handshake if this node has yielded its address, so that no new node joins its cluster.
+/// Ends the handshake if this node has *yielded* to a claim and stopped serving, so that no new node joins its cluster.
 ///
 /// The claiming cluster is not sent a refusal, because it would back off. The next process at this address may again
 /// have an empty directory, and must receive the claim at once.

@@ -26,12 +26,11 @@ use crate::{
     resolver,
 };
 
-/// Connects to a node, and authenticates both sides. A node that has announced a new address is tried there first, then
-/// at `addr`.
+/// Connects to a node, and authenticates both sides. If `wanted` has announced a new address, that is tried first.
 ///
 /// # Errors
-/// `Unavailable` when nobody responds in time. `Refused` when the wrong node responds or one side refuses the other,
-/// and then without dialing until the backoff has passed.
+/// `Unavailable` when nobody responds in time. `Refused` when the wrong node responds or one side refuses the other.
+/// Later calls repeat a refusal without dialing, until its backoff has passed.
 pub async fn dial(
     local: &LocalNode,
     addr: &str,
@@ -68,7 +67,6 @@ async fn dial_with_backoff(
     dialed
 }
 
-/// Connects to exactly this address, and ignores any backoff.
 pub(super) async fn dial_exact_address(
     local: &LocalNode,
     addr: &str,

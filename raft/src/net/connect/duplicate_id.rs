@@ -22,22 +22,19 @@ use crate::{
     net::{local::LocalNode, protocol::hello::Lane},
 };
 
-/// Timeout for dialing the recorded address. It is shorter than the new process's timeout for this node.
+/// Shorter than the handshake timeout of the process being checked, which waits meanwhile.
 const CLONE_CHECK_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A clone recognises its refusal by these words, which all versions send.
 const CLONE_REFUSAL: &str = "this is another process: it runs on a copy of its data folder";
 
-/// The text of `error`, if it is a response that refuses this process as a clone. Handshake errors, which begin with an
-/// address, do not count, because their sender has not proved the secret.
+/// The reason in `error`, if a peer's response refuses this process as a clone. A failed handshake does not count,
+/// because its sender has not proved the secret. Its text begins with an address, so the prefix excludes it.
 pub(crate) fn clone_refusal(error: &Error) -> Option<&str> {
     error.why().strip_prefix("refused: ").filter(|why| why.contains(CLONE_REFUSAL))
 }
 
-/// Admits a process if it is the node that it claims to be.
-///
-/// # Errors
-/// `Refused` when another process is that node.
+/// Admits a process if it is the node that it claims to be. `Refused` when another process is that node.
 pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &RemoteNode) -> Result<()> {
     // Versions that do not send their process id cannot be checked.
     let Some(process) = remote.process else { return Ok(()) };
@@ -45,6 +42,7 @@ pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &Re
         return Ok(());
     }
     let _guard = local.known_processes.verifying.lock().await;
+    // Another connection of that process may have been verified during the wait.
     if local.known_processes.is_verified(remote.node, process) {
         return Ok(());
     }

@@ -6,7 +6,7 @@
 //!   magic, versions, Hello          ──▶
 //!                                   ◀──    magic, versions, Hello   (or Refuse)
 //!   Proof                           ──▶
-//!                                   ◀──    Proof                    (or Refuse, or Removed)
+//!                                   ◀──    Proof                    (or Refuse, Removed, Heir: "cluster replaced")
 //! ```
 //!
 //! Nodes with a secret perform the handshake inside TLS, which the listener recognises by the first byte. A proof is an
@@ -75,7 +75,7 @@ pub(super) struct HelloExchange {
 }
 
 impl HelloExchange {
-    /// The dialer's first step: exchanges preambles and hellos.
+    /// The dialer's first step: exchanges preambles and hellos. Inside TLS, it also sends the dialer's proof.
     pub async fn start(local: &LocalNode, stream: &mut PeerStream, lane: Lane, wanted: Option<NodeId>) -> Result<Self> {
         let mine = make_hello(local, lane, wanted)?;
         PeerPreamble::send(stream).await?;
@@ -137,8 +137,7 @@ pub(crate) enum ListenerAtAddress {
     Unresolved,
 }
 
-/// Exchanges hellos to find out who listens at an address, and disconnects. Nothing is proved, and the cluster's secret
-/// is not needed.
+/// Finds out who listens at an address by exchanging hellos. Nothing is proved, so no secret is needed.
 pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddress {
     match greet_listener(addr).await {
         Ok((node, _)) => ListenerAtAddress::Node(node),
@@ -146,7 +145,8 @@ pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddres
     }
 }
 
-/// True if node `id` listens at `addr` and reports that its cluster has a majority. Versions before level 20 never do.
+/// True if node `id` listens at `addr` and reports that its cluster has a majority. A node says so in the refusal that
+/// follows its hello, but not before level 20.
 pub(crate) async fn reports_majority(addr: &str, id: NodeId) -> bool {
     let Ok((remote, mut stream)) = greet_listener(addr).await else { return false };
     // An older version would otherwise wait for a proof.
@@ -242,7 +242,7 @@ pub(super) fn check_hellos_compatible(
         )))
     };
     if mine.lane == Lane::Call {
-        // Nodes that have not settled in a cluster must talk to find one.
+        // A node is settled once its choice of cluster is final. Until then it uses this lane to find one.
         if mine.settled && theirs.settled && mine.cluster != theirs.cluster {
             return different_clusters();
         }
@@ -266,7 +266,6 @@ fn check_cluster_level_known(who: &Hello, other: &Hello) -> Result<()> {
     }
 }
 
-/// True if both sides have settled in the same cluster.
 pub(super) fn is_same_cluster(mine: &Hello, theirs: &Hello) -> bool {
     mine.settled && theirs.settled && mine.cluster == theirs.cluster
 }
@@ -274,6 +273,7 @@ pub(super) fn is_same_cluster(mine: &Hello, theirs: &Hello) -> bool {
 pub(super) fn make_hello(local: &LocalNode, lane: Lane, wanted: Option<NodeId>) -> Result<Hello> {
     let identity = local.identity();
     let mut nonce = [0; 32];
+    // The nonce begins with this process's token, so that a peer can tell a clone from the original.
     let (process, fresh) = nonce.split_at_mut(size_of::<ProcessToken>());
     process.copy_from_slice(&identity.process());
     getrandom::fill(fresh).map_err(Error::fatal)?;
@@ -299,7 +299,7 @@ pub(super) fn remote_from_hello(theirs: Hello, lane: Lane) -> RemoteNode {
 pub(super) struct HandshakeProofInputs<'a> {
     /// All accepted secrets. This node's own proofs use the first.
     secrets: Vec<Vec<u8>>,
-    /// See [`PeerStream::channel_binding`].
+    /// The TLS channel binding; empty on a plain connection.
     binding: Vec<u8>,
     dialer: &'a Hello,
 }

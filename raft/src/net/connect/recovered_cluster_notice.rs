@@ -9,7 +9,7 @@
 //! | has no quorum | stops | stops |
 //! | has a quorum, so its cluster was not lost | continues; the new node is not ready | stops |
 //!
-//! `formation::join_to_other_cluster` keeps the new node unready in that case.
+//! In the last row, `formation::join_to_other_cluster` keeps the single new node unready.
 
 use crate::{
     error::{Error, Result},
@@ -17,18 +17,17 @@ use crate::{
     net::{local::LocalNode, protocol::hello::Hello},
 };
 
-/// The role in a proof that the listener's cluster is the successor of the dialer's.
+/// The role that a successor signs in its handshake proof. It depends on `is_alone`, so the proof covers that flag.
 pub(super) fn successor_proof_role(is_alone: bool) -> &'static [u8] {
     if is_alone { b"heir, alone" } else { b"heir" }
 }
 
-/// A cluster that has replaced an abandoned one.
 pub(super) struct SuccessorCluster {
-    /// True if this node is its only node.
+    /// True if this node is the only one in the successor cluster.
     pub is_alone: bool,
 }
 
-/// This node's cluster, if it is the successor of a dialer's.
+/// This node's cluster, if an operator has abandoned the dialer's cluster in its favour.
 pub(super) fn successor_of(local: &LocalNode, theirs: &Hello) -> Option<SuccessorCluster> {
     if !theirs.settled || !theirs.levels.supports(level::SUCCESSOR_CLUSTERS) {
         return None;

@@ -16,11 +16,11 @@ use crate::{net::protocol::hello::Lane, raft::NodeId};
 /// Delay before the first retry. Each further delay doubles, up to [`DIAL_BACKOFF_MAX`].
 const DIAL_BACKOFF_MIN: Duration = Duration::from_millis(100);
 const DIAL_BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// A refusal is reported as the reason why this node cannot connect for this long.
+/// For this long, a refusal is reported as the reason why this node cannot connect.
 const REFUSAL_REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 /// Minimum interval between two log lines about the same refusal.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// A map that reaches this size is cleared.
+/// Bounds each map of [`DialRefusals`], which is cleared when it reaches this size.
 const REMEMBERED_REFUSALS_MAX: usize = 1024;
 
 /// Target of a refused connection: an address, the node that was wanted there, and the lane.

@@ -38,8 +38,8 @@ pub enum CallRequest {
     Members,
     /// Checks whether a voter has lost the leader of this term. Response: [`CallResponse::Lost`].
     HasLost { term: u64 },
-    /// Notifies a node that the sender is upgrading in place, and that these tunnels must wait for its successor.
-    /// Response: [`CallResponse::Parking`].
+    /// Announces an upgrade in place: these tunnels must wait for the sender's new process. Response:
+    /// [`CallResponse::Parking`].
     ParkTunnels(Vec<TunnelId>),
     /// Checks that a large request arrives. Response: [`CallResponse::Arrived`].
     Padding(Bytes),

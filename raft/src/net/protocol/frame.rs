@@ -37,13 +37,12 @@ pub struct Frame {
 pub enum FrameBody {
     Request(Bytes),
     Reply(Bytes),
-    /// The request failed on the other side. True if a retry can help.
+    /// The request failed on the other side: whether a retry can help, and the reason.
     Failed(bool, String),
     /// Bytes that need no response.
     OneWay(Bytes),
 }
 
-/// Encodes a value as one frame.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     codec::encode_with_envelope(EnvelopeKind::Frame, value)
 }
@@ -54,6 +53,7 @@ pub async fn read_peer_frame<T: DeserializeOwned>(
     max: usize,
 ) -> Result<Option<T>> {
     let mut header = [0; ENVELOPE_HEADER_BYTES];
+    // The first byte is read alone, because only an end of stream before it is clean.
     match from.read_exact(&mut header[..1]).await {
         Ok(_) => {}
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),

@@ -24,7 +24,7 @@ pub enum Lane {
     Bus,
     /// A plain stream of bytes for the layers above, after the handshake.
     Tunnel,
-    /// The id of a parked tunnel, and then its bytes.
+    /// Reconnects a tunnel after an upgrade in place: carries its id, and then its bytes.
     Resume,
 }
 
@@ -55,8 +55,8 @@ pub(crate) enum HandshakeStep {
     Refuse(String),
     /// The dialer was removed from this cluster. Carries a proof of the secret, so that an outsider cannot claim this.
     Removed([u8; 32]),
-    /// The listener's cluster is the successor of the dialer's, which an operator has abandoned. See
-    /// `connect::recovered_cluster_notice`.
+    /// An operator has replaced the dialer's cluster with the listener's. `is_alone` is true if that has only one node.
+    /// See `connect::recovered_cluster_notice`.
     Heir {
         proof: [u8; 32],
         is_alone: bool,

@@ -1,5 +1,5 @@
-//! The response to a progress probe. These types are the wire format: add enum variants only at the end, and never
-//! change a struct.
+//! The response to a progress probe, used to detect stalls and rolled-back disks. These types are the wire format: add
+//! enum variants only at the end, and never change a struct.
 
 use std::{fmt, ops::Range, time::Duration};
 
@@ -20,14 +20,14 @@ pub struct ProgressReport {
     /// True once this process has started in its cluster.
     pub(crate) has_started: bool,
     pub(crate) committed: Option<WireLogId>,
-    /// The last ranges of positions that the node's history has skipped.
+    /// The last position ranges skipped at restarts of the whole cluster. They tell diverged histories apart.
     pub(crate) skipped: Vec<Range<Position>>,
     pub(crate) durable: DurablePoint,
     /// The highest term and index that the requesting node is known to have synced.
     pub(crate) requester_durable: DurablePoint,
 }
 
-/// How long the oldest entry has been waiting at each stage.
+/// How long the oldest entry has been waiting at each stage: the disk's sync, the network link, and apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PendingAges {
     pub sync: Duration,

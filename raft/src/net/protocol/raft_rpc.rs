@@ -14,7 +14,8 @@ use crate::{
     wire::{WireEntry, WireLogId, WireVote},
 };
 
-/// A request on the `raft` or `beat` lane.
+/// A request on the `raft` or `beat` lane. `Transfer` passes on the leadership. `Progress` asks for a node's report,
+/// and tells it what it is known to have synced, so that it notices a rolled-back disk.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RaftRequest {
     Append { vote: WireVote, prev: Option<WireLogId>, entries: Vec<WireEntry>, commit: Option<WireLogId> },
@@ -28,8 +29,8 @@ pub(crate) enum RaftRequest {
 pub(crate) struct WireVoteRequest {
     pub vote: WireVote,
     pub last: Option<WireLogId>,
-    /// Makes a voter older than 0.3.0 ignore its lease. Newer versions always set it, and apply the lease only to
-    /// pre-votes.
+    /// Marks the request as a leadership transfer, so that a voter older than 0.3.0 ignores its leader's lease. Newer
+    /// versions always set it, because they apply the lease only to pre-votes.
     pub transfer: bool,
 }
 
@@ -148,8 +149,8 @@ impl From<TransferLeaderResponse<TypeConfig>> for RaftResponse {
 }
 
 impl RaftResponse {
-    /// The response to an append that ends at `last`. The wire format has no field for a conflict's hint, so the leader
-    /// finds the matching entry by binary search.
+    /// The response to an append that ends at `last`. The wire format omits openraft's hint of where a conflict begins,
+    /// so the leader finds the matching entry by binary search.
     pub(crate) fn from_append(result: AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
         Self::Append(match result {
             Ok(acked) if acked == last => WireAppendResponse::Success,

@@ -1,5 +1,4 @@
-//! Tracks what each follower has acknowledged to this leader, in order to notice a follower whose log went back in
-//! time.
+//! Tracks what each follower has acknowledged to this leader, to notice a follower whose log was rolled back.
 //!
 //! openraft assumes that this never happens. If a follower reports a conflict among entries that the leader considers
 //! replicated, the leader repeats the same request forever.
@@ -26,8 +25,8 @@ struct FollowerAck {
 }
 
 impl FollowerAcks {
-    /// Last entry that this follower has acknowledged to the leader with that vote. Entries that it acknowledged to
-    /// other leaders do not count, because they may have been replaced.
+    /// Last entry that this follower has acknowledged to the leader with that vote. Acks to another leader are
+    /// forgotten here, because their entries may have been replaced.
     pub fn acked_index(&self, node: NodeId, vote: &Vote) -> Option<u64> {
         let mut followers = self.0.lock();
         let ack = followers.get(&node)?;

@@ -38,13 +38,13 @@ struct SnapshotSendAttempt {
     target: NodeId,
     /// Last index covered by the snapshot.
     index: u64,
-    /// Start of the first attempt.
+    /// Start of the transfer's first attempt.
     began: Instant,
     ended: Option<Instant>,
     arrived: bool,
 }
 
-/// A running transfer. Dropping it records its end, whatever the outcome.
+/// A running attempt. Dropping it records its end, whatever the outcome.
 pub struct RunningTransfer {
     transfers: Arc<OutgoingSnapshots>,
     number: u64,
@@ -56,13 +56,12 @@ impl OutgoingSnapshots {
         RunningTransfer { transfers: Arc::clone(self), number }
     }
 
-    /// The lowest index that a current or just finished transfer's snapshot ends at. Transfers older than `timeout` do
-    /// not count.
+    /// The lowest last index of the snapshots being sent, or just sent. Transfers older than `timeout` do not count.
     pub fn oldest_index(&self, timeout: Duration) -> Option<u64> {
         self.0.lock().oldest_index(timeout, Instant::now())
     }
 
-    /// The last index of a snapshot that another node received in full but rejected. It is returned only once.
+    /// The last index of a snapshot whose file may be damaged, as when a node rejected it. It is returned only once.
     pub fn take_rejected_index(&self) -> Option<u64> {
         self.0.lock().suspect_index.take()
     }

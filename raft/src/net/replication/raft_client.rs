@@ -1,9 +1,9 @@
 //! openraft's sending side: one client for each peer and lane.
 //!
 //! A client connects on first use, and again after its link breaks. All urgent requests to a node (heartbeats, votes,
-//! leadership transfers) share one connection, because openraft creates a new client for each vote. The `Unreachable`
-//! error means that there is no connection, and makes openraft back off. `Network` means that a request failed on an
-//! existing connection.
+//! leadership transfers) share one connection on the `beat` lane, because openraft creates a new client for each vote.
+//! The `Unreachable` error means that there is no connection, and makes openraft back off. `Network` means that a
+//! request failed on an existing connection.
 
 mod append_pipeline;
 mod append_size;
@@ -63,7 +63,6 @@ const VOTE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const DISKLESS_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_DIAL_TIMEOUT: Duration = HANDSHAKE_TIMEOUT.saturating_mul(2);
 
-/// Outcome of [`PeerClientFactory::probe`].
 pub(crate) enum ProbeOutcome {
     Responded { round_trip: Duration, report: Option<Box<ProgressReport>> },
     TimedOut,
@@ -76,7 +75,6 @@ type SharedLinks = Arc<Mutex<HashMap<(NodeId, String), Arc<OnDemandLink>>>>;
 /// Each peer's current address. openraft keeps a client for as long as it leads, even if the address changes.
 type PeerAddrs = Arc<Mutex<HashMap<NodeId, String>>>;
 
-/// Creates clients for openraft.
 #[derive(Clone)]
 pub struct PeerClientFactory {
     local: Arc<LocalNode>,
@@ -100,7 +98,7 @@ impl PeerClientFactory {
         }
     }
 
-    /// Sets how long beyond one round trip an append's response may take before pipelining pauses.
+    /// Appends are pipelined until a response is overdue: it has taken one round trip plus `append_grace`.
     pub(crate) fn with_append_grace(self, append_grace: Duration) -> Self {
         Self { append_grace, ..self }
     }
@@ -119,7 +117,7 @@ impl PeerClientFactory {
         Arc::clone(&self.transfers)
     }
 
-    /// Requests a node's progress, on the connection for urgent requests.
+    /// Requests a node's progress, and tells it that it is known to have synced `receiver_durable`.
     pub(crate) async fn probe(&self, target: NodeId, node: &Peer, receiver_durable: DurablePoint) -> ProbeOutcome {
         let on_demand_link = self.beat_link(target, node);
         let began = Instant::now();
@@ -199,9 +197,8 @@ pub struct PeerClient {
     addr: String,
     addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
-    /// The lane that openraft created this client for. Votes and leadership transfers always use the urgent lane.
+    /// The lane that openraft created this client for. Votes and leadership transfers always use the `beat` lane.
     lane: Lane,
-    /// Connection for entries.
     append_link: Arc<OnDemandLink>,
     /// Connection for urgent requests, shared by all clients of this peer.
     beat_link: Arc<OnDemandLink>,
@@ -211,13 +208,12 @@ pub struct PeerClient {
     logged_at: Option<Instant>,
 }
 
-/// An append that awaits its response.
 struct SentAppend {
     vote: Vote,
     prev: Option<LogId>,
     last: Option<LogId>,
     payload_bytes: usize,
-    /// True if entries after `last` were left out.
+    /// True if the size limit cut off the entries after `last`.
     is_partial: bool,
     /// The follower's last ack before this append was sent. Later acks may arrive on the other lane, and prove nothing
     /// about its log when it responded to this append.
@@ -295,7 +291,7 @@ impl PeerClient {
             Err(AppendError::Conflict { log_id, .. }) if covers(sent.acked_before, log_id) => {
                 return Err(self.report_lost_entry(log_id.index));
             }
-            // The follower has the entry by now, and openraft would mistake the conflict for a log that went back.
+            // A later ack covers the entry, so this append overtook another. openraft would take that for a rollback.
             Err(AppendError::Conflict { log_id, .. })
                 if covers(self.follower_acks.acked_index(self.target, &sent.vote), log_id) =>
             {

@@ -38,7 +38,7 @@ pub trait Consensus: Send + Sync + 'static {
     fn progress(&self, _requester: NodeId, _durable: DurablePoint) -> Option<ProgressReport> {
         None
     }
-    /// Releases the disk's reserve for a snapshot that is about to arrive.
+    /// Frees the disk space that is reserved for a second copy of the state, so that an incoming snapshot can use it.
     fn release_disk_reserve(&self) -> BoxFuture<'_, Option<ReserveGuard>> {
         Box::pin(async { None })
     }
@@ -87,8 +87,7 @@ where
     fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> BoxFuture<'_, Result<AppendResult<TypeConfig>>> {
         Box::pin(async move {
             let response = self.raft.append_entries(rpc).await.map_err(Error::unavailable)?;
-            // A conflict also counts as contact with the leader. Only a higher vote means that the sender no longer
-            // leads.
+            // A conflict counts as contact too. Only a higher vote means that the sender no longer leads.
             if !matches!(response, Err(AppendError::HigherVote(_))) {
                 self.leader_contact.record();
             }

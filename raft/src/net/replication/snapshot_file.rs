@@ -50,7 +50,6 @@ impl IncomingSnapshot {
         Ok(Self { path, file })
     }
 
-    /// Renames the complete file to a unique name, and returns its path.
     pub fn finish(self) -> Result<SnapshotFile> {
         static NEXT_SNAPSHOT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);
         let path = self
@@ -75,12 +74,11 @@ pub(crate) fn remove_stale_snapshots(dir: &Path, applied: u64) -> io::Result<()>
     remove_matching_files(dir, |name| name.starts_with("incoming-") && name.ends_with(".tmp") && !useful(name))
 }
 
-/// Deletes a partial snapshot that the state has overtaken. This is safe while the node runs.
+/// Deletes a partial snapshot that the state has overtaken. Unlike the above, this is safe while the node runs.
 pub(crate) fn remove_outdated_partial_snapshot(dir: &Path, applied: u64) -> io::Result<()> {
     remove_matching_files(dir, |name| partial_snapshot_last_index(name).is_some_and(|index| index <= applied))
 }
 
-/// The last index of the snapshot that a partial file belongs to.
 fn partial_snapshot_last_index(name: &str) -> Option<u64> {
     name.strip_prefix(PARTIAL_SNAPSHOT_PREFIX)?.split('-').next()?.parse().ok()
 }

@@ -42,7 +42,6 @@ use crate::{
     wire::{WireSnapshotMeta, WireVote},
 };
 
-/// Bytes of the file in one frame.
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Largest frame on this lane: a chunk and its envelope.
 const SNAPSHOT_FRAME_BYTES_MAX: usize = SNAPSHOT_CHUNK_BYTES + 4096;
@@ -80,8 +79,7 @@ pub(crate) enum SnapshotTransferMessage {
     Installing,
 }
 
-/// Sends the file and waits until it is installed. Returns the other side's vote. `step_timeout` applies to each read
-/// and write.
+/// Sends the file, and returns the receiver's vote once it is installed. Each read and write gets `step_timeout`.
 ///
 /// # Errors
 /// `Unavailable` when the connection or the receiver has failed. Other errors may be the file's fault: it cannot be
@@ -166,7 +164,6 @@ fn file_prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher
 #[derive(Default)]
 pub(crate) struct SnapshotReceiver {
     progress: Arc<SnapshotReceiveProgress>,
-    /// Held by the transfer that is running.
     transfer_lock: Mutex<()>,
     /// The newest offer preempts any older transfer.
     newest_offer: watch::Sender<NewestOffer>,
@@ -358,6 +355,7 @@ mod tests {
 
     use super::*;
 
+    /// Sends `messages` to a receiver that expects `len` bytes, and returns the file that it wrote.
     async fn receive_scripted_snapshot(len: u64, messages: Vec<SnapshotTransferMessage>) -> Result<Vec<u8>> {
         let temp = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

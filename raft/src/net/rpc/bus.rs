@@ -45,7 +45,6 @@ const BUS_REDIAL_DELAY: Duration = Duration::from_millis(250);
 /// A peer that accepts no frame for this long gets a new connection, because the path may be broken.
 const BUS_SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The queues of all peers.
 #[derive(Default)]
 pub(super) struct Bus {
     peers: Mutex<BTreeMap<NodeId, BusPeerQueue>>,
@@ -54,7 +53,7 @@ pub(super) struct Bus {
 
 struct BusPeerQueue {
     peer: Peer,
-    /// Bounded by way of `backlog`.
+    /// Bounded by checking `backlog` first.
     queue: mpsc::UnboundedSender<Bytes>,
     backlog: Arc<BusBacklog>,
     _task: AbortOnDropHandle<()>,
@@ -133,6 +132,7 @@ impl Bus {
     }
 }
 
+/// The queue of `to`, or all queues if it is `None`.
 fn recipient_peers(peers: &BTreeMap<NodeId, BusPeerQueue>, to: Option<NodeId>) -> impl Iterator<Item = &BusPeerQueue> {
     peers.iter().filter(move |(node, _)| to.is_none_or(|to| to == **node)).map(|(_, peer)| peer)
 }

@@ -88,14 +88,12 @@ fn outbox_permits_for_frame(bytes: &[u8]) -> u32 {
     bytes.len().min(QUEUE_BYTES_MAX) as u32
 }
 
-/// Writes queued frames until the queue or the connection closes, then shuts down this direction to tell the other
-/// side.
+/// Writes queued frames until the queue or the connection closes, then shuts down the writing direction.
 pub(crate) async fn run_frame_writer(frames: mpsc::Receiver<QueuedFrame>, mut to: BoxWriter) {
     write_frames(frames, &mut to).await;
     _ = to.shutdown().await;
 }
 
-/// Writes the frames in batches, with one flush per batch.
 async fn write_frames(mut frames: mpsc::Receiver<QueuedFrame>, to: &mut BoxWriter) {
     let mut to = BufWriter::with_capacity(IO_BUFFER_BYTES, to);
     let mut batch = Vec::new();
@@ -131,7 +129,6 @@ pub struct Link {
 }
 
 impl Link {
-    /// Takes over a connection after its handshake.
     pub fn new(stream: PeerStream) -> Self {
         let (read, write) = stream.into_split();
         let (outbox, frames) = FrameOutbox::new();
@@ -195,8 +192,7 @@ impl Link {
         self.outbox.send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::OneWay(body) }).await
     }
 
-    /// Queues a request that needs no response, and that the receiver drops rather than wait. False if the queue is
-    /// full.
+    /// Queues a request that gets no response, and that a busy receiver drops. False if the queue is full.
     pub fn try_send_one_way(&self, body: Bytes) -> Result<bool> {
         self.outbox.try_send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::Request(body) })
     }

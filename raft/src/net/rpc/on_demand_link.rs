@@ -14,8 +14,7 @@ use crate::{
     raft::NodeId,
 };
 
-/// One connection to one node on one lane, shared by all requesters. Dropping it closes the connection and stops
-/// dialing.
+/// One connection to one node on one lane, shared by all requesters. Dropping it closes it and stops dialing.
 #[derive(Default)]
 pub(crate) struct OnDemandLink(Mutex<OnDemandLinkState>);
 
@@ -66,8 +65,8 @@ impl OnDemandLinkState {
             if !link.is_closed() {
                 return Ok(Arc::clone(link));
             }
-            // Raft's connections are always in use, so a close is noticed at once. A call connection may have closed
-            // long ago, which says nothing about the node's liveness now.
+            // A recent close suggests that the node died. Raft's connections are always in use, so a close is noticed
+            // at once, but a call connection may have closed long ago.
             if let Some(node) = target
                 && lane != Lane::Call
                 && link.was_ended()

@@ -1,7 +1,7 @@
 //! The client that the layers above use to reach other nodes: calls, the bus, and tunnels.
 //!
-//! Calls to a peer share one connection, which is opened on first use. A tunnel is a separate connection that the
-//! layers above use as they like, so its traffic delays nothing else.
+//! Calls to a peer share one connection, which is opened on first use. The bus carries one-way frames. A tunnel is a
+//! separate connection that the layers above use as they like, so its traffic delays nothing else.
 
 mod tunnel_resume;
 mod tunnels;
@@ -117,7 +117,7 @@ impl Peers {
         self.bus.set_peers(&self.local, peers);
     }
 
-    /// Sends a volatile frame to one peer of the [bus](super::bus), or to all.
+    /// Sends a frame to one peer of the [bus](super::bus), or to all. A peer that is far behind misses it.
     pub fn bus_send(&self, to: Option<NodeId>, bytes: &Bytes) -> Result<()> {
         self.bus.send_volatile(to, bytes)
     }

@@ -39,12 +39,10 @@ impl Certificates {
         self.0.write().names = names;
     }
 
-    /// Uses this certificate and these authorities from now on. Other nodes need no certificate if there are no
-    /// authorities.
+    /// Uses this certificate and these authorities from now on. Without authorities, peers need no certificate.
     ///
     /// # Errors
-    /// `Refused`, with the reason, when nodes with the same authorities would reject this certificate. Nothing changes
-    /// in that case.
+    /// `Refused` when nodes with the same authorities would reject this certificate. Nothing changes then.
     pub fn set(&self, own: Option<Arc<CertifiedKey>>, authorities: Option<RootCertStore>) -> Result<()> {
         let mut state = self.0.write();
         if let Some(authorities) = &authorities {

@@ -21,7 +21,7 @@ use super::tunnel::upgrade_in_place::TunnelId;
 /// A writer waits once this many bytes are unread (backpressure).
 const PIPE_CAPACITY_BYTES: usize = 256 << 10;
 
-/// One end of the pipe between a tunnel and the layers above.
+/// One end of the pipe between a tunnel, which is a byte stream to another node, and the layers above.
 pub struct Pipe {
     shared: Arc<SharedPipe>,
     /// Index of the direction that this end reads.
@@ -63,7 +63,6 @@ impl Direction {
     }
 }
 
-/// The tasks that wait for one event.
 #[derive(Default)]
 struct Wakers(Vec<Waker>);
 
@@ -81,7 +80,6 @@ impl Wakers {
 }
 
 impl Pipe {
-    /// Both ends of a new pipe for this tunnel.
     pub fn pair(tunnel: TunnelId) -> [Self; 2] {
         Self::pair_with_unread(tunnel, [&[], &[]])
     }
@@ -103,7 +101,6 @@ impl Pipe {
         [incoming, self.outgoing().unread.to_vec()]
     }
 
-    /// True if a read would not wait.
     pub fn is_readable(&self) -> bool {
         self.incoming().is_readable()
     }

@@ -87,7 +87,6 @@ impl Secret {
         )))
     }
 
-    /// True if no secret is configured.
     pub fn is_empty(&self) -> bool {
         self.accepted.read().iter().all(Vec::is_empty)
     }
@@ -145,7 +144,7 @@ fn parse_secret_files(files: &[PathBuf], contents: &[FileReadResult]) -> Result<
     files.iter().zip(contents).map(|(file, content)| parse_secret_file(file, content)).collect()
 }
 
-/// Reads the secret in a file. The secret is used verbatim, because released nodes compare it byte by byte.
+/// Reads the secret in a file. It is trimmed but not decoded, because released nodes compare it byte by byte.
 fn parse_secret_file(file: &Path, content: &FileReadResult) -> Result<Vec<u8>> {
     let wrong =
         |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", redacted_path(file)));
@@ -157,7 +156,7 @@ fn parse_secret_file(file: &Path, content: &FileReadResult) -> Result<Vec<u8>> {
     }
 }
 
-/// Warns about files that contain more than a secret, because other nodes may not accept it.
+/// Warns about files that contain more than an encoding of the bare secret, because other nodes may not accept them.
 fn warn_of_extra_secret_text(files: &[PathBuf], secrets: &[Vec<u8>]) {
     for (file, secret) in files.iter().zip(secrets) {
         let text = user_file::text(secret).unwrap_or_default();
@@ -180,8 +179,8 @@ fn is_certificate_or_public_key(secret: &[u8]) -> bool {
     pem.contains("BEGIN CERTIFICATE") || pem.contains("PUBLIC KEY")
 }
 
-/// All encodings of the same secret, starting with the given one. All are accepted, because another node's file may
-/// have been written by a different tool.
+/// The encodings of a secret: the given one, then the bare value with or without quotes, a byte order mark or UTF-16.
+/// All are accepted, because another node's file may have been written by a different tool.
 pub(in crate::net) fn secret_encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     let text = user_file::text(secret).unwrap_or_default();
     let value = user_file::extract_bare_secret(&text);

@@ -50,7 +50,6 @@ impl PeerStream {
         matches!(self, Self::Tls(_))
     }
 
-    /// Splits the stream into its two directions, for two tasks.
     pub(crate) fn into_split(self) -> (BoxReader, BoxWriter) {
         match self {
             Self::Plain(stream) => {

@@ -44,10 +44,9 @@ pub(in crate::net) fn levels_support_tls(levels: Levels) -> bool {
     levels.supports(level::PEER_TLS)
 }
 
-/// The TLS client and server of this process.
 pub(in crate::net) struct PeerTlsConfig {
     connector: TlsConnector,
-    /// Adds session resumption, which saves a signature and its verification for each tunnel.
+    /// Adds session resumption, which saves a signature and its verification on each connection.
     resuming_connector: TlsConnector,
     acceptor: TlsAcceptor,
     certificates: Certificates,
@@ -71,7 +70,7 @@ impl PeerTlsConfig {
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(Error::fatal)?.with_client_cert_verifier(verifier.clone());
         let mut server = server.with_cert_resolver(resolver.clone());
-        // Each handshake replaces the one ticket that it used.
+        // Resuming a session uses up one ticket, so one new ticket per handshake is enough.
         server.send_tls13_tickets = 1;
 
         // Offer only X25519: the server would prefer P-384, which takes several times as long as all the rest.
@@ -90,11 +89,9 @@ impl PeerTlsConfig {
         })
     }
 
-    /// # Errors
-    /// `Unavailable` when the other side does not speak TLS 1.3, or the connection has ended.
+    /// Starts TLS as the client. `Unavailable` when the other side does not speak TLS 1.3, or the connection has ended.
     pub async fn connect(&self, stream: TcpStream) -> Result<PeerStream> {
-        // A resumed session presents the certificates of its first handshake, which an operator may have replaced
-        // since.
+        // A resumed session keeps the certificates of its first handshake, which an operator may have replaced.
         let has_certificates = self.certificates.node_certificate().is_some() || self.certificates.are_required();
         let connector = if has_certificates { &self.connector } else { &self.resuming_connector };
         // The name is not sent. It only selects that node's session tickets.
@@ -105,15 +102,13 @@ impl PeerTlsConfig {
         Ok(PeerStream::Tls(Box::new(stream.into())))
     }
 
-    /// # Errors
-    /// As for [`connect`](Self::connect).
+    /// Starts TLS as the server, with the errors of [`connect`](Self::connect).
     pub async fn accept(&self, stream: TcpStream) -> Result<PeerStream> {
         let stream = self.acceptor.accept(stream).await.map_err(Error::unavailable)?;
         Ok(PeerStream::Tls(Box::new(stream.into())))
     }
 }
 
-/// Certificate chain that the other side has presented, if any.
 pub(in crate::net) fn peer_certificates(stream: &TlsStream<TcpStream>) -> Option<&[CertificateDer<'static>]> {
     match stream {
         TlsStream::Client(stream) => stream.get_ref().1.peer_certificates(),
@@ -121,7 +116,6 @@ pub(in crate::net) fn peer_certificates(stream: &TlsStream<TcpStream>) -> Option
     }
 }
 
-/// Chooses the certificate that this process presents.
 #[derive(Debug)]
 struct CertificateResolver {
     self_signed: Arc<CertifiedKey>,

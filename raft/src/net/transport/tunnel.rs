@@ -5,10 +5,10 @@
 //! connection during an upgrade in place. The local connection is a [pipe](super::pipe), or loopback TCP if the caller
 //! needs a `TcpStream` or the tunnel is inherited from a version without pipes.
 //!
-//! A tunnel has no TCP keepalive, which would close it after a few lost packets. The layers above detect vanished
-//! nodes.
+//! A tunnel has no TCP keepalive, which would close it after a few lost packets. The layers above detect dead nodes.
 //!
-//! Invariant: when either side closes, so does the other, unless the tunnel is [parked](upgrade_in_place).
+//! Invariant: when either side closes, so does the other, unless the tunnel is [parked](upgrade_in_place): one node is
+//! upgrading in place, and both keep their local ends until its new process, the *successor*, reconnects.
 
 pub(in crate::net) mod upgrade_in_place;
 
@@ -44,7 +44,6 @@ const TUNNEL_COPY_BUFFER_BYTES: usize = 8 << 10;
 /// How long one direction may continue after the other has closed.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns both ends of a new loopback TCP connection.
 pub(in crate::net) async fn loopback_pair() -> Result<(TcpStream, TcpStream)> {
     let connected = async {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -121,6 +120,7 @@ pub(in crate::net) async fn run_tunnel(
             }
             Some(TunnelCommand::Resume(_)) | None => return,
         }
+        // Parked: wait until the other node's successor reconnects, or the tunnel times out.
         let command = tokio::select! {
             command = commands.recv() => command,
             () = tunnels.wait_while_parked(node, id, &here) => None,

@@ -91,6 +91,7 @@ where
             let may_send = self.in_flight.is_empty() || deadline.is_some();
             let oldest = self.in_flight.front_mut();
             let requests = if may_send { self.requests.as_mut() } else { None };
+            // A branch that yields `None` is disabled. The deadline only makes the loop recompute `may_send`.
             tokio::select! {
                 biased;
                 Some(response) = async { Some(oldest?.response.as_mut().await) } => {
@@ -99,7 +100,7 @@ where
                 Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
                 Some(rpc) = async { Some(requests?.next().await) } => match rpc {
                     None => self.requests = None,
-                    // The follower closes idle connections, which is not a failure.
+                    // The follower closes idle connections. That is not a failure, so reconnect.
                     Some(rpc) if link.is_closed() && self.in_flight.is_empty() => return Some(self.send_alone(rpc).await),
                     Some(rpc) => self.send(&link, rpc),
                 },
@@ -108,7 +109,8 @@ where
         }
     }
 
-    /// Until when another append may follow those in flight; `None` if it must wait for a response.
+    /// Until when another append may follow those in flight. `None` if none is in flight, the follower is not distant,
+    /// or the next append must wait for a response.
     fn pipelining_deadline(&mut self) -> Option<Instant> {
         let PeerClient { local, target, append_grace, .. } = &self.client;
         let response_due = self.in_flight.front()?.sent.at + local.round_trips.to_distant(*target)?;

@@ -1,5 +1,5 @@
-//! After an upgrade in place, resumes the tunnels that the previous process
-//! [parked](crate::net::transport::tunnel::upgrade_in_place).
+//! After an upgrade in place, resumes the tunnels (byte streams to other nodes) that the previous process
+//! [parked](crate::net::transport::tunnel::upgrade_in_place) by closing only their TLS connections.
 //!
 //! Handshakes for thousands of tunnels take seconds, but most tunnels are idle. There are therefore three queues, and a
 //! tunnel waits in each one that it qualifies for:
@@ -106,16 +106,13 @@ impl Peers {
         let open_idle_queue = idle_start.map(|()| queues.idle.add_permits(IDLE_RESUMES_MAX));
         tokio::select! {
             biased;
-            // If a node does not report, its tunnels merely lose their priority.
+            // Only drives the reports and the idle queue. Without a report, tunnels just lose priority.
             never = join(reports, open_idle_queue).then(|_| pending()) => never,
             errors = results.filter_map(|result| std::future::ready(result.err())).collect() => errors,
         }
     }
 
-    /// Reconnects one tunnel.
-    ///
-    /// # Errors
-    /// `Unavailable` when its node is unreachable or has closed the tunnel, which then closes here too.
+    /// Reconnects one tunnel. If its node is unreachable or has closed the tunnel, it closes here too.
     async fn resume_tunnel(&self, ParkedStream { id, node, end }: ParkedStream, addr: &str) -> Result<()> {
         let mut there = self.dial_resume(node, addr, &id).await?;
         let acked = timeout(TUNNEL_RESUME_TIMEOUT, there.read_u8()).await;
@@ -124,7 +121,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Cancels a tunnel's token when `node` reports that it has bytes to send there. Returns only on error.
+    /// Cancels a tunnel's token, as a signal, when `node` reports bytes to send there. Returns only on error.
     async fn read_traffic_report(
         &self,
         node: NodeId,

@@ -1,4 +1,5 @@
-//! Opens tunnels to other nodes, and parks them for an upgrade in place.
+//! Opens tunnels (byte streams to other nodes), and *parks* them so that they survive an upgrade in place. If a tunnel
+//! is encrypted, the caller gets one end of a local connection, and a task copies between its other end and TLS.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -45,7 +46,7 @@ impl Peers {
         Ok(caller_end)
     }
 
-    /// Like [`tunnel`](Self::tunnel), but returns a pipe if the tunnel is encrypted.
+    /// Like [`tunnel`](Self::tunnel), but the local connection is an in-process pipe rather than loopback TCP.
     pub(crate) async fn open_tunnel(&self, node: NodeId, addr: &str) -> Result<ByteStream> {
         let encrypted = match self.dial_tunnel(node, addr).await? {
             PeerStream::Plain(stream) => return Ok(stream.into()),

@@ -1,8 +1,8 @@
-//! Parking, which lets an encrypted tunnel survive an upgrade in place.
+//! Parking, which lets an encrypted tunnel (a byte stream to another node) survive an upgrade in place.
 //!
-//! A TLS connection's keys die with the process, but its successor inherits the local connection to the layers above.
-//! The two nodes therefore drain and close the encrypted connection and keep their local ends open, and the successor
-//! reconnects them:
+//! A tunnel copies between a TLS connection and a local connection to the layers above. TLS keys die with the process,
+//! but the new process, its *successor*, inherits the local connection. The two nodes therefore drain and close the TLS
+//! connection and keep their local ends open, and the successor reconnects them:
 //!
 //! ```text
 //! upgrading node                            waiting node
@@ -62,7 +62,7 @@ pub type TunnelEnd = (SocketAddr, SocketAddr);
 pub struct ParkedTunnel {
     pub id: TunnelId,
     pub node: NodeId,
-    /// The other end of the connection that the layers above hold. It has to stay open.
+    /// The tunnel's end of the local connection. It has to stay open.
     pub end: OwnedFd,
 }
 
@@ -98,7 +98,6 @@ impl TunnelKey {
     }
 }
 
-/// Command to the task that runs a tunnel.
 pub(super) enum TunnelCommand {
     /// The other node is upgrading in place: drain the connection, and wait for its successor.
     AwaitSuccessor,
@@ -139,7 +138,7 @@ pub(in crate::net) struct ParkingTunnel {
     pub end: oneshot::Receiver<ByteStream>,
 }
 
-/// Keeps a tunnel in the table until it is dropped.
+/// Keeps a tunnel in the registry until it is dropped.
 pub(super) struct TunnelRegistration<'a> {
     registry: &'a TunnelRegistry,
     id: TunnelId,
@@ -172,7 +171,7 @@ impl TunnelRegistry {
         Ok((TunnelRegistration { registry: self, id }, received))
     }
 
-    /// Tells these tunnels to park as soon as their other nodes do.
+    /// Tells these tunnels to park, which each does once the other node has closed its direction.
     pub(in crate::net) fn begin_parking(&self, keys: &HashSet<TunnelKey>) -> Vec<ParkingTunnel> {
         let open = self.open.lock();
         let detach = |(id, tunnel): (&TunnelId, &OpenTlsTunnelEntry)| {
@@ -190,7 +189,6 @@ impl TunnelRegistry {
         ids.iter().for_each(|id| self.send_command(node, id, TunnelCommand::AwaitSuccessor));
     }
 
-    /// Hands the successor's connection to a parked tunnel.
     pub(in crate::net) fn resume(&self, node: NodeId, id: &TunnelId, stream: PeerStream) {
         self.with_upgrade(node, |upgrade| upgrade.progress_at = Instant::now());
         self.send_command(node, id, TunnelCommand::Resume(stream));
