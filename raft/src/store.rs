@@ -278,17 +278,18 @@ impl Store {
 
     /// Retries until a leader responds with its commit index.
     async fn read_index(&self) -> u64 {
-        let read = |response| match response {
+        let index_in_response = |response| match response {
             CallResponse::ReadIndex(index) => Some(index),
             _ => None,
         };
         let mut leaders = self.0.consensus.watch_leader();
         loop {
-            let tried = leaders.current();
-            let local = async { self.0.consensus.read_index().await.map(FromLeader::Leader) };
-            match self.0.leader.request(LINEARIZABLE_READ_TIMEOUT, local, || Ok(CallRequest::ReadIndex), read).await {
+            let asked_leader = leaders.current();
+            let if_leading = async { self.0.consensus.read_index().await.map(FromLeader::Leader) };
+            let request = || Ok(CallRequest::ReadIndex);
+            match self.0.leader.request(LINEARIZABLE_READ_TIMEOUT, if_leading, request, index_in_response).await {
                 Ok(index) => return index,
-                Err(_) => _ = timeout(READ_INDEX_RETRY_DELAY, leaders.wait_for(|now| *now != tried)).await,
+                Err(_) => _ = timeout(READ_INDEX_RETRY_DELAY, leaders.wait_for(|now| *now != asked_leader)).await,
             }
         }
     }
@@ -360,15 +361,18 @@ impl Store {
             let next = &self.0.local.with_credentials(secret, certificates);
             let me = self.node();
             let others = self.status().peers.into_iter().filter(|(id, _)| *id != me);
-            let refused = join_all(others.map(async |(id, peer)| {
-                let refused = dial(next, &peer.addr, Lane::Call, Some(id)).await.err();
-                // If a node also refuses the current credentials, the cause lies elsewhere, unless the certificates
-                // have expired.
+            let refusals = join_all(others.map(async |(id, peer)| {
+                let failure = dial(next, &peer.addr, Lane::Call, Some(id)).await.err();
+                // A refusal counts only if the node accepts the current credentials; otherwise the cause lies
+                // elsewhere. With new certificates it always counts, because the current ones may have expired.
                 let blames_new_credentials =
                     has_other_certificates || dial(current, &peer.addr, Lane::Call, Some(id)).await.is_ok();
-                refused.filter(|error| blames_new_credentials && matches!(error, Error::Refused(_)))
+                match failure {
+                    Some(refusal @ Error::Refused(_)) if blames_new_credentials => Err(refusal),
+                    _ => Ok(()),
+                }
             }));
-            refused.await.into_iter().flatten().next().map_or(Ok(()), Err)
+            refusals.await.into_iter().collect::<Result<()>>()
         }
         .boxed()
     }
@@ -436,12 +440,9 @@ impl Store {
         let index = |id: Option<crate::raft::LogId>| id.map_or(0, |id| id.index);
         let disk_full = self.0.consensus.space.full_reason();
         let leads = self.0.consensus.leading_term().is_some();
+        let is_voter = membership.voter_ids().any(|id| id == self.node());
         let foreign = self.0.foreign_cluster.borrow().clone();
-        // If the timers' record is stale, ask Raft directly. After an upgrade, clients are waiting for the first
-        // contact, and a long scan by the timers must not make the node seem cut off.
-        let recorded = *self.0.last_contact.borrow();
-        let recent = recorded.filter(|at| at.elapsed() < RECORDED_CONTACT_AGE_MAX);
-        let contact = recent.or_else(|| self.0.consensus.last_cluster_contact().max(recorded));
+        let contact = self.last_leader_contact();
         let (leader, term) = self.0.consensus.newest_leader().unzip();
         StoreStatus {
             node: self.node(),
@@ -455,17 +456,12 @@ impl Store {
             peers: membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
             waiting: self.0.wait_reason.borrow().clone(),
             elsewhere: self.0.local.address_claims.yielded.borrow().clone().unwrap_or(foreign.gives_way),
-            newcomer: Some(foreign.warning)
-                .filter(|warning| !warning.is_empty())
-                .or_else(|| self.0.address_claims.warning()),
+            newcomer: if foreign.warning.is_empty() { self.0.address_claims.warning() } else { Some(foreign.warning) },
             entering: self.0.startup_note.borrow().clone(),
             // The note is polled only every two seconds, so it may be stale on a node that has just become a voter.
-            learner: if membership.voter_ids().any(|id| id == self.node()) {
-                String::new()
-            } else {
-                self.0.members.state.learner_note.borrow().clone()
-            },
-            started: *self.0.started.borrow() && !(leads && self.0.clock.is_shift_pending()),
+            learner: if is_voter { String::new() } else { self.0.members.state.learner_note.borrow().clone() },
+            // After a restart of the whole cluster, the leader must first correct the time of day.
+            started: *self.0.started.borrow() && (!leads || !self.0.clock.is_shift_pending()),
             refused: self.0.local.last_refusal_by_peer(),
             silent_for: contact.map(|at| at.elapsed()),
             stuck_for: if disk_full.is_none() { self.0.proposals.stuck_for() } else { None },
@@ -480,8 +476,17 @@ impl Store {
         }
     }
 
-    /// Transfers leadership to the most caught-up voter that may lead, if this node leads. If there is none, this node
-    /// stays the leader.
+    /// Prefers the time that the timer task recorded. That task may be busy or just starting, which must not make the
+    /// node seem cut off, so an old record is checked against Raft.
+    fn last_leader_contact(&self) -> Option<Instant> {
+        let recorded = *self.0.last_contact.borrow();
+        if recorded.is_some_and(|at| at.elapsed() < RECORDED_CONTACT_AGE_MAX) {
+            return recorded;
+        }
+        self.0.consensus.last_cluster_contact().max(recorded)
+    }
+
+    /// If this node leads, transfers leadership to the most caught-up voter that may lead, if there is one.
     pub fn transfer_leadership(&self) -> BoxFuture<'_, ()> {
         async move {
             self.0.leadership.transfer_leadership().await;
@@ -519,15 +524,15 @@ impl Store {
             let deadline = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
             loop {
                 let left = deadline.saturating_duration_since(Instant::now());
-                let why = match self.0.members.change_via_leader(change, left).await {
-                    Ok(done) => return done.map_err(Error::refused),
+                let unavailable = match self.0.members.change_via_leader(change, left).await {
+                    Ok(leader_decision) => return leader_decision.map_err(Error::refused),
                     Err(Error::Unavailable(why)) => Error::Unavailable(why),
                     // The change removed this very node, which was expelled before it got the response.
                     Err(Error::Refused(_)) if change.removes(self.node()) && self.is_removed() => return Ok(()),
                     Err(e) => return Err(e),
                 };
                 if Instant::now() >= deadline {
-                    return Err(why);
+                    return Err(unavailable);
                 }
                 tokio::time::sleep(MEMBERSHIP_RETRY_DELAY).await;
             }
@@ -608,9 +613,9 @@ impl Store {
             }
             self.save_events().await;
             // openraft drops the state machine in the background, and the last checkpoint is written then.
-            let gone = self.0.machine_dropped.lock().take();
-            if let Some(gone) = gone
-                && timeout(FINAL_CHECKPOINT_TIMEOUT, gone).await.is_err()
+            let machine_dropped = self.0.machine_dropped.lock().take();
+            if let Some(machine_dropped) = machine_dropped
+                && timeout(FINAL_CHECKPOINT_TIMEOUT, machine_dropped).await.is_err()
             {
                 tracing::warn!("the last checkpoint is taking too long: the next start applies more of the log");
             }

@@ -2,7 +2,7 @@
 //!
 //! Waking a thread costs more than most checks do, and this lets checks every 100, 200 and 500 ms share their wake-ups.
 
-use std::{mem, sync::LazyLock, time::Duration};
+use std::{sync::LazyLock, time::Duration};
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -29,12 +29,15 @@ impl Ticker {
     /// Waits for the next tick, and returns when it was due.
     pub async fn tick(&mut self) -> Instant {
         sleep_until(self.due).await;
-        mem::replace(&mut self.due, next_tick(self.period).deadline())
+        let was_due = self.due;
+        self.due = next_tick(self.period).deadline();
+        was_due
     }
 }
 
 fn time_to_next_tick(since_origin: Duration, period: Duration) -> Duration {
-    period - Duration::from_nanos(since_origin.as_nanos().checked_rem(period.as_nanos()).unwrap_or(0) as u64)
+    let nanos_since_last_tick = since_origin.as_nanos().checked_rem(period.as_nanos()).unwrap_or(0);
+    period - Duration::from_nanos(nanos_since_last_tick as u64)
 }
 
 #[cfg(test)]
@@ -44,6 +47,9 @@ mod tests {
     #[test]
     fn a_tick_is_the_next_multiple_of_its_period() {
         let wait = |at, period| time_to_next_tick(Duration::from_millis(at), Duration::from_millis(period)).as_millis();
-        assert_eq!([wait(930, 100), wait(930, 500), wait(1000, 100), wait(1001, 500)], [70, 70, 100, 499]);
+        assert_eq!(wait(930, 100), 70);
+        assert_eq!(wait(930, 500), 70, "both periods share the tick at 1000 ms");
+        assert_eq!(wait(1000, 100), 100, "on a tick, the next one is a whole period away");
+        assert_eq!(wait(1001, 500), 499);
     }
 }

@@ -34,6 +34,10 @@ const REDACTED_PATH_LEN_MIN: usize = 32;
 /// Some editors put this at the start of a file.
 pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
+const ASN1_INTEGER: u8 = 0x02;
+const ASN1_OBJECT_IDENTIFIER: u8 = 0x06;
+const ASN1_SEQUENCE: u8 = 0x30;
+
 /// Reads a file, up to a size limit.
 ///
 /// # Errors
@@ -113,18 +117,20 @@ impl Der {
     /// Detects the kind from the first element of the outer ASN.1 sequence, so the rest may be missing.
     pub fn detect(content: &[u8]) -> Option<Self> {
         let inner = match content {
-            [0x30, 0x81, _, inner @ ..] | [0x30, 0x82, _, _, inner @ ..] | [0x30, 0..=0x7f, inner @ ..] => inner,
+            [ASN1_SEQUENCE, 0..=0x7f, inner @ ..]
+            | [ASN1_SEQUENCE, 0x81, _, inner @ ..]
+            | [ASN1_SEQUENCE, 0x82, _, _, inner @ ..] => inner,
             _ => return None,
         };
         match inner {
-            // An algorithm identifier.
-            [0x30, _, 0x06, ..] => Some(Self::PublicKey),
-            // A version number.
-            [0x02, 0x01, 0..=1, ..] => Some(Self::PrivateKey),
-            [0x02, 0x01, 3, ..] => Some(Self::Archive),
-            // The modulus of an RSA key.
-            [0x02, 0x81..=0x82, ..] => Some(Self::PublicKey),
-            [0x30, 0x81..=0x82, ..] => Some(Self::Certificate),
+            // An algorithm identifier: a sequence that starts with an object identifier.
+            [ASN1_SEQUENCE, _, ASN1_OBJECT_IDENTIFIER, ..] => Some(Self::PublicKey),
+            // A one-byte version number: 0 or 1 for a key, and 3 for PKCS#12.
+            [ASN1_INTEGER, 1, 0..=1, ..] => Some(Self::PrivateKey),
+            [ASN1_INTEGER, 1, 3, ..] => Some(Self::Archive),
+            // A long integer is the modulus of an RSA key, and a long sequence is the body of a certificate.
+            [ASN1_INTEGER, 0x81..=0x82, ..] => Some(Self::PublicKey),
+            [ASN1_SEQUENCE, 0x81..=0x82, ..] => Some(Self::Certificate),
             _ => None,
         }
     }
@@ -134,8 +140,8 @@ impl Der {
 /// error may repeat it, so a long path is redacted if none of its directories exist.
 pub fn redacted_path(file: &Path) -> String {
     let text = file.to_string_lossy();
-    let mut directories = file.ancestors().filter(|directory| directory.parent().is_some());
-    if text.len() < REDACTED_PATH_LEN_MIN || directories.any(Path::exists) {
+    let mut ancestors_below_root = file.ancestors().filter(|ancestor| ancestor.parent().is_some());
+    if text.len() < REDACTED_PATH_LEN_MIN || ancestors_below_root.any(Path::exists) {
         return text.into_owned();
     }
     let length = text.chars().count();
@@ -165,7 +171,7 @@ mod tests {
             assert_eq!(text(&content).as_deref(), Ok(plain), "{content:?}");
         }
         assert!(text(b"one\ntw\xf6\n").unwrap_err().starts_with("line 2 "));
-        assert!(text(&units(&marked, u16::to_le_bytes)[..9]).unwrap_err().contains("UTF-16"));
+        assert!(text(&units(&marked, u16::to_le_bytes)[..9]).unwrap_err().contains("UTF-16"), "an odd length");
     }
 
     #[test]

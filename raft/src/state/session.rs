@@ -60,11 +60,18 @@ struct TakeoverLimit {
 
 /// Limit below level 2.
 const LEGACY_TAKEOVER_LIMIT: TakeoverLimit = TakeoverLimit { max: 3, window_ms: 10_000 };
-/// Limit from level 2 on. A client that returns from a killed node takes over its own session until that node is
-/// declared down, and again for each poll that a balancer still sends to the dead node. That is about three takeovers
-/// per kill, so ten allow for three kills in a row. Two stock clients with one secret reconnect 0.5 to 1.5 s after each
-/// loss, so they reach the limit well within the 20 s.
-const SESSION_TAKEOVER_RATE_LIMIT: TakeoverLimit = TakeoverLimit { max: 10, window_ms: 20_000 };
+/// From level 2 on. After a node is killed, its client takes over its own session about three times (a balancer still
+/// sends polls to the dead node), so ten allow for three kills in a row. Two stock clients with one secret reconnect
+/// 0.5 to 1.5 s after each loss, so they reach the limit well within the 20 s.
+const TAKEOVER_LIMIT: TakeoverLimit = TakeoverLimit { max: 10, window_ms: 20_000 };
+
+/// How a session gets its seat.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attachment {
+    Opened,
+    Resumed { gap_ms: Option<u64> },
+    Inherited,
+}
 
 impl Session {
     pub fn epoch(&self) -> SessionEpoch {
@@ -118,7 +125,7 @@ impl State {
         self.put_row(keys::node_session_key(by.node, by.incarnation, sid), &session.generation);
         self.put_session(&session);
         self.set_online(&session, effects);
-        Ok(self.push_seated_effect(&session, None, false, effects))
+        Ok(self.push_seated_effect(&session, Attachment::Opened, effects))
     }
 
     /// If the user has too many sessions, evicts the one that was lost longest ago. Below level 3, the limit counts
@@ -146,13 +153,13 @@ impl State {
     pub(super) fn resume_session(
         &mut self,
         by: Proposer,
-        read: &SessionEpoch,
+        expected: &SessionEpoch,
         ns: &Namespace,
         user: &User,
         pid: &PidHash,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let Some(session) = self.session(&read.sid) else { return Err(Refusal::UnknownSession) };
+        let Some(session) = self.session(&expected.sid) else { return Err(Refusal::UnknownSession) };
         if session.pid != *pid || session.ns != *ns {
             return Err(Refusal::UnknownSession);
         }
@@ -160,15 +167,15 @@ impl State {
             self.end_session(&session, UnseatReason::Evicted, effects);
             return Err(Refusal::OtherUser);
         }
-        if session.generation != read.generation {
+        if session.generation != expected.generation {
             return Err(Refusal::Moved);
         }
         if self.is_attached(&session) {
             self.record_takeover(&session.sid)?;
         }
-        let gap = self.lost_since(&session).map(|lost_at| self.clock.saturating_sub(lost_at));
-        self.record_deploy_session_resume(&session, gap);
-        Ok(self.reseat_session(by, session, gap, false, effects))
+        let gap_ms = self.lost_since(&session).map(|lost_at| self.clock.saturating_sub(lost_at));
+        self.record_deploy_session_resume(&session, gap_ms);
+        Ok(self.reseat_session(by, session, Attachment::Resumed { gap_ms }, effects))
     }
 
     /// Continues a session in its node's successor process, after an upgrade in place. The client notices nothing, so
@@ -180,7 +187,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(epoch)?;
-        Ok(self.reseat_session(by, session, None, true, effects))
+        Ok(self.reseat_session(by, session, Attachment::Inherited, effects))
     }
 
     /// Attaches a session to another process, as its next generation.
@@ -188,25 +195,26 @@ impl State {
         &mut self,
         by: Proposer,
         mut session: Session,
-        gap_ms: Option<u64>,
-        is_kept: bool,
+        attachment: Attachment,
         effects: &mut Vec<Effect>,
     ) -> Reply {
         effects.push(session.unseated_effect(UnseatReason::Resumed));
         self.kv.delete(&keys::node_session_key(session.node, session.incarnation, &session.sid));
         self.kv.delete(&keys::lost_session_key(&session.sid));
         self.kv.delete(&keys::deploy_mark_key(&session.sid));
+
         session.node = by.node;
         session.incarnation = by.incarnation;
         session.generation += 1;
         session.lost_at = None;
-        if !is_kept {
+        if attachment != Attachment::Inherited {
             self.record_worker_resume(&session);
         }
         self.put_row(keys::node_session_key(by.node, by.incarnation, &session.sid), &session.generation);
         self.put_session(&session);
         self.set_online(&session, effects);
-        let seated = self.push_seated_effect(&session, gap_ms, is_kept, effects);
+
+        let seated = self.push_seated_effect(&session, attachment, effects);
         let rooms: Vec<String> = self.socket_rooms(&session.sid).into_keys().collect();
         if !rooms.is_empty() {
             effects.push(Effect::SocketRooms { sid: session.sid, rooms, joined: true });
@@ -216,11 +224,8 @@ impl State {
 
     /// Records a takeover, or refuses it if it exceeds the rate limit.
     fn record_takeover(&mut self, sid: &Sid) -> Result<(), Refusal> {
-        let rate_limit = if self.cluster_supports(level::MORE_TAKEOVERS) {
-            SESSION_TAKEOVER_RATE_LIMIT
-        } else {
-            LEGACY_TAKEOVER_LIMIT
-        };
+        let rate_limit =
+            if self.cluster_supports(level::MORE_TAKEOVERS) { TAKEOVER_LIMIT } else { LEGACY_TAKEOVER_LIMIT };
         let key = keys::session_takeovers_key(sid);
         let mut takeovers: Vec<Stamp> = self.get_row(&key).unwrap_or_default();
         takeovers.retain(|at| self.clock.saturating_sub(*at) < rate_limit.window_ms);
@@ -232,13 +237,12 @@ impl State {
         Ok(())
     }
 
-    fn push_seated_effect(
-        &self,
-        session: &Session,
-        gap_ms: Option<u64>,
-        is_kept: bool,
-        effects: &mut Vec<Effect>,
-    ) -> Reply {
+    fn push_seated_effect(&self, session: &Session, attachment: Attachment, effects: &mut Vec<Effect>) -> Reply {
+        let gap_ms = match attachment {
+            Attachment::Resumed { gap_ms } => gap_ms,
+            Attachment::Opened | Attachment::Inherited => None,
+        };
+        let is_new = session.generation == 1;
         let mut granted = self.granted_rooms(&session.ns, &session.user);
         granted.extend(self.entered_conversations(session).cloned());
         effects.push(Effect::Seated(AttachedSession {
@@ -249,10 +253,10 @@ impl State {
             user: session.user.clone(),
             rooms: self.rooms_of_user(&session.ns, &session.user),
             entered: session.entered.iter().map(|(room, _)| room.clone()).collect(),
-            silenced: if session.generation > 1 { self.silenced_rooms(&session.sid) } else { Vec::new() },
+            silenced: if is_new { Vec::new() } else { self.silenced_rooms(&session.sid) },
             granted,
             gap_ms,
-            is_kept,
+            is_kept: attachment == Attachment::Inherited,
         }));
         Reply::Seated { generation: session.generation, first: session.first }
     }
@@ -322,12 +326,14 @@ impl State {
         effects.push(session.unseated_effect(why));
         self.store_session_end(session, why);
         self.record_deploy_session_end(session);
+
         for (room, _) in &session.entered {
             self.kv.delete(&keys::entered_session_key(&session.ns, room, &session.sid));
             self.update_room(&session.ns, room, |record| record.entered -= 1);
         }
         self.delete_silenced_ranges(session);
         self.delete_rejoin_rights(session);
+
         self.kv.delete(&keys::session_note_key(&session.sid));
         self.kv.delete(&keys::node_session_key(session.node, session.incarnation, &session.sid));
         let mut sids = self.user_sid_set(&session.ns, &session.user);
@@ -339,6 +345,7 @@ impl State {
         if is_worker_session(&session.sid, &session.user) {
             self.kv.delete(&keys::worker_resume_key(&session.sid));
         }
+
         self.kv.delete(&keys::pid_row_key(&session.pid));
         self.session_cache.invalidate(&session.sid);
         self.kv.delete(&keys::session_row_key(&session.sid));

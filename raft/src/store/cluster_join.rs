@@ -137,8 +137,9 @@ impl Store {
             if without_digits(&previous) != without_digits(&why) {
                 tracing::warn!("this node is still catching up with the log: {why}");
             }
-            // The cluster may know an address from an earlier start, whose entry never reached this node's log.
-            if self.0.consensus.member_by_id(self.node()).is_none_or(|known| known == self.0.local.peer) {
+            // `catch_up` announces only a changed address. Send an unchanged one too: the cluster may know another from
+            // an earlier start, whose entry never reached this node's log.
+            if self.outdated_own_peer().is_none() {
                 _ = self.send_address(join).await;
             }
             tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
@@ -151,15 +152,19 @@ impl Store {
         self.linearizable().await
     }
 
+    /// This node's name and address according to its log, if they differ from its settings.
+    fn outdated_own_peer(&self) -> Option<Peer> {
+        self.0.consensus.member_by_id(self.node()).filter(|known| *known != self.0.local.peer)
+    }
+
     /// Tells the leader this node's name and address if new settings have changed them. Other nodes that receive the
     /// request use the new address in the meantime.
     ///
     /// # Errors
     /// `Refused` with the leader's reason; `Unavailable` when no leader was found.
     async fn announce_address(&self, join: &[String]) -> Result<()> {
-        let me = self.node();
         let peer = &self.0.local.peer;
-        let Some(known) = self.0.consensus.member_by_id(me).filter(|known| known != peer) else { return Ok(()) };
+        let Some(known) = self.outdated_own_peer() else { return Ok(()) };
         // The first node of a restored cluster has neither name nor address until it starts.
         let known = if known.name.is_empty() { "an unnamed node".to_owned() } else { known.to_string() };
         match self.send_address(join).await {
@@ -176,10 +181,11 @@ impl Store {
     async fn send_address(&self, join: &[String]) -> Result<()> {
         let me = self.node();
         let peer = &self.0.local.peer;
-        let mut refusals = BTreeSet::new();
+        // `FromLeader::Leader` is the leader's decision. Try this node first, in case it leads.
         if let FromLeader::Leader(admitted) = self.0.members.admit_learner(me, peer.clone()).await {
             return admitted.map_err(Error::refused);
         }
+        let mut refusals = BTreeSet::new();
         for addr in self.other_addresses(join) {
             for response in self.request_admission(&addr).await {
                 match response {
@@ -212,21 +218,18 @@ impl Store {
         let me = self.node();
         let voters = self.0.consensus.voters();
         let missing = self.probe_nodes(voters.iter().filter(|(id, _)| *id != me).cloned().collect()).await;
-        let need = majority(voters.len());
-        if voters.is_empty() || voters.len() - missing.len() >= need {
+        let total = voters.len();
+        let need = majority(total);
+        if total == 0 || total - missing.len() >= need {
             return None;
         }
-        let refused = missing.iter().find_map(|(peer, error)| match error {
-            Error::Refused(why) => Some(format!("{peer} refuses this node: {why}")),
-            _ => None,
-        });
-        refused.or_else(|| {
-            let missing: Vec<String> = missing.iter().map(|(peer, _)| peer.to_string()).collect();
-            let total = voters.len();
-            let missing = missing.join(", ");
-            Some(format!(
-                "{need} of {total} voters must be running, and these do not answer: {missing}; start them too"
-            ))
-        })
+        for (peer, error) in &missing {
+            if let Error::Refused(why) = error {
+                return Some(format!("{peer} refuses this node: {why}"));
+            }
+        }
+        let missing: Vec<String> = missing.iter().map(|(peer, _)| peer.to_string()).collect();
+        let missing = missing.join(", ");
+        Some(format!("{need} of {total} voters must be running, and these do not answer: {missing}; start them too"))
     }
 }

@@ -71,13 +71,12 @@ impl CompactionState {
     }
 }
 
-/// True if freeing space is worth the cost of copying `state` bytes. `changed` is the size of the log plus how much the
-/// state has shrunk since the last compaction.
-fn is_compaction_worthwhile(level: DiskSpaceLevel, state: u64, changed: u64) -> bool {
+/// True if at least 1/4 (low disk) or 1/64 (full disk) as much can be freed as must be copied, and not too little.
+fn is_compaction_worthwhile(level: DiskSpaceLevel, state_bytes: u64, freeable_bytes: u64) -> bool {
     match level {
         DiskSpaceLevel::Enough => false,
-        DiskSpaceLevel::Low => changed >= (state / 4).max(4 << 20),
-        DiskSpaceLevel::None => changed >= (state / 64).max(256 << 10),
+        DiskSpaceLevel::Low => freeable_bytes >= (state_bytes / 4).max(4 << 20),
+        DiskSpaceLevel::None => freeable_bytes >= (state_bytes / 64).max(256 << 10),
     }
 }
 
@@ -118,7 +117,8 @@ impl Store {
                 () = next_tick(COMPACTION_CHECK_INTERVAL) => {}
                 _ = requested_here.changed() => {}
             }
-            let Some((requested, position)) =
+            // Skip this check while apply holds the lock, because it may be reading a hung disk.
+            let Some((requested_by_cluster, position)) =
                 self.0.replica.try_read(|state| (state.requested_compaction(), state.position()))
             else {
                 continue;
@@ -126,9 +126,11 @@ impl Store {
             let last = compaction.status.borrow().clone();
             let size = space.state_bytes();
             peak = size.max(peak);
-            let is_due = last.failure.is_some()
-                || requested.max(*requested_here.borrow()) > last.position
-                || is_compaction_worthwhile(space.level(), size, self.0.log.entry_bytes() + peak - size);
+            let is_requested = requested_by_cluster.max(*requested_here.borrow()) > last.position;
+            let freeable_bytes = self.0.log.entry_bytes() + (peak - size);
+            let is_due =
+                last.failure.is_some() || is_requested || is_compaction_worthwhile(space.level(), size, freeable_bytes);
+            // Just after the disk has filled up, the reserve must not be released yet.
             if !is_due || space.has_just_filled() {
                 continue;
             }
@@ -157,10 +159,12 @@ impl Store {
     /// Removes what was deleted up to `position`, which must be applied.
     async fn compact(&self, position: Position, retention: &LogRetention) -> Result<()> {
         let _running = self.0.compaction.running.lock().await;
-        let reserve = self.make_space_for_snapshot().await?;
-        let purged = timeout(LOG_COMPACTION_TIMEOUT, self.replace_log_by_snapshot(retention)).await;
-        let purged =
-            purged.map_err(|_| Error::unavailable("no snapshot was written, or a node still needs the log"))??;
+        let released_reserve = self.make_space_for_snapshot().await?;
+        let Ok(replaced) = timeout(LOG_COMPACTION_TIMEOUT, self.replace_log_by_snapshot(retention)).await else {
+            return Err(Error::unavailable("no snapshot was written, or a node still needs the log"));
+        };
+        let purged = replaced?;
+
         let snapshots = self.0.snapshots.clone();
         let data = self.0.local.dir().to_path_buf();
         let remove_snapshots = move || {
@@ -168,8 +172,10 @@ impl Store {
             snapshots.remove_all_but_newest()
         };
         self.0.tasks.run_blocking(remove_snapshots).await?;
+
         self.0.consensus.run_machine_job(|machine| machine.rewrite_checkpoint()).await?;
-        drop(reserve);
+        drop(released_reserve);
+
         let space = self.0.consensus.space.clone();
         let data = self.0.local.dir().to_path_buf();
         self.0.tasks.run_blocking(move || write_compaction_mark(&data, position).map(|()| space.poll_usage())).await
@@ -180,7 +186,8 @@ impl Store {
         let log = &self.0.log;
         // The first wait keeps a node without a quorum from starting a new segment on every retry.
         self.wait_until_applied(log.last_index().unwrap_or_default()).await?;
-        let last = log.start_segment().await?.max(self.read_at(|_, applied| applied));
+        let end_of_old_segments = log.start_segment().await?;
+        let last = end_of_old_segments.max(self.read_at(|_, applied| applied));
         self.wait_until_applied(last).await?;
         self.write_snapshot_through(last).await?;
         while !log.is_purged(last) {
@@ -210,8 +217,14 @@ mod tests {
 
     #[test]
     fn a_fuller_disk_is_compacted_for_less() {
-        let levels = [DiskSpaceLevel::Enough, DiskSpaceLevel::Low, DiskSpaceLevel::None];
-        let due = |changed: u64| levels.map(|level| is_compaction_worthwhile(level, 1 << 30, changed << 20));
-        assert_eq!([due(1), due(20), due(300)], [[false; 3], [false, false, true], [false, true, true]]);
+        const STATE_BYTES: u64 = 1 << 30;
+        let levels_that_compact = |freeable_mib: u64| {
+            let mut levels = vec![DiskSpaceLevel::Enough, DiskSpaceLevel::Low, DiskSpaceLevel::None];
+            levels.retain(|level| is_compaction_worthwhile(*level, STATE_BYTES, freeable_mib << 20));
+            levels
+        };
+        assert!(levels_that_compact(1).is_empty());
+        assert_eq!(levels_that_compact(20), [DiskSpaceLevel::None], "1/64 of the state is 16 MiB");
+        assert_eq!(levels_that_compact(300), [DiskSpaceLevel::Low, DiskSpaceLevel::None], "1/4 is 256 MiB");
     }
 }

@@ -45,7 +45,11 @@ impl Store {
         let mut erasures = Vec::new();
         for batch in events.chunks(ERASURE_BATCH_EVENTS) {
             self.read(|state| {
-                erasures.extend(batch.iter().filter_map(|event| Some((event, event.kind.erasure(state)?))))
+                for event in batch {
+                    if let Some(erasure) = event.kind.erasure(state) {
+                        erasures.push((event, erasure));
+                    }
+                }
             });
             yield_now().await;
         }

@@ -41,33 +41,37 @@ impl NodeFiles {
         let identity = Identity::open(data)?;
         SpaceMonitor::make_space_for_start(data, disk)?;
         let snapshots = Snapshots::open(&data.join("snapshots"))?;
-        let directory = data.join("log");
-        if identity.is_used() && !wal::folder_has_wal(&directory)? {
-            return Err(missing_log_error(&directory));
+        let log_directory = data.join("log");
+        if identity.is_used() && !wal::folder_has_wal(&log_directory)? {
+            return Err(missing_log_error(&log_directory));
         }
-        // Read the checkpoint and the events on other threads, in parallel with the log. sled also needs most of a
-        // thread's stack, and the caller has used part of this one.
-        let state = data.join("state");
-        let files = snapshots.clone();
-        let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &files));
+
+        // Read the checkpoint and the events on other threads, in parallel with the log. sled also needs a fresh stack.
+        let state_directory = data.join("state");
+        let snapshots_for_rebuild = snapshots.clone();
+        let opening_checkpoint =
+            tokio::task::spawn_blocking(move || Checkpoints::open(&state_directory, &snapshots_for_rebuild));
         let data_directory = data.to_path_buf();
         let reading_events = tokio::task::spawn_blocking(move || SavedEvents::read(&data_directory));
-        let log = Log::open(&directory, wal::WalOptions::default());
-        let opened = opening.await;
+        let log = Log::open(&log_directory, wal::WalOptions::default());
+        let checkpoint_task = opening_checkpoint.await;
         let events = reading_events.await.unwrap_or_default();
         let log = log?;
         log.sync_timer().report_to(observer.clone());
-        let (checkpoints, initial_state) = opened.map_err(Error::fatal)??;
+        let opened_checkpoint = checkpoint_task.map_err(Error::fatal)?;
+        let (checkpoints, initial_state) = opened_checkpoint?;
+
+        // Refuse a directory that is older than its marker says, or that has a gap. Then make the files agree.
         let applied = initial_state.point.as_ref().and_then(|point| point.applied).map(LogId::from);
-        let checkpoint = applied.map(|id| id.index);
-        let last_index = log.last_index().max(checkpoint).unwrap_or_default();
+        let applied_index = applied.map(|id| id.index);
+        let last_index = log.last_index().max(applied_index).unwrap_or_default();
         identity.marker().check_applied(data, identity.node(), last_index)?;
         let purged = last_purged_index(&log, applied).await?;
-        check_no_log_gap(purged, checkpoint)?;
+        check_no_log_gap(purged, applied_index)?;
         ensure_covering_snapshot(purged, &snapshots, &checkpoints).await?;
         skip_log_to_checkpoint(&log, applied).await?;
         raise_vote_to_last_term(&log, identity.node()).await?;
-        remove_stale_snapshots(data, checkpoint.unwrap_or_default())
+        remove_stale_snapshots(data, applied_index.unwrap_or_default())
             .map_err(|e| Error::fatal(format!("cannot tidy {}: {e}", data.display())))?;
         let space = SpaceMonitor::new(data, disk, checkpoints.state_size().clone());
         Ok(Self { identity, space, log, snapshots, checkpoints, initial_state, events })
@@ -113,7 +117,8 @@ async fn ensure_covering_snapshot(purged: Option<u64>, snapshots: &Snapshots, ch
             ?purged,
             "no snapshot covers the beginning of the log. A new one is written from the checkpoint"
         );
-        checkpoints.snapshot().await.map_err(Error::fatal)??;
+        let written = checkpoints.snapshot().await.map_err(Error::fatal)?;
+        written?;
     }
     Ok(())
 }
@@ -125,7 +130,10 @@ async fn ensure_covering_snapshot(purged: Option<u64>, snapshots: &Snapshots, ch
 async fn skip_log_to_checkpoint(log: &Log, applied: Option<LogId>) -> Result<()> {
     let mut log = log.clone();
     let last = log.get_log_state().await.map_err(Error::fatal)?.last_log_id;
-    let Some(applied) = applied.filter(|applied| last.as_ref() < Some(applied)) else { return Ok(()) };
+    let Some(applied) = applied else { return Ok(()) };
+    if last.as_ref() >= Some(&applied) {
+        return Ok(());
+    }
     let last = last.map(|id| id.to_string());
     tracing::warn!(last, %applied, "the checkpoint is newer than the log. The log continues after it");
     log.truncate_after(Some(applied)).await.map_err(Error::fatal)?;

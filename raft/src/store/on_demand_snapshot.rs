@@ -29,7 +29,10 @@ impl Store {
         let make_space = move || {
             let reserve = space.release_reserve();
             let check = || check_free_space(snapshots.dir(), space.snapshot_bytes());
-            check().or_else(|_| snapshots.remove_all_but_newest().and_then(|()| check()))?;
+            if check().is_err() {
+                snapshots.remove_all_but_newest()?;
+                check()?;
+            }
             Ok(reserve)
         };
         self.0.tasks.run_blocking(make_space).await
@@ -47,9 +50,8 @@ impl Store {
         let raft = &self.0.consensus.raft;
         let failures = self.0.snapshots.write_failures();
         while self.0.consensus.metrics().snapshot.is_none_or(|id| id.index < index) {
-            if failures.has_changed().unwrap_or_default()
-                && let Some(failure) = failures.borrow().clone()
-            {
+            let has_new_result = failures.has_changed().unwrap_or_default();
+            if has_new_result && let Some(failure) = failures.borrow().clone() {
                 return Err(failure);
             }
             raft.trigger().snapshot().await.map_err(Error::unavailable)?;
@@ -79,8 +81,12 @@ impl Store {
                     }
                 }
                 let newest = self.0.snapshots.newest_header();
-                let newest = newest.and_then(|(path, point)| Some((point.index()?, path.metadata().ok()?.len())));
-                newest.ok_or_else(|| Error::unavailable("its file is gone"))
+                let index_and_bytes = newest.and_then(|(path, point)| {
+                    let index = point.index()?;
+                    let file = path.metadata().ok()?;
+                    Some((index, file.len()))
+                });
+                index_and_bytes.ok_or_else(|| Error::unavailable("its file is gone"))
             };
             timeout(SNAPSHOT_WAIT_TIMEOUT, written).await.unwrap_or_else(|_| {
                 Err(Error::unavailable("the snapshot is not written yet; see the node's log, or try again"))

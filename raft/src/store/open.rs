@@ -105,9 +105,10 @@ impl Store {
             // Boxed separately, because it holds all of Raft by value, and the outer future is built on the caller's
             // stack.
             let start = Box::pin(async move {
-                let core = StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())
-                    .await?;
-                Ok(core.spawn_node_tasks(config, options, stored_claim, listener, tasks, plays))
+                let parts =
+                    StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())
+                        .await?;
+                Ok(parts.spawn_node_tasks(config, options, stored_claim, listener, tasks, plays))
             });
             health.catch_damage(start).await
         }
@@ -117,7 +118,8 @@ impl Store {
 
 /// Refuses a start that cannot succeed, while the data directory is still untouched.
 fn check_before_writing(config: &StoreConfig) -> Result<()> {
-    if config.join.is_empty() && is_unused(&config.data) {
+    let forms_new_cluster = config.join.is_empty() && is_unused(&config.data);
+    if forms_new_cluster {
         check_empty_directory_may_form_cluster(&config.data)?;
         config.secret.check_strength()?;
     }
@@ -156,7 +158,8 @@ impl StartedRaftParts {
         local.certificates = config.certificates.clone();
         local.runtimes = caller_runtime.map(StoreAndAppRuntimes::new).unwrap_or_default();
         let local = Arc::new(local);
-        let machine = StateMachine::open(
+
+        let (mut machine, machine_dropped) = StateMachine::open(
             node,
             levels,
             checkpoints,
@@ -165,15 +168,15 @@ impl StartedRaftParts {
             proposals.clone(),
             feed,
             stop,
-        );
-        let (mut machine, machine_dropped) = machine?;
+        )?;
         machine.set_payload_loader(log.defer_payloads());
         let replica = machine.replica();
         let health = machine.health();
         replica.events.load(events, &config.data, replica.read(|state| state.hash()))?;
         log.protect_committed();
         replica.refuse_gaps();
-        // Unacknowledged appends can delay an election by their grace period, so keep it a fraction of the timeout.
+
+        // Unacknowledged appends renew the lease during their grace period, which delays an election, so keep it short.
         let network = PeerClientFactory::new(local.clone()).with_append_grace(config.election / 3);
         let settings = Arc::new(raft_handle::raft_config(config.election, config.heartbeat)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;
@@ -223,7 +226,8 @@ impl ClusterView for PeerClusterView {
 
     fn succeeds(&self, cluster: &str) -> Option<bool> {
         self.replica.read(|state| {
-            state.predecessors().iter().find(|before| before.cluster == cluster).map(|before| before.is_over)
+            let predecessor = state.predecessors().iter().find(|predecessor| predecessor.cluster == cluster)?;
+            Some(predecessor.is_over)
         })
     }
 

@@ -74,7 +74,8 @@ async fn a_running_store_truncates_nothing_that_is_committed() {
     let cluster = InProcessCluster::with_voters(1, 1).await;
     let mut log = cluster.store(0).0.log.clone();
     let last = log.last_index();
-    assert!(log.truncate_after(None).await.unwrap_err().to_string().contains("is committed"));
+    let truncated_everything = log.truncate_after(None).await;
+    assert!(truncated_everything.unwrap_err().to_string().contains("is committed"));
     assert!(log.last_index() >= last);
 }
 
@@ -97,5 +98,5 @@ async fn log_entries_do_not_wake_the_wait_for_the_end_of_raft() {
     });
     follower.write_filler_entries(&session, 50).await;
     follower.store.0.consensus.raft.shutdown().await.unwrap();
-    assert!(waiter.await.unwrap() < 25);
+    assert!(waiter.await.unwrap() < 25, "it must be polled far less often than once for each of the 50 entries");
 }

@@ -40,7 +40,8 @@ impl Store {
     /// time and can wait for the successor, which older versions cannot.
     pub fn can_park_tunnels(&self, timeout: Duration) -> BoxFuture<'_, bool> {
         async move {
-            let (_, have_all_responded) = self.0.peers.park_tunnels(&self.live_peers(), &HashSet::new(), timeout).await;
+            let no_tunnels = HashSet::new();
+            let (_, have_all_responded) = self.0.peers.park_tunnels(&self.live_peers(), &no_tunnels, timeout).await;
             have_all_responded
         }
         .boxed()
@@ -87,7 +88,10 @@ impl Store {
     pub fn resume_tunnel(&self, ParkedTunnel { id, node, end }: ParkedTunnel) -> BoxFuture<'_, Result<()>> {
         async move {
             let end = TcpStream::from_std(end.into()).map_err(Error::unavailable)?.into();
-            let mut errors = self.resume_streams(vec![ParkedStream { id, node, end }], HashSet::new(), async {}).await;
+            let stream = ParkedStream { id, node, end };
+            let outbound = HashSet::new();
+            let at_once = async {};
+            let mut errors = self.resume_streams(vec![stream], outbound, at_once).await;
             errors.pop().map_or(Ok(()), Err)
         }
         .boxed()

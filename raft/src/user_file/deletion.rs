@@ -35,10 +35,11 @@ struct DirectoryId {
 impl DeletionDetector {
     /// Records an attempt to read `file`.
     pub fn observe(&mut self, file: &Path, was_read: bool) {
-        let directories = Vec::from_iter(link_chain(file).map(|file| directory_of(&file)));
-        self.is_deleted = !was_read
-            && matches!(file.try_exists(), Ok(false))
-            && directories.last().is_some_and(|directory| is_directory_present(directory, &self.directories));
+        let directories: Vec<PathBuf> = link_chain(file).map(|link| directory_of(&link)).collect();
+        let is_missing = !was_read && matches!(file.try_exists(), Ok(false));
+        let target_directory = directories.last();
+        self.is_deleted =
+            is_missing && target_directory.is_some_and(|directory| is_directory_present(directory, &self.directories));
         if was_read {
             self.directories = directories.iter().filter_map(|directory| DirectoryId::of(directory)).collect();
         }
@@ -66,7 +67,9 @@ fn directory_of(file: &Path) -> PathBuf {
 
 fn is_directory_present(directory: &Path, last_seen: &[DirectoryId]) -> bool {
     let has_entries = || fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
-    DirectoryId::of(directory).is_some_and(|id| last_seen.is_empty() || last_seen.contains(&id) || has_entries())
+    let Some(id) = DirectoryId::of(directory) else { return false };
+    let was_never_read = last_seen.is_empty();
+    was_never_read || last_seen.contains(&id) || has_entries()
 }
 
 #[cfg(test)]
@@ -122,11 +125,11 @@ mod tests {
         let mut is_deleted = || poll(&mut detector, &path("old"));
         assert!(!is_deleted());
         fs::remove_file(path("..data")).unwrap();
-        assert!(!path("old").exists() && !is_deleted());
+        assert!(!path("old").exists() && !is_deleted(), "the target's directory is missing during the swap");
         symlink("..2", path("..data")).unwrap();
-        assert!(is_deleted());
+        assert!(is_deleted(), "the new directory lacks the file");
         fs::remove_file(path("old")).unwrap();
-        assert!(is_deleted());
+        assert!(is_deleted(), "the link is gone too");
     }
 
     /// An open file's `/dev/fd` path behaves like a bind mount, and needs no root.
@@ -136,10 +139,14 @@ mod tests {
         let (file, name) = tempfile::NamedTempFile::new().unwrap().into_parts();
         let mount = PathBuf::from(format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&file)));
         let mut detector = DeletionDetector::default();
-        let mut is_reported = |()| !poll(&mut detector, &mount) && detector.has_found_stale_mount();
-        assert_eq!([(); 3].map(&mut is_reported), [false; 3]);
+        let mut is_reported = || !poll(&mut detector, &mount) && detector.has_found_stale_mount();
+        for _ in 0..3 {
+            assert!(!is_reported(), "the file still exists");
+        }
         name.close().unwrap();
-        assert_eq!([(); 3].map(is_reported), [false, true, false]);
+        assert!(!is_reported(), "the first sighting could be a rename");
+        assert!(is_reported());
+        assert!(!is_reported(), "it is reported only once");
     }
 
     #[test]

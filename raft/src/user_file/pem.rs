@@ -51,7 +51,8 @@ fn next_pem_marker(text: &str) -> Option<(&'static str, usize)> {
 
 /// Appends the lines between two markers. An encrypted key starts with headers and a blank line, which are preserved.
 fn append_pem_body(text: &str, clean: &mut String) {
-    if text.contains(": ") {
+    let has_headers = text.contains(": ");
+    if has_headers {
         text.trim().lines().for_each(|line| clean.extend([line.trim(), "\n"]));
     } else {
         text.split_whitespace().for_each(|line| clean.extend([line.trim_matches(['"', '\'']), "\n"]));
@@ -74,10 +75,10 @@ mod tests {
         assert_eq!(normalize(clean.clone()), clean);
         for (form, text) in [
             ("a byte-order mark", format!("\u{feff}{clean}")),
-            ("line ends of Windows", clean.replace('\n', "\r\n")),
-            ("line ends as text", clean.replace('\n', "\\n")),
-            ("line ends of Windows as text", clean.replace('\n', "\\r\\n")),
-            ("JSON of PHP", clean.replace('\n', "\\n").replace('/', "\\/")),
+            ("Windows line ends", clean.replace('\n', "\r\n")),
+            ("escaped line ends", clean.replace('\n', "\\n")),
+            ("escaped Windows line ends", clean.replace('\n', "\\r\\n")),
+            ("PHP's JSON, which escapes slashes", clean.replace('\n', "\\n").replace('/', "\\/")),
             ("a variable", format!("TLS_CERT=\"{clean}\"\n")),
             ("a block of YAML", format!("cert: |\n  {}", clean.replace('\n', "\n  "))),
             ("one line", clean.replace('\n', " ")),

@@ -41,8 +41,9 @@ fn strip_variable_name(text: &str) -> &str {
     let end = line.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '-' | '.')).unwrap_or(line.len());
     let (name, rest) = line.split_at(end);
     let value = rest.strip_prefix('=').or_else(|| rest.strip_prefix(": ")).or_else(|| rest.strip_prefix(" = "));
+    let is_only_padding = |value: &str| value.trim_matches('=').trim().is_empty();
     match value {
-        Some(value) if !name.is_empty() && !value.trim_matches('=').trim().is_empty() => value,
+        Some(value) if !name.is_empty() && !is_only_padding(value) => value,
         _ => text,
     }
 }

@@ -133,8 +133,12 @@ impl FileWatcher {
                 return None;
             }
         }
-        let last_logged = std::mem::replace(&mut *self.logged.lock(), self.error.clone());
-        if self.error == last_logged { None } else { self.error.clone() }
+        let mut logged = self.logged.lock();
+        if *logged == self.error {
+            return None;
+        }
+        logged.clone_from(&self.error);
+        self.error.clone()
     }
 }
 
@@ -175,21 +179,26 @@ mod tests {
 
     use super::*;
 
-    /// Simulates a poll that finds `texts`, which are valid if all are "a" or all are "b". Returns whether they were
-    /// reloaded, and the error to log.
-    fn poll_watcher_with_contents(
-        watcher: &mut FileWatcher,
-        texts: &[&str],
-        is_signaled: bool,
-    ) -> (bool, Option<String>) {
+    const BY_TIMER: bool = false;
+    const BY_SIGHUP: bool = true;
+
+    #[derive(Debug, PartialEq)]
+    struct PollOutcome {
+        is_reloaded: bool,
+        logged: Option<String>,
+    }
+
+    /// Simulates a poll that finds `texts`, which are valid if all are "a" or all are "b". An error is their
+    /// concatenation.
+    fn poll(watcher: &mut FileWatcher, texts: &[&str], is_signaled: bool) -> PollOutcome {
         let mut is_reloaded = false;
-        let error =
+        let logged =
             watcher.reload_if_changed(texts.iter().map(|text| Ok((*text).into())).collect(), is_signaled, |_| {
                 is_reloaded = true;
                 let is_valid = ["a", "b"].iter().any(|valid| texts.iter().all(|text| text == valid));
                 if is_valid { Ok(()) } else { Err(texts.concat()) }
             });
-        (is_reloaded, error)
+        PollOutcome { is_reloaded, logged }
     }
 
     fn watcher_with_files(files: usize) -> FileWatcher {
@@ -199,18 +208,26 @@ mod tests {
     #[test]
     fn a_file_is_reloaded_when_it_changes_and_each_error_is_logged_once() {
         let mut watcher = watcher_with_files(1);
-        let polls = ["a", "x", "x", "b", "b", "x"].map(|text| poll_watcher_with_contents(&mut watcher, &[text], false));
-        let broken = (true, Some("x".to_owned()));
-        assert_eq!(polls, [(false, None), broken.clone(), (false, None), (true, None), (false, None), broken]);
+        let mut find = |text: &str| poll(&mut watcher, &[text], BY_TIMER);
+        let unchanged = PollOutcome { is_reloaded: false, logged: None };
+        let broken = PollOutcome { is_reloaded: true, logged: Some("x".to_owned()) };
+        assert_eq!(find("a"), unchanged);
+        assert_eq!(find("x"), broken);
+        assert_eq!(find("x"), unchanged);
+        assert_eq!(find("b"), PollOutcome { is_reloaded: true, logged: None });
+        assert_eq!(find("b"), unchanged);
+        assert_eq!(find("x"), broken, "the same error is logged again after a repair");
     }
 
     #[test]
     fn an_error_of_several_files_is_debounced_except_on_sighup() {
         let mut watcher = watcher_with_files(2);
-        let polls = [["b", "a"], ["b", "b"], ["a", "b"], ["a", "b"], ["a", "b"]];
-        let errors = polls.map(|texts| poll_watcher_with_contents(&mut watcher, &texts, false).1);
-        assert_eq!(errors, [None, None, None, Some("ab".to_owned()), None]);
-        assert_eq!(poll_watcher_with_contents(&mut watcher, &["b", "a"], true).1.as_deref(), Some("ba"));
+        assert_eq!(poll(&mut watcher, &["b", "a"], BY_TIMER).logged, None, "the second file may follow");
+        assert_eq!(poll(&mut watcher, &["b", "b"], BY_TIMER).logged, None, "it has followed");
+        assert_eq!(poll(&mut watcher, &["a", "b"], BY_TIMER).logged, None);
+        assert_eq!(poll(&mut watcher, &["a", "b"], BY_TIMER).logged.as_deref(), Some("ab"), "it has not followed");
+        assert_eq!(poll(&mut watcher, &["a", "b"], BY_TIMER).logged, None, "it is logged once");
+        assert_eq!(poll(&mut watcher, &["b", "a"], BY_SIGHUP).logged.as_deref(), Some("ba"));
     }
 
     #[tokio::test]

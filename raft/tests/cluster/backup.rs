@@ -22,6 +22,7 @@ use crate::harness::{
 };
 
 const BACKUP_MESSAGE_COUNT: usize = 40;
+const MEMBER_PAGE_SIZE: usize = 9;
 
 fn test_user(name: &str) -> User {
     User::new(name).unwrap()
@@ -70,7 +71,7 @@ async fn restart_from_backup(c: &mut InProcessCluster, i: usize, file: &Path) {
 fn assert_restored_state(node: &InProcessNode) {
     node.store.read(|state| {
         assert_eq!(lobby_texts(state), (0..BACKUP_MESSAGE_COUNT).map(nth_message_text).collect::<Vec<_>>());
-        assert_eq!(state.members(&test_ns(), &lobby_room(), None, 9), ["ann", "bob"].map(test_user));
+        assert_eq!(state.members(&test_ns(), &lobby_room(), None, MEMBER_PAGE_SIZE), ["ann", "bob"].map(test_user));
         assert_eq!(state.room(&test_ns(), &lobby_room()).unwrap().members, 2);
         assert_eq!(state.rooms_after(&test_ns(), "", None).count(), 1, "nobody is left in the other room");
         assert_eq!(state.active_ban(&test_user("eve")).unwrap().reason, "spam");
@@ -113,7 +114,7 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     assert!(matches!(reply, Reply::Published { position, .. } if position < about.position));
     let after_restore = c.node(0).execute_with_retry(publish_command(&ann, "\"new\"")).await.position;
     c.store(0).read(|state| {
-        assert!(state.is_skipped_position(after_backup));
+        assert!(state.is_skipped_position(after_backup), "the old cluster may have used it, so the new one skips it");
         assert!(!state.is_skipped_position(about.position));
         assert!(!state.is_skipped_position(after_restore));
         assert!(after_restore > after_backup);
@@ -166,6 +167,7 @@ async fn a_backup_has_edits_read_marks_and_conversations_except_those_of_guests(
     ] {
         assert!(!matches!(c.node(0).execute_with_retry(command).await.reply, Reply::Refused(_)));
     }
+
     write_backup(c.node(0), &file).await;
     restart_from_backup(&mut c, 0, &file).await;
     c.store(0).read(|state| {
@@ -176,9 +178,12 @@ async fn a_backup_has_edits_read_marks_and_conversations_except_those_of_guests(
             ["bob", "guest-1"].map(|name| state.read_mark(&test_ns(), &test_user(name), &lobby_room())),
             [Some(message), None]
         );
-        assert_eq!(["ann", "guest-1"].map(|name| state.rooms_of_user(&test_ns(), &test_user(name)).len()), [2, 0]);
-        assert_eq!(["ann", "guest-1"].map(|name| state.blocked_users(&test_ns(), &test_user(name)).len()), [1, 0]);
-        assert_eq!(state.members(&test_ns(), &talk, None, 9), [test_user("ann")]);
+        let room_count = |name| state.rooms_of_user(&test_ns(), &test_user(name)).len();
+        assert_eq!(room_count("ann"), 2, "the lobby and the conversation");
+        assert_eq!(room_count("guest-1"), 0);
+        assert_eq!(state.blocked_users(&test_ns(), &test_user("ann")).len(), 1);
+        assert_eq!(state.blocked_users(&test_ns(), &test_user("guest-1")).len(), 0);
+        assert_eq!(state.members(&test_ns(), &talk, None, MEMBER_PAGE_SIZE), [test_user("ann")]);
     });
 }
 
@@ -190,7 +195,8 @@ async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
     let intact = fs::read(golden_backup_path()).unwrap();
     let must_refuse = async || {
         let Err(Error::Refused(why)) = restore(&file, &data, &[]).await else { panic!("must be refused") };
-        assert!(!data.exists() && !temp.path().join("n1.cluster").exists());
+        let marker = temp.path().join("n1.cluster");
+        assert!(!data.exists() && !marker.exists());
         why
     };
     // Modify the file in place, because some file systems sync a file whenever it is rewritten.
@@ -214,7 +220,8 @@ async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
     assert!(refused(&[&intact[..], b"x"].concat()).await.contains("is damaged"));
     let newer = [b"moim backup 2\n", &intact["moim backup 1\n".len()..]].concat();
     assert!(refused(&newer).await.contains("was written by a newer version of moim: its format is 2"));
-    for other in [&b""[..], b"\x1f\x8b\x08", b"{\"sids\":{}}", b"moim backup", &[0; 4096]] {
+    let gzip_header = b"\x1f\x8b\x08";
+    for other in [&b""[..], gzip_header, b"{\"sids\":{}}", b"moim backup", &[0; 4096]] {
         assert!(refused(other).await.contains("is not a moim backup"));
     }
 }
@@ -233,7 +240,7 @@ async fn a_restore_into_a_non_empty_directory_is_refused() {
     let before = c.store(0).cluster();
     c.stop_node(0).await;
     c.reopen_node(0).await;
-    assert_eq!(c.store(0).cluster(), before);
+    assert_eq!(c.store(0).cluster(), before, "the node's data is untouched");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -246,7 +253,10 @@ async fn a_restore_is_refused_while_a_peer_runs_or_hangs() {
     };
     let mut c = InProcessCluster::with_voters(1, 1).await;
     restart_from_backup(&mut c, 0, &golden_backup_path()).await;
-    assert!(refused(c.addrs[0].clone()).await.contains("is up and belongs to cluster"), "it was restored before");
+    assert!(
+        refused(c.addrs[0].clone()).await.contains("is up and belongs to cluster"),
+        "that peer was restored already"
+    );
     // The kernel accepts connections to this listener, and nothing reads them.
     let hung_peer = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = hung_peer.local_addr().unwrap().to_string();
@@ -280,7 +290,7 @@ async fn a_backup_without_a_quorum_is_marked_stale_and_an_old_node_learns_of_its
     c.reopen_node(1).await;
     wait_until(|| c.store(1).status().entering.contains("was restored from a backup as cluster")).await;
     wait_until(|| c.store(0).status().newcomer.is_some()).await;
-    assert_eq!(c.store(0).status().elsewhere, "", "it serves, and the old node cannot");
+    assert_eq!(c.store(0).status().elsewhere, "", "the restored node only warns, and does not give way");
 }
 
 fn golden_backup_path() -> PathBuf {

@@ -73,7 +73,9 @@ async fn the_data_directory_of_the_first_version_opens_with_its_contents() {
     assert_eq!(format!("{hash:032x}"), expected_hash);
     assert_eq!(node.lobby_texts(), (0..GOLDEN_MESSAGE_COUNT).map(nth_message_text).collect::<Vec<_>>());
     node.store.read(|state| {
-        assert_eq!(state.members(&test_ns(), &lobby_room(), None, 9), [User::new("bob").unwrap()]);
+        let page_size = 9;
+        let members = state.members(&test_ns(), &lobby_room(), None, page_size);
+        assert_eq!(members, [User::new("bob").unwrap()], "ann has left");
         assert!(state.level() >= Some(1));
     });
     // The node must also be able to continue from this directory, like any node of this version.
@@ -100,7 +102,9 @@ async fn write_golden() {
     let snapshots = || fs::read_dir(data.join("snapshots")).unwrap().count();
     wait_until(|| snapshots() > 0).await;
     node.store.close().await.unwrap();
-    let (index, hash) = node.store.hash_at(None).unwrap();
+
+    let newest_index = None;
+    let (index, hash) = node.store.hash_at(newest_index).unwrap();
     _ = fs::remove_dir_all(golden_data_directory_path());
     copy_dir(&data, &golden_data_directory_path().join("data"));
     // Leave out the checkpoint, which is derived data and will be rebuilt.

@@ -37,21 +37,21 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     let (mut c, leader, voters) = cluster_with_learner().await;
     let learner = (0..4).find(|i| !voters.contains(&c.store(*i).node())).unwrap();
     let diverged = (0..4).find(|i| ![leader, learner].contains(i)).unwrap();
-    let id = c.store(diverged).node();
+    let diverged_id = c.store(diverged).node();
     make_diverged(&mut c, diverged).await;
 
-    // Among voters with equal logs, leadership passes to the next higher id and wraps around. `ring` starts at the
-    // diverged node, so that node would normally succeed `last`.
-    let ring: Vec<NodeId> = voters.range(id..).chain(voters.range(..id)).copied().collect();
-    let [middle_id, last_id] = [ring[1], ring[2]];
+    // Among voters with equal logs, leadership passes to the next higher id and wraps around. The normal order is
+    // `diverged`, `middle`, `last`, and `diverged` again. The checks below begin with `last` as the leader.
+    let ring: Vec<NodeId> = voters.range(diverged_id..).chain(voters.range(..diverged_id)).copied().collect();
+    let [_, middle_id, last_id] = ring[..] else { panic!("there are three voters") };
     let [middle, last] = [middle_id, last_id].map(|id| (0..4).find(|i| c.store(*i).node() == id).unwrap());
     if c.leader_index().await == middle {
         c.store(middle).transfer_leadership_to(last_id).await;
     }
 
-    let why = c.store(last).check_may_lead(id).unwrap_err().to_string();
+    let why = c.store(last).check_may_lead(diverged_id).unwrap_err().to_string();
     assert!(why.contains("its state differs from that of the majority"), "{why}");
-    c.store(last).transfer_leadership_to(id).await;
+    c.store(last).transfer_leadership_to(diverged_id).await;
     assert_eq!(c.leader_index().await, last, "an explicit transfer to the diverged node is ignored");
     c.store(last).transfer_leadership().await;
     assert_eq!(c.leader_index().await, middle, "an automatic transfer skips the diverged node");
@@ -60,7 +60,11 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     assert_eq!(c.leader_index().await, last);
     let replace = MembershipChange::Replace { old: last_id, new: c.store(learner).node() };
     let leaders = leaders_seen_during_change(&c, &c.store(middle), &replace).await;
-    assert_eq!(leaders, BTreeSet::from([last_id, middle_id]), "replacing the leader skips the diverged node {id}");
+    assert_eq!(
+        leaders,
+        BTreeSet::from([last_id, middle_id]),
+        "replacing the leader skips the diverged node {diverged_id}"
+    );
 
     // Nodes that do not respond are left out of the comparison.
     c.stop_node(last).await;
@@ -103,7 +107,7 @@ async fn a_leader_is_elected_again_if_its_only_fit_successor_is_lost_during_a_tr
 
 /// Changes the message "true" in the node's log, and waits until all nodes report the divergence.
 async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
-    let id = c.store(diverged).node();
+    let diverged_id = c.store(diverged).node();
     c.stop_node(diverged).await;
     // Only one word changes, and all checksums stay valid.
     fs::remove_dir_all(c.data_dir(diverged).join("state")).unwrap();
@@ -113,8 +117,9 @@ async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
     assert_eq!(c.node(diverged).lobby_texts(), ["lies"]);
 
     wait_until(|| {
-        c.running_nodes()
-            .all(|node| node.store.status().diverged.is_some_and(|report| report.wrong == BTreeSet::from([id])))
+        c.running_nodes().all(|node| {
+            node.store.status().diverged.is_some_and(|report| report.wrong == BTreeSet::from([diverged_id]))
+        })
     })
     .await;
 }

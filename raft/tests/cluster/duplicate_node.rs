@@ -7,7 +7,7 @@ use tokio::{net::TcpListener, time::timeout};
 
 use crate::harness::{InProcessCluster, InProcessNode, TEST_WAIT_TIMEOUT, ports, publish_command, wait_until};
 
-/// The copy's index in the cluster. Node 2 is the original.
+const ORIGINAL_NODE_INDEX: usize = 2;
 const COPIED_NODE_INDEX: usize = 3;
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -28,17 +28,17 @@ async fn cluster_with_copied_node() -> (InProcessCluster, SessionEpoch) {
     let by = c.node(0).open_lobby_session("client").await;
     c.node(0).execute_with_retry(publish_command(&by, "before")).await;
     c.assert_converged().await;
-    c.stop_node(2).await;
-    c.names.push(c.names[2].clone());
-    c.levels.push(c.levels[2]);
-    copy_dir(&c.data_dir(2), &c.data_dir(COPIED_NODE_INDEX));
+    c.stop_node(ORIGINAL_NODE_INDEX).await;
+    c.names.push(c.names[ORIGINAL_NODE_INDEX].clone());
+    c.levels.push(c.levels[ORIGINAL_NODE_INDEX]);
+    copy_dir(&c.data_dir(ORIGINAL_NODE_INDEX), &c.data_dir(COPIED_NODE_INDEX));
     (c, by)
 }
 
 /// Like [`cluster_with_copied_node`], but the original is running again and has data that its copy lacks.
 async fn cluster_with_stale_copy() -> InProcessCluster {
     let (mut c, by) = cluster_with_copied_node().await;
-    c.reopen_node(2).await;
+    c.reopen_node(ORIGINAL_NODE_INDEX).await;
     c.wait_started().await;
     c.node(1).execute_with_retry(publish_command(&by, "after")).await;
     c.assert_converged().await;
@@ -63,15 +63,16 @@ fn is_refused_as_duplicate(node: &InProcessNode) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_of_a_running_node_is_refused_by_all_peers() {
     let mut c = cluster_with_stale_copy().await;
-    let original = c.store(2).node();
-    let addr = c.addrs[2].clone();
+    let original = c.store(ORIGINAL_NODE_INDEX).node();
+    let addr = c.addrs[ORIGINAL_NODE_INDEX].clone();
     let copy = start_copied_node(&mut c, None).await;
     wait_until(|| is_refused_as_duplicate(&copy)).await;
     for away in [0, 1] {
         c.stop_node(away).await;
         // The two remaining nodes need each other for a quorum, so a vote from the copy would matter.
-        let by = c.node(2).open_lobby_session(&format!("client{away}")).await;
-        c.node(1 - away).execute_with_retry(publish_command(&by, format!("without {away}"))).await;
+        let by = c.node(ORIGINAL_NODE_INDEX).open_lobby_session(&format!("client{away}")).await;
+        let other = 1 - away;
+        c.node(other).execute_with_retry(publish_command(&by, format!("without {away}"))).await;
         c.reopen_node(away).await;
         c.wait_started().await;
     }
@@ -89,7 +90,7 @@ async fn a_copy_of_a_running_node_is_refused_by_all_peers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_that_claims_the_address_of_its_original_is_refused() {
     let mut c = cluster_with_stale_copy().await;
-    let addr = c.addrs[2].clone();
+    let addr = c.addrs[ORIGINAL_NODE_INDEX].clone();
     let copy = start_copied_node(&mut c, Some(addr)).await;
     wait_until(|| is_refused_as_duplicate(&copy)).await;
     assert!(!*copy.store.started().borrow());
@@ -104,9 +105,9 @@ async fn the_original_is_refused_once_its_copy_has_become_the_node() {
     let copy = start_copied_node(&mut c, None).await;
     timeout(TEST_WAIT_TIMEOUT, copy.store.started().wait_for(|started| *started)).await.expect("it has moved").unwrap();
     c.nodes.push(Some(copy));
-    c.reopen_node(2).await;
-    assert!(c.wait_for_refusal(2).await.contains("copy of its data folder"));
+    c.reopen_node(ORIGINAL_NODE_INDEX).await;
+    assert!(c.wait_for_refusal(ORIGINAL_NODE_INDEX).await.contains("copy of its data folder"));
     c.node(COPIED_NODE_INDEX).execute_with_retry(publish_command(&by, "after")).await;
-    c.stop_node(2).await;
+    c.stop_node(ORIGINAL_NODE_INDEX).await;
     c.assert_converged().await;
 }

@@ -34,13 +34,13 @@ async fn nodes_with_high_latency_keep_their_leader_while_idle() {
 async fn a_leader_without_a_quorum_does_not_keep_a_majority_from_electing() {
     let (mut c, links) = cluster_with_fault_links(5).await;
     let leader = c.leader_index().await;
-    let [reachable, one, two, gone] = [1, 2, 3, 4].map(|nth| (leader + nth) % 5);
-    let by = c.node(one).open_lobby_session("one").await;
+    let [reachable, cut_off_a, cut_off_b, gone] = [1, 2, 3, 4].map(|nth| (leader + nth) % 5);
+    let by = c.node(cut_off_a).open_lobby_session("one").await;
     c.stop_node(gone).await;
     assert_eq!(c.leader_index().await, leader);
-    links.set_both(leader, one, LinkMode::Hold);
-    links.set_both(leader, two, LinkMode::Hold);
-    c.node(one).execute_with_retry(publish_command(&by, "without the old leader")).await;
+    links.set_both(leader, cut_off_a, LinkMode::Hold);
+    links.set_both(leader, cut_off_b, LinkMode::Hold);
+    c.node(cut_off_a).execute_with_retry(publish_command(&by, "without the old leader")).await;
     c.node(reachable).open_session("two", "two").await;
     links.heal();
     c.assert_converged().await;

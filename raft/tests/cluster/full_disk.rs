@@ -23,6 +23,8 @@ use crate::{
 /// Enough space for an empty checkpoint and little more.
 const SMALL_DISK_SIZE: &str = "1m";
 const KV_PAIR_COUNT: u64 = 2000;
+const HISTORY_TABLE: u8 = 0x30;
+const NO_SPACE_ERROR: &str = "os error 28";
 
 /// Returns 1,000 incompressible bytes.
 fn random_bytes(seed: u64) -> Vec<u8> {
@@ -37,7 +39,10 @@ fn random_bytes(seed: u64) -> Vec<u8> {
 /// Returns a state with many pairs that are not in any checkpoint yet, and its applied point.
 fn uncheckpointed_state(state: &Path, snapshots: &Snapshots) -> (Checkpoints, Kv, AppliedPoint) {
     let (checkpoints, LoadedCheckpoint { mut kv, .. }) = Checkpoints::open(state, snapshots).unwrap();
-    (0..KV_PAIR_COUNT).for_each(|n| kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), random_bytes(n).into()));
+    for n in 0..KV_PAIR_COUNT {
+        let key = [&[HISTORY_TABLE][..], &n.to_be_bytes()].concat();
+        kv.put(key.into(), random_bytes(n).into());
+    }
     let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
     let point = AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
     (checkpoints, kv, point)
@@ -53,7 +58,7 @@ async fn a_checkpoint_on_a_full_disk_fails_with_a_one_line_error() {
     checkpoints.checkpoint(kv.freeze(), point);
     let why = checkpoints.wait_idle().await.unwrap_err().to_string();
     assert!(why.starts_with("fatal: cannot write the checkpoint"), "{why}");
-    assert!(why.contains("os error 28") && why.contains("Free up space"), "{why}");
+    assert!(why.contains(NO_SPACE_ERROR) && why.contains("Free up space"), "{why}");
     assert!(!why.contains(".rs") && !why.contains('\n'), "{why}");
 }
 
@@ -69,15 +74,14 @@ async fn a_start_on_a_full_disk_fails_and_leaves_the_checkpoint_intact() {
     checkpoints.wait_idle().await.unwrap();
     drop((checkpoints, kv));
     let ballast = disk.path.join("ballast");
-    fs::write(&ballast, vec![1; 16 << 20]).unwrap_err();
+    fs::write(&ballast, vec![1; 16 << 20]).expect_err("the ballast fills the disk");
 
     let why = Checkpoints::open(&state, &snapshots).err().expect("the disk is full").to_string();
     assert!(why.starts_with("fatal: cannot open the checkpoint"), "{why}");
-    assert!(why.contains("os error 28") && why.contains("Free up space") && !why.contains('\n'), "{why}");
-    // Truncate the file instead of removing it, because a child process that is being spawned may briefly hold it open
-    // and keep its space in use.
+    assert!(why.contains(NO_SPACE_ERROR) && why.contains("Free up space") && !why.contains('\n'), "{why}");
+    // Truncate instead of removing, because a child process being spawned may briefly hold the file and its space.
     fs::write(&ballast, "").unwrap();
-    let (_base, loaded) = Checkpoints::open(&state, &snapshots).unwrap();
+    let (_checkpoints, loaded) = Checkpoints::open(&state, &snapshots).unwrap();
     assert_eq!(loaded.point, Some(point));
 }
 
@@ -99,7 +103,7 @@ fn a_full_disk_during_a_checkpoint_rebuild_fails_the_start() {
         .expect("the start does not hang")
         .expect("the disk is full")
         .to_string();
-    assert!(why.starts_with("fatal: cannot write the checkpoint") && why.contains("os error 28"), "{why}");
+    assert!(why.starts_with("fatal: cannot write the checkpoint") && why.contains(NO_SPACE_ERROR), "{why}");
     start.join().unwrap().unwrap();
 }
 
@@ -112,7 +116,7 @@ async fn a_snapshot_on_a_full_disk_leaves_no_file_and_succeeds_once_there_is_spa
     let (mut checkpoints, mut kv, point) = uncheckpointed_state(&dir.path().join("state"), &snapshots);
     checkpoints.checkpoint(kv.freeze(), point.clone());
     let refused = checkpoints.snapshot().await.unwrap();
-    assert!(matches!(&refused, Err(Error::Unavailable(why)) if why.contains("os error 28")), "{refused:?}");
+    assert!(matches!(&refused, Err(Error::Unavailable(why)) if why.contains(NO_SPACE_ERROR)), "{refused:?}");
     assert_eq!(fs::read_dir(&disk.path).unwrap().count(), 0);
     disk.resize("8m");
     let (path, snapshot_point) = checkpoints.snapshot().await.unwrap().expect("there is free space");
@@ -127,7 +131,8 @@ async fn a_node_without_space_for_a_snapshot_continues_and_writes_it_later() {
     let by = c.node(0).open_lobby_session("client").await;
     c.stop_node(0).await;
     let snapshots = c.data_dir(0).join("snapshots");
-    let disk = Mount::tmpfs(snapshots.clone(), "168k").unwrap();
+    let too_small_for_a_snapshot = "168k";
+    let disk = Mount::tmpfs(snapshots.clone(), too_small_for_a_snapshot).unwrap();
     c.reopen_node(0).await;
     c.wait_started().await;
     for n in 0..ENTRIES_PER_SNAPSHOT * 3 {
@@ -151,7 +156,7 @@ async fn a_compaction_reports_a_snapshot_that_failed_and_retries() {
     wait_until(|| c.store(0).cluster_supports(level::COMPACTION)).await;
     c.node(0).execute_with_retry(Command::Compact).await;
     let status = c.store(0).compaction_status();
-    wait_until(|| status.borrow().failure.as_ref().is_some_and(|why| why.contains("os error 28"))).await;
+    wait_until(|| status.borrow().failure.as_ref().is_some_and(|why| why.contains(NO_SPACE_ERROR))).await;
     disk.resize("256m,nr_inodes=100");
     wait_until(|| status.borrow().failure.is_none()).await;
     c.stop_node(0).await;

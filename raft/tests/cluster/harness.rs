@@ -355,7 +355,7 @@ impl InProcessNode {
                             ticket.resolve(Ok(&applied));
                         }
                     }
-                    Some(Play::Led(_)) => {}
+                    Some(Play::Led(_term)) => {}
                     Some(Play::Installed) => _ = install_count.fetch_add(1, Ordering::SeqCst),
                     None => return,
                 }
@@ -372,9 +372,9 @@ impl InProcessNode {
         SessionEpoch { sid: test_sid(name), generation: 1 }
     }
 
-    /// Returns the command that resumes the session `name` for the user of the same name.
-    pub fn resume_session_command(&self, read: &SessionEpoch, name: &str) -> Command {
-        Command::Resume { read: read.clone(), ns: test_ns(), user: User::new(name).unwrap(), pid: test_pid(name) }
+    /// The session and its user are both called `name`.
+    pub fn resume_session_command(&self, epoch: &SessionEpoch, name: &str) -> Command {
+        Command::Resume { read: epoch.clone(), ns: test_ns(), user: User::new(name).unwrap(), pid: test_pid(name) }
     }
 
     pub async fn open_lobby_session(&self, name: &str) -> SessionEpoch {
@@ -409,8 +409,10 @@ impl InProcessNode {
 }
 
 pub fn lobby_texts(state: &moim_raft::state::State) -> Vec<String> {
-    let (entries, _) =
-        state.history(&test_ns(), &lobby_room(), None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
+    let after = None;
+    let before = None;
+    let (entries, _has_more) =
+        state.history(&test_ns(), &lobby_room(), after, before, usize::MAX, moim_raft::state::read::EntryKind::Any);
     let text = |entry: moim_raft::command::RoomEntry| match entry.what {
         moim_raft::command::RoomEntryBody::Message { text, .. } => Some(text),
         _ => None,

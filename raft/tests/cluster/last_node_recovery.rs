@@ -43,9 +43,9 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
         let leader = c.store(0);
         let publish = publish_command(&ann, uncommitted_text.clone());
         let log_bytes = || c.store(0).status().log_bytes;
-        let log_bytes_after = log_bytes() + uncommitted_text.len() as u64;
+        let log_bytes_with_message = log_bytes() + uncommitted_text.len() as u64;
         let pending = tokio::spawn(async move { leader.propose_and_wait(publish).await });
-        wait_until(|| log_bytes() >= log_bytes_after || pending.is_finished()).await;
+        wait_until(|| log_bytes() >= log_bytes_with_message || pending.is_finished()).await;
         if !pending.is_finished() {
             break pending;
         }
@@ -53,6 +53,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
         c.reopen_node(1).await;
         c.wait_started().await;
     };
+
     // Node 1 has lost its disk, and is configured to join the remaining node.
     fs::remove_dir_all(c.data_dir(1)).unwrap();
     c.reopen_node(1).await;
@@ -65,11 +66,8 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     let aside = c.data_dir(0).with_file_name("aside");
     copy_dir(&c.data_dir(0), &aside);
     let node = SurvivingNode::open(&c.data_dir(0)).await.unwrap();
-    assert_eq!(
-        (node.others.len(), node.reachable_nodes().await),
-        (2, vec![]),
-        "another node is at the second one's address"
-    );
+    assert_eq!(node.others.len(), 2);
+    assert!(node.reachable_nodes().await.is_empty(), "the wiped node has a new id, so it is not the old node 1");
     node.recover().await.unwrap();
     c.reopen_node(0).await;
     c.wait_started().await;
@@ -130,6 +128,6 @@ async fn a_recovered_node_yields_to_a_live_majority() {
     c.store(1).started().wait_for(|started| *started).await.unwrap();
     c.reopen_node(0).await;
     wait_until(|| c.store(0).status().elsewhere.contains("split brain")).await;
-    // The majority serves clients as before.
-    c.node(1).open_lobby_session("ann").await;
+    let majority_node = c.node(1);
+    majority_node.open_lobby_session("ann").await;
 }

@@ -36,27 +36,33 @@ async fn a_briefly_absent_node_catches_up_from_the_log() {
     }
 }
 
-/// Runs a TCP proxy that throttles snapshots until `open` is true, and forwards everything else at full speed.
+const MAGIC_AND_VERSIONS_BYTES: usize = 12;
+const FRAME_HEADER_BYTES: usize = 10;
+const STEP_KIND_AND_LANE_BYTES: usize = 2;
+const BULK_LANE: u8 = 3;
+
+/// Runs a TCP proxy that throttles the bulk lane, which carries snapshots, until `unthrottled` is true.
 async fn throttle_snapshot_lane(
     listener: TcpListener,
     to: String,
     snapshot_connections: Arc<AtomicUsize>,
-    open: watch::Receiver<bool>,
+    unthrottled: watch::Receiver<bool>,
 ) {
     loop {
         let (mut dialer, _) = listener.accept().await.unwrap();
         let to = to.clone();
         let snapshot_connections = snapshot_connections.clone();
-        let mut open = open.clone();
+        let mut unthrottled = unthrottled.clone();
         tokio::spawn(async move {
             let Ok(mut node) = TcpStream::connect(to).await else { return };
-            // Read the magic and versions, the frame header, the handshake step's kind, and its first field, the lane.
-            let mut preamble = [0; 12 + 10 + 2];
+            // Read up to the byte of the handshake that says which lane the connection is for.
+            let mut preamble = [0; MAGIC_AND_VERSIONS_BYTES + FRAME_HEADER_BYTES + STEP_KIND_AND_LANE_BYTES];
             let Ok(_) = dialer.read_exact(&mut preamble).await else { return };
+            if node.write_all(&preamble).await.is_err() {
+                return;
+            }
             let [.., lane] = preamble;
-            const BULK_LANE: u8 = 3;
-            if lane != BULK_LANE || node.write_all(&preamble).await.is_err() {
-                _ = node.write_all(&preamble).await;
+            if lane != BULK_LANE {
                 _ = tokio::io::copy_bidirectional(&mut dialer, &mut node).await;
                 return;
             }
@@ -66,8 +72,8 @@ async fn throttle_snapshot_lane(
             let slowly = async {
                 let mut bytes = vec![0; 16 << 10];
                 while let Ok(n @ 1..) = from_dialer.read(&mut bytes).await {
-                    // The rate is high enough that the link does not count as broken.
-                    _ = timeout(Duration::from_millis(400), open.wait_for(|open| *open)).await;
+                    // 16 KiB every 400 ms is fast enough that the link does not count as broken.
+                    _ = timeout(Duration::from_millis(400), unthrottled.wait_for(|unthrottled| *unthrottled)).await;
                     if to_node.write_all(&bytes[..n]).await.is_err() {
                         break;
                     }
@@ -81,18 +87,23 @@ async fn throttle_snapshot_lane(
     }
 }
 
-/// Proposes messages until it is stopped, with up to four in flight.
-async fn publish_until_stopped(store: Store, by: SessionEpoch, keep_running: Arc<AtomicBool>, count: Arc<AtomicUsize>) {
+/// Keeps up to four messages in flight.
+async fn publish_until_stopped(
+    store: Store,
+    by: SessionEpoch,
+    keep_running: Arc<AtomicBool>,
+    published: Arc<AtomicUsize>,
+) {
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let window = Arc::new(tokio::sync::Semaphore::new(4));
     while keep_running.load(Ordering::SeqCst) {
         let permit = window.clone().acquire_owned().await.unwrap();
-        let count = count.clone();
+        let published = published.clone();
         store.propose(
             publish_command(&by, "load"),
             Ticket::new(move |outcome| {
                 if outcome.is_ok() {
-                    count.fetch_add(1, Ordering::SeqCst);
+                    published.fetch_add(1, Ordering::SeqCst);
                 }
                 drop(permit);
             }),
@@ -103,7 +114,7 @@ async fn publish_until_stopped(store: Store, by: SessionEpoch, keep_running: Arc
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_log() {
     let snapshot_connections = Arc::new(AtomicUsize::new(0));
-    let (open, opened) = watch::channel(false);
+    let (end_throttling, unthrottled) = watch::channel(false);
     let mut listeners = Vec::new();
     let mut addrs = Vec::new();
     for _ in 0..3 {
@@ -111,10 +122,17 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
         let proxy_listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
         addrs.push(proxy_listener.local_addr().unwrap().to_string());
         let node_addr = node_listener.local_addr().unwrap().to_string();
-        tokio::spawn(throttle_snapshot_lane(proxy_listener, node_addr, snapshot_connections.clone(), opened.clone()));
+        tokio::spawn(throttle_snapshot_lane(
+            proxy_listener,
+            node_addr,
+            snapshot_connections.clone(),
+            unthrottled.clone(),
+        ));
         listeners.push(node_listener);
     }
     let mut c = InProcessCluster::with_listeners(listeners, addrs, 3).await;
+
+    // One node misses more than the log keeps, so that it needs a snapshot when it returns.
     let leader = c.leader_index().await;
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_lobby_session("client").await;
@@ -127,15 +145,16 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
     wait_until(|| snapshot_connections.load(Ordering::SeqCst) > 0).await;
 
     let keep_running = Arc::new(AtomicBool::new(true));
-    let count = Arc::new(AtomicUsize::new(0));
-    let loading = tokio::spawn(publish_until_stopped(c.store(leader), by, keep_running.clone(), count.clone()));
-    wait_until(|| count.load(Ordering::SeqCst) as u64 > ENTRIES_PER_SNAPSHOT * 2).await;
+    let published = Arc::new(AtomicUsize::new(0));
+    let loading = tokio::spawn(publish_until_stopped(c.store(leader), by, keep_running.clone(), published.clone()));
+    wait_until(|| published.load(Ordering::SeqCst) as u64 > ENTRIES_PER_SNAPSHOT * 2).await;
     assert_eq!(
         c.node(away).installed_snapshots.load(Ordering::SeqCst),
         0,
         "the load came while the snapshot was on its way"
     );
-    open.send_replace(true);
+
+    end_throttling.send_replace(true);
     wait_until(|| c.node(away).installed_snapshots.load(Ordering::SeqCst) > 0).await;
     // The node catches up while the load continues.
     c.wait_started().await;

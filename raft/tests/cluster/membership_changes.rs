@@ -15,6 +15,8 @@ use crate::harness::{
     self, InProcessCluster, NODE_REPLACE_DELAY, TEST_WAIT_TIMEOUT, publish_command, test_sid, wait_until,
 };
 
+const LEARNER_PROMOTION_DELAY: Duration = Duration::from_secs(3);
+
 fn node_ids(c: &InProcessCluster, nodes: impl IntoIterator<Item = usize>) -> Vec<NodeId> {
     nodes.into_iter().map(|i| c.store(i).node()).collect()
 }
@@ -35,7 +37,7 @@ async fn change_members_with_retry(by: &Store, wanted: MembershipChange) {
         }
     };
     let first_attempt = try_change_members(by, wanted.clone()).await;
-    assert!(timeout(TEST_WAIT_TIMEOUT, done).await.is_ok(), "{wanted:?}: {first_attempt:?}");
+    assert!(timeout(TEST_WAIT_TIMEOUT, done).await.is_ok(), "{wanted:?} never succeeded; at first: {first_attempt:?}");
 }
 
 async fn wait_until_node_removed(store: &Store) {
@@ -59,6 +61,7 @@ async fn learners_are_promoted_automatically_only_up_to_the_expected_voters() {
     let mut c = InProcessCluster::with_voters(5, 3).await;
     assert_eq!(learner_indexes(&c).len(), 2, "the surplus nodes are learners");
     wait_until(|| learner_indexes(&c).iter().all(|i| c.store(*i).status().learner.contains("3 were expected"))).await;
+
     let leader = c.leader_index().await;
     let gone = voter_indexes(&c).into_iter().find(|i| *i != leader).unwrap();
     let spare = learner_indexes(&c);
@@ -71,12 +74,13 @@ async fn learners_are_promoted_automatically_only_up_to_the_expected_voters() {
         }
     };
     timeout(TEST_WAIT_TIMEOUT, promoted).await.expect("a learner takes the free voter slot");
-    let left = learner_indexes(&c);
-    assert_eq!(left.len(), 1);
+    let [last_learner] = learner_indexes(&c)[..] else { panic!("exactly one learner must be left") };
+
     // Only an operator adds voters beyond the expected number.
-    try_change_members(&c.store(left[0]), MembershipChange::Promote { node: c.store(left[0]).node() }).await.unwrap();
+    let promotion = MembershipChange::Promote { node: c.store(last_learner).node() };
+    try_change_members(&c.store(last_learner), promotion).await.unwrap();
     c.wait_for_voters(node_ids(&c, (0..5).filter(|i| *i != gone))).await;
-    wait_until(|| c.store(left[0]).status().learner.is_empty()).await;
+    wait_until(|| c.store(last_learner).status().learner.is_empty()).await;
     c.assert_converged().await;
 }
 
@@ -95,12 +99,13 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
         c.node(leader).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
     let promote = || try_change_members(&store, MembershipChange::Promote { node: id });
-    let missed = async {
+    let refused_as_silent = async {
         while !promote().await.unwrap_err().contains(&format!("n{learner} has not been heard from")) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TEST_WAIT_TIMEOUT, missed).await.expect("the leader misses it");
+    timeout(TEST_WAIT_TIMEOUT, refused_as_silent).await.expect("the leader notices that the learner is down");
+
     let restarted_at = Instant::now();
     let mut refusals = Vec::new();
     let promoted = async {
@@ -116,7 +121,7 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     let is_expected =
         |why: &String| ["not started", "catching up", "kept up"].iter().any(|reason| why.contains(reason));
     assert!(refusals.iter().any(is_expected), "{:?}", refusals.last());
-    assert!(restarted_at.elapsed() >= Duration::from_secs(3), "after {:?}", restarted_at.elapsed());
+    assert!(restarted_at.elapsed() >= LEARNER_PROMOTION_DELAY, "after {:?}", restarted_at.elapsed());
     c.wait_for_voters(node_ids(&c, 0..4)).await;
 }
 
@@ -153,6 +158,7 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
         c.assert_converged().await;
     }
     assert_eq!(c.node(lost).lobby_texts(), ["before", "after 0", "after 1"]);
+
     // The new voter counts: the cluster works with any one of the others gone.
     let leader = c.leader_index().await;
     let gone = if leader == lost { survivor } else { leader };
@@ -207,7 +213,9 @@ async fn removing_the_leader_transfers_leadership_first() {
         wait_until(|| attached(i) == Some(false)).await;
     }
     assert!(c.store(others[0]).status().term > before);
-    let why = try_change_members(&c.store(others[0]), MembershipChange::Remove { node: 1 }).await.unwrap_err();
+
+    let unknown_id = 1;
+    let why = try_change_members(&c.store(others[0]), MembershipChange::Remove { node: unknown_id }).await.unwrap_err();
     assert!(why.contains("no such node"), "{why}");
     // The two remaining voters still commit.
     c.node(others[1]).open_session("another", "another").await;
@@ -279,6 +287,7 @@ async fn the_old_directory_of_a_removed_node_is_refused_and_an_empty_one_is_a_ne
     c.stop_node(gone).await;
     let peers = c.store(leader).status().peers;
     assert!(peers.len() == 2 && peers.iter().all(|(id, _)| *id != old));
+
     fs::remove_dir_all(c.data_dir(gone)).unwrap();
     c.reopen_node(gone).await;
     c.wait_started().await;
@@ -307,7 +316,8 @@ async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is
         let status = c.store(i).status();
         assert_eq!((status.term, status.leader), (term, Some(c.store(leader).node())));
     }
-    assert!(c.store(away).propose_and_wait(Command::EndDrain { node: 0 }).await.is_err());
+    let any_command = Command::EndDrain { node: 0 };
+    assert!(c.store(away).propose_and_wait(any_command).await.is_err());
     c.node(other).open_session("client", "client").await;
 }
 
@@ -334,7 +344,7 @@ async fn concurrent_removals_are_serialized() {
     let wanted = node_ids(&c, left.clone());
     for i in left {
         wait_until(|| c.store(i).status().voters.iter().all(|id| wanted.contains(id))).await;
-        assert_eq!(c.store(i).read(|state| state.expected_voters()), Some(5));
+        assert_eq!(c.store(i).read(|state| state.expected_voters()), Some(5), "removals do not lower it");
     }
 }
 
@@ -436,6 +446,7 @@ async fn a_restarted_nodes_new_name_or_address_is_recorded() {
         c.node((moved + 1) % 3).execute_with_retry(publish_command(&by, format!("after {round}"))).await;
         c.assert_converged().await;
     }
+
     // A node cannot take the name of another one that is up.
     let renamed = (c.leader_index().await + 1) % 3;
     c.stop_node(renamed).await;

@@ -135,28 +135,28 @@ async fn level_2_commands_are_proposed_only_from_level_2_on() {
         .execute_with_retry(Command::Publish { by: by.clone(), room: lobby_room(), text: "once".to_owned(), mid })
         .await;
     let users_with_old_mids = |c: &InProcessCluster| {
-        let (users, _) = c.store(1).read(|state| state.users_with_old_mids(None, 9));
+        let page_size = 9;
+        let (users, _cursor) = c.store(1).read(|state| state.users_with_old_mids(None, page_size));
         users.len()
     };
-    let ages = async {
+    let mid_expires = async {
         while users_with_old_mids(&c) == 0 {
             // Each message advances the state's clock.
             c.node(0).execute_with_retry(publish_command(&by, "and no more")).await;
         }
     };
-    timeout(TEST_WAIT_TIMEOUT, ages).await.expect("the `mid` grows old");
+    timeout(TEST_WAIT_TIMEOUT, mid_expires).await.expect("the `mid` grows old");
     wait_for_level_check(&c).await;
-    assert_eq!(
-        (cluster_level(c.node(1)), users_with_old_mids(&c)),
-        (Some(1), 1),
-        "a cluster at level 1 must not forget it"
-    );
+    assert_eq!(cluster_level(c.node(1)), Some(1));
+    assert_eq!(users_with_old_mids(&c), 1, "a cluster at level 1 must not forget it");
     let node = c.store(1).node();
-    assert_eq!(c.store(1).end_drain_command(1), Command::EndDrain { node });
+    let incarnation = 1;
+    assert_eq!(c.store(1).end_drain_command(incarnation), Command::EndDrain { node });
+
     restart_with_levels(&mut c, 0, KNOWN).await;
     wait_for_cluster_level(&c, KNOWN.max).await;
     wait_until(|| users_with_old_mids(&c) == 0).await;
-    wait_until(|| c.store(1).end_drain_command(1) == Command::Undrain { node, incarnation: 1 }).await;
+    wait_until(|| c.store(1).end_drain_command(incarnation) == Command::Undrain { node, incarnation }).await;
     c.assert_converged().await;
 }
 
@@ -188,12 +188,13 @@ async fn a_node_that_applies_an_unknown_command_stops_with_an_explanation() {
 async fn append_unknown_command(c: &InProcessCluster) -> u64 {
     let mut log = Log::open(&c.data_dir(0).join("log"), WalOptions::default()).unwrap();
     let last = WireLogId::from(&log.get_log_state().await.unwrap().last_log_id.expect("it has entries"));
-    // A batch with a single command, whose tag (200) is unknown.
-    let batch = codec::encode_with_envelope(
-        EnvelopeKind::Batch,
-        &(last.node, 1_u64, 1_000_000_u64, 0_u64, [200_u8].as_slice()),
-    )
-    .unwrap();
+    // A batch with a single command, whose tag is unknown.
+    let incarnation = 1_u64;
+    let sequence = 1_000_000_u64;
+    let stamp = 0_u64;
+    let command_tags = [200_u8];
+    let fields = (last.node, incarnation, sequence, stamp, command_tags.as_slice());
+    let batch = codec::encode_with_envelope(EnvelopeKind::Batch, &fields).unwrap();
     let id = WireLogId { index: last.index + 1, ..last };
     let entry = WireEntry { id, payload: WirePayload::Normal(Bytes::from(batch)) };
     log.append([entry.try_into().unwrap()], IOFlushed::noop()).await.unwrap();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use moim_raft::{
     Error, Store, Ticket,
-    command::{Command, Reply, SessionEpoch, User},
+    command::{Command, Reply, SessionEpoch},
 };
 use tokio::{sync::oneshot, time::timeout};
 
@@ -16,7 +16,7 @@ use crate::session_status::SessionStatus;
 
 /// The harness's `session_ttl`, and a lower bound for its `node_timeout`.
 const SESSION_TTL: Duration = Duration::from_secs(3);
-const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+const NODE_TIMEOUT_LOWER_BOUND: Duration = Duration::from_secs(1);
 /// Tolerance for times that are measured on another node or at the next tick.
 const TIME_TOLERANCE: Duration = Duration::from_millis(200);
 
@@ -24,12 +24,20 @@ fn session_status(store: &Store, name: &str) -> SessionStatus {
     store.read(|state| SessionStatus::of(state, &test_sid(name)))
 }
 
+enum Isolated {
+    Leader,
+    Follower,
+}
+
 /// Isolates a node with two sessions: "moves" resumes on another node, and "stays" expires.
-async fn run_partition_scenario(isolate_leader: bool) {
+async fn run_partition_scenario(isolated: Isolated) {
     let (c, links) = cluster_with_fault_links(3).await;
     let leader = c.leader_index().await;
     let follower = (leader + 1) % 3;
-    let (away, connected) = if isolate_leader { (leader, follower) } else { (follower, leader) };
+    let (away, connected) = match isolated {
+        Isolated::Leader => (leader, follower),
+        Isolated::Follower => (follower, leader),
+    };
     let moves = c.node(away).open_lobby_session("moves").await;
     c.node(away).open_session("stays", "stays").await;
     c.node(connected).open_session("other", "other").await;
@@ -42,14 +50,15 @@ async fn run_partition_scenario(isolate_leader: bool) {
     c.store(away).propose(publish_command(&moves, "late"), ticket);
     wait_until(|| session_status(&c.store(connected), "stays") == SessionStatus::Lost).await;
     let down_at = Instant::now();
-    assert!(cut_at.elapsed() >= NODE_TIMEOUT - TIME_TOLERANCE, "declared down after {:?}", cut_at.elapsed());
+    assert!(
+        cut_at.elapsed() >= NODE_TIMEOUT_LOWER_BOUND - TIME_TOLERANCE,
+        "declared down after {:?}",
+        cut_at.elapsed()
+    );
     assert_eq!(session_status(&c.store(connected), "other"), SessionStatus::Attached);
 
-    let mut pid = [0; 32];
-    pid[..5].copy_from_slice(b"moves");
-    let user = User::new("moves").unwrap();
-    let resumed =
-        c.node(connected).execute_with_retry(Command::Resume { read: moves.clone(), ns: test_ns(), user, pid }).await;
+    let resume = c.node(connected).resume_session_command(&moves, "moves");
+    let resumed = c.node(connected).execute_with_retry(resume).await;
     assert!(matches!(resumed.reply, Reply::Seated { generation: 2, .. }), "{resumed:?}");
     let moved = SessionEpoch { generation: 2, ..moves };
     c.node(connected).execute_with_retry(publish_command(&moved, "from here")).await;
@@ -73,12 +82,12 @@ async fn run_partition_scenario(isolate_leader: bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_follower_gets_a_new_incarnation_and_its_queued_commands_have_no_effect() {
-    run_partition_scenario(false).await;
+    run_partition_scenario(Isolated::Follower).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_leader_gets_a_new_incarnation_and_its_queued_commands_have_no_effect() {
-    run_partition_scenario(true).await;
+    run_partition_scenario(Isolated::Leader).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

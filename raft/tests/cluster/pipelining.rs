@@ -11,6 +11,9 @@ use crate::fault_link_setup::cluster_with_fault_links;
 use crate::fault_proxy::{LinkMode, Links};
 use crate::harness::{InProcessCluster, publish_command, wait_until};
 
+/// Large enough that the size of a node's log shows how many messages it has received.
+const MESSAGE_BYTES: usize = 3000;
+
 /// Starts three nodes that have measured a 40 ms round trip. Also returns the leader's index.
 async fn distant_cluster() -> (InProcessCluster, Links, usize) {
     let (mut c, links) = cluster_with_fault_links(3).await;
@@ -32,11 +35,11 @@ async fn batches_and_appends_do_not_wait_for_the_responses_to_earlier_ones() {
     // Nothing can commit: one follower receives no entries, and the other's acks are held back.
     links.set(leader, proposer, LinkMode::Hold);
     links.set(other, leader, LinkMode::Hold);
-    let texts = ["1", "2", "3"].map(|digit| digit.repeat(3000));
+    let texts = ["1", "2", "3"].map(|digit| digit.repeat(MESSAGE_BYTES));
     for text in &texts {
         let before = c.store(other).status().log_bytes;
         c.store(proposer).propose(publish_command(&by, text), Ticket::fire_and_forget());
-        wait_until(|| c.store(other).status().log_bytes >= before + 3000).await;
+        wait_until(|| c.store(other).status().log_bytes >= before + MESSAGE_BYTES as u64).await;
     }
     assert!(c.node(leader).lobby_texts().is_empty());
     links.heal();
@@ -53,9 +56,9 @@ async fn a_leader_that_gets_no_responses_stops_renewing_its_lease_with_appends()
     links.set(follower, leader, LinkMode::Hold);
     // Each commit takes at least one round trip to the third node, and a response is overdue after four round trips.
     for _ in 0..20 {
-        c.node(leader).execute_with_retry(publish_command(&by, "x".repeat(3000))).await;
+        c.node(leader).execute_with_retry(publish_command(&by, "x".repeat(MESSAGE_BYTES))).await;
     }
-    let received = (c.store(follower).status().log_bytes - before) / 3000;
+    let received = (c.store(follower).status().log_bytes - before) / MESSAGE_BYTES as u64;
     assert!(received < 10, "the follower has received {received} of 20 entries");
     links.heal();
     c.assert_converged().await;
@@ -64,6 +67,8 @@ async fn a_leader_that_gets_no_responses_stops_renewing_its_lease_with_appends()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overlapping_batches_take_effect_once_and_in_order_through_resets_and_a_new_leader() {
     const COMMANDS: usize = 90;
+    const PER_ROUND: usize = 20;
+    const DROPPED_PER_ROUND: usize = 3;
     let (c, links, leader) = distant_cluster().await;
     let proposer = (leader + 1) % 3;
     let by = c.node(proposer).open_lobby_session("a").await;
@@ -77,15 +82,19 @@ async fn overlapping_batches_take_effect_once_and_in_order_through_resets_and_a_
             wait_until(|| store.gauges().queued_commands == 0).await;
         }
     };
-    // First drop batches, then the responses to committed batches. Healing resets the connections.
-    for (first, (from, to)) in [(0, (proposer, leader)), (20, (leader, proposer))] {
-        propose(first..first + 17).await;
+    // Two rounds: the first drops batches, the second the responses to committed ones. Healing resets the connections.
+    for (round, (from, to)) in [(proposer, leader), (leader, proposer)].into_iter().enumerate() {
+        let start = round * PER_ROUND;
+        let end = start + PER_ROUND;
+        let first_dropped = end - DROPPED_PER_ROUND;
+        propose(start..first_dropped).await;
         links.set(from, to, LinkMode::Drop);
-        propose(first + 17..first + 20).await;
+        propose(first_dropped..end).await;
         links.heal();
-        wait_until(|| outcomes.lock().unwrap().len() == first + 20).await;
+        wait_until(|| outcomes.lock().unwrap().len() == end).await;
     }
-    tokio::join!(propose(40..COMMANDS), c.replace_leader(leader));
+
+    tokio::join!(propose(2 * PER_ROUND..COMMANDS), c.replace_leader(leader));
     wait_until(|| outcomes.lock().unwrap().len() == COMMANDS).await;
     c.assert_converged().await;
     assert_eq!(*outcomes.lock().unwrap(), Vec::from_iter((0..COMMANDS).map(Some)));

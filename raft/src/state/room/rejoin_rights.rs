@@ -32,7 +32,8 @@ impl State {
 
     /// True if the session may join the room even though its token does not list it.
     pub fn may_rejoin(&self, session: &Session, room: &Room) -> bool {
-        self.access_facts(session, room, TokenRights { listed: Right::None, is_read_only: false }).allows(Action::Join)
+        let unlisted = TokenRights { listed: Right::None, is_read_only: false };
+        self.access_facts(session, room, unlisted).allows(Action::Join)
     }
 
     pub(super) fn has_rejoin_right(&self, session: &Session, room: &Room) -> bool {

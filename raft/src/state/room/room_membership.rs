@@ -13,6 +13,10 @@ use crate::{
     state::{State, name_set::NameSet},
 };
 
+const KEPT_SPANS_MAX: usize = 2;
+/// Name of the row with the highest [`RoomRecord::floor`] among all deleted rooms.
+const DELETED_ROOMS_FLOOR_ROW: &str = "swept";
+
 /// A room's counters, and the start of its history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomRecord {
@@ -93,7 +97,8 @@ impl State {
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        if !self.add_membership_rows(ns, user, room, self.position, effects)? {
+        let is_new = self.add_membership_rows(ns, user, room, self.position, effects)?;
+        if !is_new {
             return Ok(Reply::Joined { count: self.room(ns, room).map_or(0, |record| record.members) });
         }
         let record =
@@ -101,7 +106,9 @@ impl State {
         if !self.has_member_events(ns, room, record.members) {
             self.publish_user_event(ns, user, UserChange::Joined(self.member_room(ns, user, room)), effects);
         }
-        effects.extend(self.receipts_switch(ns, room, user, record.members - 1, record.members));
+        // Crossing the member limit for read receipts switches them off or on.
+        let members_before = record.members - 1;
+        effects.extend(self.receipts_switch(ns, room, user, members_before, record.members));
         Ok(Reply::Joined { count: record.members })
     }
 
@@ -124,9 +131,9 @@ impl State {
             return Ok(false);
         }
         let mut spans = self.take_former_membership_spans(ns, user, room);
-        if spans.spans.len() == 2 {
-            let first = spans.spans.remove(0);
-            spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, &first));
+        if spans.spans.len() == KEPT_SPANS_MAX {
+            let oldest = spans.spans.remove(0);
+            spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, &oldest));
         }
         spans.spans.push(MembershipSpan { joined, left: None });
         self.put_new_row(keys::room_member_key(ns, room, user), &spans);
@@ -217,22 +224,27 @@ impl State {
     }
 
     fn end_membership(&mut self, ns: &Namespace, user: &User, room: &Room, effects: &mut Vec<Effect>) {
-        let member = keys::room_member_key(ns, room, user);
-        let Some(mut spans) = self.get_row::<MembershipSpans>(&member) else { return };
+        let member_key = keys::room_member_key(ns, room, user);
+        let Some(mut spans) = self.get_row::<MembershipSpans>(&member_key) else { return };
         if let Some(span) = spans.spans.last_mut() {
             span.left = Some(self.position);
             self.record_own_leave(ns, user, room, span, effects);
         }
-        self.kv.delete(&member);
+
+        // Move the spans to a former member's row, and index the leave so that trimming can drop them later.
+        self.kv.delete(&member_key);
         self.never_left_cache.record_leave(&keys::former_member_key_prefix(ns, user));
         self.put_row(keys::former_member_key(ns, user, room), &spans);
         self.put_row(keys::leave_index_key(ns, room, self.position), user);
         self.delete_membership_rows(ns, user, room);
+
         let record =
             self.record_member_event(ns, room, user, RoomEntryBody::Left, |record| record.members -= 1, effects);
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: false });
-        effects.extend(self.receipts_switch(ns, room, user, record.members + 1, record.members));
-        // A grant ends with the membership, but a session that has entered a conversation stays in it.
+        let members_before = record.members + 1;
+        effects.extend(self.receipts_switch(ns, room, user, members_before, record.members));
+
+        // Ending a membership also ends its grant. Renew it, because a session that entered a conversation stays in it.
         if record.entered > 0 && self.conversation(ns, room).is_some() {
             effects.push(Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
         }
@@ -261,7 +273,7 @@ impl State {
 
     /// Position of the last trimmed entry among all rooms that were deleted.
     pub(super) fn deleted_rooms_floor(&self) -> Position {
-        self.get_row(&keys::meta_row_key("swept")).unwrap_or_default()
+        self.get_row(&keys::meta_row_key(DELETED_ROOMS_FLOOR_ROW)).unwrap_or_default()
     }
 
     pub(in crate::state) fn room_record_or_new(&self, ns: &Namespace, room: &Room) -> RoomRecord {
@@ -282,8 +294,8 @@ impl State {
     /// Stores the record, or deletes the room if nothing is left in it. Its floor is then merged into the single floor
     /// of all deleted rooms.
     pub(in crate::state) fn put_room(&mut self, ns: &Namespace, room: &Room, record: &RoomRecord) {
-        let has_events = || self.member_event_counts(ns, room).is_some_and(|events| events.entries > 0);
-        if record.members + record.entered + record.entries > 0 || has_events() {
+        let has_member_event_rows = || self.member_event_counts(ns, room).is_some_and(|events| events.entries > 0);
+        if record.members > 0 || record.entered > 0 || record.entries > 0 || has_member_event_rows() {
             return self.put_row(keys::room_row_key(ns, room), record);
         }
         let changes = self.room_change_counts(ns, room).unwrap_or_default();
@@ -293,7 +305,7 @@ impl State {
         self.delete_room_records(ns, room);
         let floor = record.floor.max(changes.floor);
         if floor > self.deleted_rooms_floor() {
-            self.put_row(keys::meta_row_key("swept"), &floor);
+            self.put_row(keys::meta_row_key(DELETED_ROOMS_FLOOR_ROW), &floor);
         }
     }
 

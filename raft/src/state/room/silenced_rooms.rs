@@ -48,13 +48,19 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
         let mut silences = self.silenced_ranges(&session.sid);
-        if silences.iter().filter(|silence| silence.until.is_none()).count() as u64 >= self.limits.rooms_per_user {
+        let current_count = silences.iter().filter(|silence| silence.until.is_none()).count() as u64;
+        if current_count >= self.limits.rooms_per_user {
             return Err(Refusal::TooManyRooms);
         }
         silences.push(SilencedRange { room: room.clone(), since: self.position, until: None });
         self.put_row(keys::session_silences_key(&session.sid), &silences);
         self.put_empty_row(keys::silenced_session_key(&session.ns, room, &session.sid));
-        effects.push(room_silenced_effect(session, room, true));
+        effects.push(Effect::Silenced {
+            sid: session.sid.clone(),
+            ns: session.ns.clone(),
+            room: room.clone(),
+            silenced: true,
+        });
         Ok(())
     }
 
@@ -71,13 +77,19 @@ impl State {
         for silence in silences.iter_mut().filter(|silence| silence.room == *room && silence.until.is_none()) {
             silence.until = Some(self.position);
         }
-        if silences.iter().filter(|silence| silence.until.is_some()).count() > ENDED_SILENCED_RANGES_MAX
+        let ended_count = silences.iter().filter(|silence| silence.until.is_some()).count();
+        if ended_count > ENDED_SILENCED_RANGES_MAX
             && let Some(oldest) = silences.iter().position(|silence| silence.until.is_some())
         {
             silences.remove(oldest);
         }
         self.put_row(keys::session_silences_key(&session.sid), &silences);
-        effects.push(room_silenced_effect(session, room, false));
+        effects.push(Effect::Silenced {
+            sid: session.sid.clone(),
+            ns: session.ns.clone(),
+            room: room.clone(),
+            silenced: false,
+        });
     }
 
     pub(in crate::state) fn delete_silenced_ranges(&mut self, session: &Session) {
@@ -89,8 +101,4 @@ impl State {
         }
         self.kv.delete(&keys::session_silences_key(&session.sid));
     }
-}
-
-fn room_silenced_effect(session: &Session, room: &Room, silenced: bool) -> Effect {
-    Effect::Silenced { sid: session.sid.clone(), ns: session.ns.clone(), room: room.clone(), silenced }
 }

@@ -32,6 +32,7 @@ use crate::{
 
 /// After this much idle time, the next drain begins a new deploy.
 const DEPLOY_IDLE_TIMEOUT_MS: Stamp = 3_600_000;
+const DEPLOY_ROW: &str = "deploy";
 /// Meta row that exists from when an operator ends a deploy until the next drain.
 const DEPLOY_ENDED_ROW: &str = "deploy_ended";
 /// Gaps below this many milliseconds are counted exactly, and longer ones to one part in this number.
@@ -90,18 +91,21 @@ impl Deploy {
     fn is_continued_by_drain(&self, by: Proposer, now: Stamp) -> bool {
         let drains_again =
             self.nodes.iter().any(|drained| drained.node == by.node && drained.incarnation != by.incarnation);
-        !drains_again && now.saturating_sub(self.changed) < DEPLOY_IDLE_TIMEOUT_MS
+        !drains_again && !self.is_idle(now)
     }
 
-    /// True if this time is not before the deploy's first drain.
+    fn is_idle(&self, now: Stamp) -> bool {
+        now.saturating_sub(self.changed) >= DEPLOY_IDLE_TIMEOUT_MS
+    }
+
     fn has_begun_by(&self, time: Stamp) -> bool {
         self.nodes.first().is_some_and(|first| first.since <= time)
     }
 
     /// True if the session lost its transport while its node was draining.
-    fn was_session_drained(&self, session: &Session, lost: Stamp) -> bool {
+    fn was_session_drained(&self, session: &Session, lost_at: Stamp) -> bool {
         self.nodes.iter().any(|drained| {
-            drained.node == session.node && drained.incarnation == session.incarnation && drained.since <= lost
+            drained.node == session.node && drained.incarnation == session.incarnation && drained.since <= lost_at
         })
     }
 
@@ -125,14 +129,14 @@ impl Deploy {
 
 /// Lower bound of the histogram bucket that contains this gap.
 fn resume_gap_bucket(ms: u64) -> u64 {
-    let step = (ms / RESUME_GAP_PRECISION).checked_ilog2().map_or(0, |log| log + 1);
-    ms >> step << step
+    let cleared_bits = (ms / RESUME_GAP_PRECISION).checked_ilog2().map_or(0, |log| log + 1);
+    (ms >> cleared_bits) << cleared_bits
 }
 
 impl State {
     /// The last deploy. `None` before the first one.
     pub fn last_deploy_stats(&self) -> Option<Deploy> {
-        self.get_row(&keys::meta_row_key("deploy"))
+        self.get_row(&keys::meta_row_key(DEPLOY_ROW))
     }
 
     /// Records that a node has taken the drain token.
@@ -150,7 +154,7 @@ impl State {
         if !deploy.nodes.iter().any(|drained| drained.node == by.node) {
             deploy.nodes.push(DrainedNode { node: by.node, incarnation: by.incarnation, since: self.clock });
         }
-        self.put_deploy(deploy);
+        self.put_deploy_changed_now(deploy);
     }
 
     /// Makes the next drain begin another deploy. The last record stays until then.
@@ -162,17 +166,17 @@ impl State {
     /// Records that a node has released the drain token.
     pub(in crate::state) fn record_drain_end(&mut self) {
         if let Some(deploy) = self.last_deploy_stats() {
-            self.put_deploy(deploy);
+            self.put_deploy_changed_now(deploy);
         }
     }
 
-    /// Records the loss of these sessions' transports.
-    pub(super) fn record_drained_sessions(&mut self, lost: &[Session]) {
+    /// Counts those of these newly disconnected sessions that the deploy has moved.
+    pub(super) fn record_drained_sessions(&mut self, sessions: &[Session]) {
         let Some(mut deploy) = self.last_deploy_stats() else { return };
-        let moved = lost.iter().filter(|session| self.counts_in_deploy(&deploy, session)).count() as u64;
+        let moved = sessions.iter().filter(|session| self.counts_in_deploy(&deploy, session)).count() as u64;
         if moved > 0 {
             deploy.moved += moved;
-            self.put_deploy(deploy);
+            self.put_deploy_changed_now(deploy);
         }
     }
 
@@ -208,8 +212,7 @@ impl State {
     /// recorded.
     pub fn session_awaiting_return(&self, ns: &Namespace, user: &User) -> Option<Session> {
         let deploy = self.last_deploy_stats()?;
-        if deploy.unresumed_session_count() == 0 && self.clock.saturating_sub(deploy.changed) >= DEPLOY_IDLE_TIMEOUT_MS
-        {
+        if deploy.unresumed_session_count() == 0 && deploy.is_idle(self.clock) {
             return None;
         }
         let is_draining = self.drain_token().is_some();
@@ -232,7 +235,7 @@ impl State {
         if let Some(ms) = gap_ms {
             deploy.record_resume_gap(ms);
         }
-        self.put_deploy(deploy);
+        self.put_deploy_changed_now(deploy);
         _ = self.record_return(&before.ns, &before.user, at);
     }
 
@@ -254,16 +257,17 @@ impl State {
         if !self.counts_in_deploy(&deploy, session) {
             return;
         }
-        if session.lost_at.is_none() {
+        let is_counted_as_moved = session.lost_at.is_some();
+        if !is_counted_as_moved {
             deploy.moved += 1;
         }
         let lost_before = deploy.lost;
         record(&mut deploy);
         // A lost session does not prolong the deploy, because it expires long after the last restart.
         if deploy.lost > lost_before && self.cluster_supports(level::DEPLOY_MARKS) {
-            self.put_row(keys::meta_row_key("deploy"), &deploy);
+            self.put_row(keys::meta_row_key(DEPLOY_ROW), &deploy);
         } else {
-            self.put_deploy(deploy);
+            self.put_deploy_changed_now(deploy);
         }
     }
 
@@ -278,12 +282,13 @@ impl State {
 
     /// The session's mark, unless it is from an earlier deploy.
     fn deploy_mark(&self, deploy: &Deploy, sid: &Sid) -> Option<DeployMark> {
-        let mark = self.get_row(&keys::deploy_mark_key(sid));
-        mark.filter(|(DeployMark::ProxyDrained(at) | DeployMark::Returned(at))| deploy.has_begun_by(*at))
+        let mark: DeployMark = self.get_row(&keys::deploy_mark_key(sid))?;
+        let (DeployMark::ProxyDrained(at) | DeployMark::Returned(at)) = mark;
+        deploy.has_begun_by(at).then_some(mark)
     }
 
-    fn put_deploy(&mut self, deploy: Deploy) {
-        self.put_row(keys::meta_row_key("deploy"), &Deploy { changed: self.clock, ..deploy });
+    fn put_deploy_changed_now(&mut self, deploy: Deploy) {
+        self.put_row(keys::meta_row_key(DEPLOY_ROW), &Deploy { changed: self.clock, ..deploy });
     }
 }
 
@@ -296,13 +301,15 @@ mod tests {
         let mut deploy = Deploy::default();
         assert_eq!((deploy.gap_ms(50), deploy.longest_ms), (None, None));
         (1..=100).for_each(|ms| deploy.record_resume_gap(ms));
-        assert_eq!((deploy.gap_ms(50), deploy.gap_ms(99), deploy.gap_ms(100)), (Some(50), Some(98), Some(100)));
+        assert_eq!(deploy.gap_ms(50), Some(50));
+        assert_eq!(deploy.gap_ms(99), Some(98), "from 64 ms on, a bucket is 2 ms wide");
+        assert_eq!(deploy.gap_ms(100), Some(100));
         for ms in [0, 63, 64, 129, 1_000, 120_001, u64::MAX] {
             let shortest = resume_gap_bucket(ms);
             assert!(shortest <= ms && ms - shortest <= ms / RESUME_GAP_PRECISION, "{ms}: {shortest}");
         }
         deploy.record_resume_gap(120_001);
         assert_eq!(deploy.longest_ms, Some(120_001));
-        assert!(deploy.gaps.len() < 100);
+        assert!(deploy.gaps.len() < 100, "some of the 101 gaps share a bucket");
     }
 }

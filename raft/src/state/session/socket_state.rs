@@ -10,6 +10,10 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
+const EMPTY_SOCKET_DATA: &str = "{}";
+/// A value of [`Session::forgotten`], the lowest offset that can be recovered from, that no client can reach.
+const UNRECOVERABLE: Position = Position(u64::MAX);
+
 impl State {
     pub(in crate::state) fn apply_socket_change(
         &mut self,
@@ -22,7 +26,7 @@ impl State {
         match change {
             SocketChange::Join(rooms) => {
                 if !self.kv.has(&keys::socket_row_key(&sid)) {
-                    self.put_row(keys::socket_row_key(&sid), &"{}");
+                    self.put_row(keys::socket_row_key(&sid), &EMPTY_SOCKET_DATA);
                 }
                 for room in rooms {
                     self.join_socket_room(&session, room);
@@ -42,7 +46,7 @@ impl State {
                 effects.push(Effect::SocketRooms { sid, rooms: rooms.clone(), joined: false });
             }
             SocketChange::Data(json) => self.put_row(keys::socket_row_key(&sid), json),
-            SocketChange::Overflow => self.put_session(&Session { forgotten: Position(u64::MAX), ..session }),
+            SocketChange::Overflow => self.put_session(&Session { forgotten: UNRECOVERABLE, ..session }),
         }
         Ok(Reply::Done)
     }
@@ -61,12 +65,12 @@ impl State {
     /// Removes a session from a socket room. Returns the position of the last broadcast that it received there, if any.
     fn leave_socket_room(&mut self, session: &Session, room: &str) -> Option<Position> {
         let key = keys::socket_room_key(&session.sid, room);
-        let (_, since): (String, Position) = self.get_row(&key)?;
+        let (_room, joined): (String, Position) = self.get_row(&key)?;
         self.kv.delete(&key);
         let mut record = self.audience_record(&session.ns, Some(room))?;
         record.sockets -= 1;
         self.put_audience(&session.ns, Some(room), &record);
-        (record.last > since).then_some(record.last)
+        (record.last > joined).then_some(record.last)
     }
 
     /// Deletes the rows of a session's socket. The session's rows must already be gone.

@@ -30,6 +30,7 @@ const BROADCAST_EXPIRY_BATCH: usize = 1000;
 
 /// The name of a socket room or a sid. `None` stands for all sessions of the namespace.
 type BroadcastAudience<'a> = Option<&'a str>;
+const WHOLE_NAMESPACE: BroadcastAudience<'static> = None;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AudienceRecord {
@@ -61,7 +62,7 @@ pub struct BroadcastTotals {
 }
 
 fn broadcast_audiences(broadcast: &Broadcast) -> impl Iterator<Item = BroadcastAudience<'_>> {
-    let whole_namespace: Option<BroadcastAudience> = broadcast.rooms.is_empty().then_some(None);
+    let whole_namespace: Option<BroadcastAudience> = broadcast.rooms.is_empty().then_some(WHOLE_NAMESPACE);
     broadcast.rooms.iter().map(|room| Some(room.as_str())).chain(whole_namespace)
 }
 
@@ -78,7 +79,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let position = self.position;
-        let mut is_received = false;
+        let mut has_recipients = false;
         for audience in broadcast_audiences(broadcast) {
             let record = self.audience_record(ns, audience).unwrap_or_default();
             // A broadcast may name an audience twice.
@@ -88,10 +89,10 @@ impl State {
             let has_sessions = self.put_audience(ns, audience, &AudienceRecord { last: position, ..record });
             if has_sessions {
                 self.put_new_row(keys::audience_index_key(ns, audience, position), &position);
-                is_received = true;
+                has_recipients = true;
             }
         }
-        if is_received {
+        if has_recipients {
             let until = self.clock.saturating_add(keep_ms);
             let stored = StoredBroadcast { position, until, ns: ns.clone(), broadcast: broadcast.clone() };
             self.put_new_row(keys::broadcast_row_key(position), &stored);
@@ -107,13 +108,16 @@ impl State {
     fn trim_broadcasts(&mut self, mut totals: BroadcastTotals) {
         let mut removed = 0;
         let now = self.clock;
-        let is_due = |totals: &BroadcastTotals, removed| {
-            totals.bytes > STORED_BROADCAST_BYTES_MAX || (totals.due < now && removed < BROADCAST_EXPIRY_BATCH)
+        let must_trim = |totals: &BroadcastTotals, removed| {
+            let is_too_large = totals.bytes > STORED_BROADCAST_BYTES_MAX;
+            let has_expired = totals.due < now;
+            is_too_large || (has_expired && removed < BROADCAST_EXPIRY_BATCH)
         };
-        while totals.bytes > 0 && is_due(&totals, removed) {
-            let Some(oldest) = self.next_stored_broadcast(totals.floor) else { break };
+        while totals.bytes > 0 && must_trim(&totals, removed) {
+            let Some(oldest) = self.stored_broadcast_after(totals.floor) else { break };
+            // `due` may have been too early, so check again with the actual expiry.
             totals.due = oldest.until;
-            if is_due(&totals, removed) {
+            if must_trim(&totals, removed) {
                 self.remove_broadcast(&oldest);
                 totals.bytes -= stored_broadcast_bytes(&oldest.broadcast);
                 totals.floor = oldest.position;
@@ -123,7 +127,7 @@ impl State {
         self.put_row(keys::meta_row_key("broadcasts"), &totals);
     }
 
-    fn next_stored_broadcast(&self, position: Position) -> Option<StoredBroadcast> {
+    fn stored_broadcast_after(&self, position: Position) -> Option<StoredBroadcast> {
         let mut later =
             self.kv.scan_from(&[Table::Broadcasts as u8], Bound::Excluded(&keys::broadcast_row_key(position)));
         later.next().map(|(_, value)| decode_state_value_or_panic(&value))
@@ -144,15 +148,15 @@ impl State {
         let totals = self.broadcast_totals();
         self.delete_audience_if_empty(&session.ns, Some(session.sid.as_str()));
         if let Some(totals) = totals {
-            // Only a broadcast creates the record of a whole namespace.
-            self.delete_audience_if_empty(&session.ns, None);
+            // Only a broadcast creates the record of a whole namespace, so without totals there is none.
+            self.delete_audience_if_empty(&session.ns, WHOLE_NAMESPACE);
             self.trim_broadcasts(totals);
         }
     }
 
     fn delete_audience_if_empty(&mut self, ns: &Namespace, audience: BroadcastAudience) {
         if let Some(record) = self.audience_record(ns, audience) {
-            self.put_audience(ns, audience, &record);
+            let _is_kept = self.put_audience(ns, audience, &record);
         }
     }
 
@@ -175,13 +179,13 @@ impl State {
         audience: BroadcastAudience,
         record: &AudienceRecord,
     ) -> bool {
-        let has_receivers = self.audience_has_sessions(ns, audience, record);
-        if has_receivers {
+        let has_sessions = self.audience_has_sessions(ns, audience, record);
+        if has_sessions {
             self.put_row(keys::audience_row_key(ns, audience), record);
         } else {
             self.kv.delete(&keys::audience_row_key(ns, audience));
         }
-        has_receivers
+        has_sessions
     }
 
     pub(super) fn audience_has_sessions(

@@ -60,7 +60,10 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let last = self.worker_sequence(worker);
-        if sequence.checked_sub(1) != Some(last.unwrap_or(0).max(confirmed)) {
+        // `confirmed` is what the worker knows to be applied. It stands in for a record that has expired.
+        let applied = last.unwrap_or(0).max(confirmed);
+        let is_next = applied.checked_add(1) == Some(sequence);
+        if !is_next {
             return Ok(Reply::Done);
         }
         if last.is_none() {
@@ -84,7 +87,8 @@ impl State {
                 if !self.is_live(node, incarnation) {
                     return Err(Refusal::Moved);
                 }
-                self.open_session(Proposer { node, incarnation }, sid, ns, &user, true, pid, effects)
+                let guest = true;
+                self.open_session(Proposer { node, incarnation }, sid, ns, &user, guest, pid, effects)
             }
             WorkerOperation::FencedChange { epoch, .. } if self.is_worker_epoch_replaced(epoch) => Err(Refusal::Moved),
             WorkerOperation::ChangeSocket { sid, change }

@@ -44,15 +44,16 @@ impl State {
     ) -> Result<(), Refusal> {
         let mut blocked = self.blocked_users(ns, user);
         let is_blocked = blocked.contains(other.as_str());
-        if remove && is_blocked {
-            blocked.remove(other.as_str());
-        } else if !remove && !is_blocked {
-            if blocked.len() >= BLOCKED_USERS_MAX {
-                return Err(Refusal::TooManyBlocks);
-            }
-            blocked.insert(other.as_str());
-        } else {
+        let should_be_blocked = !remove;
+        if is_blocked == should_be_blocked {
             return Ok(());
+        }
+        if remove {
+            blocked.remove(other.as_str());
+        } else if blocked.len() >= BLOCKED_USERS_MAX {
+            return Err(Refusal::TooManyBlocks);
+        } else {
+            blocked.insert(other.as_str());
         }
         let key = keys::per_user_key(Table::Blocks, ns, user);
         match &self.conversation_of(ns, user, other) {

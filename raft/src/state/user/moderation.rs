@@ -83,15 +83,17 @@ impl State {
         let from = from.as_deref().map_or(Bound::Included(BANS_PREFIX), Bound::Excluded);
         let rows = self.kv.scan_from(BANS_PREFIX, from);
         let bans = rows.filter_map(|(key, ban)| {
-            Some((User::new(keys::last_text_in_key(BANS_PREFIX, &key)?)?, decode_state_value_or_panic::<Ban>(&ban)))
+            let user = User::new(keys::last_text_in_key(BANS_PREFIX, &key)?)?;
+            Some((user, decode_state_value_or_panic::<Ban>(&ban)))
         });
         bans.filter(|(_, ban)| self.is_ban_active(ban, self.time()))
     }
 
     /// True if the ban is active at this time of day.
     pub fn is_ban_active(&self, ban: &Ban, now: Stamp) -> bool {
-        let grace = self.time().saturating_sub(self.time_of_day_for_expiry(BAN_CLOCK_SHIFT_GRACE_MS));
-        ban.until.is_none_or(|until| until.saturating_add(grace) > now)
+        let time_without_leap = self.time_of_day_for_expiry(BAN_CLOCK_SHIFT_GRACE_MS);
+        let leap = self.time().saturating_sub(time_without_leap);
+        ban.until.is_none_or(|until| until.saturating_add(leap) > now)
     }
 
     /// Ends the user's sessions in all namespaces. None of them can be resumed.
@@ -158,8 +160,10 @@ impl State {
                 self.publish_user_event(ns, user, removed, effects);
                 self.advance_past_user_event();
             }
-            had_access |= exited;
-            had_access |= self.remove_rejoin_right(ns, room, &session.sid);
+            let had_rejoin_right = self.remove_rejoin_right(ns, room, &session.sid);
+            if exited || had_rejoin_right {
+                had_access = true;
+            }
         }
         if !had_access {
             return Err(Refusal::NotMember);

@@ -29,7 +29,8 @@ struct OnlineCount {
 
 impl OnlineCount {
     fn adjust(&mut self, user: &User, change: isize) {
-        if self.cursor.as_deref().is_none_or(|cursor| user.as_str() <= cursor) {
+        let is_already_counted = self.cursor.as_deref().is_none_or(|cursor| user.as_str() <= cursor);
+        if is_already_counted {
             self.online = self.online.saturating_add_signed(change);
         }
     }
@@ -47,8 +48,12 @@ impl State {
     /// Counts a room's online members. Call [`Store::prepare_online_count`](crate::Store::prepare_online_count) first.
     pub(crate) fn count_online_members(&self, ns: &Namespace, room: &Room) -> usize {
         while !self.advance_online_count(ns, room) {}
-        let cached = self.online_counts.0.borrow().get(ns).and_then(|rooms| Some(rooms.get(room.as_str())?.online));
-        cached.unwrap_or_else(|| self.count_batch_of_members(ns, room, None).online)
+        let counts = self.online_counts.0.borrow();
+        let large_room_count = counts.get(ns).and_then(|rooms| rooms.get(room.as_str()));
+        match large_room_count {
+            Some(count) => count.online,
+            None => self.count_batch_of_members(ns, room, None).online,
+        }
     }
 
     /// Counts one more batch of a large room. Returns true once the count is complete.
@@ -72,7 +77,11 @@ impl State {
         let members = self.count_batch_of_members(ns, room, after);
         let prefix = keys::namespace_key_prefix(Table::Presence, ns);
         let online = self.count_matching_users(&prefix, after, |user| self.is_member(ns, user, room));
-        std::cmp::max_by_key(members, online, |batch| (batch.cursor.is_none(), batch.cursor.clone()))
+        let progress = |batch: &OnlineCount| {
+            let is_complete = batch.cursor.is_none();
+            (is_complete, batch.cursor.clone())
+        };
+        std::cmp::max_by_key(members, online, progress)
     }
 
     fn count_batch_of_members(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> OnlineCount {
@@ -80,7 +89,10 @@ impl State {
     }
 
     fn count_matching_users(&self, prefix: &[u8], after: Option<&str>, matches: impl Fn(&User) -> bool) -> OnlineCount {
-        let count_row = |name: &str, _: &[u8]| usize::from(User::new(name).is_some_and(|user| matches(&user)));
+        let count_row = |name: &str, _value: &[u8]| match User::new(name) {
+            Some(user) if matches(&user) => 1,
+            _ => 0,
+        };
         let (online, cursor) = self.sum_over_row_page(prefix, after, BATCH_USERS, count_row);
         OnlineCount { online, cursor }
     }
@@ -148,6 +160,6 @@ mod tests {
                 incomplete += 1;
             }
         }
-        assert!((100..2500).contains(&incomplete), "{incomplete} counts needed another batch");
+        assert!((100..2500).contains(&incomplete), "both cases must be common, but {incomplete} were incomplete");
     }
 }

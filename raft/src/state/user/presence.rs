@@ -23,6 +23,12 @@ use crate::{
     state::{State, session::Session},
 };
 
+#[derive(Clone, Copy)]
+enum Transition {
+    Online,
+    Offline { seen: Option<Stamp> },
+}
+
 impl State {
     /// True from the user's first attached session until its last one ends or has had no transport for too long.
     pub fn is_online(&self, ns: &Namespace, user: &User) -> bool {
@@ -33,7 +39,8 @@ impl State {
     pub fn online_users(&self) -> BTreeSet<(Namespace, User)> {
         let rows = self.kv.scan(&[Table::Presence as u8]);
         let users = rows.filter_map(|(key, _)| {
-            let (ns, user) = keys::split_key_into_two_texts(key.get(1..)?)?;
+            let (_table, texts) = key.split_first()?;
+            let (ns, user) = keys::split_key_into_two_texts(texts)?;
             Some((Namespace::new(ns)?, User::new(user)?))
         });
         users.collect()
@@ -74,8 +81,8 @@ impl State {
     pub(in crate::state) fn set_online(&mut self, session: &Session, effects: &mut Vec<Effect>) {
         let Session { ns, user, .. } = session;
         if !self.is_online(ns, user) {
-            self.notify_presence(ns, user, true, None, effects);
-            self.report_presence(session, ClusterEventKind::Online { ns: ns.clone(), user: user.clone() });
+            self.announce_presence(ns, user, Transition::Online, effects);
+            self.report_presence_to_backend(session, ClusterEventKind::Online { ns: ns.clone(), user: user.clone() });
         }
         self.put_row(keys::presence_row_key(ns, user), &self.position.clone());
     }
@@ -85,10 +92,11 @@ impl State {
         let Session { ns, user, .. } = session;
         if let Some(attached) = self.last_attach_position(ns, user) {
             self.kv.delete(&keys::presence_row_key(ns, user));
-            let since = self.presence_since(ns, user).unwrap_or(attached);
-            self.report_presence(session, ClusterEventKind::Offline { ns: ns.clone(), user: user.clone(), since });
+            let online_since = self.presence_since(ns, user).unwrap_or(attached);
+            let event = ClusterEventKind::Offline { ns: ns.clone(), user: user.clone(), since: online_since };
+            self.report_presence_to_backend(session, event);
             let seen = self.record_last_seen(ns, user, self.lost_since(session).unwrap_or(self.clock));
-            self.notify_presence(ns, user, false, seen, effects);
+            self.announce_presence(ns, user, Transition::Offline { seen }, effects);
         }
     }
 
@@ -97,33 +105,30 @@ impl State {
         users: &[AwayUser],
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        for AwayUser { ns, user, attached } in users {
-            if self.last_attach_position(ns, user) == Some(*attached)
-                && !self.has_attached_session(ns, user)
-                && let Some(last) =
-                    self.sessions_of(ns, user).into_iter().max_by_key(|session| self.lost_since(session))
-            {
-                self.set_offline(&last, effects);
+        for away in users {
+            if !self.is_still_away(away) {
+                continue;
+            }
+            let sessions = self.sessions_of(&away.ns, &away.user);
+            if let Some(last_connected) = sessions.into_iter().max_by_key(|session| self.lost_since(session)) {
+                self.set_offline(&last_connected, effects);
             }
         }
         Ok(Reply::Done)
     }
 
-    /// Adds an event for the backend.
-    fn report_presence(&mut self, session: &Session, event: ClusterEventKind) {
+    /// Adds an event for the backend, unless the session is a worker's.
+    fn report_presence_to_backend(&mut self, session: &Session, event: ClusterEventKind) {
         if self.has_events(&session.sid, &session.user) {
             self.event_facts.presence.push(event);
         }
     }
 
-    fn notify_presence(
-        &mut self,
-        ns: &Namespace,
-        user: &User,
-        online: bool,
-        seen: Option<Stamp>,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn announce_presence(&mut self, ns: &Namespace, user: &User, transition: Transition, effects: &mut Vec<Effect>) {
+        let (online, seen) = match transition {
+            Transition::Online => (true, None),
+            Transition::Offline { seen } => (false, seen),
+        };
         self.count_presence_change(ns, user, if online { 1 } else { -1 });
         let rooms = self.rooms_notified_of_presence(ns, user);
         if !rooms.is_empty() {

@@ -18,9 +18,11 @@ impl State {
         if !self.cluster_supports(level::PRESENCE_REPLAY) {
             return;
         }
-        // The change needs a higher position than any earlier event, or a client that recovers in between misses it.
-        let mut recent = effects.iter().rev().take_while(|effect| !matches!(effect, Effect::Presence { .. }));
-        if recent.any(|effect| matches!(effect, Effect::Entry { .. })) {
+        // If this command has written a room entry since its last presence change, move to a new position. Otherwise a
+        // client that has received only the entry would miss the change when it recovers.
+        let mut since_last_change =
+            effects.iter().rev().take_while(|effect| !matches!(effect, Effect::Presence { .. }));
+        if since_last_change.any(|effect| matches!(effect, Effect::Entry { .. })) {
             self.position.0 += 1;
         }
         let position = self.position;

@@ -42,10 +42,11 @@ impl State {
         }
     }
 
-    /// If the user has a profile, records and returns when it was last seen. `lost` is when its connection was lost, on
-    /// the state's clock.
-    pub(super) fn record_last_seen(&mut self, ns: &Namespace, user: &User, lost: Stamp) -> Option<Stamp> {
-        let seen = Some(self.time().saturating_sub(self.clock.saturating_sub(lost)));
+    /// If the user has a profile, records and returns when it was last seen. `lost_at` is on the state's clock.
+    pub(super) fn record_last_seen(&mut self, ns: &Namespace, user: &User, lost_at: Stamp) -> Option<Stamp> {
+        let away_ms = self.clock.saturating_sub(lost_at);
+        let time_of_day = self.time();
+        let seen = Some(time_of_day.saturating_sub(away_ms));
         let profile = Profile { seen, ..self.profile(ns, user)? };
         self.put_row(keys::per_user_key(Table::Profiles, ns, user), &profile);
         seen

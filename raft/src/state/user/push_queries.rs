@@ -23,10 +23,13 @@ impl State {
         let mut recipients = Vec::new();
         let mut next = None;
         for (nth, (user, value)) in (1..=limit).zip(self.member_rows(ns, room, after)) {
-            next = (nth == limit).then(|| user.clone());
+            if nth == limit {
+                next = Some(user.clone());
+            }
             let MembershipSpans { spans, .. } = decode_state_value_or_panic(&value);
             let was_member = spans.last().is_some_and(|span| span.joined <= message);
-            let was_offline = || !self.is_online(ns, &user) && self.presence_since(ns, &user) < Some(message);
+            let was_offline =
+                || !self.is_online(ns, &user) && self.presence_since(ns, &user).is_none_or(|since| since < message);
             if was_member && was_offline() && self.active_ban(&user).is_none() {
                 recipients.push(user);
             }
@@ -41,8 +44,10 @@ impl State {
         user: &User,
         (after, upto): (Position, Position),
     ) -> impl Iterator<Item = RoomEntry> {
-        let floor = if self.active_ban(user).is_some() { upto } else { self.unread_floor(ns, user, room) };
-        let ranges = self.live_ranges(ns, room, after.max(floor), upto);
+        let is_banned = self.active_ban(user).is_some();
+        let skipped_upto = if is_banned { upto } else { self.unread_floor(ns, user, room) };
+        // The live ranges leave out imported messages.
+        let ranges = self.live_ranges(ns, room, after.max(skipped_upto), upto);
         let entries = ranges
             .into_iter()
             .flat_map(move |(after, upto)| self.room_entries_in_range(Table::History, ns, room, after, upto));

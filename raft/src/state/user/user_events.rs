@@ -107,16 +107,17 @@ impl State {
             return Some(Vec::new());
         }
         let stored = self.stored_user_events_after(ns, user, offset)?;
-        let ended = stored.iter().filter_map(|event| match &event.change {
+        let joins_of_former_rooms = stored.iter().filter_map(|event| match &event.change {
             UserChange::Left { room, joined, .. } if *joined > offset => Some((*joined, room.clone())),
             _ => None,
         });
-        let current = spans.iter().filter_map(|(room, spans)| {
+        let joins_of_current_rooms = spans.iter().filter_map(|(room, spans)| {
             let span = spans.spans.last().filter(|span| span.left.is_none() && span.joined > offset)?;
             Some((span.joined, self.member_room(ns, user, room)))
         });
-        let joins =
-            ended.chain(current).map(|(position, room)| UserEvent { position, change: UserChange::Joined(room) });
+        let joins = joins_of_former_rooms
+            .chain(joins_of_current_rooms)
+            .map(|(position, room)| UserEvent { position, change: UserChange::Joined(room) });
         Some(joins.chain(stored.iter().cloned()).collect())
     }
 

@@ -60,12 +60,15 @@ impl State {
             return;
         }
         let UserIndexBackfill::After(cursor) = self.user_index_backfill() else { return };
-        let rows_of = |table: &[u8]| self.kv.scan_from(table, Bound::Excluded(table.max(&cursor)));
+        // Each table's prefix is one byte. Tables before the cursor yield nothing, and later ones all their rows.
+        let rows_of = |prefix: &[u8]| self.kv.scan_from(prefix, Bound::Excluded(prefix.max(&cursor)));
         let rows = INDEXED_TABLES.chunks(1).flat_map(rows_of).take(BACKFILL_ROWS_PER_BATCH);
         let row_keys: Vec<KeyBytes> = rows.map(|(key, _)| KeyBytes::from_slice(&key)).collect();
         self.index_users_of(&row_keys);
-        let last = row_keys.get(BACKFILL_ROWS_PER_BATCH - 1);
-        let progress = last.map_or(UserIndexBackfill::Done, |last| UserIndexBackfill::After(last.to_vec()));
+        let progress = match row_keys.last() {
+            Some(last) if row_keys.len() == BACKFILL_ROWS_PER_BATCH => UserIndexBackfill::After(last.to_vec()),
+            _ => UserIndexBackfill::Done,
+        };
         self.put_row(keys::meta_row_key(USER_INDEX_BACKFILL_ROW), &progress);
     }
 

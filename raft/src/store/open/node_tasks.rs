@@ -77,22 +77,24 @@ impl StartedRaftParts {
         let retention = self.spawn_file_tasks(&config, &tasks);
         let last_contact = self.spawn_timers(&cluster, &config, options, &tasks);
 
-        let (responder, feeds) = self.peer_call_handler(&cluster, plays);
-        let request_handler = responder.request_handler.clone();
+        let (call_handler, feeds) = self.peer_call_handler(&cluster, plays);
+        let request_handler = call_handler.request_handler.clone();
         tasks.spawn_graceful(serve(
             listener,
             self.local.clone(),
             cluster.raft_filter.clone(),
-            responder,
+            call_handler,
             tasks.stop_token(),
         ));
-        // Check this before `run_node` can form a cluster, so that the two tasks do not race.
+
+        // Only a node that already has a cluster watches `join`. Decide that before `run_node` can form one.
         if self.local.identity().is_settled() {
             cluster.formation.expect_join_check();
             let formation = cluster.formation.clone();
             let join = config.join.clone();
             tasks.spawn(watch_join_addresses(formation, join, self.consensus.clone(), self.replica.clone()));
         }
+
         let sender = self.batch_sender(&cluster, config.info, started_sender, &tasks);
         let store = Store(Arc::new(StoreInner {
             wait_reason: cluster.formation.waiting(),
@@ -227,9 +229,9 @@ impl StartedRaftParts {
         let Self { local, consensus, network, replica, log, snapshots, .. } = self;
         let node = local.node();
         if local.identity().is_settled()
-            && let Err(short) = local.secret.check_strength()
+            && let Err(too_weak) = local.secret.check_strength()
         {
-            tracing::warn!("{}", short.why());
+            tracing::warn!("{}", too_weak.why());
         }
         tasks.spawn(local.secret.clone().watch_files());
         tasks.spawn(local.identity().marker().run_applied_index_updates(node, replica.applied(), log.clone()));
