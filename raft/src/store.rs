@@ -70,12 +70,11 @@ const LINEARIZABLE_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before the read index is requested again, unless the leader changes.
 const READ_INDEX_RETRY_DELAY: Duration = Duration::from_millis(20);
 const FINAL_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a membership change, including any leadership transfer before it, and the delay before a retry after a
-/// leader change.
+/// Timeout for a membership change, including any leadership transfer before it.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_millis(50);
 const LIST_MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
-/// If the timers' record of the last contact is older than this, it is read from Raft instead.
+/// Age beyond which [`StoreInner::last_contact`] is not trusted, and Raft is asked instead.
 const RECORDED_CONTACT_AGE_MAX: Duration = Duration::from_millis(250);
 
 /// Settings of a node's store.
@@ -84,7 +83,7 @@ pub struct StoreConfig {
     pub info: NodeInfo,
     /// Peer addresses to probe for other nodes. They may include this node's own.
     pub join: Vec<String>,
-    /// How many voters form a new cluster.
+    /// How many voters form a new cluster. `usize::MAX` if this node only joins one.
     pub expect: usize,
     pub secret: Secret,
     /// Certificates that nodes present in addition to the secret; empty if the operator has none.
@@ -103,8 +102,8 @@ pub struct StoreConfig {
     pub heartbeat: Duration,
     /// Base timeout of elections: see [`ELECTION_TIMEOUT`](crate::cluster::limits::ELECTION_TIMEOUT).
     pub election: Duration,
-    /// A snapshot is due after this many entries, however small; normally bytes decide (see `log_retention`). The log
-    /// reaches back to the second newest snapshot, so this bounds the memory that many tiny entries take.
+    /// A snapshot is due after this many entries, even if their size does not call for one yet. The log reaches back to
+    /// the second newest snapshot, so this bounds the memory that many tiny entries take.
     pub snapshot_every: u64,
     /// Usage thresholds for the data directory's disk.
     pub disk: space::DiskThresholds,
@@ -124,13 +123,12 @@ pub struct StoreStatus {
     pub peers: Vec<(NodeId, Peer)>,
     /// Why the node is not in a cluster yet; empty when it is in one.
     pub waiting: String,
-    /// Why the node gives way to another cluster: it is alone and `join` leads to that cluster, or it has yielded its
-    /// address to it. Empty otherwise.
+    /// Why the node serves nobody because of another cluster: either it is alone and `join` leads there, or that
+    /// cluster has a member at this node's address. Empty otherwise.
     pub elsewhere: String,
-    /// Warning that `join` leads to a node of another cluster, or that another cluster claims this node's address. That
-    /// cluster is kept out while this one serves clients.
+    /// Warning about such another cluster, if this node keeps serving and keeps that cluster out.
     pub newcomer: Option<String>,
-    /// Why the node has not started in its cluster yet; empty once it has, or while the reason is unknown.
+    /// Why the node, although in a cluster, has not started yet; empty once it has, or while the reason is unknown.
     pub entering: String,
     /// Why the node is still a learner; empty for a voter, and until a leader has given a reason.
     pub learner: String,
@@ -166,7 +164,7 @@ pub struct StoreStatus {
 /// Channels from the store to the layers above. One task should read each channel.
 pub struct Feeds {
     pub plays: mpsc::Receiver<Play>,
-    /// Ephemeral frames from other nodes.
+    /// Ephemeral frames that other nodes sent with [`Store::bus_send`] or its variants.
     pub bus: mpsc::Receiver<Bytes>,
     /// Connections that other nodes opened with [`Store::tunnel`].
     pub tunnels: mpsc::Receiver<TcpStream>,
@@ -230,14 +228,14 @@ impl Store {
         self.0.proposals.push_and_wait(command).await
     }
 
-    /// Waits while this node's checkpoints are behind. A bulk writer calls this before each command, or apply would
-    /// have to wait for them and hold up all clients.
+    /// Waits while this node's checkpoints are behind. A bulk writer calls this before each command, so that it waits
+    /// instead of apply, which would hold up all clients.
     pub fn wait_for_bulk_write_capacity(&self) -> BoxFuture<'_, Result<()>> {
         self.0.consensus.run_machine_job(|machine| machine.bulk_write_capacity()).boxed()
     }
 
-    /// The command that releases this node's drain token if it was taken in `incarnation` or earlier. Below level 2 the
-    /// command is not fenced, so a late one also releases a newer token.
+    /// The command that releases this node's drain token (its exclusive right to drain), if it was taken in
+    /// `incarnation` or earlier. Below level 2 the command is not fenced, so a late one also releases a newer token.
     pub fn end_drain_command(&self, incarnation: Incarnation) -> Command {
         let node = self.node();
         if self.cluster_supports(level::FENCED_UNDRAIN) {
@@ -247,8 +245,7 @@ impl Store {
         }
     }
 
-    /// Reads this node's state, which may lag behind the leader's. The closure must be short, because apply waits for
-    /// it.
+    /// Reads this node's state, which may lag behind the leader's. Keep the closure short: apply waits for it.
     pub fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         self.0.replica.read(read)
     }
@@ -276,7 +273,6 @@ impl Store {
         .boxed()
     }
 
-    /// Retries until a leader responds with its commit index.
     async fn read_index(&self) -> u64 {
         let index_in_response = |response| match response {
             CallResponse::ReadIndex(index) => Some(index),
@@ -320,8 +316,8 @@ impl Store {
         self.0.peers.bus_send(Some(node), bytes)
     }
 
-    /// Sends a frame of up to [`BROADCAST_BYTES_MAX`](crate::net::rpc::bus::BROADCAST_BYTES_MAX) to one node, or to all
-    /// others.
+    /// Like [`Store::bus_send`], for frames of up to
+    /// [`BROADCAST_BYTES_MAX`](crate::net::rpc::bus::BROADCAST_BYTES_MAX). `to` is one node, or `None` for all others.
     ///
     /// # Errors
     /// If it is too large, or a node is too far behind. No node gets it then.
@@ -418,7 +414,6 @@ impl Store {
         self.0.started.clone()
     }
 
-    /// Id of the cluster that this node is in, if any.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.0.local.cluster()
     }
@@ -548,7 +543,6 @@ impl Store {
         async move { self.0.members.list_via_leader(LIST_MEMBERS_TIMEOUT).await }.boxed()
     }
 
-    /// Access for tests that leave a change half done.
     #[cfg(test)]
     pub(crate) fn membership_manager(&self) -> &MembershipManager {
         &self.0.members
@@ -561,7 +555,6 @@ impl Store {
         self.0.local.address_claims.has_yielded()
     }
 
-    /// Waits until [`Store::has_yielded_address`] is true.
     #[doc(hidden)]
     pub async fn wait_until_address_yielded(&self) {
         _ = self.0.local.address_claims.yielded.subscribe().wait_for(Option::is_some).await;
@@ -581,12 +574,11 @@ impl Store {
             let mut superseded = self.0.local.superseded();
             tokio::select! {
                 biased;
-                // This reason comes before openraft's own report of the same failure.
+                // The order is the priority. Root causes come first, because Raft's own error then only says that the
+                // failed part is gone.
                 Ok(why) = apply.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
                 e = self.0.log.wait_for_failure() => e,
                 why = self.0.checkpoints.failure() => Error::fatal(why),
-                // Raft's own error has a low priority, because after a failure elsewhere it only says that the failed
-                // part is gone. `Refused` is passed on as it is, since an operator can act on it.
                 Ok(why) = raft_error.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
                 Ok(_) = expelled.wait_for(|expelled| *expelled) => Error::refused(NODE_REMOVED_MESSAGE),
                 Ok(why) = superseded.wait_for(Option::is_some) => Error::refused(why.as_deref().unwrap_or_default()),
@@ -620,6 +612,7 @@ impl Store {
                 tracing::warn!("the last checkpoint is taking too long: the next start applies more of the log");
             }
             self.0.log.close().await?;
+            // The marker lets the next start detect a data directory that was replaced by an older copy.
             let identity = self.0.local.identity();
             if let Err(e) = identity.marker().record_applied(self.node(), *self.0.replica.applied().borrow()) {
                 folder_marker::warn_marker_not_updated(&e);

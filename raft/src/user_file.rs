@@ -29,7 +29,7 @@ pub use crate::aliases::user_file::*;
 
 /// A bundle of all public certificate authorities takes a quarter of this.
 const USER_FILE_BYTES_MAX: u64 = 1 << 20;
-/// [`redacted_path`] never hides a shorter path.
+/// [`redacted_path`] shows a shorter path in any case.
 const REDACTED_PATH_LEN_MIN: usize = 32;
 /// Some editors put this at the start of a file.
 pub const BYTE_ORDER_MARK: &str = "\u{feff}";
@@ -63,6 +63,7 @@ pub fn text(content: &[u8]) -> Result<String, String> {
     if let Some(hint) = der_conversion_hint(content) {
         return Err(hint.to_owned());
     }
+    // UTF-16 starts with a byte-order mark, or else with an ASCII character, which has a zero byte.
     let text = match content {
         [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
@@ -86,7 +87,6 @@ fn decode_utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Stri
     }
 }
 
-/// If the content is a binary certificate or key, says how to convert it to PEM.
 fn der_conversion_hint(content: &[u8]) -> Option<&'static str> {
     match Der::detect(content)? {
         Der::Certificate => {
@@ -116,6 +116,7 @@ pub enum Der {
 impl Der {
     /// Detects the kind from the first element of the outer ASN.1 sequence, so the rest may be missing.
     pub fn detect(content: &[u8]) -> Option<Self> {
+        // A tag is followed by its length: one byte below 0x80, or 0x81 or 0x82 and then one or two bytes.
         let inner = match content {
             [ASN1_SEQUENCE, 0..=0x7f, inner @ ..]
             | [ASN1_SEQUENCE, 0x81, _, inner @ ..]

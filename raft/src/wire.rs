@@ -1,8 +1,8 @@
 //! Stable mirrors of openraft's types, for storing in the log and sending to peers.
 //!
 //! openraft's types change between versions and bincode depends on field order, so openraft's serde derives would tie
-//! moim's files to one version. Never reorder, add or remove fields here (define a new struct under a new envelope kind
-//! instead), and only add enum variants at the end. Converting to openraft's types validates the values.
+//! moim's files to one version. Never reorder, add or remove fields here: define a new struct with a new *envelope
+//! kind*, the tag in front of each encoded value. Add enum variants only at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -238,6 +238,7 @@ mod tests {
         let id = WireLogId { node: 7, ..SAMPLE_LOG_ID };
         assert_eq!(LogId::from(id), LogId::from(SAMPLE_LOG_ID), "the leader's id is ignored");
         let wire = WireEntry { id, payload: WirePayload::Normal(Bytes::from_static(b"hi")) };
+        // The term, the node, the index (251 announces two bytes: 3 * 256 + 44), the variant, the length and the bytes.
         assert_eq!(codec::body(&wire).unwrap(), [3, 7, 251, 3, 44, 1, 2, b'h', b'i']);
     }
 }

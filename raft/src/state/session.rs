@@ -1,8 +1,7 @@
 //! Sessions: a session is opened at a client's first CONNECT, and can then be lost, resumed and ended.
 //!
-//! This file holds a session's record and life cycle. The submodules store what it needs to continue on another node:
-//! its note, its socket's rooms and data, and broadcasts from handlers and workers. They also record ended sessions,
-//! and the reconnects during a deploy.
+//! This file holds a session's record and life cycle. The submodules store what it needs to continue on another node,
+//! and record ended sessions and the reconnects during a deploy.
 
 pub(super) mod deploy_stats;
 pub(super) mod ended_session_records;
@@ -32,13 +31,13 @@ pub struct Session {
     pub ns: Namespace,
     pub user: User,
     pub guest: bool,
+    /// Hash of the secret that the client must present to resume the session.
     pub pid: PidHash,
-    /// Rooms that the session entered individually, each with the position of the `Enter`.
+    /// Rooms that only this session has *entered*, without a membership, each with the position of the `Enter`.
     pub entered: Vec<(Room, Position)>,
-    /// Rooms that the session exited, as `(room, entered, exited)` in exit order. A replay still includes the messages
-    /// that it missed there.
+    /// Rooms that it has since exited, as `(room, entered, exited)`, oldest first. A replay still covers those ranges.
     pub exited: Vec<(Room, Position, Position)>,
-    /// Replays from below this would be incomplete, because `exited` dropped an exit or a socket room was left.
+    /// A replay from below this would be incomplete: `exited` has dropped an old range, or a socket room was left.
     pub forgotten: Position,
     pub node: NodeId,
     pub incarnation: Incarnation,
@@ -53,12 +52,11 @@ pub struct Session {
 /// Otherwise two clients with one secret (a duplicated tab) would take the session from each other forever.
 struct TakeoverLimit {
     max: usize,
-    /// Length of the window on the state's clock, which may stand still after a leader's clock was ahead. A takeover
-    /// may then be refused needlessly, but the client gets a new session and no message is lost.
+    /// Measured on the state's clock. If that stands still, a client may needlessly get a new session, but loses
+    /// nothing.
     window_ms: Stamp,
 }
 
-/// Limit below level 2.
 const LEGACY_TAKEOVER_LIMIT: TakeoverLimit = TakeoverLimit { max: 3, window_ms: 10_000 };
 /// From level 2 on. After a node is killed, its client takes over its own session about three times (a balancer still
 /// sends polls to the dead node), so ten allow for three kills in a row. Two stock clients with one secret reconnect
@@ -96,7 +94,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         if self.kv.has(&keys::session_row_key(sid)) || self.kv.has(&keys::pid_row_key(pid)) {
-            // 96 random bits do not repeat, so this is a duplicate command, which must not open a second session.
+            // A sid has 96 random bits, so this is a duplicate command, which must not open a second session.
             return Err(Refusal::Moved);
         }
         if self.active_ban(user).is_some() {
@@ -142,7 +140,8 @@ impl State {
         }
         match lost.into_iter().min_by_key(|session| (self.lost_since(session), session.first)) {
             Some(oldest) => {
-                // The user stays online, even if this was its only session, because the new one replaces it.
+                // Not `end_session`: the user stays online even if this was its only session, as the new one replaces
+                // it.
                 self.delete_session_rows(&oldest, UnseatReason::Evicted, effects);
                 Ok(())
             }
@@ -164,6 +163,7 @@ impl State {
             return Err(Refusal::UnknownSession);
         }
         if session.user != *user {
+            // The session's client has authenticated as another user, so the old user's session ends.
             self.end_session(&session, UnseatReason::Evicted, effects);
             return Err(Refusal::OtherUser);
         }
@@ -190,7 +190,6 @@ impl State {
         Ok(self.reseat_session(by, session, Attachment::Inherited, effects))
     }
 
-    /// Attaches a session to another process, as its next generation.
     fn reseat_session(
         &mut self,
         by: Proposer,
@@ -222,7 +221,6 @@ impl State {
         seated
     }
 
-    /// Records a takeover, or refuses it if it exceeds the rate limit.
     fn record_takeover(&mut self, sid: &Sid) -> Result<(), Refusal> {
         let rate_limit =
             if self.cluster_supports(level::MORE_TAKEOVERS) { TAKEOVER_LIMIT } else { LEGACY_TAKEOVER_LIMIT };
@@ -321,7 +319,6 @@ impl State {
         }
     }
 
-    /// Deletes a session's rows from every table.
     fn delete_session_rows(&mut self, session: &Session, why: UnseatReason, effects: &mut Vec<Effect>) {
         effects.push(session.unseated_effect(why));
         self.store_session_end(session, why);
@@ -363,7 +360,6 @@ impl State {
         session.ok_or(Refusal::Moved)
     }
 
-    /// True if no loss of the session is recorded and its node's incarnation is live.
     pub fn is_attached(&self, session: &Session) -> bool {
         session.lost_at.is_none() && self.is_live(session.node, session.incarnation)
     }

@@ -24,12 +24,11 @@ use crate::{
 };
 
 const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How often an isolated node asks to be admitted again.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 const VOTER_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Store {
-    /// Runs the node until it stops, and then reports the reason.
+    /// Runs the node until it stops, and then reports the reason. A removed node only waits until the others expel it.
     pub(super) async fn run_node(self, formation: Arc<Formation>, join: Vec<String>, sender: BatchSender) {
         let why = if self.is_removed() {
             sender.wait_for_expulsion().await
@@ -44,7 +43,6 @@ impl Store {
         self.0.fatal.send_replace(Some(why));
     }
 
-    /// Sends this node's proposals, and reacts to other clusters that claim its address.
     async fn run_in_cluster(&self, outcome: &FormationOutcome, join: &[String], sender: &BatchSender) -> Error {
         let is_founder = matches!(outcome, FormationOutcome::Found { .. });
         self.0.address_claims.check_before_start(is_founder).await;
@@ -55,8 +53,8 @@ impl Store {
         }
     }
 
-    /// Asks to be readmitted while no leader is heard. The leader sends nothing to a node that it has forgotten, and a
-    /// node that was cut off for that long may not even know that it has lost its vote.
+    /// Asks to be readmitted while no leader is heard. After a long silence the cluster may have forgotten this node,
+    /// and then the leader sends it nothing, not even that news.
     async fn rejoin_while_isolated(&self, join: &[String]) -> Infallible {
         let delay = LOST_CLUSTER_TIMEOUT.min(self.0.members.replace_after);
         loop {
@@ -68,7 +66,6 @@ impl Store {
         }
     }
 
-    /// The other members' addresses, plus `join`.
     fn other_addresses(&self, join: &[String]) -> BTreeSet<String> {
         let others = self.0.consensus.members().into_iter().filter(|(id, _)| *id != self.node());
         others.map(|(_, other)| other.addr).chain(join.iter().cloned()).collect()
@@ -95,14 +92,15 @@ impl Store {
             () = self.catch_up_with_retries(join) => {}
             refusal = self.wait_for_clone_refusal() => return Err(refusal),
         }
+        // Before the node can appear ready, check whether `join` leads to another cluster, and compare clocks.
         formation.wait_for_join_check().await;
-        // Compare clocks before the node can appear ready.
         self.0.clock.compare_clocks().await;
         Ok(outcome)
     }
 
-    /// Probes the members until one refuses this process as a clone. This runs only until the node has caught up; after
-    /// that, such a refusal would come from a node with an outdated address.
+    /// Probes the members until one refuses this process as a clone, which is a second process with a running node's
+    /// id. This runs only until the node has caught up; later, such a refusal would come from a node with an outdated
+    /// address.
     async fn wait_for_clone_refusal(&self) -> Error {
         loop {
             tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
@@ -123,8 +121,8 @@ impl Store {
     }
 
     async fn catch_up_with_retries(&self, join: &[String]) {
-        // A node must not serve an older state than before its restart. openraft's own check for that needs a log
-        // without an uncommitted tail, which may never happen under load.
+        // Catching up ensures that a node serves no older state than before its restart. openraft's own check for that
+        // needs a log without an uncommitted tail, which may never happen under load.
         while let Err(e) = self.catch_up(join).await {
             // Prefer a specific reason: a snapshot in progress, the leader's note, or the missing voters.
             let why = match (self.snapshot_receive_progress(), self.leader_remark_on_this_node().await) {
@@ -201,19 +199,18 @@ impl Store {
         Err(Error::unavailable(format!("no leader could be notified that it is {peer} now{refusals}. {advice}")))
     }
 
-    /// Describes the progress of an incoming snapshot, if any.
     fn snapshot_receive_progress(&self) -> Option<String> {
         let percent = self.0.local.snapshot_progress.percent()?;
         Some(format!("it is receiving a snapshot from the cluster ({percent} % done)"))
     }
 
-    /// The leader's note on this node, if it is a voter. A learner's note is reported elsewhere.
+    /// The leader's note on this node, if this node is a voter. A learner's note has its own status field.
     async fn leader_remark_on_this_node(&self) -> Option<String> {
         let members = self.members().await.ok()?;
         members.into_iter().find(|member| member.node == self.node() && member.voter)?.note
     }
 
-    /// Names the voters that do not respond, or that refuse this node, if there is no majority without them.
+    /// If too few voters respond for a majority, names one that refuses this node, or else all that are missing.
     async fn describe_missing_voters(&self) -> Option<String> {
         let me = self.node();
         let voters = self.0.consensus.voters();

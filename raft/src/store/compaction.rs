@@ -6,11 +6,12 @@
 //!
 //! The *mark* is the position that the last compaction covered. A node compacts when the state contains a later request
 //! ([`Command::Compact`](crate::command::Command::Compact)), and automatically when its disk is low on space.
+//!
 //! Invariants:
 //! - No file contains anything that was deleted up to the mark. The mark is stored last, so an interrupted compaction
 //!   is repeated.
 //! - Commands and reads continue. A reachable node gets the entries that it lacks before they are purged.
-//! - Each step needs space for at most one more copy of the state, which the disk's reserve provides.
+//! - Each step needs space for at most one more copy of the state. The *reserve*, a placeholder file, provides it.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -81,7 +82,6 @@ fn is_compaction_worthwhile(level: DiskSpaceLevel, state_bytes: u64, freeable_by
 }
 
 impl Store {
-    /// Watches the result of this node's compactions.
     pub fn compaction_status(&self) -> watch::Receiver<CompactionStatus> {
         self.0.compaction.status.subscribe()
     }
@@ -91,7 +91,7 @@ impl Store {
         self.0.consensus.space.state_bytes()
     }
 
-    /// Compacts only this node.
+    /// Compacts this node without asking the others to.
     pub(super) async fn compact_and_wait(&self) -> Result<()> {
         let wanted = self.read(|state| state.position());
         let mut status = self.compaction_status();
@@ -105,7 +105,6 @@ impl Store {
         Ok(())
     }
 
-    /// Runs each compaction that is due. Never returns.
     pub(super) async fn run_compactions(self, retention: Arc<LogRetention>) {
         let compaction = &self.0.compaction;
         let space = &self.0.consensus.space;
@@ -184,7 +183,7 @@ impl Store {
     /// Removes all current log segments. Returns the last index that was purged.
     async fn replace_log_by_snapshot(&self, retention: &LogRetention) -> Result<u64> {
         let log = &self.0.log;
-        // The first wait keeps a node without a quorum from starting a new segment on every retry.
+        // Wait before starting a segment too, or a node without a quorum would start a new one on every retry.
         self.wait_until_applied(log.last_index().unwrap_or_default()).await?;
         let end_of_old_segments = log.start_segment().await?;
         let last = end_of_old_segments.max(self.read_at(|_, applied| applied));

@@ -19,6 +19,7 @@ const ERASURE_BATCH_EVENTS: usize = 64;
 /// Timeout for saving the events, so that a hung disk cannot prevent a shutdown.
 const EVENT_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Lets apply name and date the event of a new leader, as the log has neither. Past terms yield `None`.
 pub(super) fn set_leader_lookup(replica: &Replica, consensus: &RaftHandle) {
     let metrics = consensus.raft.server_metrics();
     replica.leader_lookup.get_or_init(|| {
@@ -34,12 +35,11 @@ pub(super) fn set_leader_lookup(replica: &Replica, consensus: &RaftHandle) {
 }
 
 impl Store {
-    /// The cluster's recent events.
     pub fn events(&self) -> &EventBuffer {
         &self.0.replica.events
     }
 
-    /// Erases texts that the state no longer contains from the events up to `position`.
+    /// Removes or rewrites the events up to `position` whose text has since been deleted from the state or edited.
     pub async fn erase_deleted_events(&self, position: Position) {
         let events = self.events().events_up_to(position);
         let mut erasures = Vec::new();

@@ -20,7 +20,6 @@ use crate::{
     raft::{LogId, NodeId, Vote},
 };
 
-/// Everything in the data directory.
 pub(crate) struct NodeFiles {
     pub identity: Identity,
     pub space: SpaceMonitor,
@@ -56,6 +55,7 @@ impl NodeFiles {
         let log = Log::open(&log_directory, wal::WalOptions::default());
         let checkpoint_task = opening_checkpoint.await;
         let events = reading_events.await.unwrap_or_default();
+        // Fail only now, so that neither thread outlives this call.
         let log = log?;
         log.sync_timer().report_to(observer.clone());
         let opened_checkpoint = checkpoint_task.map_err(Error::fatal)?;
@@ -87,7 +87,7 @@ fn missing_log_error(directory: &Path) -> Error {
     ))
 }
 
-/// The last entry that will be missing from the log when Raft starts, once [`skip_log_to_checkpoint`] has run.
+/// The last entry that will be missing from the start of the log, once [`skip_log_to_checkpoint`] has run.
 async fn last_purged_index(log: &Log, applied: Option<LogId>) -> Result<Option<u64>> {
     let state = log.clone().get_log_state().await.map_err(Error::fatal)?;
     let purged = if state.last_log_id < applied { applied } else { state.last_purged_log_id };
@@ -140,9 +140,8 @@ async fn skip_log_to_checkpoint(log: &Log, applied: Option<LogId>) -> Result<()>
     log.purge(applied).await.map_err(Error::fatal)
 }
 
-/// Raises the vote to the last entry's term, which is higher if the log was copied before the checkpoint. The node
-/// would otherwise stand in a term that already had a leader. Voting for itself supports no other candidate in that
-/// term.
+/// Raises the vote to the last entry's term, which can be higher if the directory was copied while the node ran. The
+/// node would otherwise stand in a term that already had a leader. It votes for itself, so as to support nobody else.
 async fn raise_vote_to_last_term(log: &Log, node: NodeId) -> Result<()> {
     let last_term = log.last_log_id().map_or(0, |id| id.leader_id.term);
     if log.vote().map_or(0, |vote| vote.leader_id().term) < last_term {

@@ -19,7 +19,8 @@ const COMPACTION_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 const SNAPSHOT_TRIGGER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Store {
-    /// Makes space for one more snapshot: releases the reserve, and deletes the older snapshot if that is not enough.
+    /// Makes space for one more snapshot: releases the disk's *reserve*, a placeholder file, until the guard is
+    /// dropped. If that is not enough, it deletes the older snapshot.
     ///
     /// # Errors
     /// `Unavailable` if there is still not enough space.
@@ -38,7 +39,7 @@ impl Store {
         self.0.tasks.run_blocking(make_space).await
     }
 
-    /// Writes a snapshot of everything that this node has applied, for a backup. Returns two readers of it.
+    /// Writes a snapshot of everything that this node has applied. Returns two readers, as a backup reads it twice.
     pub(crate) async fn snapshot_for_backup(&self) -> Result<([SnapshotReader; 2], ReserveGuard)> {
         let _exclusive = self.0.compaction.lock_if_low_on_space(&self.0.consensus.space).await;
         let reserve = self.make_space_for_snapshot().await?;

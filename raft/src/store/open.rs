@@ -44,14 +44,15 @@ use crate::{
 /// Settings that are not in [`StoreConfig`], because a new field there would break code that constructs it.
 #[derive(Default)]
 pub struct StoreOptions {
-    /// The limits that this node was given. `None` if it enforces [`StoreConfig::limits`] whenever it leads.
+    /// The limits that an operator has set on this node. `None` if it enforces [`StoreConfig::limits`] whenever it
+    /// leads.
     pub limits: Option<LimitSettings>,
     /// True if this node takes the vote of a voter that stops or fails.
     pub takes_votes: bool,
 }
 
 impl StoreOptions {
-    /// How many voters a node with these settings expects. `None` if it only joins.
+    /// How many voters a node with these settings expects. `None` if it only joins, which `usize::MAX` stands for.
     fn expected_voters(&self, config: &StoreConfig) -> Option<usize> {
         if self.takes_votes {
             return Some(TRANSFER_VOTERS_MIN);
@@ -64,8 +65,7 @@ impl Store {
     /// Opens the data directory and starts the node. It serves its peers on `listener`, forms or finds its cluster,
     /// catches up with it, and starts its incarnation.
     ///
-    /// The store's tasks run on the runtime that polls the future. Tunnels run on the runtime that called this
-    /// function.
+    /// The store's tasks run on the runtime that polls the future, and tunnels on the one that called this function.
     ///
     /// # Errors
     /// `Refused` for a directory that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when
@@ -85,7 +85,6 @@ impl Store {
         Self::open_with_options(config, StoreOptions { limits, takes_votes: false }, listener)
     }
 
-    /// Like [`Store::open`], with all settings.
     pub(crate) fn open_with_options(
         config: StoreConfig,
         options: StoreOptions,
@@ -98,18 +97,19 @@ impl Store {
             let proposals = Arc::new(Proposals::default());
             let tasks = StoreTasks::default();
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
+            // An earlier process may have detected a disk rollback, or another cluster at this address.
             rollback::check_stored_verdict(&config.data, files.identity.node())?;
             let stored_claim = AddressClaimMonitor::read_stored_claim(&config.data)?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);
             let health = files.checkpoints.health();
-            // Boxed separately, because it holds all of Raft by value, and the outer future is built on the caller's
-            // stack.
+            // Boxed separately, because it holds all of Raft by value, and the outer future is on the caller's stack.
             let start = Box::pin(async move {
                 let parts =
                     StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())
                         .await?;
                 Ok(parts.spawn_node_tasks(config, options, stored_claim, listener, tasks, plays))
             });
+            // A damaged checkpoint makes the start panic; this turns that into an error.
             health.catch_damage(start).await
         }
         .boxed()
@@ -173,6 +173,7 @@ impl StartedRaftParts {
         let replica = machine.replica();
         let health = machine.health();
         replica.events.load(events, &config.data, replica.read(|state| state.hash()))?;
+        // The files are repaired, so from now on it is an error to truncate a committed entry or to skip one.
         log.protect_committed();
         replica.refuse_gaps();
 
@@ -224,6 +225,7 @@ impl ClusterView for PeerClusterView {
         self.replica.read(|state| state.is_removed(node)) && self.consensus.is_outside_committed_config(node)
     }
 
+    /// `Some` if this cluster started from that one's data, and then whether an operator has abandoned that one.
     fn succeeds(&self, cluster: &str) -> Option<bool> {
         self.replica.read(|state| {
             let predecessor = state.predecessors().iter().find(|predecessor| predecessor.cluster == cluster)?;

@@ -1,6 +1,6 @@
 //! Writes a checkpoint periodically, while the disk has space, so that a restart has little log to reapply.
 //!
-//! Two rules preserve the disk's reserve for backups and compactions:
+//! Two rules preserve the disk's *reserve*, the space that is set aside for backups and compactions:
 //! - An idle node writes its last changes too. Otherwise they would need the reserve if the disk filled later.
 //! - A full disk gets no periodic checkpoint. Even a deletion takes space in the journal or in sled, whose files shrink
 //!   only in a compaction. The log holds the changes meanwhile.
@@ -13,7 +13,6 @@ use crate::{error::Result, tick::next_tick};
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(4);
 
 impl Store {
-    /// Never returns.
     pub(super) async fn run_periodic_checkpoints(self) {
         loop {
             next_tick(CHECKPOINT_INTERVAL).await;

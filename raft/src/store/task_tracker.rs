@@ -29,12 +29,10 @@ impl StoreTasks {
         self.tracker.spawn_blocking(work).await.map_err(Error::fatal)?
     }
 
-    /// Token that is cancelled when the store closes.
     pub fn stop_token(&self) -> CancellationToken {
         self.stop.clone()
     }
 
-    /// Stops all tasks and waits until they have ended.
     pub async fn shutdown(&self) {
         self.stop.cancel();
         self.tracker.close();

@@ -26,7 +26,7 @@ async fn a_store_closes_after_a_cancelled_wait_for_the_end_of_raft() {
     let cluster = InProcessCluster::with_voters(1, 1).await;
     let store = cluster.store(0);
     let raft = store.0.consensus.raft.clone();
-    // The first wait is cancelled, as when a peer closes its connection.
+    // Poll the shutdown once and drop it. That cancels a wait for Raft's end, as a peer does by closing its connection.
     assert!(raft.shutdown().now_or_never().is_none());
     store.wait_for_fatal_error().await;
     assert!(raft.trigger().heartbeat().await.is_err());
@@ -39,7 +39,7 @@ async fn only_the_checkpoint_thread_has_a_lower_priority() {
     let _cluster = InProcessCluster::with_voters(1, 1).await;
     // The tests may run under `nice` themselves.
     let own = rustix::process::getpriority_process(None).expect("a process has one");
-    // Wait, because other tests in this process may be starting their checkpoint threads.
+    // It adds 5, up to the maximum of 19. Wait, because other tests may be starting their checkpoint threads.
     wait_until(|| thread_niceness("checkpoint") == [(own + 5).min(19).to_string()]).await;
     assert_eq!(thread_niceness("log"), [own.to_string()]);
 }
@@ -79,7 +79,7 @@ async fn a_running_store_truncates_nothing_that_is_committed() {
     assert!(log.last_index() >= last);
 }
 
-/// A node's main thread waits on this. Waking it for every entry would cost a thread switch.
+/// A node's main thread waits for Raft's end. Waking it for every entry would cost a thread switch.
 #[tokio::test]
 async fn log_entries_do_not_wake_the_wait_for_the_end_of_raft() {
     let cluster = InProcessCluster::with_long_lease(2, 2).await;

@@ -1,5 +1,6 @@
-//! The store's methods for tunnels to other nodes. In an upgrade in place, the old process parks them and its successor
-//! resumes them.
+//! The store's methods for *tunnels*, which are raw byte streams to other nodes. A plain tunnel is a TCP connection,
+//! and an encrypted one is a *pipe*. In an upgrade in place, the old process *parks* the encrypted tunnels, so that the
+//! other end waits, and its successor reconnects them.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -23,8 +24,8 @@ impl Store {
         async move { self.0.peers.open_tunnel(node, &self.tunnel_address(node)?).await }.boxed()
     }
 
-    /// Like [`open_tunnel`](Self::open_tunnel), but returns a TCP connection, which costs an encrypted tunnel two more
-    /// file descriptors.
+    /// Like [`open_tunnel`](Self::open_tunnel), but returns a TCP connection. If encrypted, that costs two more
+    /// descriptors.
     pub fn tunnel(&self, node: NodeId) -> BoxFuture<'_, Result<TcpStream>> {
         async move { self.0.peers.tunnel(node, &self.tunnel_address(node)?).await }.boxed()
     }

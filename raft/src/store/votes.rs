@@ -28,7 +28,7 @@ impl Store {
         self.0.own_vote.declare_leaving().boxed()
     }
 
-    /// Waits until this stopping node may exit. The caller sets the deadline.
+    /// Waits until this stopping node may exit, because its vote has moved or will not. The caller sets the deadline.
     pub(crate) fn wait_for_vote_transfer(&self) -> BoxFuture<'_, ()> {
         self.0.own_vote.hold().boxed()
     }
@@ -38,7 +38,7 @@ impl Store {
         self.0.own_vote.is_held()
     }
 
-    /// Why the cluster cannot yet afford to lose a voter, even with this new node running.
+    /// Why this new node is not ready: it has no vote yet, and the cluster cannot afford to lose another voter.
     pub(crate) fn no_vote_reason(&self) -> Option<String> {
         self.0.own_vote.unready_reason()
     }

@@ -15,14 +15,13 @@ use std::{
 
 use super::link_chain;
 
-/// Detects the deletion of one file.
 #[derive(Clone, Default)]
 pub(super) struct DeletionDetector {
     /// The directories that held the file and its links at the last successful read, if any.
     directories: Vec<DirectoryId>,
     /// True if the file is missing but its directory exists.
     pub is_deleted: bool,
-    /// Number of consecutive polls that metadata a link count of 0.
+    /// Number of consecutive polls that found a link count of 0.
     unlinked_polls: u8,
 }
 
@@ -33,7 +32,6 @@ struct DirectoryId {
 }
 
 impl DeletionDetector {
-    /// Records an attempt to read `file`.
     pub fn observe(&mut self, file: &Path, was_read: bool) {
         let directories: Vec<PathBuf> = link_chain(file).map(|link| directory_of(&link)).collect();
         let is_missing = !was_read && matches!(file.try_exists(), Ok(false));

@@ -10,12 +10,10 @@ const BASE64_PEM_BEGIN_MARKER: &str = "LS0tLS1CRUdJTi";
 
 /// Returns a file's PEM blocks in canonical form, without any surrounding text. The result is empty if there are none.
 ///
-/// This undoes the literal `
-/// ` of variables and JSON, YAML's indentation, and a shell's joining of lines.
+/// This undoes the literal `\n` of variables and JSON, YAML's indentation, and a shell's joining of lines.
 ///
 /// # Errors
-/// As for [`text`], except that text outside the blocks may have any encoding, because tools write certificate names
-/// there.
+/// As for [`text`], except that text outside the blocks, such as certificate names, may have any encoding.
 pub fn pem(content: &[u8]) -> Result<String, String> {
     let text = match text(content) {
         Err(_) if contains_bytes(content, PEM_BEGIN_MARKER.as_bytes()) => String::from_utf8_lossy(content).into_owned(),

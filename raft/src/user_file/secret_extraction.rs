@@ -5,6 +5,7 @@
 pub fn extract_bare_secret(text: &str) -> &str {
     let mut value = trim_invisible(text);
     loop {
+        // Strip one layer at a time, until nothing changes.
         let inner = unquoted(strip_variable_name(strip_leading_comment_line(value)));
         if inner.len() == value.len() {
             return value;
@@ -13,14 +14,13 @@ pub fn extract_bare_secret(text: &str) -> &str {
     }
 }
 
-/// Trims whitespace and invisible characters.
+/// Trims whitespace, byte-order marks, zero-width and direction marks, word joiners and soft hyphens.
 fn trim_invisible(text: &str) -> &str {
     text.trim_matches(|c: char| {
         c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{ad}')
     })
 }
 
-/// Removes the first line if it is a comment and more lines follow.
 fn strip_leading_comment_line(text: &str) -> &str {
     match text.split_once('\n') {
         Some((comment, rest)) if comment.starts_with('#') => rest,

@@ -1,7 +1,6 @@
 //! Polls files that people edit, and reloads them when they change.
 //!
-//! The watcher compares contents rather than modification times, because a mounted secret changes behind a symbolic
-//! link.
+//! It compares contents rather than modification times, because a mounted secret changes behind a symbolic link.
 
 use std::{fmt, future::pending, path::PathBuf, sync::Arc, time::Duration};
 
@@ -27,9 +26,8 @@ pub struct FileWatcher {
     interval: Duration,
     /// What to call the files when logging a SIGHUP. `None` if the watcher ignores that signal.
     sighup_subject: Option<&'static str>,
-    /// The last reload's error, if it failed.
     error: Option<String>,
-    /// The last error logged, so that a file that stays broken is reported once. Shared by clones.
+    /// The last error logged, so that a file that stays broken is reported once. Shared, so a clone can report it too.
     logged: Arc<Mutex<Option<String>>>,
 }
 
@@ -58,7 +56,7 @@ impl FileWatcher {
         &self.contents
     }
 
-    /// Why the running clone of this watcher currently cannot use the files.
+    /// Why the files currently cannot be used. Call this on a clone that was kept before [`run`](Self::run).
     pub fn reload_error(&self) -> Option<String> {
         self.logged.lock().clone()
     }

@@ -32,7 +32,7 @@ fn nth_message_text(n: usize) -> String {
     format!("\"message {n}\"")
 }
 
-/// Creates two members and a guest in the lobby, a session that is alone in another room, a ban, and messages.
+/// Creates two members and a guest in the lobby, a room with only a session in it, a ban, and messages.
 async fn populate_backup_state(node: &InProcessNode) {
     let ann = node.open_lobby_session("ann").await;
     node.open_lobby_session("bob").await;
@@ -59,7 +59,6 @@ async fn write_backup(node: &InProcessNode, file: &Path) {
     backup.write(fs::File::create(file).unwrap()).unwrap();
 }
 
-/// Restarts node `i` on a directory restored from `file`.
 async fn restart_from_backup(c: &mut InProcessCluster, i: usize, file: &Path) {
     c.stop_node(i).await;
     fs::remove_dir_all(c.data_dir(i)).unwrap();
@@ -68,6 +67,7 @@ async fn restart_from_backup(c: &mut InProcessCluster, i: usize, file: &Path) {
     c.wait_started().await;
 }
 
+/// Sessions are not restored, and so neither is the guest or the room that only a session was in.
 fn assert_restored_state(node: &InProcessNode) {
     node.store.read(|state| {
         assert_eq!(lobby_texts(state), (0..BACKUP_MESSAGE_COUNT).map(nth_message_text).collect::<Vec<_>>());
@@ -120,6 +120,7 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
         assert!(after_restore > after_backup);
     });
 
+    // The restored node restarts with a higher number of expected voters, so that the two new nodes are promoted.
     c.expected_voters = 3;
     for name in ["b", "c"] {
         c.add_node(name).await;
@@ -141,6 +142,7 @@ async fn a_backup_has_edits_read_marks_and_conversations_except_those_of_guests(
     wait_until(|| c.store(0).proposal_level() == moim_raft::level::KNOWN.max).await;
     populate_backup_state(c.node(0)).await;
     let [ann, guest] = ["ann", "guest"].map(|name| SessionEpoch { sid: test_sid(name), generation: 1 });
+    // The last command was a message, so its position is that message's id.
     let message = c.store(0).read(|state| state.position());
     let talk = Room::new("moim:talk").unwrap();
     let direct = DirectMessage {
@@ -199,7 +201,7 @@ async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
         assert!(!data.exists() && !marker.exists());
         why
     };
-    // Modify the file in place, because some file systems sync a file whenever it is rewritten.
+    // Flip a bit in each byte, then cut the file at each length. Do so in place, as some file systems sync a rewrite.
     fs::write(&file, &intact).unwrap();
     let handle = fs::File::options().write(true).open(&file).unwrap();
     for (offset, byte) in intact.iter().enumerate() {
@@ -281,6 +283,7 @@ async fn a_backup_without_a_quorum_is_marked_stale_and_an_old_node_learns_of_its
     let about = Backup::open(&file).unwrap().about;
     assert!(about.is_stale() && about.counts.messages == 1, "{about:?}");
 
+    // Restore node 0 and let it serve. Then node 1 returns, still a member of the old cluster.
     c.stop_node(0).await;
     fs::remove_dir_all(c.data_dir(0)).unwrap();
     restore(&file, &c.data_dir(0), &c.addrs).await.unwrap();

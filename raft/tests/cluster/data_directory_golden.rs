@@ -1,5 +1,6 @@
-//! Checks that the data directory of a released version still opens with its contents. `tests/golden/folder-1` contains
-//! an identity, a partly purged log and snapshots, but no derived data.
+//! Checks that the data directory of a released version still opens with its contents. In `tests/golden/folder-1`,
+//! `data` has an identity, a partly purged log and snapshots, and `known` has an applied index and the state's hash
+//! there.
 //!
 //! Until its format is released, `MOIM_GOLDEN=write cargo test --test cluster directory_golden` may regenerate it.
 
@@ -107,7 +108,7 @@ async fn write_golden() {
     let (index, hash) = node.store.hash_at(newest_index).unwrap();
     _ = fs::remove_dir_all(golden_data_directory_path());
     copy_dir(&data, &golden_data_directory_path().join("data"));
-    // Leave out the checkpoint, which is derived data and will be rebuilt.
+    // Leave out the checkpoint, which will be rebuilt, and the file that only reserves disk space.
     _ = fs::remove_dir_all(golden_data_directory_path().join("data/state"));
     _ = fs::remove_file(golden_data_directory_path().join("data/reserve"));
     fs::write(golden_data_directory_path().join("known"), format!("{index} {hash:032x}\n")).unwrap();

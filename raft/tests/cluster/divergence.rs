@@ -87,7 +87,8 @@ async fn a_diverged_spare_takes_no_vote() {
     c.wait_for_voters(staying.chain([c.store(healthy).node()])).await;
 }
 
-/// The leader accepts no writes during a transfer, and the only other running voter never stands for election.
+/// The successor is cut off during a transfer, and the diverged node never stands. The old leader has stopped accepting
+/// writes, so it must win a new election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_is_elected_again_if_its_only_fit_successor_is_lost_during_a_transfer() {
     let (mut c, links) = cluster_with_fault_links(3).await;
@@ -109,7 +110,7 @@ async fn a_leader_is_elected_again_if_its_only_fit_successor_is_lost_during_a_tr
 async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
     let diverged_id = c.store(diverged).node();
     c.stop_node(diverged).await;
-    // Only one word changes, and all checksums stay valid.
+    // Without its checkpoint, the node reapplies the log, where one word differs and all checksums are valid.
     fs::remove_dir_all(c.data_dir(diverged).join("state")).unwrap();
     tamper_with_logged_message(&c.data_dir(diverged).join("log"), "true", "lies").await;
     c.reopen_node(diverged).await;
@@ -144,7 +145,6 @@ async fn leaders_seen_during_change(c: &InProcessCluster, by: &Store, change: &M
     }
 }
 
-/// Replaces the text of a logged message with another of the same length.
 async fn tamper_with_logged_message(dir: &Path, text: &str, other: &str) {
     let mut log = Log::open(dir, WalOptions::default()).unwrap();
     let entries = log.try_get_log_entries(..).await.unwrap();
@@ -152,6 +152,7 @@ async fn tamper_with_logged_message(dir: &Path, text: &str, other: &str) {
         .iter()
         .position(|entry| texts_in_log_entry(entry).contains(&text.to_owned()))
         .expect("it is in the log");
+    // The log cannot be edited in place, so cut it off at that entry, and append the entries again.
     let mut rest = entries[at..].to_vec();
     let mut batch = decode_batch(&rest[0]).unwrap();
     for command in &mut batch.commands {

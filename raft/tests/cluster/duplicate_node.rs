@@ -22,7 +22,7 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Starts three nodes, then stops the last one and copies its directory and name.
+/// Starts three nodes, then stops the original and copies its directory and name.
 async fn cluster_with_copied_node() -> (InProcessCluster, SessionEpoch) {
     let mut c = InProcessCluster::new(3).await;
     let by = c.node(0).open_lobby_session("client").await;

@@ -46,6 +46,7 @@ async fn a_leader_without_a_quorum_does_not_keep_a_majority_from_electing() {
     c.assert_converged().await;
 }
 
+/// With an endless lease, the followers' election timers never fire, so only the closed connections can cause this.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_port_is_closed_is_replaced_before_its_lease_ends() {
     let mut c = InProcessCluster::new(3).await;
@@ -77,7 +78,7 @@ async fn a_follower_that_alone_has_lost_the_leader_does_not_depose_it() {
     assert!(c.running_nodes().all(|node| node.store.status().term == term), "nobody stood for election");
 }
 
-/// The followers' lease outlasts the test, so no write would succeed after a transfer to the stopped node.
+/// After a transfer to the stopped node no write would succeed, because the followers' lease prevents an election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_not_transferred_to_a_node_that_has_just_stopped() {
     let mut c = InProcessCluster::new(3).await;

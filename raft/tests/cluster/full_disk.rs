@@ -26,7 +26,7 @@ const KV_PAIR_COUNT: u64 = 2000;
 const HISTORY_TABLE: u8 = 0x30;
 const NO_SPACE_ERROR: &str = "os error 28";
 
-/// Returns 1,000 incompressible bytes.
+/// Returns 1,000 incompressible bytes, from a linear congruential generator.
 fn random_bytes(seed: u64) -> Vec<u8> {
     let mut state = seed;
     let next_byte = || {
@@ -36,7 +36,7 @@ fn random_bytes(seed: u64) -> Vec<u8> {
     std::iter::repeat_with(next_byte).take(1000).collect()
 }
 
-/// Returns a state with many pairs that are not in any checkpoint yet, and its applied point.
+/// Returns a 2 MB state that is not in any checkpoint yet, and its applied point.
 fn uncheckpointed_state(state: &Path, snapshots: &Snapshots) -> (Checkpoints, Kv, AppliedPoint) {
     let (checkpoints, LoadedCheckpoint { mut kv, .. }) = Checkpoints::open(state, snapshots).unwrap();
     for n in 0..KV_PAIR_COUNT {

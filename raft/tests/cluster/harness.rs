@@ -84,15 +84,14 @@ impl InProcessCluster {
         Self::with_levels(KNOWN, size, expect).await
     }
 
-    /// Like [`InProcessCluster::with_voters`], but the leader stays in office, and may change the configuration, for
-    /// [`LONG_ELECTION_TIMEOUT`] after its last contact with a quorum.
+    /// Like [`InProcessCluster::with_voters`], but with [`LONG_ELECTION_TIMEOUT`], so the leader is unlikely to change.
     pub async fn with_long_lease(size: usize, expect: usize) -> Self {
         let (listeners, addrs) = bind_listeners(size).await;
         Self::start(listeners, addrs, expect, KNOWN, LONG_ELECTION_TIMEOUT).await
     }
 
-    /// Restarts all nodes and returns the leader. The followers get a lease that outlasts the test, so only a failover
-    /// can replace it.
+    /// Restarts all nodes and returns the leader. The followers get an election timeout that outlasts the test, so they
+    /// replace the leader only if its connections close or it transfers leadership.
     pub async fn restart_with_endless_lease(&mut self) -> usize {
         let leader = self.leader_index().await;
         let size = self.nodes.len();
@@ -108,7 +107,6 @@ impl InProcessCluster {
         leader
     }
 
-    /// Like [`InProcessCluster::with_voters`], but the nodes support only `levels`.
     pub async fn with_levels(levels: Levels, size: usize, expect: usize) -> Self {
         let (listeners, addrs) = bind_listeners(size).await;
         Self::start(listeners, addrs, expect, levels, ELECTION_TIMEOUT).await
@@ -170,8 +168,7 @@ impl InProcessCluster {
             secret: self.secret.clone(),
             certificates: Default::default(),
             limits: self.limits.clone(),
-            // On a busy machine a node may be silent for a second or two. It must not be declared down for that, or its
-            // commands would be refused.
+            // Long enough that a node on a busy machine is not declared down, which would refuse its commands.
             node_timeout: Duration::from_secs(5),
             replace_after: self.replace_after,
             session_ttl: Duration::from_secs(3),
@@ -182,8 +179,7 @@ impl InProcessCluster {
             disk: Default::default(),
         };
         let options = StoreOptions { limits: None, takes_votes: self.takes_votes };
-        // The future is boxed because a debug build would copy it into every caller's frame, and a test has only 2 MiB
-        // of stack.
+        // Boxed, because a debug build would copy the future into every caller's frame, and overflow a test's stack.
         Box::pin(internal::open_with_options(config, options, listener))
             .await
             .map(|(store, feeds)| InProcessNode::new(store, feeds))
@@ -243,7 +239,6 @@ impl InProcessCluster {
         }
     }
 
-    /// Starts an additional node and returns its index.
     pub async fn add_node(&mut self, name: &str) -> usize {
         self.names.push(name.to_owned());
         self.levels.push(KNOWN);
@@ -255,14 +250,12 @@ impl InProcessCluster {
         i
     }
 
-    /// Stops a node, deletes its data and starts it as a new node with the old name.
     pub async fn wipe_and_restart(&mut self, i: usize) {
         self.stop_node(i).await;
         std::fs::remove_dir_all(self.data_dir(i)).unwrap();
         self.reopen_node(i).await;
     }
 
-    /// Waits until every running node sees exactly these voters.
     pub async fn wait_for_voters(&self, wanted: impl IntoIterator<Item = u64>) {
         let wanted = wanted.into_iter().collect();
         for node in self.running_nodes() {
@@ -285,7 +278,7 @@ impl InProcessCluster {
         for _ in 0..3 {
             let applied = self.store(leader).status().applied;
             self.node(leader).write_filler_entries(by, ENTRIES_PER_SNAPSHOT * 3 / 2).await;
-            // The leader postpones its own snapshots while it tries to send one.
+            // Wait only for followers, because the leader postpones its own snapshots while it tries to send one.
             for follower in self.running_nodes().filter(|node| node.store.node() != self.store(leader).node()) {
                 wait_until(|| follower.store.status().snapshot > applied).await;
             }
@@ -383,7 +376,6 @@ impl InProcessNode {
         by
     }
 
-    /// Proposes a command until it is accepted.
     pub async fn execute_with_retry(&self, command: Command) -> AppliedCommand {
         let retry = async {
             loop {
@@ -452,12 +444,14 @@ pub fn lobby_room() -> Room {
     Room::new("lobby").unwrap()
 }
 
+/// Stands in for the hash of a session's secret.
 fn test_pid(name: &str) -> [u8; 32] {
     let mut pid = [0; 32];
     pid[..name.len()].copy_from_slice(name.as_bytes());
     pid
 }
 
+/// Pads the name to the 20 characters of a sid.
 pub fn test_sid(name: &str) -> Sid {
     Sid::parse(&format!("{name:_>20}")).unwrap()
 }

@@ -1,4 +1,5 @@
-//! Tests recovery from a cluster's last node: none of its data is lost, and there are never two live clusters.
+//! Tests recovery from a cluster's last node, which makes its data the start of a new cluster. None of that data is
+//! lost, and there are never two live clusters.
 
 use std::{fs, path::Path};
 
@@ -35,8 +36,8 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     let ann = c.node(0).open_lobby_session("ann").await;
     c.node(0).execute_with_retry(publish_command(&ann, "1")).await;
     c.stop_node(2).await;
-    // Only the leader has this message in its log. It must be kept, because the other nodes could have acknowledged it
-    // before they were lost.
+    // Get a message into the leader's log only. Recovery must keep it, because the lost nodes could have acknowledged
+    // it. It is large, so that the log's size shows when it has arrived.
     let uncommitted_text = "2".repeat(10_000);
     let pending = loop {
         c.stop_node(1).await;
@@ -49,7 +50,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
         if !pending.is_finished() {
             break pending;
         }
-        // On a busy machine the leader may notice first that it is alone, and refuse the message.
+        // On a busy machine the leader may notice first that it is alone, and refuse the message. Then try again.
         c.reopen_node(1).await;
         c.wait_started().await;
     };
@@ -63,6 +64,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     c.stop_node(0).await;
     assert!(pending.await.unwrap().is_err());
 
+    // Recover node 0, but first keep a copy for the last step.
     let aside = c.data_dir(0).with_file_name("aside");
     copy_dir(&c.data_dir(0), &aside);
     let node = SurvivingNode::open(&c.data_dir(0)).await.unwrap();

@@ -94,7 +94,7 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     let id = c.store(learner).node();
     let store = c.store(leader);
     c.stop_node(learner).await;
-    // Write one at a time, so that each message is a separate entry.
+    // Put the learner more than 1000 entries behind, the limit for a promotion. Each message is a separate entry.
     for n in 0..1100 {
         c.node(leader).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
@@ -125,8 +125,8 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     c.wait_for_voters(node_ids(&c, 0..4)).await;
 }
 
-/// A node that lost its disk cannot keep its id. It returns as a new node with the same name, and reports why it is a
-/// learner. The test does this twice.
+/// A node that lost its disk returns with a new id and the same name. It reports why it is a learner until it replaces
+/// its old id. The test does this twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id() {
     let mut c = InProcessCluster::new(3).await;
@@ -140,7 +140,6 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
         c.wipe_and_restart(lost).await;
         let new = c.store(lost).node();
         assert_ne!(old, new);
-        // The dead id is still a voter.
         wait_until(|| {
             let status = c.store(lost).status();
             status.learner.contains("moim node replace") && status.voters.contains(&old)
@@ -170,7 +169,7 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_can_replace_a_dead_node_at_once() {
     let mut c = InProcessCluster::new(3).await;
-    // The automatic replacement would come only after an hour.
+    // Restart with a delay of an hour for automatic replacement, so that only the operator's request can cause it.
     c.replace_after = Duration::from_secs(3600);
     for i in 0..3 {
         c.stop_node(i).await;
@@ -221,7 +220,7 @@ async fn removing_the_leader_transfers_leadership_first() {
     c.node(others[1]).open_session("another", "another").await;
 }
 
-/// The next leader must see for itself that the learner keeps up before promoting it.
+/// The request outlasts a leadership transfer, after which the new leader must see that the learner keeps up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_request_is_enough_to_replace_the_leader() {
     let c = InProcessCluster::with_voters(4, 3).await;
@@ -258,6 +257,7 @@ async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_b
     let dead_id = c.store(dead).node();
     c.stop_node(dead).await;
     let store = c.store(alive);
+    // Once the leader sees that `dead` is silent, ask it to remove the other follower.
     let why = loop {
         let unknown_removal = try_change_members(&store, MembershipChange::Remove { node: 0 }).await;
         assert!(unknown_removal.is_err(), "no node has that id");
@@ -329,7 +329,6 @@ async fn concurrent_removals_are_serialized() {
     let gone = [(leader + 1) % 5, (leader + 2) % 5];
     let one = c.store(gone[0]).node();
     let two = c.store(gone[1]).node();
-    // The two changes are requested at different nodes.
     let a = c.store(leader);
     let b = c.store((leader + 3) % 5);
     let (first, second) = tokio::join!(
@@ -401,7 +400,6 @@ async fn a_restarted_node_serves_nothing_older_than_it_served_before() {
         c.reopen_node(i).await;
         let mut started = c.store(i).started();
         timeout(TEST_WAIT_TIMEOUT, started.wait_for(|started| *started)).await.expect("it starts").unwrap();
-        // This is the first read that the node can serve.
         let (position, texts) = c.store(i).read(|state| (state.position(), harness::lobby_texts(state)));
         assert!(position > served && texts.contains(&format!("mine {i}")), "{position} after {served}: {texts:?}");
     }
@@ -427,7 +425,7 @@ async fn a_restarted_nodes_new_name_or_address_is_recorded() {
     let mut c = InProcessCluster::new(3).await;
     let by = c.node(0).open_lobby_session("client").await;
     for round in 0..2 {
-        // The first round moves the leader.
+        // The first round moves the leader, and the second a follower.
         let moved = (c.leader_index().await + round) % 3;
         c.stop_node(moved).await;
         c.names[moved] = format!("moved{round}");
@@ -467,7 +465,7 @@ async fn a_restarted_nodes_new_name_or_address_is_recorded() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_that_changes_addresses_at_once_reconnects() {
     let mut c = InProcessCluster::new(3).await;
-    // Cases: all three nodes move; two move, and one of them led; one moves while another is down.
+    // As (moved, down), counting from the leader: all three move; two move; one moves while another is down.
     for (moved, down) in [(3, 0), (2, 0), (1, 1)] {
         let leader = c.leader_index().await;
         let stopped: Vec<usize> = (0..moved + down).map(|i| (leader + i) % 3).collect();
@@ -491,7 +489,7 @@ async fn a_majority_that_changes_addresses_at_once_reconnects() {
     }
 }
 
-/// The leader has moved, or was never in the `join` list.
+/// The leader has moved, or was never in the `join` list. Here the list has a dead address in its place.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_without_knowing_the_leaders_address() {
     let mut c = InProcessCluster::new(3).await;

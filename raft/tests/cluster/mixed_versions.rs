@@ -21,6 +21,7 @@ const FIRST_RELEASE_LEVELS: Levels = Levels { min: 1, max: 1 };
 const CURRENT_RELEASE_LEVELS: Levels = KNOWN;
 const NEXT_RELEASE_LEVELS: Levels = Levels { max: KNOWN.max + 1, ..KNOWN };
 
+/// The part of an error message that says so.
 fn next_level_is_unknown_to(who: &str) -> String {
     format!("at level {}, but {who} only supports levels 1 to {}", NEXT_RELEASE_LEVELS.max, KNOWN.max)
 }
@@ -36,8 +37,8 @@ async fn restart_with_levels(c: &mut InProcessCluster, i: usize, levels: Levels)
     c.wait_started().await;
 }
 
-/// Waits until the leader has compared the levels and its decision is applied. The limits serve as a probe, because
-/// each check first restores the leader's configured limits.
+/// Waits until the leader has compared the nodes' levels. The same periodic check first restores its configured limits,
+/// so once changed limits were restored twice, one whole check has run.
 async fn wait_for_level_check(c: &InProcessCluster) {
     let node = c.running_nodes().next().expect("a node that runs");
     let configured = node.store.read(|state| state.limits().clone());
@@ -123,9 +124,11 @@ async fn a_learner_of_an_older_version_holds_the_cluster_level_back() {
     wait_for_cluster_level(&c, NEXT_RELEASE_LEVELS.max).await;
 }
 
+/// Two of them serve as examples: the one that forgets expired `mid`s (deduplication ids), and `Undrain`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn level_2_commands_are_proposed_only_from_level_2_on() {
     let mut c = InProcessCluster::with_levels(FIRST_RELEASE_LEVELS, 2, 2).await;
+    // Restarts apply the short window. Node 0 keeps the cluster at level 1.
     c.limits.mid_window_ms = 300;
     restart_with_levels(&mut c, 0, FIRST_RELEASE_LEVELS).await;
     restart_with_levels(&mut c, 1, KNOWN).await;

@@ -14,7 +14,7 @@ use crate::fault_proxy::LinkMode;
 use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, lobby_room, publish_command, test_ns, test_sid, wait_until};
 use crate::session_status::SessionStatus;
 
-/// The harness's `session_ttl`, and a lower bound for its `node_timeout`.
+/// As in the harness.
 const SESSION_TTL: Duration = Duration::from_secs(3);
 const NODE_TIMEOUT_LOWER_BOUND: Duration = Duration::from_secs(1);
 /// Tolerance for times that are measured on another node or at the next tick.
@@ -45,6 +45,7 @@ async fn run_partition_scenario(isolated: Isolated) {
     let cut_at = Instant::now();
     links.set_all_of(away, LinkMode::Hold);
 
+    // The isolated node queues a message. The others declare the node down, so its sessions are lost.
     let (sender, receiver) = oneshot::channel();
     let ticket = Ticket::new(move |outcome| _ = sender.send(outcome.map(|applied| applied.position)));
     c.store(away).propose(publish_command(&moves, "late"), ticket);
@@ -68,6 +69,7 @@ async fn run_partition_scenario(isolated: Isolated) {
     assert!(down_at.elapsed() >= SESSION_TTL - TIME_TOLERANCE, "expired after {:?}", down_at.elapsed());
     assert_eq!(session_status(&c.store(connected), "moves"), SessionStatus::Attached);
 
+    // Once it is back, the node fails the queued message and starts a new incarnation.
     links.heal();
     let result = timeout(TEST_WAIT_TIMEOUT, receiver).await.expect("the ticket completes").unwrap();
     assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");

@@ -26,7 +26,7 @@ async fn distant_cluster() -> (InProcessCluster, Links, usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batches_and_appends_do_not_wait_for_the_responses_to_earlier_ones() {
     let (c, links, first_leader) = distant_cluster().await;
-    // The other nodes have an endless election timeout, so they never consider a response overdue.
+    // Move leadership to a node with an endless election timeout, which never considers a response overdue.
     c.replace_leader(first_leader).await;
     let leader = c.leader_index().await;
     let [proposer, other] = [1, 2].map(|nth| (leader + nth) % 3);
@@ -54,7 +54,8 @@ async fn a_leader_that_gets_no_responses_stops_renewing_its_lease_with_appends()
     c.assert_converged().await;
     let before = c.store(follower).status().log_bytes;
     links.set(follower, leader, LinkMode::Hold);
-    // Each commit takes at least one round trip to the third node, and a response is overdue after four round trips.
+    // The leader stops sending to that follower once a response is four round trips overdue. Each commit through the
+    // third node takes at least one round trip, so that happens after a few of these entries.
     for _ in 0..20 {
         c.node(leader).execute_with_retry(publish_command(&by, "x".repeat(MESSAGE_BYTES))).await;
     }

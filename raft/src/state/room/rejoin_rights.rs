@@ -2,7 +2,8 @@
 //! the grant. Otherwise a UI component that joins, leaves and joins would lock its user out of a private room. Added in
 //! level 6.
 //!
-//! The right ends when the session ends, an operator removes the user from the room, or the room is deleted.
+//! The right ends when the session ends, an operator removes the user from the room, or the room is deleted. It is
+//! therefore stored twice: in the session's list of rooms, and as an empty row under the room.
 
 use crate::{
     access::{Action, Right, TokenRights},
@@ -30,7 +31,7 @@ impl State {
         }
     }
 
-    /// True if the session may join the room even though its token does not list it.
+    /// True if the session may join a room that its token does not list, through a grant, rejoin right or conversation.
     pub fn may_rejoin(&self, session: &Session, room: &Room) -> bool {
         let unlisted = TokenRights { listed: Right::None, is_read_only: false };
         self.access_facts(session, room, unlisted).allows(Action::Join)

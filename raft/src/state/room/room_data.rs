@@ -35,7 +35,7 @@ impl State {
         if self.room_data(ns, room).json.as_deref() != json {
             let data = RoomData { changed: self.position, json: json.map(str::to_owned) };
             self.put_row(keys::per_room_key(Table::RoomData, ns, room), &data);
-            // This creates the room, or deletes it if only its data was keeping it.
+            // Storing the unchanged record creates the room, or deletes it if only its data was keeping it.
             self.update_room(ns, room, |_| {});
             effects.push(Effect::RoomData { ns: ns.clone(), room: room.clone(), data: data.json });
         }

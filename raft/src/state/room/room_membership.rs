@@ -1,4 +1,7 @@
 //! Rooms and their members: joining and leaving.
+//!
+//! A membership is stored as a *span* of positions, which tells a replay what the user may see. A room's *member
+//! events* announce joins and leaves; large rooms and conversations have none, so only the user itself is notified.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,10 +24,9 @@ const DELETED_ROOMS_FLOOR_ROW: &str = "swept";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomRecord {
     pub members: u64,
-    /// Number of sessions that entered the room individually.
+    /// Number of sessions that *entered* the room: they receive its messages without making their user a member.
     pub entered: u64,
-    /// Number of entries in the history. Besides messages, these are tombstones below level 6, and joins and leaves
-    /// until the room has a member event record.
+    /// Number of entries in the history. In data from older levels, this includes tombstones, joins and leaves.
     pub entries: u64,
     pub bytes: u64,
     /// Position of the last entry that was trimmed. All later ones are kept, except those that an operator deleted.
@@ -33,7 +35,6 @@ pub struct RoomRecord {
     pub oldest: Stamp,
 }
 
-/// A room and its namespace.
 pub type RoomName = (Namespace, Room);
 
 /// One membership, from the position of its join to that of its leave, inclusive.
@@ -43,10 +44,11 @@ pub struct MembershipSpan {
     pub left: Option<Position>,
 }
 
-/// When a user was a member of a room: the last two spans, and the end of the last dropped span.
+/// When a user was a member of a room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipSpans {
     pub spans: Vec<MembershipSpan>,
+    /// A replay from below this position would be incomplete, because it needs an older span that was dropped.
     pub dropped: Position,
 }
 
@@ -55,7 +57,6 @@ impl MembershipSpans {
         self.spans.last().is_some_and(|span| span.left.is_none())
     }
 
-    /// True if the position lies within one of the spans.
     pub(in crate::state) fn contains(&self, at: Position) -> bool {
         self.spans.iter().any(|span| span.joined <= at && span.left.is_none_or(|left| at <= left))
     }
@@ -89,7 +90,7 @@ impl State {
         })
     }
 
-    /// Like [`State::add_member`], for a caller that sends the visibility notices itself.
+    /// Like [`State::add_member`], for a caller that itself tells a conversation whose visibility has changed.
     pub(super) fn begin_membership(
         &mut self,
         ns: &Namespace,
@@ -167,7 +168,6 @@ impl State {
         }
     }
 
-    /// Deletes the user's rows that belong to an ending membership.
     pub(in crate::state) fn delete_membership_rows(&mut self, ns: &Namespace, user: &User, room: &Room) {
         if self.conversation(ns, room).is_some() {
             self.remove_user_conversation(ns, user, room);
@@ -182,7 +182,6 @@ impl State {
         self.delete_unused_user_rows(ns, user);
     }
 
-    /// Removes and returns the record of the user's earlier membership spans in the room.
     fn take_former_membership_spans(&mut self, ns: &Namespace, user: &User, room: &Room) -> MembershipSpans {
         let has_no_rows = |prefix: &KeyBytes| self.kv.scan(prefix).next().is_none();
         if self.never_left_cache.has_never_left(keys::former_member_key_prefix(ns, user), has_no_rows) {
@@ -250,8 +249,9 @@ impl State {
         }
     }
 
-    /// Records the end of a membership in the user's events. A room without member events drops the span immediately,
-    /// so the event keeps what a replay needs from it.
+    /// Records a leave in the user's events. If the room announces it, the event is only stored for replays. Otherwise
+    /// it is sent too, and it keeps the position of the span's last message, because such a room drops the span at
+    /// once.
     fn record_own_leave(
         &mut self,
         ns: &Namespace,
@@ -271,7 +271,6 @@ impl State {
         }
     }
 
-    /// Position of the last trimmed entry among all rooms that were deleted.
     pub(super) fn deleted_rooms_floor(&self) -> Position {
         self.get_row(&keys::meta_row_key(DELETED_ROOMS_FLOOR_ROW)).unwrap_or_default()
     }
@@ -291,8 +290,7 @@ impl State {
         self.put_room(ns, room, &record);
     }
 
-    /// Stores the record, or deletes the room if nothing is left in it. Its floor is then merged into the single floor
-    /// of all deleted rooms.
+    /// Stores the record, or deletes the room if nothing is left in it, and then raises the floor of all deleted rooms.
     pub(in crate::state) fn put_room(&mut self, ns: &Namespace, room: &Room, record: &RoomRecord) {
         let has_member_event_rows = || self.member_event_counts(ns, room).is_some_and(|events| events.entries > 0);
         if record.members > 0 || record.entered > 0 || record.entries > 0 || has_member_event_rows() {
@@ -309,7 +307,7 @@ impl State {
         }
     }
 
-    /// Deletes the records of a room whose lists are empty.
+    /// Deletes the rows of a room whose history, member events and deletions are already gone.
     pub(in crate::state) fn delete_room_records(&mut self, ns: &Namespace, room: &Room) {
         for table in [
             Table::Rooms,

@@ -1,9 +1,9 @@
-//! Silenced (muted) rooms: rooms that a single session has exited, while its user stays a member.
+//! Silenced (muted) rooms: rooms that one session has exited while its user stays a member. Added in level 3.
 //!
 //! Invariants:
-//! - A session that has silenced a room has not entered it, and receives nothing there. The silence ends when the
-//!   session joins or enters the room again, or when it ends. It does not end when the user leaves and rejoins.
-//! - There are no silences below level 3.
+//! - A silenced session receives nothing from the room. The silence ends when that session joins or enters the room, or
+//!   when the session ends. It outlasts a leave and a rejoin by the user's other sessions.
+//! - Each silence is a range in the session's row, for replays. A current one also has an empty row under the room.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,6 @@ use crate::{
 /// Number of ended silences kept per session. Once one is dropped, a replay includes the messages sent during it.
 const ENDED_SILENCED_RANGES_MAX: usize = 16;
 
-/// A range of positions where a session receives nothing from a room.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SilencedRange {
     pub room: Room,
@@ -34,13 +33,11 @@ impl State {
         self.get_row(&keys::session_silences_key(sid)).unwrap_or_default()
     }
 
-    /// Rooms that are currently silenced for the session.
     pub(in crate::state) fn silenced_rooms(&self, sid: &Sid) -> Vec<Room> {
         let silences = self.silenced_ranges(sid).into_iter();
         silences.filter(|silence| silence.until.is_none()).map(|silence| silence.room).collect()
     }
 
-    /// Silences one of the user's rooms for this session only.
     pub(super) fn silence_room(
         &mut self,
         session: &Session,
@@ -64,7 +61,6 @@ impl State {
         Ok(())
     }
 
-    /// Ends the session's silence in a room, if there is one.
     pub(super) fn unsilence_room(&mut self, session: &Session, room: &Room, effects: &mut Vec<Effect>) {
         if !self.cluster_supports(level::SESSION_ONLY) {
             return;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The record is part of the state, so every node can show it, even after restarting. It needs no deploy tool, because
-//! a node takes the token at every planned stop.
+//! at every planned stop a node takes the cluster's single drain token.
 //!
 //! Invariants:
 //! - A deploy continues from node to node. A new one replaces it when one of its nodes drains again in a later
@@ -15,9 +15,9 @@
 //!   *away* until it is either *recovered* (its client is back) or *lost* (it ended first):
 //!   `moved = recovered + lost + away`. A session [inherited](crate::command::Command::Keep) in an upgrade in place has
 //!   not moved.
-//! - A client that returns without a `pid` does not say which session it had, so any one of its user's moved sessions
-//!   is [marked](DeployMark) as recovered. That session is not ended, because it may belong to another device. If that
-//!   device resumes it, its gap is corrected, and the mark passes to the user's next moved session.
+//! - A client that returns without its session's secret does not say which session it had, so one of its user's moved
+//!   sessions is [marked](DeployMark) as recovered. That session is not ended, because it may belong to another device.
+//!   If that device resumes it, its gap is corrected, and the mark passes to the user's next moved session.
 
 use std::collections::BTreeMap;
 
@@ -35,20 +35,19 @@ const DEPLOY_IDLE_TIMEOUT_MS: Stamp = 3_600_000;
 const DEPLOY_ROW: &str = "deploy";
 /// Meta row that exists from when an operator ends a deploy until the next drain.
 const DEPLOY_ENDED_ROW: &str = "deploy_ended";
-/// Gaps below this many milliseconds are counted exactly, and longer ones to one part in this number.
+/// A *gap* is a session's time without a transport. Short ones are counted exactly, longer ones to one part in this.
 const RESUME_GAP_PRECISION: u64 = 64;
 
-/// The last deploy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deploy {
     /// Its nodes, in drain order.
     pub nodes: Vec<DrainedNode>,
-    /// When this record last changed, not counting sessions that were lost.
+    /// When this record last changed, not counting increments of `lost`.
     pub changed: Stamp,
     pub moved: u64,
     pub recovered: u64,
     pub lost: u64,
-    /// Histogram of how long sessions were without a transport. Each key is a bucket's lower bound, in milliseconds.
+    /// Histogram of the gaps. Each key is a bucket's lower bound, in milliseconds.
     pub gaps: BTreeMap<u64, u64>,
     pub longest_ms: Option<u64>,
 }
@@ -63,7 +62,7 @@ pub struct DrainedNode {
 /// Exception to the rule that a session has moved if its own node drained. Added in level 7.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeployMark {
-    /// The session's proxy node began to release it at this time. It moves even though its own node is not draining.
+    /// The node that proxies the session's connection began to drain at this time, so the session counts as moved.
     ProxyDrained(Stamp),
     /// Its user returned with a new session at this time. It was counted as recovered, and must not be counted again.
     Returned(Stamp),
@@ -127,19 +126,17 @@ impl Deploy {
     }
 }
 
-/// Lower bound of the histogram bucket that contains this gap.
+/// Lower bound of the histogram bucket that contains this gap: its 6 highest bits, with the rest cleared.
 fn resume_gap_bucket(ms: u64) -> u64 {
     let cleared_bits = (ms / RESUME_GAP_PRECISION).checked_ilog2().map_or(0, |log| log + 1);
     (ms >> cleared_bits) << cleared_bits
 }
 
 impl State {
-    /// The last deploy. `None` before the first one.
     pub fn last_deploy_stats(&self) -> Option<Deploy> {
         self.get_row(&keys::meta_row_key(DEPLOY_ROW))
     }
 
-    /// Records that a node has taken the drain token.
     pub(in crate::state) fn record_drain_start(&mut self, by: Proposer) {
         if !self.cluster_supports(level::DEPLOY_RECORD) {
             return;
@@ -163,7 +160,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Records that a node has released the drain token.
+    /// Restarts the deploy's idle time, because a node has released the drain token.
     pub(in crate::state) fn record_drain_end(&mut self) {
         if let Some(deploy) = self.last_deploy_stats() {
             self.put_deploy_changed_now(deploy);
@@ -208,8 +205,7 @@ impl State {
     }
 
     /// The session that [`Returned`](crate::command::Command::Returned) would count: the one that has been away
-    /// longest. An attached session that is about to move counts too, because a client may return before the loss is
-    /// recorded.
+    /// longest. During a drain, attached sessions count too, because a client may return before its loss is recorded.
     pub fn session_awaiting_return(&self, ns: &Namespace, user: &User) -> Option<Session> {
         let deploy = self.last_deploy_stats()?;
         if deploy.unresumed_session_count() == 0 && deploy.is_idle(self.clock) {
@@ -228,7 +224,7 @@ impl State {
         let Some(DeployMark::Returned(at)) = self.deploy_mark(&deploy, &before.sid) else {
             return self.record_drained_outcome(deploy, before, |deploy| deploy.record_recovery(gap_ms));
         };
-        // The return that was counted for this session came from another device.
+        // The counted return came from another device. Replace its gap, and credit it to the user's next moved session.
         if let Some(ms) = self.gap_until(before, at) {
             deploy.remove_resume_gap(ms);
         }
@@ -253,6 +249,7 @@ impl State {
         }
     }
 
+    /// Counts a session as recovered or lost through `record`, if the deploy has moved it.
     fn record_drained_outcome(&mut self, mut deploy: Deploy, session: &Session, record: impl FnOnce(&mut Deploy)) {
         if !self.counts_in_deploy(&deploy, session) {
             return;
@@ -263,7 +260,7 @@ impl State {
         }
         let lost_before = deploy.lost;
         record(&mut deploy);
-        // A lost session does not prolong the deploy, because it expires long after the last restart.
+        // An expiry comes long after the last restart, so it leaves `changed` alone and does not prolong the deploy.
         if deploy.lost > lost_before && self.cluster_supports(level::DEPLOY_MARKS) {
             self.put_row(keys::meta_row_key(DEPLOY_ROW), &deploy);
         } else {

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Invariants:
-//! - An awaited end is stored until a node reports that it was handled.
+//! - Only an *awaited* end is stored: the server asks for that with `AwaitEnd`. It is kept until a node has handled it.
 //! - At most one live incarnation has a claim on an end. Once that incarnation is over, any node can claim it.
 
 use std::ops::Bound;
@@ -26,7 +26,6 @@ pub struct EndedSession {
     pub sid: Sid,
     pub ns: Namespace,
     pub user: User,
-    /// Rooms that the session was subscribed to.
     pub rooms: Vec<Room>,
     pub why: UnseatReason,
     /// The incarnation that handles the end. `None` until one has claimed it.
@@ -72,12 +71,10 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// True if the end of this session will be stored.
     pub fn is_end_awaited(&self, sid: &Sid) -> bool {
         self.cluster_supports(level::SESSION_ENDS) && self.kv.has(&keys::awaited_session_end_key(sid))
     }
 
-    /// True if a live incarnation has claimed the end.
     pub fn is_session_end_claimed(&self, end: &EndedSession) -> bool {
         end.taken.is_some_and(|(node, incarnation)| self.is_live(node, incarnation))
     }

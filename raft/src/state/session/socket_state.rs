@@ -1,5 +1,7 @@
 //! The rooms and data that application handlers have given a socket. They belong to its session, so they are restored
 //! with it on any node, and deleted with it. Added in level 5.
+//!
+//! Each socket room has an *audience record*, with its number of sockets and the position of its last broadcast.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +75,7 @@ impl State {
         (record.last > joined).then_some(record.last)
     }
 
-    /// Deletes the rows of a session's socket. The session's rows must already be gone.
+    /// Call this after deleting the session's own rows, so that it no longer counts as part of any audience.
     pub(super) fn delete_socket_rows(&mut self, session: &Session) {
         for room in self.socket_rooms(&session.sid).keys() {
             self.leave_socket_room(session, room);
@@ -84,7 +86,7 @@ impl State {
 
     /// A session's socket rooms, each with the position of the join.
     pub fn socket_rooms(&self, sid: &Sid) -> BTreeMap<String, Position> {
-        // Sessions that only use the chat need no scan.
+        // Every socket with rooms has a data row, so sessions that only use the chat need no scan.
         if !self.kv.has(&keys::socket_row_key(sid)) {
             return BTreeMap::new();
         }
@@ -99,7 +101,7 @@ impl State {
         self.get_row(&keys::socket_row_key(sid))
     }
 
-    /// True if a session is in this socket room, or has it as its sid.
+    /// True if a session is in this socket room. As in Socket.IO, each is also in the room named after its sid.
     pub fn has_socket_room(&self, ns: &Namespace, room: &str) -> bool {
         self.audience_has_sessions(ns, Some(room), &self.audience_record(ns, Some(room)).unwrap_or_default())
     }

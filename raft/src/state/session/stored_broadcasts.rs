@@ -4,8 +4,8 @@
 //! indexed under each of its audiences.
 //!
 //! Invariants:
-//! - Each audience's index is complete above that audience's floor, so a busy room does not prevent the clients of a
-//!   quiet one from recovering.
+//! - Each audience's index is complete above that audience's *floor*, its newest removed broadcast. A busy room
+//!   therefore does not prevent the clients of a quiet one from recovering.
 //! - An audience has a record only while it has a session.
 //! - Every broadcast and every session end removes the oldest broadcasts that have expired or exceed
 //!   [`STORED_BROADCAST_BYTES_MAX`].
@@ -21,14 +21,13 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Maximum total size of the stored broadcasts.
 const STORED_BROADCAST_BYTES_MAX: u64 = 64 << 20;
 /// Rough size of a broadcast's rows, without its contents.
 const BROADCAST_ROW_OVERHEAD_BYTES: u64 = 64;
 /// Maximum number of expired broadcasts that one command removes.
 const BROADCAST_EXPIRY_BATCH: usize = 1000;
 
-/// The name of a socket room or a sid. `None` stands for all sessions of the namespace.
+/// The name of a socket room or a sid, or [`WHOLE_NAMESPACE`].
 type BroadcastAudience<'a> = Option<&'a str>;
 const WHOLE_NAMESPACE: BroadcastAudience<'static> = None;
 
@@ -57,7 +56,7 @@ pub struct BroadcastTotals {
     pub bytes: u64,
     /// Position of the newest broadcast that was removed.
     pub floor: Position,
-    /// No broadcast expires before this time on the state's clock.
+    /// When the oldest broadcast expires, or earlier. Until then, trimming need not read it.
     pub due: Stamp,
 }
 
@@ -82,7 +81,7 @@ impl State {
         let mut has_recipients = false;
         for audience in broadcast_audiences(broadcast) {
             let record = self.audience_record(ns, audience).unwrap_or_default();
-            // A broadcast may name an audience twice.
+            // Skip an audience that this broadcast has already named.
             if record.last == position {
                 continue;
             }
@@ -143,7 +142,7 @@ impl State {
         }
     }
 
-    /// Deletes the records of audiences whose last session was this one.
+    /// Deletes the records of audiences whose last session was this one, and trims the broadcasts.
     pub(super) fn delete_empty_audiences(&mut self, session: &Session) {
         let totals = self.broadcast_totals();
         self.delete_audience_if_empty(&session.ns, Some(session.sid.as_str()));

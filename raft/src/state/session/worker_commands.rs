@@ -16,10 +16,10 @@ use crate::{
 
 /// How long a silent worker's record is kept. No retry stays in flight that long.
 const WORKER_RECORD_TTL_MS: Stamp = 24 * 3_600_000;
-/// Number of records checked for expiry when one is created. Ids are random, so the next records are a random sample.
+/// Number of records checked for expiry when one is created. Worker ids are random, so those after it are a fair
+/// sample.
 const WORKER_EXPIRY_SAMPLE: usize = 8;
 
-/// The last operation of a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WorkerRecord {
     pub worker: WorkerId,
@@ -33,12 +33,11 @@ pub(in crate::state) fn is_worker_session(sid: &Sid, user: &User) -> bool {
 }
 
 impl State {
-    /// Sequence number of the worker's last applied operation.
     pub fn worker_sequence(&self, worker: WorkerId) -> Option<u64> {
         self.get_row(&keys::worker_row_key(worker)).map(|record: WorkerRecord| record.sequence)
     }
 
-    /// The epoch of the client's last resume of a worker session. Lower generations belong to replaced connections.
+    /// The epoch that began when a worker's client last resumed. Lower generations belong to replaced connections.
     pub fn last_worker_resume(&self, sid: &Sid) -> Option<SessionEpoch> {
         Some(SessionEpoch { sid: sid.clone(), generation: self.get_row(&keys::worker_resume_key(sid))? })
     }
@@ -98,7 +97,7 @@ impl State {
             }
             WorkerOperation::Broadcast { ns, broadcast, keep_ms } => {
                 let reply = self.store_broadcast(ns, broadcast, *keep_ms, effects);
-                // Worker sockets without recovery have no session, but must receive the event too.
+                // A broadcast that reaches no session has no effect yet, but sockets without a session need it too.
                 if effects.is_empty() {
                     effects.push(Effect::Broadcast { ns: ns.clone(), broadcast: Box::new(broadcast.clone()) });
                 }

@@ -8,11 +8,10 @@ use crate::{
     state::{State, name_set::NameSet},
 };
 
-/// Maximum number of users that one user can block.
 const BLOCKED_USERS_MAX: u64 = 1000;
 
 impl State {
-    /// Blocks or unblocks a user. Blocking also makes the blocker leave their conversation.
+    /// Blocks `other`, or unblocks it if `remove` is set. Blocking also makes the blocker leave their conversation.
     pub(in crate::state) fn set_user_blocked(
         &mut self,
         by: &SessionEpoch,
@@ -27,13 +26,14 @@ impl State {
         if let Some(room) = self.conversation_of(ns, user, other)
             && !remove
         {
+            // The block and the leave are two events, and each needs its own position.
             self.advance_past_user_event();
             self.remove_member(ns, user, &room, effects);
         }
         Ok(Reply::Done)
     }
 
-    /// Adds or removes a block, and notifies the blocker.
+    /// Adds or removes a block. Notifies the blocker, and tells their conversation who can now be seen in it.
     pub(in crate::state) fn store_block(
         &mut self,
         ns: &Namespace,
@@ -74,7 +74,6 @@ impl State {
         self.blocked_users(ns, one).contains(other.as_str()) || self.blocked_users(ns, other).contains(one.as_str())
     }
 
-    /// True if the room is a conversation where one user has blocked the other.
     pub fn is_conversation_blocked(&self, ns: &Namespace, room: &Room) -> bool {
         let Some(conversation) = self.conversation(ns, room) else { return false };
         matches!(&conversation.users[..], [one, other] if self.is_either_user_blocked(ns, one, other))

@@ -15,7 +15,8 @@ use crate::{
     state::{State, decode_state_value_or_panic, name_set::NameSet},
 };
 
-/// For this long, a shift of the time of day ends no ban, so that an operator can notice if the new time is wrong.
+/// If the cluster's time of day leaps ahead, bans ignore the leap for this long, so that an operator can notice a
+/// mistake.
 const BAN_CLOCK_SHIFT_GRACE_MS: u64 = 24 * 3_600_000;
 
 /// A ban of a user, in all namespaces.
@@ -28,7 +29,6 @@ pub struct Ban {
 }
 
 impl State {
-    /// Bans a user, replacing any earlier ban, and ends its sessions.
     pub(in crate::state) fn ban(
         &mut self,
         user: &User,
@@ -58,7 +58,6 @@ impl State {
         self.kv.delete(&keys::ban_row_key(user));
     }
 
-    /// Deletes expired bans, so that only active ones are stored.
     fn delete_expired_bans(&mut self) {
         let table = TableKeyBuilder::new(Table::BanExpiries).finish();
         let ends = self.kv.scan(&table).filter_map(|(key, _)| keys::parse_ban_expiry_key(&key));
@@ -89,7 +88,7 @@ impl State {
         bans.filter(|(_, ban)| self.is_ban_active(ban, self.time()))
     }
 
-    /// True if the ban is active at this time of day.
+    /// True if the ban is active at this time of day. A recent leap of the clock extends it by as much as the leap.
     pub fn is_ban_active(&self, ban: &Ban, now: Stamp) -> bool {
         let time_without_leap = self.time_of_day_for_expiry(BAN_CLOCK_SHIFT_GRACE_MS);
         let leap = self.time().saturating_sub(time_without_leap);
@@ -136,7 +135,7 @@ impl State {
                 return Err(refusal);
             }
         };
-        // This effect comes first, so that the user's sessions receive the join itself.
+        // Insert it before the join's effects, so that sessions without a right to the room receive the join too.
         effects.insert(first_effect, Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
         Ok(reply)
     }
@@ -150,7 +149,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let is_member = self.is_member(ns, user, room);
-        // Ending a membership notifies all sessions with `left`, except in a conversation.
+        // A leave sends `left` to all sessions, except in a conversation. Otherwise each needs its own `Removed`.
         let is_notified_by_leave = is_member && self.conversation(ns, room).is_none();
         let mut had_access = is_member;
         for mut session in self.sessions_of(ns, user) {
@@ -172,7 +171,6 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Deletes the grant marker of a membership that ends.
     pub(in crate::state) fn delete_membership_grant(&mut self, ns: &Namespace, user: &User, room: &Room) {
         if !self.cluster_supports(level::GRANTS) {
             return;

@@ -3,7 +3,7 @@
 //! A small room is counted on each request. A large room is counted once, in batches, and each later change of presence
 //! or membership adjusts the result. These counts are local to a node and never stored.
 //!
-//! Invariant: a count is exact for the users up to its cursor.
+//! Invariant: users are counted in name order, and a count is exact for those up to its cursor.
 
 use std::{cell::RefCell, collections::HashMap};
 
@@ -72,7 +72,8 @@ impl State {
         count.cursor.is_none()
     }
 
-    /// Scans both members and online users, and takes the batch that gets further, so the shorter list bounds the work.
+    /// Counts the next batch in two ways: members that are online, and online users that are members. It takes the one
+    /// that gets further, so the shorter list bounds the work.
     fn count_batch(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> OnlineCount {
         let members = self.count_batch_of_members(ns, room, after);
         let prefix = keys::namespace_key_prefix(Table::Presence, ns);
@@ -127,6 +128,7 @@ mod tests {
         seeded_rng::FaultRng,
     };
 
+    /// Applies random commands of 60 sessions and 40 users, advancing the count by one batch after each.
     #[test]
     fn count_is_exact_whatever_changes_between_its_batches() {
         let ns = Namespace::new("/").expect("a name");

@@ -9,7 +9,7 @@
 //! Invariants:
 //! - A present user has a session, with or without a transport. An absent user has no session with a transport.
 //! - The row holds the position of the user's last session attach. A user is *away* when it is present but has no
-//!   transport. A command about an absence names that position as a fencing token, so it cannot end a later presence.
+//!   transport. The command that takes an away user offline repeats that position, so it cannot end a later presence.
 //! - Starting or stopping a node changes nobody's presence.
 
 use std::collections::BTreeSet;
@@ -30,12 +30,10 @@ enum Transition {
 }
 
 impl State {
-    /// True from the user's first attached session until its last one ends or has had no transport for too long.
     pub fn is_online(&self, ns: &Namespace, user: &User) -> bool {
         self.kv.has(&keys::presence_row_key(ns, user))
     }
 
-    /// All users that are online, with their namespaces.
     pub fn online_users(&self) -> BTreeSet<(Namespace, User)> {
         let rows = self.kv.scan(&[Table::Presence as u8]);
         let users = rows.filter_map(|(key, _)| {

@@ -50,7 +50,7 @@ impl State {
         after: Position,
     ) -> impl Iterator<Item = (Position, User)> {
         let rows = keys::namespace_key_prefix(Table::PresenceIndex, ns);
-        // The server's name is empty, and sorts before all others.
+        // `User::SERVER` is the empty name, so this is the lowest possible key at the next position.
         let first = keys::presence_index_key(ns, Position(after.0 + 1), &User::SERVER);
         self.kv.scan_from(&rows, Bound::Included(&first)).map(|(_, value)| decode_state_value_or_panic(&value))
     }

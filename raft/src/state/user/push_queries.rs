@@ -1,8 +1,8 @@
 //! Two queries that let a backend send exactly one push notification for each unread message.
 //!
-//! At a message's position, each member is either offline or online. The first query finds the offline members. The
-//! second finds the message later, when an online member goes offline. Both compare positions, so they never overlap,
-//! however late they run. A banned user keeps its memberships but may read nothing, so both queries skip it.
+//! At a message's position, each member is either offline or online. `offline_recipients` finds the former. For the
+//! latter, `messages_above_read_mark` finds the message once they go offline. Both compare positions, so they never
+//! overlap, however late they run. A banned user keeps its memberships but may read nothing, so both skip it.
 
 use crate::{
     command::{Namespace, Position, Room, RoomEntry, User},

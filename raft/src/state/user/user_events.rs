@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - A user has a log only while it has a session. The log is bounded, and complete above its floor.
-//! - Joins are not stored, because the membership holds the join's position, and so does the event that ends it.
+//! - Joins are not stored. A replay rebuilds them from the current memberships and from `Left` events, which both hold
+//!   the join's position.
 //! - No two events for one session share a position, so a client can recover between any two.
 
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,6 @@ use crate::{
 /// Number of events that a user's log keeps. A client that has missed more cannot recover.
 const USER_EVENTS_MAX: u64 = 1000;
 
-/// Bounds of a user's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserEventLog {
     /// Sequence number of the next event.
@@ -74,7 +74,6 @@ impl State {
         }
     }
 
-    /// Deletes the log of a user whose last session ends.
     pub(in crate::state) fn delete_user_events(&mut self, ns: &Namespace, user: &User) {
         for number in self.user_event_log(ns, user).kept_numbers() {
             self.kv.delete(&keys::user_event_key(ns, user, number));
@@ -82,7 +81,6 @@ impl State {
         self.kv.delete(&keys::per_user_key(Table::UserEventLogs, ns, user));
     }
 
-    /// Describes a room that the user is a member of.
     pub(in crate::state) fn member_room(&self, ns: &Namespace, user: &User, room: &Room) -> MemberRoom {
         match self.conversation(ns, room) {
             Some(conversation) => {
@@ -95,8 +93,8 @@ impl State {
         }
     }
 
-    /// The user's events after an offset, in any order; `None` if some were trimmed. `spans` must include those of the
-    /// user's current rooms.
+    /// The user's events after an offset, with its joins, in any order; `None` if some were trimmed. `spans` must
+    /// include the membership spans of the user's current rooms.
     pub(in crate::state) fn user_events_after(
         &self,
         Session { ns, user, .. }: &Session,

@@ -26,11 +26,9 @@ pub(in crate::state) const INDEXED_TABLES: [u8; 6] = [
     Table::UserConversations as u8,
     Table::Blocks as u8,
 ];
-/// Name of the row with the [`UserIndexBackfill`].
 pub(crate) const USER_INDEX_BACKFILL_ROW: &str = "user index";
 const BACKFILL_ROWS_PER_BATCH: usize = 128;
 
-/// Progress of the backfill.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum UserIndexBackfill {
     /// The rows up to this key are indexed.
@@ -42,6 +40,7 @@ impl State {
     /// Namespaces where the user may have a session, a current or former room, a conversation or a block, sorted.
     pub fn namespaces_of_user(&self, user: &User) -> Vec<Namespace> {
         if self.user_index_backfill() != UserIndexBackfill::Done {
+            // Without a complete index, return every namespace that is in use.
             return self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions, Table::Blocks], None).collect();
         }
         self.last_texts_of_keys(&keys::user_namespaces_key_prefix(user)).filter_map(Namespace::new).collect()
@@ -54,7 +53,7 @@ impl State {
         }
     }
 
-    /// Advances the backfill by one step, unless it is done.
+    /// Indexes the next rows of the indexed tables, unless the backfill is done.
     pub(in crate::state) fn backfill_user_index(&mut self) {
         if !self.cluster_supports(level::USER_INDEX) {
             return;
@@ -98,6 +97,7 @@ impl State {
 
     fn has_indexed_rows(&self, ns: &Namespace, user: &User) -> bool {
         let has_rows = |table| self.kv.scan(&keys::per_user_key(table, ns, user)).next().is_some();
+        // The first check covers the three indexed tables that are not listed here.
         self.is_user_known_in_namespace(ns, user)
             || [Table::FormerMembers, Table::UserPairs, Table::Blocks].into_iter().any(has_rows)
     }

@@ -55,12 +55,12 @@ struct ClusterParts {
     own_vote: Arc<OwnVote>,
     raft_filter: Arc<RaftRequestFilter>,
     formation: Arc<Formation>,
-    /// True once this node has started its incarnation.
     started: watch::Receiver<bool>,
 }
 
 impl StartedRaftParts {
-    /// Starts all tasks of the node.
+    /// Starts all tasks of the node. `stored_claim` is set if an earlier process yielded its address to another
+    /// cluster.
     pub(super) fn spawn_node_tasks(
         self,
         config: StoreConfig,
@@ -224,10 +224,11 @@ impl StartedRaftParts {
         tasks.spawn(cluster.own_vote.clone().run());
     }
 
-    /// Starts the tasks that reload the secret, update the directory's marker, and purge the log.
+    /// Starts the tasks that reload the secret, record the applied index in the directory's marker, and purge the log.
     fn spawn_file_tasks(&self, config: &StoreConfig, tasks: &StoreTasks) -> Arc<LogRetention> {
         let Self { local, consensus, network, replica, log, snapshots, .. } = self;
         let node = local.node();
+        // A new cluster refuses a weak secret, but an existing one only warns.
         if local.identity().is_settled()
             && let Err(too_weak) = local.secret.check_strength()
         {
@@ -276,7 +277,6 @@ impl StartedRaftParts {
         contact
     }
 
-    /// Creates the handler for other nodes' calls, and the feeds that connect it to the layers above.
     fn peer_call_handler(&self, cluster: &ClusterParts, plays: mpsc::Receiver<Play>) -> (Arc<PeerCallHandler>, Feeds) {
         let (bus_feed, bus) = mpsc::channel(QUEUED_BUS_FRAMES_MAX);
         let (tunnel_feed, tunnels) = mpsc::channel(QUEUED_TUNNELS_MAX);
@@ -317,8 +317,7 @@ impl StartedRaftParts {
     }
 }
 
-/// Watches whether `--join` leads to another cluster. Addresses of this node's own cluster, which is most of them, are
-/// skipped: a refusal from one of those is reported elsewhere.
+/// Watches whether `--join` leads to another cluster. It skips the addresses of this cluster's own members.
 async fn watch_join_addresses(
     formation: Arc<Formation>,
     mut join: Vec<String>,
