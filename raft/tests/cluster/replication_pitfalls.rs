@@ -55,7 +55,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         tests: &[("tests/net/peer_connections.rs", "entries_do_not_wait_for_the_response_to_a_commit_index")],
     },
     ReplicationPitfall {
-        problem: "a retained responder leaves its caller waiting forever",
+        problem: "a response channel that is kept but never used leaves its caller waiting forever",
         solution: "a ticket that is dropped without an outcome reports `unavailable`",
         tests: &[
             ("src/propose/tests.rs", "every_ticket_is_resolved_whatever_ends_the_wait"),
@@ -181,7 +181,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
     ReplicationPitfall {
         problem: "a snapshot is only partly installed",
-        solution: "a file is accepted whole or not at all; a new directory is used only once CURRENT names it",
+        solution: "a file is accepted whole or not at all; a new directory is used only once `CURRENT` points to it",
         tests: &[
             ("src/net/replication/snapshot_transfer.rs", "only_a_complete_and_intact_file_is_accepted"),
             ("tests/net/peer_connections.rs", "a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it"),
@@ -320,7 +320,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         ],
     },
     ReplicationPitfall {
-        problem: "borrowed metrics block Raft",
+        problem: "a held borrow of openraft's metrics blocks Raft",
         solution: "they are copied where they are read",
         tests: &[("tests/cluster/replication_pitfalls.rs", "borrowed_metrics_are_released_in_the_same_statement")],
     },
@@ -409,21 +409,22 @@ fn has_test_function(source: &str, name: &str) -> bool {
     let signature = format!("fn {name}(");
     let is_signature = |line: &&str| line.strip_prefix("async ").unwrap_or(line).starts_with(&signature);
     let Some(index) = lines.iter().position(is_signature) else { return false };
-    let mut attributes = lines[..index].iter().rev().take_while(|line| line.starts_with('#') || line.starts_with("//"));
+    let lines_above = lines[..index].iter().rev();
+    let mut attributes = lines_above.take_while(|line| line.starts_with('#') || line.starts_with("//"));
     attributes.any(|line| line.starts_with("#[test") || line.starts_with("#[tokio::test"))
 }
 
 #[test]
 fn only_functions_with_a_test_attribute_count_as_tests() {
     let source = "#[test]\nfn one() {}\n\nfn two() {}\n\n#[tokio::test]\n#[ignore]\nasync fn three() {}\n";
-    assert!(has_test_function(source, "one") && has_test_function(source, "three"));
-    assert!(
-        !has_test_function(source, "two") && !has_test_function(source, "on") && !has_test_function(source, "four")
-    );
+    assert!(has_test_function(source, "one"));
+    assert!(has_test_function(source, "three"));
+    assert!(!has_test_function(source, "two"), "it has no attribute");
+    assert!(!has_test_function(source, "on"), "it is only a prefix of a name");
+    assert!(!has_test_function(source, "four"), "it does not exist");
 }
 
-/// Returns the crate's source files, with comments removed.
-fn crate_sources() -> Vec<(PathBuf, String)> {
+fn sources_without_comments() -> Vec<(PathBuf, String)> {
     fn collect_files_below(directory: &Path, paths: &mut Vec<PathBuf>) {
         for path in fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()) {
             if path.is_dir() { collect_files_below(&path, paths) } else { paths.push(path) }
@@ -431,18 +432,19 @@ fn crate_sources() -> Vec<(PathBuf, String)> {
     }
     let mut files = Vec::new();
     collect_files_below(&crate_directory().join("src"), &mut files);
-    let code = |path: &Path| {
+    let read_code = |path: &Path| {
         let text = fs::read_to_string(path).unwrap();
         let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
         lines.collect::<Vec<_>>().join("\n")
     };
-    files.into_iter().map(|path| (path.clone(), code(&path))).collect()
+    files.into_iter().map(|path| (path.clone(), read_code(&path))).collect()
 }
 
 #[test]
 fn dangerous_openraft_features_are_not_used() {
-    let files_using =
-        |word| crate_sources().into_iter().filter(move |(_, code)| code.contains(word)).map(|(path, _)| path);
+    let files_using = |word| {
+        sources_without_comments().into_iter().filter(move |(_, code)| code.contains(word)).map(|(path, _)| path)
+    };
     // These names would enable reads that trust a clock, or accept a log that may have lost entries.
     for word in ["LeaseRead", "allow_next_revert", "allow_log_reversion: Some"] {
         let paths: Vec<PathBuf> = files_using(word).collect();
@@ -455,10 +457,11 @@ fn dangerous_openraft_features_are_not_used() {
 #[test]
 fn borrowed_metrics_are_released_in_the_same_statement() {
     let mut borrowed = 0;
-    for (path, code) in crate_sources() {
+    for (path, code) in sources_without_comments() {
         for line in code.lines().filter(|line| line.contains("borrow_watched()")) {
             borrowed += 1;
-            assert!(!line.trim_end().ends_with("borrow_watched();"), "{}: {line}", path.display());
+            let keeps_the_guard = line.trim_end().ends_with("borrow_watched();");
+            assert!(!keeps_the_guard, "a guard in a variable blocks Raft: {}: {line}", path.display());
         }
     }
     assert!(borrowed > 0, "openraft has renamed borrow_watched");
@@ -468,13 +471,13 @@ fn borrowed_metrics_are_released_in_the_same_statement() {
 async fn a_leader_that_restarts_is_elected_again() {
     // A single node, because others would elect a new leader meanwhile.
     let mut c = InProcessCluster::new(1).await;
-    let by = c.node(0).open_lobby_session("client").await;
+    let session = c.node(0).open_lobby_session("client").await;
     for n in 0..3 {
         let term = c.store(0).status().term;
         c.stop_node(0).await;
         c.reopen_node(0).await;
         c.wait_started().await;
-        assert!(c.store(0).status().term > term);
-        c.node(0).execute_with_retry(publish_command(&by, n.to_string())).await;
+        assert!(c.store(0).status().term > term, "an election raises the term");
+        c.node(0).execute_with_retry(publish_command(&session, n.to_string())).await;
     }
 }

@@ -2,11 +2,17 @@
 
 use crate::harness::{InProcessCluster, wait_until};
 
+/// Returns why a single node gives way to another cluster, or an empty string if it does not.
+fn conflict(c: &InProcessCluster) -> String {
+    c.store(0).status().elsewhere
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raising_expected_voters_grows_a_single_node_to_three() {
     let mut c = InProcessCluster::new(1).await;
-    let by = c.node(0).open_lobby_session("ada").await;
-    c.node(0).write_filler_entries(&by, 3).await;
+    let session = c.node(0).open_lobby_session("ada").await;
+    c.node(0).write_filler_entries(&session, 3).await;
+
     // The first node keeps its old setting. The new nodes expect three voters.
     c.expected_voters = 3;
     c.add_node("n1").await;
@@ -14,6 +20,7 @@ async fn raising_expected_voters_grows_a_single_node_to_three() {
     let node_ids = c.running_nodes().map(|node| node.store.node()).collect::<Vec<_>>();
     c.wait_for_voters(node_ids).await;
     c.assert_converged().await;
+
     // A smaller number demotes no voter.
     c.expected_voters = 1;
     c.stop_node(2).await;
@@ -28,19 +35,19 @@ async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other(
     let mut kept = InProcessCluster::new(1).await;
     let mut other = InProcessCluster::new(1).await;
     other.names[0] = "m0".to_owned();
-    let conflict = |c: &InProcessCluster| c.store(0).status().elsewhere;
-    // Add each node to the other's `join` list.
+
     let kept_addr = kept.addrs[0].clone();
     let other_addr = other.addrs[0].clone();
-    for (c, address) in [(&mut kept, other_addr), (&mut other, kept_addr)] {
+    for (c, address_to_join) in [(&mut kept, other_addr), (&mut other, kept_addr)] {
         c.stop_node(0).await;
-        c.addrs.push(address);
+        c.addrs.push(address_to_join);
         c.reopen_node(0).await;
         // Both are up now. If the other were down at the first check, this node would start serving.
         wait_until(|| conflict(c).contains("split brain")).await;
     }
     // A poll during the other node's restart found no conflict. The next one must report it again.
     wait_until(|| conflict(&kept).contains("split brain")).await;
+
     let cluster = kept.store(0).status().cluster;
     other.wipe_and_restart(0).await;
     other.wait_started().await;
@@ -59,13 +66,15 @@ async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues()
     newcomer.addrs.push(incumbent.addrs[0].clone());
     incumbent.stop_node(0).await;
     incumbent.reopen_node(0).await;
-    wait_until(|| incumbent.data_dir(0).join("identity.served").exists()).await;
+    let has_served_clients = || incumbent.data_dir(0).join("identity.served").exists();
+    wait_until(has_served_clients).await;
     newcomer.reopen_node(0).await;
-    // The same holds after the serving node restarts, when the newcomer is already up.
+
+    // The second round checks the same after the incumbent has restarted, with the newcomer already up.
     for _ in 0..2 {
         let warned = || incumbent.store(0).status().newcomer.is_some_and(|warning| warning.contains("keeps serving"));
-        wait_until(|| warned() && newcomer.store(0).status().elsewhere.contains("split brain")).await;
-        assert_eq!(incumbent.store(0).status().elsewhere, "");
+        wait_until(|| warned() && conflict(&newcomer).contains("split brain")).await;
+        assert_eq!(conflict(&incumbent), "");
         incumbent.stop_node(0).await;
         incumbent.reopen_node(0).await;
     }
@@ -82,5 +91,5 @@ async fn a_newcomer_does_not_start_before_it_knows_of_the_other_cluster() {
     newcomer.addrs.extend([frozen.local_addr().unwrap().to_string(), incumbent.addrs[0].clone()]);
     newcomer.reopen_node(0).await;
     newcomer.wait_started().await;
-    assert!(newcomer.store(0).status().elsewhere.contains("split brain"));
+    assert!(conflict(&newcomer).contains("split brain"), "the conflict is known as soon as the node has started");
 }

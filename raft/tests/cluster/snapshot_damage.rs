@@ -32,14 +32,13 @@ fn snapshot_file_log_index(snapshot: &Path) -> u64 {
 }
 
 /// Writes until there is a new snapshot, and far enough that the log no longer reaches back to the previous one.
-async fn write_until_next_snapshot(node: &InProcessNode, by: &SessionEpoch, data: &Path) -> PathBuf {
-    let before = snapshot_files(data).first().cloned();
-    node.write_filler_entries(by, ENTRIES_PER_SNAPSHOT + 50).await;
-    // No further snapshot is being written once the newest covers all but the last entries.
-    let is_last =
-        |newest: &PathBuf| snapshot_file_log_index(newest) + ENTRIES_PER_SNAPSHOT > node.store.status().applied;
-    wait_until(|| snapshot_files(data).first().is_some_and(|newest| Some(newest) > before.as_ref() && is_last(newest)))
-        .await;
+async fn write_until_next_snapshot(node: &InProcessNode, session: &SessionEpoch, data: &Path) -> PathBuf {
+    let previous = snapshot_files(data).first().cloned();
+    node.write_filler_entries(session, ENTRIES_PER_SNAPSHOT + 50).await;
+    let is_new = |newest: &PathBuf| Some(newest) > previous.as_ref();
+    let is_next_one_due =
+        |newest: &PathBuf| snapshot_file_log_index(newest) + ENTRIES_PER_SNAPSHOT <= node.store.status().applied;
+    wait_until(|| snapshot_files(data).first().is_some_and(|newest| is_new(newest) && !is_next_one_due(newest))).await;
     snapshot_files(data).remove(0)
 }
 
@@ -47,7 +46,7 @@ async fn write_until_next_snapshot(node: &InProcessNode, by: &SessionEpoch, data
 async fn log_index_range(data: &Path) -> RangeInclusive<u64> {
     let log = Log::open(&data.join("log"), WalOptions::default()).unwrap();
     let last = log.last_index().unwrap();
-    let (_, entries) = log.counts();
+    let (_cached, entries) = log.counts();
     log.close().await.unwrap();
     (last + 1 - entries as u64)..=last
 }
@@ -70,8 +69,7 @@ fn corrupt_file(file: &Path) {
     fs::write(file, bytes).unwrap();
 }
 
-/// Adds a node and checks that it receives the state as a snapshot.
-async fn assert_joins_by_snapshot(c: &mut InProcessCluster) {
+async fn assert_new_node_joins_by_snapshot(c: &mut InProcessCluster) {
     let new = c.add_node("new").await;
     c.wait_started().await;
     c.assert_converged().await;
@@ -84,37 +82,40 @@ async fn assert_joins_by_snapshot(c: &mut InProcessCluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_one() {
     let mut c = InProcessCluster::new(1).await;
-    let by = c.node(0).open_lobby_session("client").await;
+    let session = c.node(0).open_lobby_session("client").await;
     let data = c.data_dir(0);
-    let first = write_until_next_snapshot(c.node(0), &by, &data).await;
-    let kept = data.join("kept");
-    fs::copy(&first, &kept).unwrap();
-    // The log is purged in the background, some time after each snapshot.
+    let first = write_until_next_snapshot(c.node(0), &session, &data).await;
+    let first_copy = data.join("kept");
+    fs::copy(&first, &first_copy).unwrap();
+
+    // Write until there is a gap between the first snapshot and the log, which is purged in the background.
     loop {
-        write_until_next_snapshot(c.node(0), &by, &data).await;
+        write_until_next_snapshot(c.node(0), &session, &data).await;
         c.stop_node(0).await;
-        if snapshot_file_log_index(&kept) + 1 < *log_index_range(&data).await.start() {
+        let log_start = *log_index_range(&data).await.start();
+        if log_start > snapshot_file_log_index(&first_copy) + 1 {
             break;
         }
         c.reopen_node(0).await;
         c.wait_started().await;
     }
     snapshot_files(&data).iter().for_each(|newer| fs::remove_file(newer).unwrap());
-    fs::rename(&kept, &first).unwrap();
+    fs::rename(&first_copy, &first).unwrap();
 
     c.reopen_node(0).await;
     c.wait_started().await;
-    assert_joins_by_snapshot(&mut c).await;
+    assert_new_node_joins_by_snapshot(&mut c).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     let mut c = InProcessCluster::new(1).await;
-    let by = c.node(0).open_lobby_session("client").await;
+    let session = c.node(0).open_lobby_session("client").await;
     let data = c.data_dir(0);
-    let snapshot = write_until_next_snapshot(c.node(0), &by, &data).await;
-    c.node(0).write_filler_entries(&by, 10).await;
+    let snapshot = write_until_next_snapshot(c.node(0), &session, &data).await;
+    c.node(0).write_filler_entries(&session, 10).await;
     c.stop_node(0).await;
+
     let synced_log = data.join("before");
     fs::create_dir(&synced_log).unwrap();
     for file in fs::read_dir(data.join("log")).unwrap().map(|file| file.unwrap()) {
@@ -122,9 +123,10 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     }
     c.reopen_node(0).await;
     c.wait_started().await;
-    c.node(0).write_filler_entries(&by, 10).await;
+    c.node(0).write_filler_entries(&session, 10).await;
     c.stop_node(0).await;
-    // This simulates a power cut that lost everything that was not synced.
+
+    // Simulate a power cut that lost the last ten entries from the log, but not from the checkpoint.
     fs::remove_dir_all(data.join("log")).unwrap();
     fs::rename(&synced_log, data.join("log")).unwrap();
     assert_eq!(snapshot_files(&data).first(), Some(&snapshot), "ten more entries are not enough for a newer one");
@@ -132,16 +134,16 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
 
     c.reopen_node(0).await;
     c.wait_started().await;
-    assert_joins_by_snapshot(&mut c).await;
+    assert_new_node_joins_by_snapshot(&mut c).await;
 }
 
 /// A power cut has lost unsynced entries, and left the older entries that they had replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
     let mut c = InProcessCluster::new(1).await;
-    let by = c.node(0).open_lobby_session("client").await;
+    let session = c.node(0).open_lobby_session("client").await;
     let data = c.data_dir(0);
-    c.node(0).write_filler_entries(&by, 10).await;
+    c.node(0).write_filler_entries(&session, 10).await;
     let texts = c.node(0).lobby_texts();
     c.stop_node(0).await;
     rewrite_log_with_old_term(&data).await;
@@ -149,56 +151,59 @@ async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
     c.reopen_node(0).await;
     c.wait_started().await;
     assert_eq!(c.node(0).lobby_texts(), texts);
-    assert_joins_by_snapshot(&mut c).await;
+    assert_new_node_joins_by_snapshot(&mut c).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
     // A single voter leads for as long as it runs, so no other node can send its snapshot instead.
     let mut c = InProcessCluster::new(1).await;
-    let by = c.node(0).open_lobby_session("client").await;
+    let session = c.node(0).open_lobby_session("client").await;
     let data = c.data_dir(0);
     for _ in 0..3 {
-        write_until_next_snapshot(c.node(0), &by, &data).await;
+        write_until_next_snapshot(c.node(0), &session, &data).await;
     }
     let newest = snapshot_files(&data).remove(0);
     corrupt_file(&newest);
     let damaged = fs::read(&newest).unwrap();
 
-    assert_joins_by_snapshot(&mut c).await;
+    assert_new_node_joins_by_snapshot(&mut c).await;
     assert!(snapshot_files(&data).iter().all(|file| fs::read(file).unwrap() != damaged), "the damaged file is gone");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previous_one() {
     // With only one snapshot, the fallback is the start of the log.
-    for count in [1, 2] {
+    for snapshot_count in [1, 2] {
         let mut c = InProcessCluster::new(1).await;
-        let by = c.node(0).open_lobby_session("client").await;
+        let session = c.node(0).open_lobby_session("client").await;
         let data = c.data_dir(0);
-        for _ in 0..count {
-            write_until_next_snapshot(c.node(0), &by, &data).await;
+        for _ in 0..snapshot_count {
+            write_until_next_snapshot(c.node(0), &session, &data).await;
         }
-        // The log is purged in the background after the second snapshot, but can be inspected only while the node is
-        // stopped.
+
+        // Wait for the purge that follows a second snapshot. Only a stopped node's log can be inspected.
         let purged = async {
             loop {
                 c.stop_node(0).await;
-                let first = *log_index_range(&data).await.start();
+                let is_purged = *log_index_range(&data).await.start() > 0;
                 c.reopen_node(0).await;
                 c.wait_started().await;
-                if count == 1 || first > 0 {
+                if snapshot_count == 1 || is_purged {
                     break;
                 }
             }
         };
         timeout(TEST_WAIT_TIMEOUT, purged).await.expect("the log is purged up to the first snapshot");
-        c.node(0).write_filler_entries(&by, 10).await;
-        let (index, hash) = c.store(0).hash_at(None).unwrap();
+        c.node(0).write_filler_entries(&session, 10).await;
+
+        let newest_index = None;
+        let (index, hash) = c.store(0).hash_at(newest_index).unwrap();
         c.stop_node(0).await;
         let newest = snapshot_files(&data).remove(0);
         corrupt_file(&newest);
-        fs::write(data.join("state").join("CURRENT"), "damaged").unwrap();
+        let checkpoint_pointer = data.join("state").join("CURRENT");
+        fs::write(checkpoint_pointer, "damaged").unwrap();
 
         c.reopen_node(0).await;
         c.wait_started().await;

@@ -27,6 +27,19 @@ use crate::{
     test_size::test_size,
 };
 
+/// Returns a command that enters the log but changes nothing, because node 0 does not exist.
+fn noop_command() -> Command {
+    Command::EndDrain { node: 0 }
+}
+
+fn pause_player(node: &InProcessNode) {
+    node.playing.send_replace(false);
+}
+
+fn resume_player(node: &InProcessNode) {
+    node.playing.send_replace(true);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_form_a_cluster_and_play_commands_in_the_same_order() {
     let c = InProcessCluster::new(3).await;
@@ -39,16 +52,18 @@ async fn three_nodes_form_a_cluster_and_play_commands_in_the_same_order() {
         clients.push(c.node(i).open_lobby_session(&format!("client{i}")).await);
     }
     let start = c.node(2).execute_with_retry(publish_command(&clients[2], "go")).await.position;
+
     let proposers = (0..3).map(|i| {
         let store = c.store(i);
-        let by = clients[i].clone();
+        let session = clients[i].clone();
         tokio::spawn(async move {
             for n in 0..20 {
-                let done =
-                    store.propose_and_wait(publish_command(&by, format!("{i}:{n}"))).await.expect("a quorum is there");
+                let done = store
+                    .propose_and_wait(publish_command(&session, format!("{i}:{n}")))
+                    .await
+                    .expect("a quorum is there");
                 assert!(matches!(done.reply, Reply::Published { position, .. } if position == done.position));
-                // The proposer reads its own writes.
-                assert!(store.read(lobby_texts).contains(&format!("{i}:{n}")));
+                assert!(store.read(lobby_texts).contains(&format!("{i}:{n}")), "the proposer reads its own writes");
             }
         })
     });
@@ -56,6 +71,7 @@ async fn three_nodes_form_a_cluster_and_play_commands_in_the_same_order() {
         proposer.await.unwrap();
     }
     c.assert_converged().await;
+
     let end = c.store(0).read(|state| state.position());
     let played = |i: usize| {
         let played = c.node(i).played.lock().unwrap();
@@ -63,7 +79,7 @@ async fn three_nodes_form_a_cluster_and_play_commands_in_the_same_order() {
     };
     wait_until(|| (0..3).all(|i| c.node(i).played.lock().unwrap().last().is_some_and(|last| last.position >= end)))
         .await;
-    assert!(played(0).len() > 60);
+    assert!(played(0).len() > 3 * 20);
     assert!(played(0) == played(1) && played(1) == played(2));
 }
 
@@ -92,11 +108,13 @@ async fn a_lost_user_goes_offline_after_the_grace_period_but_not_on_a_node_resta
     let restarted = (leader + 2) % 3;
     let back = c.node(restarted).open_lobby_session("back").await;
     let gone = c.node(stays).open_lobby_session("gone").await;
+
     c.stop_node(restarted).await;
     c.reopen_node(restarted).await;
     c.wait_started().await;
     let resume = c.node(restarted).resume_session_command(&back, "back");
     assert!(matches!(c.node(restarted).execute_with_retry(resume).await.reply, Reply::Seated { generation: 2, .. }));
+
     let lost = Instant::now();
     c.node(stays).execute_with_retry(Command::Lost(vec![gone])).await;
     wait_until(|| c.running_nodes().all(|node| !played_presence_events(node).is_empty())).await;
@@ -111,9 +129,9 @@ async fn a_lost_user_goes_offline_after_the_grace_period_but_not_on_a_node_resta
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ticket_completes_once_when_its_command_is_played() {
     let c = InProcessCluster::new(3).await;
-    let by = c.node(0).open_lobby_session("client").await;
+    let session = c.node(0).open_lobby_session("client").await;
     let node = c.node(0);
-    node.playing.send_replace(false);
+    pause_player(node);
     let completions = Arc::new(AtomicUsize::new(0));
     for n in 0..20 {
         let completions = completions.clone();
@@ -121,13 +139,13 @@ async fn a_ticket_completes_once_when_its_command_is_played() {
             assert!(outcome.is_ok());
             completions.fetch_add(1, Ordering::SeqCst);
         });
-        node.store.propose(publish_command(&by, n.to_string()), ticket);
+        node.store.propose(publish_command(&session, n.to_string()), ticket);
     }
     wait_until(|| node.lobby_texts().len() == 20).await;
     assert_eq!(completions.load(Ordering::SeqCst), 0, "a ticket completes when played, not when applied");
-    node.playing.send_replace(true);
+    resume_player(node);
     wait_until(|| completions.load(Ordering::SeqCst) == 20).await;
-    node.execute_with_retry(publish_command(&by, "after")).await;
+    node.execute_with_retry(publish_command(&session, "after")).await;
     assert_eq!(completions.load(Ordering::SeqCst), 20);
 }
 
@@ -138,25 +156,26 @@ async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
     let slow = (leader + 1) % 3;
     // A new cluster skips positions when it sets its level.
     wait_until(|| c.store(leader).status().level.is_some()).await;
-    let by = c.node(leader).open_lobby_session("client").await;
-    let start = c.node(slow).execute_with_retry(Command::EndDrain { node: 0 }).await.position;
-    c.node(slow).playing.send_replace(false);
+    let session = c.node(leader).open_lobby_session("client").await;
+    let start = c.node(slow).execute_with_retry(noop_command()).await.position;
+    pause_player(c.node(slow));
     for n in 0..400 {
         c.store(leader)
-            .propose_and_wait(publish_command(&by, n.to_string()))
+            .propose_and_wait(publish_command(&session, n.to_string()))
             .await
             .expect("the other two are a quorum");
     }
+
     let applied = c.node(slow).lobby_texts().len();
-    assert!((1..=300).contains(&applied), "{applied} of 400 were applied without a player");
-    c.node(slow).playing.send_replace(true);
+    assert!((1..=300).contains(&applied), "{applied} of 400 were applied, but the feed holds only 256 entries");
+    resume_player(c.node(slow));
     wait_until(|| c.node(slow).lobby_texts().len() == 400).await;
     c.assert_converged().await;
     let end = c.store(slow).read(|state| state.position());
     wait_until(|| c.node(slow).played.lock().unwrap().last().unwrap().position >= end).await;
     let played: Vec<u64> = c.node(slow).played.lock().unwrap().iter().map(|a| a.position.0).collect();
-    let since: Vec<u64> = played.into_iter().filter(|p| *p >= start.0).collect();
-    assert_eq!(since, (start.0..=end.0).collect::<Vec<_>>());
+    let since_start: Vec<u64> = played.into_iter().filter(|p| *p >= start.0).collect();
+    assert_eq!(since_start, (start.0..=end.0).collect::<Vec<_>>(), "every position is played once, in order");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -165,15 +184,17 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
     let mut c = InProcessCluster::new(3).await;
     let leader = c.restart_with_endless_lease().await;
     let slow = (leader + 1) % 3;
-    let by = c.node(leader).open_lobby_session("client").await;
+    let session = c.node(leader).open_lobby_session("client").await;
     let local_session = c.node(slow).open_lobby_session("own").await;
-    c.node(slow).playing.send_replace(false);
-    for n in 0..300 {
+    pause_player(c.node(slow));
+    let more_than_the_feed_holds = 300;
+    for n in 0..more_than_the_feed_holds {
         c.store(leader)
-            .propose_and_wait(publish_command(&by, n.to_string()))
+            .propose_and_wait(publish_command(&session, n.to_string()))
             .await
             .expect("the other two are a quorum");
     }
+
     let outcomes = Arc::new(AtomicUsize::new(0));
     let store = c.store(slow);
     let counter = outcomes.clone();
@@ -182,11 +203,12 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
         Ticket::new(move |_| _ = counter.fetch_add(1, Ordering::SeqCst)),
     );
     wait_until(|| c.node(leader).lobby_texts().last().is_some_and(|last| last == TEXT)).await;
-    // A read has a longer timeout than a batch, so a retry would be due before this fails.
+
+    // Let time pass: this read times out later than the batch does, so a resend would be due by then.
     store.linearizable().await.expect_err("the player delays the apply");
-    c.node(leader).execute_with_retry(publish_command(&by, "later")).await;
+    c.node(leader).execute_with_retry(publish_command(&session, "later")).await;
     assert_eq!(count_in_log(&c.data_dir(leader), TEXT), 1);
-    c.node(slow).playing.send_replace(true);
+    resume_player(c.node(slow));
     wait_until(|| outcomes.load(Ordering::SeqCst) == 1).await;
     c.node(slow).execute_with_retry(publish_command(&local_session, "after")).await;
     c.assert_converged().await;
@@ -205,14 +227,15 @@ async fn the_leader_sweeps_rooms_that_everybody_left() {
     c.stop_node(0).await;
     c.reopen_node(0).await;
     c.wait_started().await;
-    let by = c.node(0).open_lobby_session("client").await;
-    c.node(0).execute_with_retry(publish_command(&by, "last words")).await;
-    c.node(0).execute_with_retry(Command::Leave { by, room: lobby_room() }).await;
+    let session = c.node(0).open_lobby_session("client").await;
+    c.node(0).execute_with_retry(publish_command(&session, "last words")).await;
+    c.node(0).execute_with_retry(Command::Leave { by: session, room: lobby_room() }).await;
     assert!(c.store(0).read(|state| state.room(&test_ns(), &lobby_room()).is_some()));
+
     let swept = async {
         while c.store(0).read(|state| state.room(&test_ns(), &lobby_room()).is_some()) {
             // The clock of the state advances with the log.
-            c.node(0).execute_with_retry(Command::EndDrain { node: 0 }).await;
+            c.node(0).execute_with_retry(noop_command()).await;
         }
     };
     timeout(TEST_WAIT_TIMEOUT, swept).await.expect("nobody can read it any more");
@@ -232,6 +255,7 @@ async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command(
     futures_util::future::join_all(opened).await;
     let lost = (0..sessions).map(|n| SessionEpoch { sid: sid(n), generation: 1 }).collect();
     c.node(0).execute_with_retry(Command::Lost(lost)).await;
+
     let count_expired = |applied: &AppliedCommand| {
         applied.effects.iter().filter(|e| matches!(e, Effect::Unseated { why: UnseatReason::Expired, .. })).count()
     };
@@ -240,29 +264,34 @@ async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command(
         played.iter().map(count_expired).filter(|count| *count > 0).collect::<Vec<_>>()
     };
     wait_until(|| expired_per_command().iter().sum::<usize>() == sessions).await;
-    assert_eq!(expired_per_command(), vec![1000; sessions / 1000]);
+    let expiry_batch = 1000;
+    assert_eq!(expired_per_command(), vec![expiry_batch; sessions / expiry_batch]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_closes_although_nobody_reads_its_feed() {
     let mut c = InProcessCluster::new(3).await;
-    let by = c.node(0).open_lobby_session("client").await;
-    c.node(1).playing.send_replace(false);
-    for n in 0..400 {
-        c.node(0).execute_with_retry(publish_command(&by, n.to_string())).await;
+    let session = c.node(0).open_lobby_session("client").await;
+    pause_player(c.node(1));
+    let more_than_the_feed_holds = 400;
+    for n in 0..more_than_the_feed_holds {
+        c.node(0).execute_with_retry(publish_command(&session, n.to_string())).await;
     }
+
     let waiting = tokio::spawn({
         let store = c.store(1);
-        let by = by.clone();
-        async move { store.propose_and_wait(publish_command(&by, "mine")).await.map(|_| ()) }
+        let session = session.clone();
+        async move { store.propose_and_wait(publish_command(&session, "mine")).await.map(|_| ()) }
     });
     let store = c.store(1);
-    let playing = c.node(1).playing.clone();
+
+    let is_playing = c.node(1).playing.clone();
     timeout(TEST_WAIT_TIMEOUT, store.close()).await.expect("closes in time").unwrap();
     drop(store);
-    playing.send_replace(true);
+    is_playing.send_replace(true);
     assert!(timeout(TEST_WAIT_TIMEOUT, waiting).await.expect("the ticket completes").unwrap().is_err());
-    c.nodes[1] = None;
+
+    c.nodes[1] = None; // Its store is closed already.
     c.reopen_node(1).await;
     c.wait_started().await;
     wait_until(|| c.node(1).lobby_texts() == c.node(0).lobby_texts()).await;
@@ -273,66 +302,70 @@ async fn writes_continue_without_one_node_and_it_catches_up() {
     let mut c = InProcessCluster::new(3).await;
     for stopped in [c.leader_index().await, (c.leader_index().await + 1) % 3] {
         let other = (stopped + 1) % 3;
-        let by = c.node(other).open_lobby_session(&format!("client{stopped}")).await;
-        c.node(stopped).execute_with_retry(Command::EndDrain { node: 0 }).await;
+        let session = c.node(other).open_lobby_session(&format!("client{stopped}")).await;
+        c.node(stopped).execute_with_retry(noop_command()).await;
         c.stop_node(stopped).await;
         for n in 0..10 {
-            c.node(other).execute_with_retry(publish_command(&by, n.to_string())).await;
+            c.node(other).execute_with_retry(publish_command(&session, n.to_string())).await;
         }
         c.store(other).linearizable().await.expect("two are a quorum");
         let end = c.store(other).read(|state| state.position());
+
         c.reopen_node(stopped).await;
         c.wait_started().await;
         assert!(c.store(stopped).read(|state| state.position()) > end, "started after it had caught up");
         c.assert_converged().await;
         assert_eq!(c.node(stopped).lobby_texts(), c.node(other).lobby_texts());
-        let first = c.node(stopped).played.lock().unwrap().first().map(|applied| applied.position);
-        assert!(first.is_none_or(|first| first > end), "what was applied before the start is not played");
+        let first_played = c.node(stopped).played.lock().unwrap().first().map(|applied| applied.position);
+        assert!(first_played.is_none_or(|position| position > end), "what was applied before the start is not played");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
     let mut c = InProcessCluster::new(3).await;
-    let by = c.node(0).open_lobby_session("client").await;
-    let leader = c.leader_index().await;
-    let alone = (0..3).find(|i| c.store(*i).node() == c.store(leader).node()).unwrap();
+    let session = c.node(0).open_lobby_session("client").await;
+    let alone = c.leader_index().await;
     for other in (0..3).filter(|i| *i != alone) {
         c.stop_node(other).await;
     }
     let store = c.store(alone);
     for n in 0..3 {
-        let result = store.propose_and_wait(publish_command(&by, format!("lost {n}"))).await;
+        let result = store.propose_and_wait(publish_command(&session, format!("lost {n}"))).await;
         assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
     }
     assert!(store.linearizable().await.is_err());
-    // By now the node knows that there is no quorum, so it refuses proposals without waiting.
+
+    // The node soon knows that there is no quorum, and from then on refuses proposals without waiting.
     let refused = async {
         loop {
-            let result = store.propose_and_wait(publish_command(&by, "lost")).await;
+            let result = store.propose_and_wait(publish_command(&session, "lost")).await;
             if matches!(result, Err(Error::Unavailable(why)) if why == "there is no quorum") {
                 break;
             }
         }
     };
     timeout(TEST_WAIT_TIMEOUT, refused).await.expect("refused at once");
+
+    // With a second node back, there is a quorum again.
     let back = (0..3).find(|i| c.nodes[*i].is_none()).unwrap();
     c.reopen_node(back).await;
     c.wait_started().await;
     let node = c.node(back);
     node.open_lobby_session("another").await;
     wait_until(|| *store.started().borrow()).await;
-    assert!(timeout(TEST_WAIT_TIMEOUT, async { while store.linearizable().await.is_err() {} }).await.is_ok());
-    c.node(alone).execute_with_retry(Command::EndDrain { node: 0 }).await;
+    let read_succeeds = async { while store.linearizable().await.is_err() {} };
+    assert!(timeout(TEST_WAIT_TIMEOUT, read_succeeds).await.is_ok());
+    c.node(alone).execute_with_retry(noop_command()).await;
     c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_state_survives_a_full_restart_and_nothing_is_played_again() {
     let mut c = InProcessCluster::new(3).await;
-    let by = c.node(0).open_lobby_session("client").await;
+    let session = c.node(0).open_lobby_session("client").await;
     for n in 0..50 {
-        c.node(0).execute_with_retry(publish_command(&by, n.to_string())).await;
+        c.node(0).execute_with_retry(publish_command(&session, n.to_string())).await;
     }
     c.assert_converged().await;
     let incarnations = c.running_nodes().map(|n| n.store.incarnation()).collect::<Vec<_>>();
@@ -358,8 +391,9 @@ async fn the_state_survives_a_full_restart_and_nothing_is_played_again() {
             assert!(played.iter().all(|applied| applied.position > end), "{damage:?}");
         }
     }
+
     let after = c.running_nodes().map(|n| n.store.incarnation());
-    assert!(after.zip(incarnations).all(|(after, before)| after >= before + 4));
+    assert!(after.zip(incarnations).all(|(after, before)| after >= before + 4), "each node restarted four times");
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -377,8 +411,8 @@ impl CheckpointDamage {
             Self::Removed => fs::remove_dir_all(dir).unwrap(),
             Self::CurrentFile => fs::write(dir.join("CURRENT"), b"\xff\xfe").unwrap(),
             Self::DataFiles => {
-                let number = fs::read_to_string(dir.join("CURRENT")).unwrap();
-                let files = list_files_recursively(&dir.join(number.trim()));
+                let current_subdirectory = fs::read_to_string(dir.join("CURRENT")).unwrap();
+                let files = list_files_recursively(&dir.join(current_subdirectory.trim()));
                 assert!(!files.is_empty());
                 for file in files {
                     let mut bytes = fs::read(&file).unwrap();
@@ -403,11 +437,13 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
     let outcomes: ProposalOutcomes = Arc::default();
     let mut proposers = Vec::new();
     for i in 0..3 {
-        let by = c.node(i).open_lobby_session(&format!("client{i}")).await;
+        let session = c.node(i).open_lobby_session(&format!("client{i}")).await;
         let store = c.store(i);
         let outcomes = outcomes.clone();
-        proposers.push(tokio::spawn(propose_numbered_messages(store, by, i, PROPOSALS_PER_NODE, outcomes)));
+        proposers.push(tokio::spawn(propose_numbered_messages(store, session, i, PROPOSALS_PER_NODE, outcomes)));
     }
+
+    // Transfer leadership twice while the proposers are at work.
     for _ in 0..2 {
         let leader = c.leader_index().await;
         wait_until(|| outcomes.lock().unwrap().len() > 300).await;
@@ -421,6 +457,7 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
         proposer.await.unwrap();
     }
     c.assert_converged().await;
+
     // The history keeps only the last 1,000 messages, so check what the players have recorded.
     for i in 0..3 {
         let end = c.store(i).read(|state| state.position());
@@ -429,17 +466,20 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
     let played = c.node(0).played.lock().unwrap();
     let messages: Vec<(Position, String)> =
         played.iter().flat_map(|a| &a.effects).filter_map(lobby_message_of_effect).collect();
+
     let outcomes = outcomes.lock().unwrap();
     for why in outcomes.values().filter_map(|result| result.as_ref().err()) {
         // A leadership transfer must not cause refusals, but a busy machine may lose its quorum.
-        assert!(["quorum", "declared down", "outcome is not known"].iter().any(|busy| why.contains(busy)), "{why}");
+        let signs_of_lost_quorum = ["quorum", "declared down", "outcome is not known"];
+        assert!(signs_of_lost_quorum.iter().any(|sign| why.contains(sign)), "{why}");
     }
+
     // A proposal that was refused may still have taken effect.
     let has_effect = |text: &String| outcomes[text].is_ok() || messages.iter().any(|(_, published)| published == text);
     for i in 0..3 {
-        let mine = messages.iter().map(|(_, text)| text).filter(|text| text.starts_with(&format!("{i}:")));
+        let from_node = messages.iter().map(|(_, text)| text).filter(|text| text.starts_with(&format!("{i}:")));
         let expected = (0..PROPOSALS_PER_NODE).map(|n| format!("{i}:{n}")).filter(has_effect);
-        assert_eq!(mine.cloned().collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+        assert_eq!(from_node.cloned().collect::<Vec<_>>(), expected.collect::<Vec<_>>());
     }
     for (position, text) in &messages {
         if let Ok(acknowledged) = &outcomes[text] {
@@ -461,13 +501,19 @@ fn lobby_message_of_effect(effect: &Effect) -> Option<(Position, String)> {
     }
 }
 
-/// Proposes numbered messages, with up to 32 in flight.
-async fn propose_numbered_messages(store: Store, by: SessionEpoch, i: usize, count: usize, outcomes: ProposalOutcomes) {
+async fn propose_numbered_messages(
+    store: Store,
+    session: SessionEpoch,
+    node: usize,
+    count: usize,
+    outcomes: ProposalOutcomes,
+) {
+    const IN_FLIGHT_MAX: u32 = 32;
     #[expect(clippy::disallowed_methods, reason = "a test")]
-    let window = Arc::new(tokio::sync::Semaphore::new(32));
+    let window = Arc::new(tokio::sync::Semaphore::new(IN_FLIGHT_MAX as usize));
     for n in 0..count {
         let permit = window.clone().acquire_owned().await.unwrap();
-        let text = format!("{i}:{n}");
+        let text = format!("{node}:{n}");
         let outcomes = outcomes.clone();
         let key = text.clone();
         let ticket = Ticket::new(move |outcome| {
@@ -475,9 +521,9 @@ async fn propose_numbered_messages(store: Store, by: SessionEpoch, i: usize, cou
             outcomes.lock().unwrap().insert(key, result);
             drop(permit);
         });
-        store.propose(publish_command(&by, text), ticket);
+        store.propose(publish_command(&session, text), ticket);
     }
-    drop(timeout(TEST_WAIT_TIMEOUT, window.acquire_many(32)).await.expect("all tickets complete"));
+    drop(timeout(TEST_WAIT_TIMEOUT, window.acquire_many(IN_FLIGHT_MAX)).await.expect("all tickets complete"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -485,9 +531,9 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
     let mut c = InProcessCluster::new(3).await;
     let leader = c.leader_index().await;
     let away = (leader + 1) % 3;
-    let by = c.node(leader).open_lobby_session("client").await;
+    let session = c.node(leader).open_lobby_session("client").await;
     c.stop_node(away).await;
-    c.write_until_log_is_purged(leader, &by).await;
+    c.write_until_log_is_purged(leader, &session).await;
     // A leader keeps the entries that a recently seen node still needs, whereas a follower has already purged them.
     c.replace_leader(leader).await;
     c.reopen_node(away).await;
@@ -496,6 +542,7 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
     // The player learns of the snapshot only after it has been applied.
     wait_until(|| c.node(away).installed_snapshots.load(Ordering::SeqCst) == 1).await;
     assert_eq!(c.node(away).lobby_texts(), c.node(leader).lobby_texts());
+
     // The installed snapshot is usable: the node's proposals take effect, and it restarts from there.
     let local_session = c.node(away).open_lobby_session("own").await;
     c.node(away).execute_with_retry(publish_command(&local_session, "after")).await;
@@ -503,7 +550,11 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
     c.reopen_node(away).await;
     c.wait_started().await;
     c.assert_converged().await;
-    assert_eq!(c.node(away).installed_snapshots.load(Ordering::SeqCst), 0);
+    assert_eq!(
+        c.node(away).installed_snapshots.load(Ordering::SeqCst),
+        0,
+        "the restarted node needs no second snapshot"
+    );
     assert!(c.node(away).lobby_texts().contains(&"after".to_owned()));
 }
 
@@ -515,8 +566,9 @@ async fn a_removed_node_reports_it_and_proposes_nothing_more() {
     let other = c.node((removed + 1) % 3);
     c.node(removed).open_session("client", "client").await;
     other.execute_with_retry(Command::Removed { node: store.node() }).await;
-    let why = store.propose_and_wait(Command::EndDrain { node: 0 }).await;
-    assert!(why.is_err(), "{why:?}");
+    let proposed = store.propose_and_wait(noop_command()).await;
+    assert!(proposed.is_err(), "{proposed:?}");
+
     let why = timeout(TEST_WAIT_TIMEOUT, store.wait_for_fatal_error()).await.expect("it cannot continue");
     assert!(why.to_string().contains("removed"), "{why}");
     assert_eq!(other.store.read(|state| state.nodes().len()), 2);
@@ -532,8 +584,9 @@ async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
     let log = cluster.data_dir(0).join("log");
     let aside = cluster.data_dir(0).with_extension("aside");
     std::fs::rename(&log, &aside).unwrap();
-    for emptied in [false, true] {
-        if emptied {
+
+    for has_empty_log_directory in [false, true] {
+        if has_empty_log_directory {
             std::fs::create_dir(&log).unwrap();
         }
         let listener = tokio::net::TcpListener::bind(ports::reserve_address()).await.unwrap();
@@ -543,6 +596,7 @@ async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
         let why = why.to_string();
         assert!(why.starts_with("refused: the log in ") && why.contains("move the whole data directory away"), "{why}");
     }
+
     std::fs::remove_dir(&log).unwrap();
     std::fs::rename(&aside, &log).unwrap();
     cluster.reopen_node(0).await;
@@ -560,12 +614,13 @@ async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     cluster.reopen_node(0).await;
     cluster.wait_started().await;
     cluster.stop_node(0).await;
+
     let before = cluster.store(1).status().applied;
     std::fs::write(&identity, old).unwrap();
     std::fs::remove_file(folder_marker::path(&cluster.data_dir(0))).unwrap();
     cluster.reopen_node(0).await;
     cluster.wait_started().await;
-    assert_eq!(cluster.store(0).incarnation(), 3);
+    assert_eq!(cluster.store(0).incarnation(), 3, "this is its third start");
     let entries = cluster.store(1).status().applied - before;
     assert!(entries < 100, "{entries} entries for one start");
     cluster.assert_converged().await;
@@ -595,30 +650,34 @@ async fn expect_node_open_error(cluster: &InProcessCluster, i: usize) -> String 
 async fn an_old_copy_of_a_data_directory_does_not_start() {
     let mut c = InProcessCluster::new(1).await;
     let data = c.data_dir(0);
-    let [early, running, last] = ["early", "running", "last"].map(|name| data.with_extension(name));
+    let [after_first_run, mid_second_run, current] = ["early", "running", "last"].map(|name| data.with_extension(name));
     c.stop_node(0).await;
-    copy_dir(&data, &early);
+    copy_dir(&data, &after_first_run);
     c.reopen_node(0).await;
-    let by = c.node(0).open_lobby_session("client").await;
-    copy_dir(&data, &running);
+    let session = c.node(0).open_lobby_session("client").await;
+    copy_dir(&data, &mid_second_run);
     for n in 0..10 {
-        c.node(0).execute_with_retry(publish_command(&by, format!("acknowledged {n}"))).await;
+        c.node(0).execute_with_retry(publish_command(&session, format!("acknowledged {n}"))).await;
     }
     c.stop_node(0).await;
-    copy_dir(&data, &last);
-    copy_dir(&early, &data);
+    copy_dir(&data, &current);
+
+    copy_dir(&after_first_run, &data);
     let why = expect_node_open_error(&c, 0).await;
     assert!(why.starts_with("refused: ") && why.contains("it was started 1 times, the node 2 times"), "{why}");
-    copy_dir(&running, &data);
+
+    copy_dir(&mid_second_run, &data);
     let why = expect_node_open_error(&c, 0).await;
     assert!(why.contains("its log ends at") && why.contains("moim node replace") && why.contains(".cluster"), "{why}");
-    copy_dir(&last, &data);
+
+    copy_dir(&current, &data);
     c.reopen_node(0).await;
     c.wait_started().await;
     assert_eq!(c.node(0).lobby_texts().len(), 10);
     c.stop_node(0).await;
-    // An operator can still start the copy by deleting the marker.
-    copy_dir(&running, &data);
+
+    // An operator can still start an old copy by deleting the marker.
+    copy_dir(&mid_second_run, &data);
     fs::remove_file(folder_marker::path(&data)).unwrap();
     c.reopen_node(0).await;
     c.wait_started().await;
@@ -634,18 +693,19 @@ async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_rest
     let other = (leader + 2) % 3;
     let data = c.data_dir(follower);
     let [old, new] = ["old", "new"].map(|name| data.with_extension(name));
-    let by = c.node(leader).open_lobby_session("client").await;
+    let session = c.node(leader).open_lobby_session("client").await;
     c.assert_converged().await;
     c.stop_node(follower).await;
     copy_dir(&data, &old);
     c.reopen_node(follower).await;
     c.wait_started().await;
     for n in 0..10 {
-        c.node(leader).execute_with_retry(publish_command(&by, format!("acknowledged {n}"))).await;
+        c.node(leader).execute_with_retry(publish_command(&session, format!("acknowledged {n}"))).await;
     }
     c.assert_converged().await;
     c.stop_node(follower).await;
     copy_dir(&data, &new);
+
     copy_dir(&old, &data);
     fs::remove_file(folder_marker::path(&data)).unwrap();
     c.reopen_node(follower).await;
@@ -653,11 +713,15 @@ async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_rest
     assert!(why.contains("had acknowledged") && why.contains("moim node replace"), "{why}");
     assert!(!c.store(follower).status().started);
     assert_eq!(c.store(leader).status().leader, Some(c.store(leader).node()), "it still leads");
-    c.node(other).execute_with_retry(publish_command(&by, "the others continue")).await;
+
+    c.node(other).execute_with_retry(publish_command(&session, "the others continue")).await;
     c.stop_node(follower).await;
     copy_dir(&new, &data);
     c.reopen_node(follower).await;
     c.wait_started().await;
     c.assert_converged().await;
-    assert!(c.store(leader).members().await.unwrap().iter().all(|member| member.note.is_none()));
+    assert!(
+        c.store(leader).members().await.unwrap().iter().all(|member| member.note.is_none()),
+        "no warning about the follower remains"
+    );
 }

@@ -53,18 +53,20 @@ async fn tunnels_with_traffic_on_either_node_are_resumed_before_idle_ones() {
     let parked = store.park_streams(&near_ends, WAIT_TIMEOUT).await;
     assert_eq!(parked.len(), tunnels.len());
 
-    let [[near_sender, far_receiver], [near_receiver, far_sender], ..] = &mut tunnels[..] else { unreachable!() };
+    let [[near_sender, far_receiver], [near_receiver, far_sender], _idle] = &mut tunnels[..] else { unreachable!() };
     near_sender.write_u8(1).await.unwrap();
     far_sender.write_u8(2).await.unwrap();
-    let idle_start = CancellationToken::new();
-    let mut resumed = store.resume_streams(parked, HashSet::new(), idle_start.cancelled());
+    let resume_idle = CancellationToken::new();
+    let outbound_tunnels = HashSet::new();
+    let mut resumed = store.resume_streams(parked, outbound_tunnels, resume_idle.cancelled());
     let arrived = async { [far_receiver.read_u8().await.unwrap(), near_receiver.read_u8().await.unwrap()] };
     tokio::select! {
         _ = &mut resumed => panic!("the idle tunnel has not waited"),
         bytes = timeout(WAIT_TIMEOUT, arrived) => assert_eq!(bytes, Ok([1, 2])),
     }
-    idle_start.cancel();
-    assert!(resumed.await.is_empty());
+
+    resume_idle.cancel();
+    assert!(resumed.await.is_empty(), "no tunnel is lost");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,7 +81,10 @@ async fn tunnel_whose_reader_has_stopped_is_parked_and_loses_no_byte() {
 
     let parked = store.park_streams(&[&near], WAIT_TIMEOUT).await;
     assert_eq!(parked.len(), 1);
-    assert!(store.resume_streams(parked, HashSet::new(), async {}).await.is_empty());
+    let outbound_tunnels = HashSet::new();
+    let resume_idle_at_once = async {};
+    let lost = store.resume_streams(parked, outbound_tunnels, resume_idle_at_once).await;
+    assert!(lost.is_empty());
     let mut received = vec![0; sent.len()];
     near.read_exact(&mut received).await.unwrap();
     assert!(received == sent);

@@ -31,7 +31,8 @@ extern "C" fn before_main() {
 
 fn raise_open_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    let current = maximum.or(Some(MACOS_OPEN_MAX));
+    // `None` means unlimited, which macOS rejects as a soft limit.
+    let current = Some(maximum.unwrap_or(MACOS_OPEN_MAX));
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
         eprintln!("cannot raise the open file limit: {error}");
     }

@@ -2,6 +2,7 @@
 
 use std::{
     env, io,
+    num::NonZeroUsize,
     process::{Command, Stdio},
     sync::Mutex,
     thread,
@@ -9,6 +10,7 @@ use std::{
 
 /// Marks the child processes, which run libtest as usual.
 const CHILD_VARIABLE: &str = "MOIM_TEST_OWN_PROCESS";
+const LIBTEST_FAILURE_EXIT_CODE: i32 = 101;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Outcome {
@@ -34,7 +36,7 @@ pub fn run() -> io::Result<Option<i32>> {
     let outcomes = run_in_parallel(names, &args)?;
     let count = |outcome| outcomes.iter().filter(|each| **each == outcome).count();
     let [passed, failed, ignored] = [Outcome::Passed, Outcome::Failed, Outcome::Ignored].map(count);
-    let (result, exit_code) = if failed == 0 { ("ok", 0) } else { ("FAILED", 101) };
+    let (result, exit_code) = if failed == 0 { ("ok", 0) } else { ("FAILED", LIBTEST_FAILURE_EXIT_CODE) };
     println!("\ntest result: {result}. {passed} passed; {failed} failed; {ignored} ignored\n");
     Ok(Some(exit_code))
 }
@@ -52,8 +54,11 @@ fn run_in_parallel(names: Vec<&str>, args: &[String]) -> io::Result<Vec<Outcome>
 fn thread_count(args: &[String]) -> usize {
     let words = args.iter().flat_map(|arg| arg.split('='));
     let from_flag = words.skip_while(|word| *word != "--test-threads").nth(1).map(str::to_owned);
-    let count = from_flag.or_else(|| env::var("RUST_TEST_THREADS").ok());
-    count.and_then(|count| count.parse().ok()).or_else(|| thread::available_parallelism().ok()).map_or(1, usize::from)
+    let configured = from_flag.or_else(|| env::var("RUST_TEST_THREADS").ok());
+    match configured.and_then(|count| count.parse::<NonZeroUsize>().ok()) {
+        Some(count) => count.get(),
+        None => thread::available_parallelism().map_or(1, NonZeroUsize::get),
+    }
 }
 
 fn run_test(name: &str, args: &[String]) -> io::Result<Outcome> {

@@ -19,6 +19,7 @@ use crate::{
 
 /// Small enough that every bit can be flipped.
 const SEGMENT_BYTES: u64 = 600;
+const SEGMENT_HEADER_BYTES: usize = 56;
 
 /// Writes at least three segments, with votes, a truncation, a purge and commit points, all acknowledged.
 async fn write_sample_log(dir: &Path) -> (LogTestRig, LogContents) {
@@ -109,6 +110,18 @@ impl LogDamageFixture {
     }
 }
 
+fn segment_number(segment: &Path) -> u64 {
+    segment.file_stem().unwrap().to_str().unwrap().parse().unwrap()
+}
+
+fn segment_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:016}.wal"))
+}
+
+fn flip_bit(bytes: &mut [u8], bit: usize) {
+    bytes[bit / 8] ^= 1 << (bit % 8);
+}
+
 fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for file in fs::read_dir(from)? {
@@ -140,24 +153,26 @@ async fn closed_log_truncated_anywhere_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn closed_log_with_any_bit_flipped_is_refused() {
-    let mut segments = JoinSet::new();
-    for n in 0..LogDamageFixture::after_close().await.segments.len() {
-        segments.spawn(assert_bit_flips_refused(n));
+    let segment_count = LogDamageFixture::after_close().await.segments.len();
+    let mut checks = JoinSet::new();
+    for n in 0..segment_count {
+        checks.spawn(assert_bit_flips_refused_in_segment(n));
     }
-    while let Some(tried) = segments.join_next().await {
-        tried.unwrap();
+    while let Some(checked) = checks.join_next().await {
+        checked.unwrap();
     }
 }
 
-async fn assert_bit_flips_refused(n: usize) {
+async fn assert_bit_flips_refused_in_segment(n: usize) {
     let fixture = LogDamageFixture::after_close().await;
     let path = &fixture.segments[n];
     let mut bytes = fs::read(path).unwrap();
-    let from = bytes.len().saturating_sub(4096);
+    let flipped_bytes_max = 4096;
+    let from = bytes.len().saturating_sub(flipped_bytes_max);
     for bit in from * 8..bytes.len() * 8 {
-        bytes[bit / 8] ^= 1 << (bit % 8);
+        flip_bit(&mut bytes, bit);
         fixture.assert_open_refused(path, Some(&bytes), &format!("segment {n}, bit {bit}")).await;
-        bytes[bit / 8] ^= 1 << (bit % 8);
+        flip_bit(&mut bytes, bit);
     }
 }
 
@@ -169,19 +184,20 @@ async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
     let mut bytes = fixture.last_segment_bytes();
     let mut without_last = fixture.expected.clone();
     without_last.entries.pop_last();
-    let mut torn = None;
+    let mut first_tolerated_bit = None;
     for bit in 0..bytes.len() * 8 {
-        bytes[bit / 8] ^= 1 << (bit % 8);
+        flip_bit(&mut bytes, bit);
         if let Ok(contents) = fixture.open_with_replaced_file(fixture.last_segment(), Some(&bytes)).await {
-            torn.get_or_insert(bit);
+            first_tolerated_bit.get_or_insert(bit);
             assert!(contents == without_last || contents == fixture.expected, "bit {bit}: {contents:?}");
         }
-        bytes[bit / 8] ^= 1 << (bit % 8);
+        flip_bit(&mut bytes, bit);
     }
-    // Group sizes depend on timing, but all earlier groups end before the first bit that looked torn.
-    let torn = torn.expect("the last group may look torn") / 8;
-    let contents = fixture.open_with_replaced_file(fixture.last_segment(), Some(&bytes[..torn])).await;
-    assert_eq!(contents.as_ref(), Ok(&without_last), "cut at {torn} of {}", bytes.len());
+
+    // The first flip that was tolerated shows where the last group begins. A cut there must lose only that group.
+    let cut = first_tolerated_bit.expect("the last group may look torn") / 8;
+    let contents = fixture.open_with_replaced_file(fixture.last_segment(), Some(&bytes[..cut])).await;
+    assert_eq!(contents.as_ref(), Ok(&without_last), "cut at {cut} of {}", bytes.len());
 }
 
 /// A truncated file looks like a shorter log. Only the mark reveals the loss, and here it is at the start of the
@@ -190,19 +206,22 @@ async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
 async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
     let fixture = LogDamageFixture::after_kill().await;
     let whole = fixture.last_segment_bytes();
-    let mut entries = 0;
+    let mut recovered = 0;
     for cut in 0..whole.len() {
         match fixture.open_with_replaced_file(fixture.last_segment(), Some(&whole[..cut])).await {
             Ok(contents) => {
                 assert!(contents.is_prefix_of(&fixture.expected), "cut at {cut}: {contents:?}");
-                assert!(contents.entries.len() >= entries, "cut at {cut}");
-                entries = contents.entries.len();
+                assert!(contents.entries.len() >= recovered, "cut at {cut} keeps less than an earlier cut");
+                recovered = contents.entries.len();
             }
-            Err(why) => assert!(entries == 0 && why.starts_with("refused"), "cut at {cut}: {why}"),
+            Err(why) => {
+                assert_eq!(recovered, 0, "an earlier cut was accepted, but not the one at {cut}: {why}");
+                assert!(why.starts_with("refused"), "cut at {cut}: {why}");
+            }
         }
     }
     let written = fixture.expected.entries.len();
-    assert!(entries == written || entries == written - 1, "a torn last group is an ordinary crash");
+    assert!(recovered == written || recovered == written - 1, "a torn last group is an ordinary crash");
 }
 
 #[tokio::test]
@@ -223,14 +242,14 @@ async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
         let whole = fixture.last_segment_bytes();
         let older = fs::read(&fixture.segments[0]).unwrap();
         let noise: Vec<u8> = (0..6000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-        // The first bytes after the segment header, followed by zeros.
-        let half = [&whole[56..98], &[0; 512]].concat();
+        let start_of_first_group = &whole[SEGMENT_HEADER_BYTES..][..42];
+        let torn_group = [start_of_first_group, &[0; 512]].concat();
         for (case, tail) in [
             ("zeros", &vec![0; 5000]),
             ("garbage", &noise),
             ("old records", &older),
             ("itself", &whole),
-            ("half", &half),
+            ("a torn group", &torn_group),
         ] {
             let bytes = [&whole[..], tail].concat();
             assert_eq!(
@@ -255,7 +274,7 @@ async fn preallocated_zeros_are_overwritten() {
     let written = rig.expected.clone();
     rig.log.close().await.unwrap();
     drop(rig);
-    assert!(!fixture.last_segment_bytes().ends_with(&[0; 8]));
+    assert!(!fixture.last_segment_bytes().ends_with(&[0; 8]), "closing trims the zeros");
     assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, written);
 }
 
@@ -272,12 +291,13 @@ async fn records_of_an_earlier_log_at_the_same_offset_are_ignored() {
             current.append(1, index..index + 1).await;
         }
     }
-    let [earlier_file, file] = dirs.each_ref().map(|dir| segments(dir.path()).remove(0));
-    let bytes = fs::read(&file).unwrap();
-    let tail = fs::read(earlier_file).unwrap().split_off(bytes.len());
+
+    let [earlier_file, current_file] = dirs.each_ref().map(|dir| segments(dir.path()).remove(0));
+    let current_bytes = fs::read(&current_file).unwrap();
+    let earlier_tail = fs::read(earlier_file).unwrap().split_off(current_bytes.len());
     let spliced = temp_directory::temp_dir();
-    fs::copy(dirs[1].path().join("mark"), spliced.path().join("mark")).unwrap();
-    fs::write(spliced.path().join(file.file_name().unwrap()), [bytes, tail].concat()).unwrap();
+    fs::copy(current_file.with_file_name("mark"), spliced.path().join("mark")).unwrap();
+    fs::write(spliced.path().join(current_file.file_name().unwrap()), [current_bytes, earlier_tail].concat()).unwrap();
     assert_eq!(LogContents::read_from(&Log::open(spliced.path(), options(1 << 20)).unwrap()).await, current.expected);
 }
 
@@ -301,10 +321,12 @@ async fn unfinished_segment_is_recreated() {
     for partial_header in [&b""[..], b"moim-wal\0\0", &[0; 100]] {
         let fixture = LogDamageFixture::after_close().await;
         let dir = fixture.dir.path().join("log");
-        let number: u64 = fixture.last_segment().file_stem().unwrap().to_str().unwrap().parse().unwrap();
-        fs::write(dir.join(format!("{:016}.wal", number + 1)), partial_header).unwrap();
+        let next_number = segment_number(fixture.last_segment()) + 1;
+        fs::write(segment_path(&dir, next_number), partial_header).unwrap();
         assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, fixture.expected);
     }
+
+    // A crash while the log is first created leaves only an empty mark.
     let dir = temp_directory::temp_dir();
     fs::write(dir.path().join("mark"), b"").unwrap();
     assert_eq!(
@@ -318,9 +340,9 @@ async fn unfinished_segment_is_recreated() {
 async fn purged_segments_that_come_back_are_removed_again() {
     let fixture = LogDamageFixture::after_close().await;
     let dir = fixture.dir.path().join("log");
-    let first = fixture.segments[0].file_stem().unwrap().to_str().unwrap().parse::<u64>().unwrap();
+    let first = segment_number(&fixture.segments[0]);
     assert!(first > 2, "the history must have purged two segments");
-    fs::write(dir.join(format!("{:016}.wal", first - 2)), b"of another time").unwrap();
+    fs::write(segment_path(&dir, first - 2), b"of another time").unwrap();
     assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, fixture.expected);
     assert_eq!(segments(&dir), fixture.segments);
 }
@@ -338,32 +360,35 @@ async fn a_log_in_use_refuses_a_second_owner() {
 #[tokio::test]
 async fn sync_mark_catches_up_when_the_log_is_idle() {
     let dir = temp_directory::temp_dir();
-    let quick = || moim_raft::disk::log::WalOptions {
+    let eager_mark_options = || moim_raft::disk::log::WalOptions {
         mark_every: Duration::from_millis(5),
         ahead_bytes: 0,
         ..options(1 << 20)
     };
-    let mut rig = LogTestRig::new(Log::open(dir.path(), quick()).unwrap());
+    let mut rig = LogTestRig::new(Log::open(dir.path(), eager_mark_options()).unwrap());
     rig.append(1, 0..3).await;
-    // The commit point is written when the mark moves, so the file grows once more.
+
     let mark_file = || fs::read(dir.path().join("mark")).unwrap();
-    let length = || fs::metadata(&segments(dir.path())[0]).unwrap().len();
-    let wait_for_mark = async |beyond: u64| {
-        let is_at_end = || length() > beyond && mark_file().windows(8).any(|number| number == length().to_be_bytes());
+    let segment_len = || fs::metadata(&segments(dir.path())[0]).unwrap().len();
+    // The mark file holds the synced length as eight bytes.
+    let is_mark_at_end = || mark_file().windows(8).any(|bytes| bytes == segment_len().to_be_bytes());
+    let wait_for_mark_beyond = async |len: u64| {
         let polling = async {
-            while !is_at_end() {
+            while segment_len() <= len || !is_mark_at_end() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
         tokio::time::timeout(Duration::from_secs(120), polling).await.expect("the mark is at the end of the file");
-        length()
+        segment_len()
     };
-    let before = wait_for_mark(0).await;
-    // With no further writes, the commit point alone must wake the idle thread.
+    let len_before_commit = wait_for_mark_beyond(0).await;
+
+    // A commit point is written only when the mark moves, so with no further writes it must wake the idle thread.
     rig.log.save_committed(Some(log_test_rig::log_id(1, 2))).await.unwrap();
-    wait_for_mark(before).await;
+    wait_for_mark_beyond(len_before_commit).await;
+
     let killed = temp_directory::temp_dir();
     copy_directory(dir.path(), &killed.path().join("copy")).unwrap();
-    let mut reopened = Log::open(&killed.path().join("copy"), quick()).unwrap();
+    let mut reopened = Log::open(&killed.path().join("copy"), eager_mark_options()).unwrap();
     assert_eq!(reopened.read_committed().await.unwrap(), Some(log_test_rig::log_id(1, 2)));
 }

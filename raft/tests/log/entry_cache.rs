@@ -21,6 +21,11 @@ fn small_cache_options() -> WalOptions {
     WalOptions { cache_bytes: ENTRY_CACHE_BYTES, ..options(2000) }
 }
 
+async fn append_and_sync(log: &mut Log, term: u64, indexes: Range<u64>) {
+    let synced = queue_append(log, term, indexes).await.unwrap();
+    synced.await.unwrap().unwrap();
+}
+
 fn expected_entries(term: u64, indexes: Range<u64>) -> Vec<LogEntry> {
     indexes.map(|index| entry(term, index)).collect()
 }
@@ -30,11 +35,12 @@ async fn memory_is_bounded_and_evicted_entries_are_read_back() {
     let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
     for index in 0..1000 {
-        queue_append(&mut log, 1, index..index + 1).await.unwrap().await.unwrap().unwrap();
+        append_and_sync(&mut log, 1, index..index + 1).await;
     }
     let (cached, all) = log.counts();
     assert_eq!(all, 1000);
-    assert!((1..ENTRY_CACHE_BYTES / 40).contains(&cached), "{cached} entries in memory");
+    let bytes_per_entry_min = 40;
+    assert!((1..ENTRY_CACHE_BYTES / bytes_per_entry_min).contains(&cached), "{cached} entries in memory");
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), expected_entries(1, 0..1000));
     for start in (0..1000).step_by(77) {
         assert_eq!(
@@ -50,11 +56,12 @@ async fn reopened_log_indexes_all_entries_but_caches_none() {
     let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
     for index in 0..300 {
-        queue_append(&mut log, 1, index..index + 1).await.unwrap().await.unwrap().unwrap();
+        append_and_sync(&mut log, 1, index..index + 1).await;
     }
     drop(log);
     let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
-    assert_eq!(log.counts(), (0, 300));
+    let (cached, all) = log.counts();
+    assert_eq!((cached, all), (0, 300));
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_test_rig::log_id(1, 299)));
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), expected_entries(1, 0..300));
 }
@@ -81,17 +88,17 @@ async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
 async fn apply_reads_a_long_log_in_parts() {
     let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), WalOptions { segment_bytes: 3 << 20, ..small_cache_options() }).unwrap();
-    let big = |index| {
+    let one_mib_entry = |index| {
         let payload = moim_raft::wire::WirePayload::Normal(vec![index as u8; 1 << 20].into());
         let id = moim_raft::wire::WireLogId { term: 1, node: 1, index };
         moim_raft::wire::WireEntry { id, payload }.try_into().unwrap()
     };
     for index in 0..14 {
-        log.append([big(index)], openraft::storage::IOFlushed::noop()).await.unwrap();
+        log.append([one_mib_entry(index)], openraft::storage::IOFlushed::noop()).await.unwrap();
     }
-    assert!(log.limited_get_log_entries(3, 14).await.unwrap().len() < 5);
+    assert!(log.limited_get_log_entries(3, 14).await.unwrap().len() < 5, "one read is limited to 4 MiB");
     let all: Vec<LogEntry> = log.entries_stream(3..14).await.try_collect().await.unwrap();
-    assert!(all == (3..14).map(big).collect::<Vec<LogEntry>>());
+    assert!(all == (3..14).map(one_mib_entry).collect::<Vec<LogEntry>>());
     let none: Vec<LogEntry> = log.entries_stream(14..).await.try_collect().await.unwrap();
     assert!(none.is_empty());
 }
@@ -110,6 +117,8 @@ async fn entries_that_replace_queued_entries_are_read_from_the_file() {
     };
     let options = WalOptions { cache_bytes: 0, sync: std::sync::Arc::new(sync), ..options(300) };
     log = Log::open(dir.path(), options).unwrap();
+
+    // Nothing is synced until `open_gate` is dropped. Entries 9 to 11 are replaced twice, and 6 to 8 once.
     drop(queue_append(&mut log, 1, 0..4).await.unwrap());
     drop(queue_append(&mut log, 3, 4..20).await.unwrap());
     log.truncate_after(Some(log_test_rig::log_id(3, 8))).await.unwrap();
@@ -118,9 +127,11 @@ async fn entries_that_replace_queued_entries_are_read_from_the_file() {
     let last = queue_append(&mut log, 4, 6..15).await.unwrap();
     let whole = [expected_entries(1, 0..4), expected_entries(3, 4..6), expected_entries(4, 6..15)].concat();
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), whole, "from memory");
+
     drop(open_gate);
     last.await.unwrap().unwrap();
-    assert_eq!(log.counts(), (0, 15));
+    let (cached, all) = log.counts();
+    assert_eq!((cached, all), (0, 15));
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), whole, "from the file");
 }
 
@@ -130,14 +141,18 @@ async fn a_stored_entry_that_is_not_what_was_written_is_fatal() {
     let dir = temp_directory::temp_dir();
     let log_dir = dir.path().join("log");
     let mut log = Log::open(&log_dir, options(1 << 20)).unwrap();
-    queue_append(&mut log, 1, 0..10).await.unwrap().await.unwrap().unwrap();
+    append_and_sync(&mut log, 1, 0..10).await;
     log.close().await.unwrap();
     drop(log);
+
     let file = segments(&log_dir).remove(0);
     let whole = fs::read(&file).unwrap();
-    let payload_start = whole.windows(4).position(|bytes| bytes == b"1/5 ").unwrap();
-    let record_start = payload_start - 26;
-    let record_end = payload_start + 4;
+    let payload = b"1/5 "; // Term 1, index 5.
+    let bytes_before_payload = 26;
+    let payload_start = whole.windows(payload.len()).position(|bytes| bytes == payload).unwrap();
+    let record_start = payload_start - bytes_before_payload;
+    let record_end = payload_start + payload.len();
+
     for bit in record_start * 8..record_end * 8 {
         let mut log = Log::open(&log_dir, options(1 << 20)).unwrap();
         assert_eq!(log.try_get_log_entries(5..6).await.unwrap(), expected_entries(1, 5..6));
@@ -146,7 +161,7 @@ async fn a_stored_entry_that_is_not_what_was_written_is_fatal() {
         assert!(error.to_string().contains("cannot be read back"), "bit {bit}: {error}");
         assert!(matches!(log.wait_for_failure().await, Error::Fatal(why) if why.contains("damaged")));
         assert!(queue_append(&mut log, 1, 10..11).await.is_err(), "nothing is written after it");
-        drop::<Log>(log);
+        drop(log);
         fs::write(&file, &whole).unwrap();
     }
 }

@@ -10,7 +10,9 @@ use crate::{
     temp_directory,
 };
 
-/// Repeats the operations that produced the golden directory.
+const SEGMENT_BYTES: u64 = 400;
+
+/// Repeats the operations that produced the golden directory. `vote` and `append` take a term first.
 async fn write_golden_log_records(rig: &mut LogTestRig) {
     rig.vote(1).await;
     rig.append(1, 0..6).await;
@@ -30,13 +32,19 @@ async fn the_log_of_format_1_opens() {
         let file = file.unwrap();
         fs::copy(file.path(), copied.path().join(file.file_name())).unwrap();
     }
+
+    // Repeat the operations on a fresh log, only to learn the expected contents.
     let fresh = temp_directory::temp_dir();
-    let mut rig = LogTestRig::new(Log::open(fresh.path(), options(400)).unwrap());
+    let mut rig = LogTestRig::new(Log::open(fresh.path(), options(SEGMENT_BYTES)).unwrap());
     write_golden_log_records(&mut rig).await;
 
-    let mut log = Log::open(copied.path(), options(400)).unwrap();
+    let mut log = Log::open(copied.path(), options(SEGMENT_BYTES)).unwrap();
     assert_eq!(LogContents::read_from(&log).await, rig.expected);
-    assert_eq!(log.read_committed().await.unwrap(), Some(log_test_rig::log_id(2, 14)));
+    assert_eq!(
+        log.read_committed().await.unwrap(),
+        Some(log_test_rig::log_id(2, 14)),
+        "the rig commits the first entry of each append"
+    );
     assert!(segments(copied.path()).len() > 1);
 }
 
@@ -45,7 +53,7 @@ async fn the_log_of_format_1_opens() {
 #[ignore = "run by hand when the format changes"]
 async fn write_golden() {
     let dir = std::env::var_os("MOIM_GOLDEN").expect("the directory to write");
-    let mut rig = LogTestRig::new(Log::open(Path::new(&dir), options(400)).unwrap());
+    let mut rig = LogTestRig::new(Log::open(Path::new(&dir), options(SEGMENT_BYTES)).unwrap());
     write_golden_log_records(&mut rig).await;
     rig.log.close().await.unwrap();
 }

@@ -106,23 +106,29 @@ impl LogTestRig {
     }
 
     pub async fn append(&mut self, term: u64, indexes: Range<u64>) {
-        queue_append(&mut self.log, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
+        let synced = queue_append(&mut self.log, term, indexes.clone()).await.unwrap();
+        synced.await.unwrap().unwrap();
         self.log.save_committed(Some(log_id(term, indexes.start))).await.unwrap();
         self.expected.entries.extend(indexes.map(|index| (index, term_and_payload(entry(term, index)))));
     }
 
     /// Truncates the log from `next` on. The next write acknowledges it.
     pub async fn truncate(&mut self, next: u64) {
-        let written = &self.expected;
-        let at = |index| written.entries.get(&index).map(|(term, _)| log_id(*term, index)).or(written.purged);
-        let last = next.checked_sub(1).and_then(at);
-        self.log.truncate_after(last).await.unwrap();
+        let expected = &self.expected;
+        let id_at = |index| match expected.entries.get(&index) {
+            Some((term, _)) => Some(log_id(*term, index)),
+            None => expected.purged,
+        };
+        let last_kept = next.checked_sub(1).and_then(id_at);
+        self.log.truncate_after(last_kept).await.unwrap();
         self.expected.entries.split_off(&next);
     }
 
     /// Purges the log up to `index`. The next write acknowledges it.
     pub async fn purge(&mut self, index: u64) {
-        let upto = log_id(self.expected.entries.get(&index).map_or(9, |(term, _)| *term), index);
+        const TERM_BEYOND_LAST_ENTRY: u64 = 9;
+        let term = self.expected.entries.get(&index).map_or(TERM_BEYOND_LAST_ENTRY, |(term, _)| *term);
+        let upto = log_id(term, index);
         self.log.purge(upto).await.unwrap();
         self.expected.entries = self.expected.entries.split_off(&(index + 1));
         self.expected.purged = Some(upto);

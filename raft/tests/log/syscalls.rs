@@ -41,7 +41,8 @@ async fn child_that_writes() {
             return;
         }
         println!("acknowledged {index}");
-        if index % 16 == 15 {
+        let is_purge_due = index % 16 == 15;
+        if is_purge_due {
             log.purge(log_test_rig::log_id(1, index - 8)).await.unwrap();
         }
     }
@@ -50,7 +51,7 @@ async fn child_that_writes() {
 
 fn run_under_strace(args: &[&str], dir: &Path) -> Output {
     Command::new("strace")
-        .args(["-f", "-y"])
+        .args(["-f", "-y"]) // Follow threads, and show the path of each file descriptor.
         .args(args)
         .arg(env::current_exe().unwrap())
         .args(["syscalls::child_that_writes", "--exact", "--ignored", "--nocapture"])
@@ -107,32 +108,33 @@ const ZERO_WRITE_PREFIX: &str = r#", "\0\0\0\0\0"#;
 
 /// Reads the output of `strace -f -y`. A call that another thread interrupts is split into two lines.
 fn parse_strace_output(trace: &str) -> Vec<TracedSyscall> {
-    let mut started: HashMap<&str, &str> = HashMap::new();
+    let mut unfinished_by_pid: HashMap<&str, &str> = HashMap::new();
     let mut out = Vec::new();
     for line in trace.lines() {
         let Some((pid, call)) = line.strip_prefix("[pid ").and_then(|line| line.split_once("] ")) else { continue };
-        let done = !call.ends_with("<unfinished ...>");
-        let resumed = call.starts_with("<... ");
-        let call = if resumed { started.remove(pid).unwrap_or_default() } else { call };
-        if !done {
-            started.insert(pid, call);
+        let returns = !call.ends_with("<unfinished ...>");
+        let begins = !call.starts_with("<... ");
+        // Only the first of two lines shows the arguments.
+        let call = if begins { call } else { unfinished_by_pid.remove(pid).unwrap_or_default() };
+        if !returns {
+            unfinished_by_pid.insert(pid, call);
         }
-        let file = call.split('/').find_map(|part| part.split_once(".wal").map(|(number, _)| number.to_owned()));
-        let write = call.starts_with("pwrite64");
-        let sync = call.starts_with("fdatasync") || call.starts_with("fsync");
-        match file {
-            Some(file) if call.starts_with("openat") && call.contains("O_CREAT") && !resumed => {
-                out.push(TracedSyscall::Created(file))
-            }
-            // Ignore preallocated zeros, which nobody waits for.
-            Some(_) if write && call.contains(ZERO_WRITE_PREFIX) => {}
-            Some(file) if write && !resumed => out.push(TracedSyscall::Wrote(file)),
-            Some(file) if sync && done => out.push(TracedSyscall::Synced(file)),
-            Some(_) if call.starts_with("unlink") && done => out.push(TracedSyscall::Removed),
-            None if sync && done && call.contains("/log>") => out.push(TracedSyscall::DirectorySynced),
-            None if call.starts_with("write(1") && call.contains("acknowledged") && !resumed => {
-                out.push(TracedSyscall::Acknowledged)
-            }
+
+        let segment = call.split('/').find_map(|part| part.split_once(".wal").map(|(number, _)| number.to_owned()));
+        let is_create = call.starts_with("openat") && call.contains("O_CREAT");
+        let is_write = call.starts_with("pwrite64");
+        let is_preallocation = is_write && call.contains(ZERO_WRITE_PREFIX);
+        let is_sync = call.starts_with("fdatasync") || call.starts_with("fsync");
+        let is_on_log_directory = call.contains("/log>");
+        let is_ack_on_stdout = call.starts_with("write(1") && call.contains("acknowledged");
+        match segment {
+            Some(file) if is_create && begins => out.push(TracedSyscall::Created(file)),
+            Some(_) if is_preallocation => {} // Nobody waits for these zeros.
+            Some(file) if is_write && begins => out.push(TracedSyscall::Wrote(file)),
+            Some(file) if is_sync && returns => out.push(TracedSyscall::Synced(file)),
+            Some(_) if call.starts_with("unlink") && returns => out.push(TracedSyscall::Removed),
+            None if is_sync && returns && is_on_log_directory => out.push(TracedSyscall::DirectorySynced),
+            None if is_ack_on_stdout && begins => out.push(TracedSyscall::Acknowledged),
             _ => {}
         }
     }
@@ -167,7 +169,7 @@ async fn files_and_directory_are_synced_in_order_and_nothing_is_acknowledged_bef
                     assert_eq!(
                         awaiting_header.take(),
                         Some(file.clone()),
-                        "{at}: a group precedes the directory's sync"
+                        "{at}: records are written before the directory's sync"
                     );
                 }
                 assert!(unsynced.iter().all(|other| *other == file), "{at}: {file} before {unsynced:?} is synced");
@@ -201,5 +203,5 @@ async fn data_of_a_failed_sync_is_rewritten_at_reopening() {
     let again = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync"], &log);
     let trace = String::from_utf8_lossy(&again.stderr).into_owned();
     let first = parse_strace_output(&trace).into_iter().next();
-    assert!(matches!(first, Some(TracedSyscall::Wrote(_))), "{first:?}\n{trace}");
+    assert!(matches!(first, Some(TracedSyscall::Wrote(_))), "a write must precede any sync: {first:?}\n{trace}");
 }

@@ -28,9 +28,12 @@ use crate::{
 /// Options that call `gate` before each sync.
 fn options_with_sync_hook(
     segment_bytes: u64,
-    gate: impl Fn(&File) -> io::Result<()> + Send + Sync + 'static,
+    before_sync: impl Fn(&File) -> io::Result<()> + Send + Sync + 'static,
 ) -> WalOptions {
-    WalOptions { sync: Arc::new(move |file| gate(file).and_then(|()| file.sync_data())), ..options(segment_bytes) }
+    WalOptions {
+        sync: Arc::new(move |file| before_sync(file).and_then(|()| file.sync_data())),
+        ..options(segment_bytes)
+    }
 }
 
 #[tokio::test]
@@ -56,6 +59,7 @@ async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
         outcomes.push(outcome);
     }
     drop(open_gate);
+
     outcomes.pop().unwrap().await.unwrap().unwrap();
     for outcome in &mut outcomes {
         outcome.try_recv().expect("completed before the last one").unwrap();
@@ -88,6 +92,7 @@ async fn first_failed_sync_fails_all_pending_and_later_writes() {
         assert!(error.to_string().contains("no more disk"), "{error}");
     }
     assert!(matches!(rig.log.wait_for_failure().await, Error::Fatal(why) if why.contains("no more disk")));
+
     let vote = WireVote { term: 2, node: 1, committed: false }.into();
     assert!(rig.log.save_vote(&vote).await.is_err());
     assert!(queue_append(&mut rig.log, 1, 50..51).await.is_err());
@@ -129,7 +134,7 @@ async fn writes_to_a_closed_log_fail() {
     let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), options(1 << 20)).unwrap();
     log.close().await.unwrap();
-    log.close().await.unwrap();
+    log.close().await.expect("closing is idempotent");
     let outcome = queue_append(&mut log, 1, 0..1).await.unwrap().await.unwrap();
     assert!(outcome.unwrap_err().to_string().contains("closed"));
 }
@@ -159,8 +164,10 @@ async fn child_that_writes() {
 #[tokio::test]
 async fn a_full_disk_stops_the_log_and_loses_nothing_acknowledged() {
     let dir = temp_directory::temp_dir();
+    let limit_file_size_without_signal = "trap '' XFSZ; ulimit -f 16";
+    let run_child = "exec \"$0\" writes::child_that_writes --exact --ignored --nocapture";
     let child = Command::new("sh")
-        .args(["-c", "trap '' XFSZ; ulimit -f 16; exec \"$0\" writes::child_that_writes --exact --ignored --nocapture"])
+        .args(["-c", &format!("{limit_file_size_without_signal}; {run_child}")])
         .arg(env::current_exe().unwrap())
         .env("MOIM_TEST_DIR", dir.path())
         .output()
@@ -198,26 +205,32 @@ async fn a_killed_process_loses_nothing_acknowledged() {
 /// reopening.
 #[tokio::test]
 async fn entries_that_replace_a_longer_conflicting_tail_are_readable() {
-    for (segment_bytes, cache_bytes) in [1, 300, 1 << 20].into_iter().flat_map(|s| [0, 700, 1 << 20].map(|c| (s, c))) {
-        let options = |segment_bytes| WalOptions { cache_bytes, ..options(segment_bytes) };
-        let dir = temp_directory::temp_dir();
-        let mut rig = LogTestRig::new(Log::open(dir.path(), options(segment_bytes)).unwrap());
-        rig.append(2, 0..10).await;
-        for index in 10..22 {
-            rig.append(3, index..index + 1).await;
+    for segment_bytes in [1, 300, 1 << 20] {
+        for cache_bytes in [0, 700, 1 << 20] {
+            assert_replacing_entries_are_readable(|| WalOptions { cache_bytes, ..options(segment_bytes) }).await;
         }
-        rig.truncate(10).await;
-        rig.append(2, 10..13).await;
-        rig.append(4, 13..16).await;
-        let written = rig.expected.clone();
-        assert_eq!(LogContents::read_from(&rig.log).await, written);
-        assert_eq!(rig.log.try_get_log_entries(8..15).await.unwrap().len(), 7);
-        rig.log.close().await.unwrap();
-        drop(rig);
-        let mut log = Log::open(dir.path(), options(segment_bytes)).unwrap();
-        assert_eq!(LogContents::read_from(&log).await, written);
-        assert_eq!(log.try_get_log_entries(8..15).await.unwrap().len(), 7);
     }
+}
+
+async fn assert_replacing_entries_are_readable(options: impl Fn() -> WalOptions) {
+    let dir = temp_directory::temp_dir();
+    let mut rig = LogTestRig::new(Log::open(dir.path(), options()).unwrap());
+    rig.append(2, 0..10).await;
+    for index in 10..22 {
+        rig.append(3, index..index + 1).await;
+    }
+    rig.truncate(10).await;
+    rig.append(2, 10..13).await;
+    rig.append(4, 13..16).await;
+    let written = rig.expected.clone();
+    assert_eq!(LogContents::read_from(&rig.log).await, written);
+    assert_eq!(rig.log.try_get_log_entries(8..15).await.unwrap().len(), 7);
+
+    rig.log.close().await.unwrap();
+    drop(rig);
+    let mut log = Log::open(dir.path(), options()).unwrap();
+    assert_eq!(LogContents::read_from(&log).await, written);
+    assert_eq!(log.try_get_log_entries(8..15).await.unwrap().len(), 7);
 }
 
 #[tokio::test]
@@ -245,7 +258,7 @@ async fn a_purge_beyond_the_last_entry_advances_the_logs_end() {
     let mut rig = LogTestRig::new(Log::open(dir.path(), options(100)).unwrap());
     rig.append(1, 0..5).await;
     rig.purge(40).await;
-    assert!(queue_append(&mut rig.log, 9, 5..6).await.is_err(), "a hole");
+    assert!(queue_append(&mut rig.log, 9, 5..6).await.is_err(), "the next index is 41, no longer 5");
     rig.append(9, 41..43).await;
     let written = rig.expected.clone();
     drop(rig);
@@ -262,12 +275,14 @@ async fn commit_point_survives_reopening_and_costs_no_sync() {
         Ok(())
     });
     let mut log = Log::open(dir.path(), options).unwrap();
-    queue_append(&mut log, 1, 0..9).await.unwrap().await.unwrap().unwrap();
+    let synced = queue_append(&mut log, 1, 0..9).await.unwrap();
+    synced.await.unwrap().unwrap();
     for index in 0..9 {
         log.save_committed(Some(log_test_rig::log_id(1, index))).await.unwrap();
     }
-    queue_append(&mut log, 1, 9..10).await.unwrap().await.unwrap().unwrap();
-    assert_eq!(syncs.load(Ordering::SeqCst), 2);
+    let synced = queue_append(&mut log, 1, 9..10).await.unwrap();
+    synced.await.unwrap().unwrap();
+    assert_eq!(syncs.load(Ordering::SeqCst), 2, "one sync for each append");
     drop(log);
     let mut log = Log::open(dir.path(), log_test_rig::options(1 << 20)).unwrap();
     assert_eq!(log.read_committed().await.unwrap(), Some(log_test_rig::log_id(1, 8)));
@@ -278,20 +293,23 @@ async fn one_read_is_bounded_in_bytes_but_never_empty() {
     let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), options(64 << 20)).unwrap();
     let big = |index| {
-        let payload = moim_raft::wire::WirePayload::Normal(vec![7; 3 << 19].into());
+        let payload = moim_raft::wire::WirePayload::Normal(vec![7; 1536 << 10].into());
         let id = moim_raft::wire::WireLogId { term: 1, node: 1, index };
         moim_raft::wire::WireEntry { id, payload }.try_into().unwrap()
     };
     log.append([0, 1, 2, 3].map(big), openraft::storage::IOFlushed::noop()).await.unwrap();
-    assert_eq!(log.limited_get_log_entries(0, 4).await.unwrap().len(), 2);
+    assert_eq!(
+        log.limited_get_log_entries(0, 4).await.unwrap().len(),
+        2,
+        "two entries of 1.5 MiB fit the limit of 4 MiB"
+    );
     assert_eq!(log.limited_get_log_entries(3, 4).await.unwrap().len(), 1);
     assert_eq!(log.try_get_log_entries(0..4).await.unwrap().len(), 4);
 }
 
-/// A small deterministic random number generator (an LCG).
-struct SeededRng(u64);
+struct LinearCongruentialRng(u64);
 
-impl SeededRng {
+impl LinearCongruentialRng {
     fn next_below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % bound
@@ -302,9 +320,10 @@ impl SeededRng {
 async fn random_log_operations_agree_with_the_model() {
     for seed in 0..20 {
         let dir = temp_directory::temp_dir();
-        let mut rng = SeededRng(seed);
+        let mut rng = LinearCongruentialRng(seed);
         let cache_bytes = [0, 400, 1 << 20, 1500][seed as usize % 4];
-        let options = || WalOptions { cache_bytes, ..options([1, 200, 2000][seed as usize % 3]) };
+        let segment_bytes = [1, 200, 2000][seed as usize % 3];
+        let options = || WalOptions { cache_bytes, ..options(segment_bytes) };
         let mut rig = LogTestRig::new(Log::open(dir.path(), options()).unwrap());
         let mut term = 1;
         let mut first = 0;
@@ -318,8 +337,7 @@ async fn random_log_operations_agree_with_the_model() {
                 1 if next > first => {
                     next = first + rng.next_below(next - first);
                     if first == 0 {
-                        // Never truncate entry 0.
-                        next += 1;
+                        next += 1; // Never truncate entry 0.
                     }
                     rig.truncate(next).await;
                 }
@@ -328,11 +346,12 @@ async fn random_log_operations_agree_with_the_model() {
                     rig.purge(first - 1).await;
                 }
                 3 => {
-                    if rng.next_below(2) == 0 {
+                    let closes_cleanly = rng.next_below(2) == 0;
+                    if closes_cleanly {
                         rig.log.close().await.unwrap();
                     }
                     let LogTestRig { log, expected: written } = rig;
-                    drop::<Log>(log);
+                    drop(log);
                     rig = LogTestRig { log: Log::open(dir.path(), options()).unwrap(), expected: written };
                 }
                 _ => {

@@ -57,8 +57,8 @@ fn addresses_of<'a>(setups: impl IntoIterator<Item = &'a NodeSetup>) -> Vec<Stri
 }
 
 impl FormingNode {
-    async fn start(setup: &NodeSetup, join: &[String], expect: usize) -> FormingNode {
-        let node = NetworkTestNode::start(&setup.dir, &setup.addr, CLUSTER_SECRET, expect).await;
+    async fn start(setup: &NodeSetup, join: &[String], expected_voters: usize) -> FormingNode {
+        let node = NetworkTestNode::start(&setup.dir, &setup.addr, CLUSTER_SECRET, expected_voters).await;
         let formation = spawn_formation(&node, join);
         FormingNode { node, formation }
     }
@@ -66,8 +66,8 @@ impl FormingNode {
     /// Waits for the outcome. The node then adds learners, as a leader would.
     async fn wait_for_formation(&mut self) -> FormationOutcome {
         let ended = timeout(WAIT_TIMEOUT, &mut self.formation).await;
-        let text = self.node.formation.waiting().borrow().clone();
-        let outcome = ended.unwrap_or_else(|_| panic!("still {text}")).unwrap().unwrap();
+        let status = self.node.formation.waiting().borrow().clone();
+        let outcome = ended.unwrap_or_else(|_| panic!("still {status}")).unwrap().unwrap();
         self.node.app.leads.store(true, Ordering::SeqCst);
         outcome
     }
@@ -118,8 +118,12 @@ async fn assert_one_cluster_formed(nodes: &mut [FormingNode]) -> (String, Vec<No
     let cluster = formed_cluster_id(&outcomes[0]).to_owned();
     for forming in nodes {
         assert!(matches!(forming.cluster_binding(), ClusterBinding::Settled { cluster: held, .. } if held == cluster));
-        let text = fs::read_to_string(folder_marker::path(forming.node.local.dir())).unwrap();
-        assert_eq!(text.lines().next(), Some(cluster.as_str()));
+        let marker = fs::read_to_string(folder_marker::path(forming.node.local.dir())).unwrap();
+        assert_eq!(
+            marker.lines().next(),
+            Some(cluster.as_str()),
+            "the file beside the data directory names the cluster"
+        );
     }
     (cluster, members)
 }
@@ -163,11 +167,13 @@ async fn a_restart_during_formation_continues_with_the_same_cluster() {
         let mut nodes = Vec::new();
         for (i, setup) in setups.iter().enumerate() {
             nodes.push(FormingNode::start(setup, &join, 3).await);
-            nodes[i].node.app.rejects_form.store(i == 2, Ordering::SeqCst);
+            let is_third = i == 2;
+            nodes[i].node.app.rejects_form.store(is_third, Ordering::SeqCst);
         }
         nodes[1].wait_for_status("to form cluster").await; // It has agreed; the third has not.
         let ClusterBinding::Proposed { cluster: proposed, founder, .. } = nodes[1].cluster_binding() else { panic!() };
         assert_eq!(founder, setups[0].id);
+
         nodes.remove(stopped).stop().await;
         for forming in &nodes {
             forming.node.app.rejects_form.store(false, Ordering::SeqCst);
@@ -188,6 +194,8 @@ async fn a_founder_stopped_before_raft_init_founds_the_same_cluster() {
     forming.stop().await;
     let mut forming = FormingNode::start(&setup, &[], 1).await;
     assert_eq!(forming.wait_for_formation().await, first);
+
+    // Once Raft is initialized, the founder is an ordinary member.
     forming.node.raft.initialized.store(true, Ordering::SeqCst);
     let again = spawn_formation(&forming.node, &[]).await.unwrap().unwrap();
     assert_eq!(again, FormationOutcome::Member { cluster: formed_cluster_id(&first).to_owned() });
@@ -219,11 +227,12 @@ async fn two_founders_that_share_only_one_member_make_one_cluster() {
         let first_join = addresses_of([&setups[0], &setups[2], &setups[4]]);
         let second_join = addresses_of([&setups[1], &setups[3], &setups[4]]);
         let mut nodes = Vec::new();
-        for i in [0, 2, 1, 3] {
-            nodes.push(FormingNode::start(&setups[i], if i % 2 == 0 { &first_join } else { &second_join }, 3).await);
+        for (i, join) in [(0, &first_join), (2, &first_join), (1, &second_join), (3, &second_join)] {
+            nodes.push(FormingNode::start(&setups[i], join, 3).await);
         }
         // The shared node starts last, when both founders are waiting for it.
-        nodes.push(FormingNode::start(&setups[4], if round % 2 == 0 { &first_join } else { &second_join }, 3).await);
+        let shared_join = if round % 2 == 0 { &first_join } else { &second_join };
+        nodes.push(FormingNode::start(&setups[4], shared_join, 3).await);
         let (_, members) = assert_one_cluster_formed(&mut nodes).await;
         assert!(members.contains(&setups[4].id) && members.len() == 3);
     }
@@ -237,32 +246,37 @@ async fn a_bound_node_accepts_no_other_founder() {
     let setups = make_node_setups(&temp, 5);
     let first_join = addresses_of([&setups[0], &setups[2], &setups[4]]);
     let second_join = addresses_of([&setups[1], &setups[3], &setups[4]]);
-    let first = FormingNode::start(&setups[0], &first_join, 3).await;
-    let deaf = FormingNode::start(&setups[2], &first_join, 3).await;
-    deaf.node.app.rejects_form.store(true, Ordering::SeqCst);
+    let first_founder = FormingNode::start(&setups[0], &first_join, 3).await;
+    let rejecting = FormingNode::start(&setups[2], &first_join, 3).await;
+    rejecting.node.app.rejects_form.store(true, Ordering::SeqCst);
     let shared = FormingNode::start(&setups[4], &first_join, 3).await;
     shared.wait_for_status("to form cluster").await;
-    first.stop().await; // It may or may not have been told that all have agreed.
-    let second = FormingNode::start(&setups[1], &second_join, 3).await;
-    let third = FormingNode::start(&setups[3], &second_join, 3).await;
-    second.wait_for_status("has agreed to cluster").await;
+    first_founder.stop().await;
+
+    let second_founder = FormingNode::start(&setups[1], &second_join, 3).await;
+    let second_member = FormingNode::start(&setups[3], &second_join, 3).await;
+    second_founder.wait_for_status("has agreed to cluster").await;
     let text = shared.wait_for_status("waiting for the founder").await;
     assert!(text.contains("empty this node's data directory"), "{text}");
-    // The founder comes back, and completes its cluster. The others join it.
-    deaf.node.app.rejects_form.store(false, Ordering::SeqCst);
-    let first = FormingNode::start(&setups[0], &first_join, 3).await;
-    let (_, members) = assert_one_cluster_formed(&mut [first, deaf, shared, second, third]).await;
+
+    // The first founder comes back, and completes its cluster. The others join it.
+    rejecting.node.app.rejects_form.store(false, Ordering::SeqCst);
+    let first_founder = FormingNode::start(&setups[0], &first_join, 3).await;
+    let (_, members) =
+        assert_one_cluster_formed(&mut [first_founder, rejecting, shared, second_founder, second_member]).await;
     assert_eq!(members, [setups[0].id, setups[2].id, setups[4].id]);
 }
 
-/// Address of a founder that does not run.
-const OTHER_FOUNDER_ADDRESS: &str = "127.0.0.1:1";
+const ABSENT_FOUNDER_ID: NodeId = 1;
+const ABSENT_FOUNDER_ADDRESS: &str = "127.0.0.1:1";
 
 /// Binds the node to the cluster of a founder that exists only as this one request.
-async fn bind_to_other_founder(forming: &FormingNode, cluster: &str) {
-    let peer = |name: &str| Peer { name: name.into(), addr: OTHER_FOUNDER_ADDRESS.into() };
-    let members = vec![(1, peer("founder")), (forming.node.id, peer("this")), (NodeId::MAX, peer("third"))];
-    let from = RemoteNode { node: 1, name: "founder".into(), cluster: None, lane: Lane::Call, process: None };
+async fn bind_to_absent_founder(forming: &FormingNode, cluster: &str) {
+    let peer = |name: &str| Peer { name: name.into(), addr: ABSENT_FOUNDER_ADDRESS.into() };
+    let members =
+        vec![(ABSENT_FOUNDER_ID, peer("founder")), (forming.node.id, peer("this")), (NodeId::MAX, peer("third"))];
+    let from =
+        RemoteNode { node: ABSENT_FOUNDER_ID, name: "founder".into(), cluster: None, lane: Lane::Call, process: None };
     let request = CallRequest::Form { cluster: cluster.into(), members };
     assert_eq!(forming.node.formation.handle_peer_request(&from, &request).await, Some(CallResponse::Form(Ok(()))));
 }
@@ -276,19 +290,17 @@ async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
     let second = FormingNode::start(&setups[1], &join, 3).await;
     let third = FormingNode::start(&setups[2], &join, 3).await;
     third.node.app.delay_ms.store(500, Ordering::SeqCst);
-    let join = [join, vec![OTHER_FOUNDER_ADDRESS.to_owned()]].concat();
-    let founder = FormingNode::start(&setups[0], &join, 3).await;
+    let join_with_absent_founder = [join, vec![ABSENT_FOUNDER_ADDRESS.to_owned()]].concat();
+    let founder = FormingNode::start(&setups[0], &join_with_absent_founder, 3).await;
     wait_until(|| {
         matches!(third.cluster_binding(), ClusterBinding::Proposed { .. })
             && matches!(second.cluster_binding(), ClusterBinding::Proposed { .. })
     })
     .await;
-    bind_to_other_founder(&founder, "other").await;
+    bind_to_absent_founder(&founder, "other").await;
     founder.wait_for_status("waiting for the founder").await;
-    assert!(
-        matches!(founder.cluster_binding(), ClusterBinding::Proposed { founder: 1, .. })
-            && !founder.formation.is_finished()
-    );
+    assert!(matches!(founder.cluster_binding(), ClusterBinding::Proposed { founder: ABSENT_FOUNDER_ID, .. }));
+    assert!(!founder.formation.is_finished());
 }
 
 /// A node probes a formed cluster, but accepts a proposal before the response arrives.
@@ -300,10 +312,10 @@ async fn a_node_bound_meanwhile_ignores_an_earlier_probe() {
     formed.app.delay_ms.store(500, Ordering::SeqCst);
     let forming = FormingNode::start(&setups[0], std::slice::from_ref(&formed.addr), 3).await;
     wait_until(|| formed.app.formation_requests.load(Ordering::SeqCst) == 1).await;
-    bind_to_other_founder(&forming, "other").await;
+    bind_to_absent_founder(&forming, "other").await;
     forming.wait_for_status("waiting for the founder").await;
     assert!(
-        matches!(forming.cluster_binding(), ClusterBinding::Proposed { founder: 1, .. }),
+        matches!(forming.cluster_binding(), ClusterBinding::Proposed { founder: ABSENT_FOUNDER_ID, .. }),
         "{:?}",
         forming.cluster_binding()
     );
@@ -414,6 +426,7 @@ async fn nodes_that_lost_their_data_directories_form_no_cluster_but_may_join_one
     for forming in nodes {
         forming.stop().await;
     }
+
     // None of the three disks is mounted after a restart.
     let kept = temp.path().join("kept");
     fs::rename(&setups[0].dir, &kept).unwrap();
@@ -427,6 +440,7 @@ async fn nodes_that_lost_their_data_directories_form_no_cluster_but_may_join_one
         nodes.push(forming);
     }
     assert!(nodes.iter().all(|forming| forming.cluster_binding() == ClusterBinding::Nowhere));
+
     // One disk is mounted again. The other two nodes join its cluster as new ones.
     nodes.remove(0).stop().await;
     fs::remove_dir_all(&setups[0].dir).unwrap();

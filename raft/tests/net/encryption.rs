@@ -148,37 +148,41 @@ async fn an_eavesdropper_sees_no_plaintext() {
         }
     })
     .await;
+
     let words = "0 a sentence that nobody else may read";
     let request = moim_raft::net::CallRequest::Ask(words.as_bytes().to_vec().into());
     let response = a.peers.call(b.id, &addr, &request, WAIT_TIMEOUT).await.unwrap();
     assert_eq!(response, CallResponse::Ask(words.as_bytes().to_vec().into()));
     let seen = seen.lock().unwrap();
-    assert!(seen.len() > 500);
-    for secret in [words, "alice", "bob", "moimpeer", CLUSTER_SECRET] {
-        assert!(!seen.windows(secret.len()).any(|window| window == secret.as_bytes()), "{secret}");
+    assert!(seen.len() > 500, "the traffic has passed through the proxy");
+    let protocol_magic = "moimpeer";
+    for plaintext in [words, "alice", "bob", protocol_magic, CLUSTER_SECRET] {
+        assert!(!seen.windows(plaintext.len()).any(|window| window == plaintext.as_bytes()), "{plaintext}");
     }
 }
 
 /// Flips one bit in transit, in each direction. That connection fails, and the next one works.
 #[tokio::test]
 async fn an_altered_byte_ends_the_connection() {
+    const FROM_DIALER: usize = 0;
+    const FROM_NODE: usize = 1;
     let temp = temp_directory::temp_dir();
     let a = start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await;
     let b = start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await;
-    let alter = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
-    let switches = alter.clone();
+    let alter_next_read = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
+    let switches = alter_next_read.clone();
     let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
-        let alter = switches.clone();
+        let alter_next_read = switches.clone();
         async move {
             let mut from_dialer = vec![0; 4096];
             let mut from_node = vec![0; 4096];
             loop {
                 let (read, bytes, other, direction) = tokio::select! {
-                    read = dialer.read(&mut from_dialer) => (read, &mut from_dialer, &mut node, 0),
-                    read = node.read(&mut from_node) => (read, &mut from_node, &mut dialer, 1),
+                    read = dialer.read(&mut from_dialer) => (read, &mut from_dialer, &mut node, FROM_DIALER),
+                    read = node.read(&mut from_node) => (read, &mut from_node, &mut dialer, FROM_NODE),
                 };
                 let Ok(read @ 1..) = read else { return };
-                if alter[direction].swap(false, SeqCst) {
+                if alter_next_read[direction].swap(false, SeqCst) {
                     bytes[read - 1] ^= 1;
                 }
                 if other.write_all(&bytes[..read]).await.is_err() {
@@ -192,12 +196,13 @@ async fn an_altered_byte_ends_the_connection() {
         let request = moim_raft::net::CallRequest::Ask(text.as_bytes().to_vec().into());
         a.peers.call(b.id, &addr, &request, WAIT_TIMEOUT).await
     };
-    for direction in 0..2 {
+
+    for direction in [FROM_DIALER, FROM_NODE] {
         call("0 before").await.unwrap();
-        alter[direction].store(true, SeqCst);
+        alter_next_read[direction].store(true, SeqCst);
         let altered = call("0 altered").await;
         assert!(matches!(altered, Err(Error::Unavailable(_))), "{altered:?}");
-        assert!(!alter[direction].load(SeqCst));
+        assert!(!alter_next_read[direction].load(SeqCst), "the proxy has altered a read");
     }
     call("0 after").await.unwrap();
 }
@@ -219,9 +224,11 @@ async fn nodes_one_step_apart_in_a_secret_rotation_reach_each_other() {
     for (i, from) in nodes.iter().enumerate() {
         for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
             let dialed = dial(&from.local, &to.addr, Lane::Raft, Some(to.id)).await;
-            match i.abs_diff(j) {
-                1 => drop(dialed.unwrap_or_else(|e| panic!("{i} to {j}: {e}"))),
-                _ => assert!(refusal_reason(dialed).contains("secrets differ"), "{i} to {j}"),
+            let steps_apart = i.abs_diff(j);
+            if steps_apart == 1 {
+                dialed.unwrap_or_else(|e| panic!("{i} to {j}: {e}"));
+            } else {
+                assert!(refusal_reason(dialed).contains("secrets differ"), "{i} to {j}");
             }
         }
     }
@@ -308,6 +315,7 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
         assert!(refusal_reason(dial(&a.local, &addr, lane, Some(b.id)).await).contains("secrets differ"), "{lane:?}");
     }
     assert_eq!(passed.load(SeqCst), ALL_LANES.len(), "the TLS handshakes themselves succeed");
+
     // A proxy that only forwards the bytes does no harm.
     let (addr, _task) = start_intercepting_proxy(&b, |mut dialer, mut node| async move {
         _ = copy_bidirectional(&mut dialer, &mut node).await;
@@ -327,8 +335,9 @@ async fn a_downgrade_to_plaintext_is_refused() {
     let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
         let counted = counted.clone();
         async move {
-            let mut first = [0];
-            if dialer.peek(&mut first).await.is_ok() && first == *b"m" {
+            let mut first_byte = [0];
+            let is_plain = dialer.peek(&mut first_byte).await.is_ok() && first_byte[0] == PRE_TLS_PREAMBLE[0];
+            if is_plain {
                 counted.fetch_add(1, SeqCst);
                 _ = copy_bidirectional(&mut dialer, &mut node).await;
             }
@@ -337,7 +346,7 @@ async fn a_downgrade_to_plaintext_is_refused() {
     .await;
     let why = refusal_reason(dial(&a.local, &addr, Lane::Raft, Some(b.id)).await);
     assert!(why.contains("something between them blocks"), "{why}");
-    assert_eq!(plain.load(SeqCst), 1, "it was tried");
+    assert_eq!(plain.load(SeqCst), 1, "the dialer has tried plaintext, and noticed that the node supports TLS");
 
     // The listener refuses as well, in case a dialer does continue in plaintext.
     let mut old = TcpStream::connect(&b.addr).await.unwrap();
@@ -367,11 +376,22 @@ enum PreTlsHandshakeStep {
 }
 
 const PRE_TLS_PREAMBLE: &[u8; 12] = b"moimpeer\x00\x01\x00\x01";
+const PRE_TLS_NODE_ID: NodeId = 7;
 
 fn pre_tls_hello(lane: Lane, levels: Levels) -> PreTlsHello {
     let cluster = Some("one".to_owned());
     let name = "old".to_owned();
-    PreTlsHello { lane, cluster, settled: true, node: 7, name, wanted: None, levels, level: Some(2), nonce: [7; 32] }
+    PreTlsHello {
+        lane,
+        cluster,
+        settled: true,
+        node: PRE_TLS_NODE_ID,
+        name,
+        wanted: None,
+        levels,
+        level: Some(2),
+        nonce: [7; 32],
+    }
 }
 
 fn pre_tls_secret_proof(secret: &str, role: &str, dialer: &PreTlsHello, listener: &PreTlsHello) -> [u8; 32] {
@@ -412,12 +432,19 @@ async fn pre_tls_dial_handshake(
     Ok(theirs)
 }
 
-/// Performs the listener's side of the old handshake, and records whether it understood the preamble.
-async fn pre_tls_accept_handshake(stream: &mut TcpStream, understood: &Mutex<Vec<bool>>) {
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum DialAttempt {
+    Plain,
+    Tls,
+}
+
+/// Performs the listener's side of the old handshake, and records how the dialer began.
+async fn pre_tls_accept_handshake(stream: &mut TcpStream, attempts: &Mutex<Vec<DialAttempt>>) {
     let mut preamble = [0; 12];
     stream.read_exact(&mut preamble).await.unwrap();
-    understood.lock().unwrap().push(preamble == *PRE_TLS_PREAMBLE);
-    if preamble != *PRE_TLS_PREAMBLE {
+    let attempt = if preamble == *PRE_TLS_PREAMBLE { DialAttempt::Plain } else { DialAttempt::Tls };
+    attempts.lock().unwrap().push(attempt);
+    if attempt == DialAttempt::Tls {
         return;
     }
     stream.write_all(PRE_TLS_PREAMBLE).await.unwrap();
@@ -433,11 +460,10 @@ async fn pre_tls_accept_handshake(stream: &mut TcpStream, understood: &Mutex<Vec
 #[tokio::test]
 async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
     let temp = temp_directory::temp_dir();
-    let [before, after] = ["before", "after"].map(|name| temp.path().join(name));
-    let before = start_node_with_secret(&before, CLUSTER_SECRET).await;
-    let after = start_node_with_secret(&after, CLUSTER_SECRET).await;
-    before.local.set_cluster_view(PRE_TLS_CLUSTER);
-    after.local.set_cluster_view(TLS_CLUSTER);
+    let in_old_cluster = start_node_with_secret(&temp.path().join("before"), CLUSTER_SECRET).await;
+    let in_new_cluster = start_node_with_secret(&temp.path().join("after"), CLUSTER_SECRET).await;
+    in_old_cluster.local.set_cluster_view(PRE_TLS_CLUSTER);
+    in_new_cluster.local.set_cluster_view(TLS_CLUSTER);
     let reach = async |node: &NetworkTestNode, secret: &str, lane: Lane| {
         let mut stream = TcpStream::connect(&node.addr).await.unwrap();
         pre_tls_dial_handshake(&mut stream, secret, &pre_tls_hello(lane, PRE_TLS_LEVELS))
@@ -445,10 +471,10 @@ async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
             .map(|theirs| theirs.node)
     };
     for lane in ALL_LANES {
-        assert_eq!(reach(&before, CLUSTER_SECRET, lane).await, Ok(before.id));
-        let why = reach(&after, CLUSTER_SECRET, lane).await.unwrap_err();
+        assert_eq!(reach(&in_old_cluster, CLUSTER_SECRET, lane).await, Ok(in_old_cluster.id));
+        let why = reach(&in_new_cluster, CLUSTER_SECRET, lane).await.unwrap_err();
         assert!(why.contains("needs a newer version"), "{why}");
-        for node in [&before, &after] {
+        for node in [&in_old_cluster, &in_new_cluster] {
             assert!(reach(node, "wrong", lane).await.unwrap_err().contains("secrets differ"));
         }
     }
@@ -459,34 +485,34 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
     let temp = temp_directory::temp_dir();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
-    let understood = Arc::new(Mutex::new(Vec::new()));
-    let recorded = understood.clone();
+    let attempts = Arc::new(Mutex::new(Vec::<DialAttempt>::new()));
+    let recorded = attempts.clone();
     let _old = tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             pre_tls_accept_handshake(&mut stream, &recorded).await;
         }
     });
-    // Returns whether the dial used TLS and, for each attempt, whether the old node understood it.
-    let dial_old_node = async |node: &NetworkTestNode| {
-        let dialed = dial(&node.local, &addr, Lane::Raft, Some(7)).await;
-        let used_tls = dialed.map(|(stream, _)| matches!(stream, PeerStream::Tls(_)));
-        (used_tls, std::mem::take(&mut *understood.lock().unwrap()))
+    let take_attempts = || std::mem::take(&mut *attempts.lock().unwrap());
+    let connects_with_tls = async |node: &NetworkTestNode| {
+        let dialed = dial(&node.local, &addr, Lane::Raft, Some(PRE_TLS_NODE_ID)).await;
+        dialed.map(|(stream, _)| matches!(stream, PeerStream::Tls(_)))
     };
-    let [known, unknown, late] = ["known", "unknown", "late"].map(|name| temp.path().join(name));
-    let known = start_node_with_secret(&known, CLUSTER_SECRET).await;
-    let unknown = start_node_with_secret(&unknown, CLUSTER_SECRET).await;
-    let late = start_node_with_secret(&late, CLUSTER_SECRET).await;
-    known.local.set_cluster_view(PRE_TLS_CLUSTER);
-    let (used_tls, understood) = dial_old_node(&known).await;
-    assert_eq!((used_tls.unwrap(), &understood[..]), (false, &[true][..]));
-    // A node that has announced nothing is tried with TLS first.
-    let (used_tls, understood) = dial_old_node(&unknown).await;
-    assert_eq!((used_tls.unwrap(), &understood[..]), (false, &[false, true][..]));
-    late.local.set_cluster_view(TLS_CLUSTER);
-    let (used_tls, understood) = dial_old_node(&late).await;
-    assert!(used_tls.is_err_and(|e| e.why().contains("an old version may be running there")));
-    assert_eq!(understood, [false]);
+
+    let in_old_cluster = start_node_with_secret(&temp.path().join("known"), CLUSTER_SECRET).await;
+    in_old_cluster.local.set_cluster_view(PRE_TLS_CLUSTER);
+    assert!(!connects_with_tls(&in_old_cluster).await.unwrap());
+    assert_eq!(take_attempts(), [DialAttempt::Plain]);
+
+    let without_cluster_view = start_node_with_secret(&temp.path().join("unknown"), CLUSTER_SECRET).await;
+    assert!(!connects_with_tls(&without_cluster_view).await.unwrap());
+    assert_eq!(take_attempts(), [DialAttempt::Tls, DialAttempt::Plain]);
+
+    let in_new_cluster = start_node_with_secret(&temp.path().join("late"), CLUSTER_SECRET).await;
+    in_new_cluster.local.set_cluster_view(TLS_CLUSTER);
+    let dialed = connects_with_tls(&in_new_cluster).await;
+    assert!(dialed.is_err_and(|e| e.why().contains("an old version may be running there")));
+    assert_eq!(take_attempts(), [DialAttempt::Tls]);
 }
 
 /// The log still says that the other node runs an old version.

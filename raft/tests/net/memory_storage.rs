@@ -74,7 +74,8 @@ impl RaftLogStorage<TypeConfig> for InMemoryRaftLog {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        drop(self.0.lock().unwrap().entries.split_off(&last.map_or(0, |id| id.index + 1)));
+        let first_removed = last.map_or(0, |id| id.index + 1);
+        drop(self.0.lock().unwrap().entries.split_off(&first_removed));
         Ok(())
     }
 

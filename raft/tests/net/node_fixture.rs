@@ -34,13 +34,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ports;
 
-/// Records its requests and agrees to everything.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum VoteKind {
+    Vote,
+    PreVote,
+}
+
+/// Records its requests. Accepts appends, votes and snapshots, but denies pre-votes and leadership transfers.
 #[derive(Default)]
 pub struct RecordingRaft {
     pub initialized: AtomicBool,
     pub appended: Mutex<Vec<AppendEntriesRequest<TypeConfig>>>,
-    /// Each request, and whether it was a pre-vote.
-    pub votes: Mutex<Vec<(bool, VoteRequest<TypeConfig>)>>,
+    pub votes: Mutex<Vec<(VoteKind, VoteRequest<TypeConfig>)>>,
     pub installed: Mutex<Vec<(SnapshotMeta, SnapshotFile)>>,
     /// If true, appends without entries get no response.
     pub stalls_empty_appends: AtomicBool,
@@ -60,13 +65,15 @@ impl Consensus for RecordingRaft {
     }
 
     fn vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>> {
-        self.votes.lock().unwrap().push((false, rpc.clone()));
-        Box::pin(async move { Ok(VoteResponse::new(rpc.vote, rpc.last_log_id, true)) })
+        self.votes.lock().unwrap().push((VoteKind::Vote, rpc.clone()));
+        let granted = true;
+        Box::pin(async move { Ok(VoteResponse::new(rpc.vote, rpc.last_log_id, granted)) })
     }
 
     fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>> {
-        self.votes.lock().unwrap().push((true, rpc.clone()));
-        Box::pin(async move { Ok(VoteResponse::new(rpc.vote, rpc.last_log_id, false)) })
+        self.votes.lock().unwrap().push((VoteKind::PreVote, rpc.clone()));
+        let granted = false;
+        Box::pin(async move { Ok(VoteResponse::new(rpc.vote, rpc.last_log_id, granted)) })
     }
 
     fn transfer(
@@ -182,7 +189,8 @@ impl NetworkTestNode {
         identity
             .set_cluster_binding(ClusterBinding::Settled { cluster: cluster.to_owned(), founding: Vec::new() })
             .unwrap();
-        Self::start_with_identity(identity, addr, secret, 3).await
+        let expected_voters = 3;
+        Self::start_with_identity(identity, addr, secret, expected_voters).await
     }
 
     async fn start_with_identity(identity: Identity, addr: &str, secret: Secret, expect: usize) -> NetworkTestNode {

@@ -33,13 +33,18 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::node_fixture::NetworkTestNode;
+use crate::node_fixture::{NetworkTestNode, VoteKind};
 use crate::ports;
 use crate::temp_directory;
 
 const ONE_SECOND: Duration = Duration::from_secs(1);
 /// Timeout for every wait. Only a test that hangs should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+const ALL_LANES: [Lane; 6] = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel];
+const ALL_PEERS: Option<NodeId> = None;
+/// The first bytes of a connection: the magic, and the lowest and highest protocol version.
+const CURRENT_PREAMBLE: &[u8] = b"moimpeer\x00\x01\x00\x01";
+const FUTURE_PREAMBLE: &[u8] = b"moimpeer\x00\x07\x00\x09";
 
 fn default_rpc_option() -> RPCOption {
     RPCOption::new(WAIT_TIMEOUT)
@@ -91,7 +96,7 @@ async fn a_wrong_secret_is_refused_on_every_lane() {
     let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
     for (name, secret) in [("b", "wrong"), ("c", "")] {
         let b = NetworkTestNode::start_in_cluster(&temp.path().join(name), "one", secret).await;
-        for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
+        for lane in ALL_LANES {
             assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains("secrets differ"));
             assert!(refusal_reason(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains("secrets differ"));
         }
@@ -113,7 +118,7 @@ async fn a_foreign_cluster_is_refused_in_both_directions_with_both_names() {
     let temp = temp_directory::temp_dir();
     let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
     let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "two", "secret").await;
-    for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
+    for lane in ALL_LANES {
         for (from, to) in [(&a, &b), (&b, &a)] {
             let why = refusal_reason(dial(&from.local, &to.addr, lane, None).await);
             assert!(why.contains("one") && why.contains("two"), "{why}");
@@ -129,22 +134,23 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
     let nobody = "127.0.0.1:1";
     assert!(matches!(dial(&a.local, nobody, Lane::Raft, Some(b.id)).await, Err(Error::Unavailable(_))));
     a.peers.set_address_hint(b.id, &b.addr);
-    for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
+    for lane in ALL_LANES {
         assert_eq!(reached_node(&a, nobody, lane, b.id).await, b.id);
     }
     for wrong in [nobody, &a.addr] {
         a.peers.set_address_hint(b.id, wrong);
         assert_eq!(reached_node(&a, &b.addr, Lane::Raft, b.id).await, b.id, "{wrong}");
     }
+
     // A hint that failed stays forgotten until the node announces the address again.
     a.peers.set_address_hint(b.id, &b.addr);
     let id = b.id;
     let addr = b.addr.clone();
     let directory = temp.path().join("b");
     b.stop().await;
-    assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
+    assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err(), "the hint fails while the node is down");
     let b = NetworkTestNode::start_in_cluster_at(&directory, &addr, "one", "secret").await;
-    assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
+    assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err(), "the hint is forgotten");
     a.peers.set_address_hint(b.id, &b.addr);
     assert_eq!(reached_node(&a, nobody, Lane::Raft, id).await, b.id);
 }
@@ -158,19 +164,20 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let dials = Arc::new(AtomicUsize::new(0));
     let addr = proxy.local_addr().unwrap().to_string();
-    let behind = b.addr.clone();
+    let foreign_addr = b.addr.clone();
     let counted = dials.clone();
     let mut network = PeerClientFactory::new(Arc::clone(&a.local));
     let forwarding = tokio::spawn(async move {
         loop {
             let (mut dialer, _) = proxy.accept().await.unwrap();
             counted.fetch_add(1, Ordering::SeqCst);
-            let mut node = TcpStream::connect(&behind).await.unwrap();
+            let mut node = TcpStream::connect(&foreign_addr).await.unwrap();
             tokio::spawn(async move { _ = tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
         }
     });
-    let there = Peer { name: "peer".into(), addr: addr.clone() };
-    let mut client = network.new_heartbeat_client(b.id, &there).await;
+
+    let via_proxy = Peer { name: "peer".into(), addr: addr.clone() };
+    let mut client = network.new_heartbeat_client(b.id, &via_proxy).await;
     let began = Instant::now();
     let mut tries = 0;
     while dials.load(Ordering::SeqCst) < 5 {
@@ -246,10 +253,11 @@ async fn another_protocol_version_is_refused_and_named_at_both_ends() {
     let (a, _b) = start_node_pair(&temp).await;
     // A later version connects to us.
     let mut stream = TcpStream::connect(&a.addr).await.unwrap();
-    stream.write_all(b"moimpeer\x00\x07\x00\x09").await.unwrap();
+    stream.write_all(FUTURE_PREAMBLE).await.unwrap();
     let mut response = Vec::new();
     timeout(WAIT_TIMEOUT, stream.read_to_end(&mut response)).await.unwrap().unwrap();
-    assert_eq!(response, b"moimpeer\x00\x01\x00\x01");
+    assert_eq!(response, CURRENT_PREAMBLE);
+
     // We connect to a later version.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
@@ -258,7 +266,7 @@ async fn another_protocol_version_is_refused_and_named_at_both_ends() {
         // The first connection tries TLS, which this listener does not understand either.
         for _ in 0..2 {
             let (mut stream, _) = listener.accept().await.unwrap();
-            stream.write_all(b"moimpeer\x00\x07\x00\x09").await.unwrap();
+            stream.write_all(FUTURE_PREAMBLE).await.unwrap();
             open.push(stream);
         }
         open
@@ -286,9 +294,9 @@ async fn a_connection_that_sends_garbage_is_closed_without_a_response() {
 async fn a_4_gib_frame_length_is_refused_before_and_after_the_handshake() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
-    let oversized_header = [1, 5, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
+    let oversized_header = [1, 5, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0]; // Format, kind, length and checksum.
     let mut unauthenticated = TcpStream::connect(&a.addr).await.unwrap();
-    unauthenticated.write_all(&[&b"moimpeer\x00\x01\x00\x01"[..], &oversized_header].concat()).await.unwrap();
+    unauthenticated.write_all(&[CURRENT_PREAMBLE, &oversized_header].concat()).await.unwrap();
     let (mut authenticated, _) = dial(&b.local, &a.addr, Lane::Call, Some(a.id)).await.unwrap();
     authenticated.write_all(&oversized_header).await.unwrap();
     for mut stream in [PeerStream::Plain(unauthenticated), authenticated] {
@@ -304,9 +312,8 @@ async fn a_silent_handshake_times_out_at_both_ends() {
     let (a, b) = start_node_pair(&temp).await;
     let mut silent = TcpStream::connect(&a.addr).await.unwrap();
     let closes = async { timeout(WAIT_TIMEOUT, silent.read_to_end(&mut Vec::new())).await.is_ok() };
-    // A listener that never responds.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = listener.local_addr().unwrap().to_string();
+    let silent_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = silent_listener.local_addr().unwrap().to_string();
     let (closed, dialed) = tokio::join!(closes, dial(&b.local, &addr, Lane::Raft, None));
     assert!(closed && matches!(dialed, Err(Error::Unavailable(_))));
 }
@@ -321,7 +328,8 @@ async fn responses_out_of_order_reach_their_callers() {
         let a = &a;
         let b = &b;
         async move {
-            let text = format!("{} request {n}", (300 - n) / 10);
+            let delay_ms = (300 - n) / 10;
+            let text = format!("{delay_ms} request {n}");
             let CallResponse::Ask(response) = a.call_peer(b, &text, WAIT_TIMEOUT).await.unwrap() else { panic!() };
             assert_eq!(response, text.as_bytes());
         }
@@ -341,11 +349,12 @@ async fn a_call_times_out_at_its_deadline_and_a_broken_link_reconnects() {
     let late = a.call_peer(&b, "gate", Duration::from_millis(100)).await;
     assert!(matches!(late, Err(Error::Unavailable(_))), "it gets no response");
     a.call_peer(&b, "0", WAIT_TIMEOUT).await.unwrap();
+
     let dir = temp.path().join("b");
     let addr = b.addr.clone();
     b.stop().await;
-    drop(late);
-    // A node is restarted at the same address. The next call reaches the new process, or the one after it does.
+
+    // After a restart at the same address, the first call may still find the broken connection.
     let b = restart_node(&dir, &addr).await;
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while a.call_peer(&b, "0", ONE_SECOND).await.is_err() {
@@ -383,7 +392,7 @@ async fn raft_requests_and_responses_arrive_unchanged() {
     let mut client = network.new_client(b.id, &peer_info(&b)).await;
     let rpc = append_entries_request(&[Bytes::from_static(b"x"), Bytes::from(vec![7; 100_000])]);
     let reply = client.append_entries(rpc.clone(), default_rpc_option()).await.unwrap();
-    assert_eq!(reply, Ok(Some(log_id(6))));
+    assert_eq!(reply, Ok(Some(log_id(6))), "the reply names the last entry");
     let got = b.raft.appended.lock().unwrap().pop().unwrap();
     assert_eq!((got.vote, got.prev_log_id, got.leader_commit), (rpc.vote, rpc.prev_log_id, rpc.leader_commit));
     assert_eq!(got.entries, rpc.entries);
@@ -392,13 +401,14 @@ async fn raft_requests_and_responses_arrive_unchanged() {
     beat.append_entries(append_entries_request(&[]), default_rpc_option()).await.unwrap().unwrap();
     let rpc = VoteRequest::<TypeConfig>::new(Vote::new(3, a.id), Some(log_id(9)));
     assert!(beat.vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted);
-    assert!(!beat.pre_vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted, "a default would grant it");
-    assert_eq!(*b.raft.votes.lock().unwrap(), [(false, rpc.clone()), (true, rpc)]);
+    assert!(!beat.pre_vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted, "the mock denies pre-votes");
+    assert_eq!(*b.raft.votes.lock().unwrap(), [(VoteKind::Vote, rpc.clone()), (VoteKind::PreVote, rpc)]);
+
     let from = Vote::new_committed(2, a.id);
     let transferred =
         beat.transfer_leader(TransferLeaderRequest::new(from, b.id, None), default_rpc_option()).await.unwrap();
     let changed = openraft::raft::TransferLeaderError::VoteChanged { expected: from, actual: Vote::new(99, 1) };
-    assert_eq!(transferred, Err(changed));
+    assert_eq!(transferred, Err(changed), "the mock's fixed error");
 }
 
 /// If the leader waited for a response to each new commit index, every other write would need two round trips.
@@ -408,17 +418,19 @@ async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
     let (a, b) = start_node_pair(&temp).await;
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
     let entry = append_entries_request(&[Bytes::from_static(b"x")]);
-    let committed = append_entries_request(&[]);
+    let commit_only = append_entries_request(&[]);
     let mut responses = async |requests: Vec<_>| {
         let responses = client.stream_append(stream::iter(requests), default_rpc_option()).await.unwrap();
         responses.map(|response| response.unwrap().unwrap()).collect::<Vec<_>>().await
     };
-    // The first request always waits for its response, because it probes which entries the peer has.
-    assert_eq!(responses(vec![committed.clone(), committed.clone()]).await, [Some(log_id(4))]);
+
+    // Of two commit indexes, only the first awaits a response, because it probes which entries the peer has.
+    assert_eq!(responses(vec![commit_only.clone(), commit_only.clone()]).await, [Some(log_id(4))]);
+
     b.raft.stalls_empty_appends.store(true, Ordering::SeqCst);
-    let requests = vec![entry.clone(), committed.clone(), committed, entry];
-    assert_eq!(responses(requests).await, [Some(log_id(5)); 2]);
-    assert_eq!(b.raft.appended.lock().unwrap().len(), 6);
+    let requests = vec![entry.clone(), commit_only.clone(), commit_only, entry];
+    assert_eq!(responses(requests).await, [Some(log_id(5)); 2], "both entries are acknowledged");
+    assert_eq!(b.raft.appended.lock().unwrap().len(), 2 + 4, "the peer has received every request");
 }
 
 /// openraft limits only the number of entries in an append, not their size.
@@ -430,7 +442,7 @@ async fn entries_over_the_byte_limit_are_sent_in_several_requests() {
     let entries = vec![Bytes::from(vec![1; 6 << 20]); 7];
     let reply = client.append_entries(append_entries_request(&entries), RPCOption::new(30 * ONE_SECOND)).await.unwrap();
     assert_eq!(reply, Ok(Some(log_id(6))));
-    assert_eq!(b.raft.appended.lock().unwrap()[0].entries.len(), 2);
+    assert_eq!(b.raft.appended.lock().unwrap()[0].entries.len(), 2, "two entries of 6 MiB fit the limit of 16 MiB");
 }
 
 #[tokio::test]
@@ -505,8 +517,7 @@ async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
     let (_, snapshot) = make_patterned_snapshot(&temp, 20 << 20);
     let dir = b.local.dir().to_owned();
-    // The transfer is cancelled after part of it has arrived.
-    let cancel = async move {
+    let cancel_midway = async move {
         let is_partial_snapshot = |entry: fs::DirEntry| {
             entry.file_name().to_string_lossy().starts_with("incoming-") && entry.metadata().unwrap().len() > 0
         };
@@ -515,10 +526,11 @@ async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
         }
         ReplicationClosed::new("no longer leader")
     };
-    let sent = client.full_snapshot(Vote::new_committed(4, a.id), snapshot, cancel, default_rpc_option()).await;
+    let sent = client.full_snapshot(Vote::new_committed(4, a.id), snapshot, cancel_midway, default_rpc_option()).await;
     assert!(matches!(sent, Err(StreamingError::Closed(_))), "{sent:?}");
     assert_eq!(count_incoming_snapshots(&b), 1, "the partial file is kept");
     assert!(b.raft.installed.lock().unwrap().is_empty());
+
     let (bytes, mut snapshot) = make_patterned_snapshot(&temp, 3 << 20);
     snapshot.meta.last_log_id = Some(log_id(900));
     let never = std::future::pending::<ReplicationClosed>();
@@ -535,7 +547,7 @@ async fn the_bus_delivers_in_order() {
     let (a, mut b) = start_node_pair(&temp).await;
     a.peers.set_peers([(a.id, peer_info(&a)), (b.id, peer_info(&b))]);
     for n in 0..500_u32 {
-        a.peers.bus_send(None, &Bytes::copy_from_slice(&n.to_be_bytes())).unwrap();
+        a.peers.bus_send(ALL_PEERS, &Bytes::copy_from_slice(&n.to_be_bytes())).unwrap();
     }
     for n in 0..500_u32 {
         let (from, bytes) = timeout(WAIT_TIMEOUT, b.bus.recv()).await.unwrap().unwrap();
@@ -553,8 +565,8 @@ async fn a_bus_broadcast_is_delivered_or_refused_but_never_dropped() {
     let small = Bytes::from_static(b"small");
     let large = Bytes::from(vec![1; 1 << 20]);
     let frames = std::iter::repeat_n(small, 10_000).chain(std::iter::repeat_n(large, 100));
-    let accepted: Vec<Bytes> = frames.filter(|frame| a.peers.bus_broadcast(None, frame).is_ok()).collect();
-    assert_eq!(accepted.len(), 10_000 + 64);
+    let accepted: Vec<Bytes> = frames.filter(|frame| a.peers.bus_broadcast(ALL_PEERS, frame).is_ok()).collect();
+    assert_eq!(accepted.len(), 10_000 + 64, "all small frames, and 64 large ones");
     for frame in accepted {
         let (_, received) = timeout(WAIT_TIMEOUT, b.bus.recv()).await.unwrap().unwrap();
         assert!(received == frame);
@@ -580,11 +592,11 @@ async fn a_full_bus_drops_and_counts_frames_without_blocking() {
     a.peers.set_peers([(b.id, Peer { name: "stuck".into(), addr })]);
     let frame = Bytes::from(vec![1; 50_000]);
     for _ in 0..4000 {
-        a.peers.bus_send(None, &frame).unwrap();
+        a.peers.bus_send(ALL_PEERS, &frame).unwrap();
         tokio::task::yield_now().await;
     }
     assert!(a.peers.bus_dropped() > 1000, "{}", a.peers.bus_dropped());
-    assert!(a.peers.bus_send(None, &Bytes::from(vec![0; 70_000])).is_err(), "a frame over the bound");
+    assert!(a.peers.bus_send(ALL_PEERS, &Bytes::from(vec![0; 70_000])).is_err(), "a frame may have at most 64 KiB");
     stuck.abort();
 }
 

@@ -59,8 +59,7 @@ async fn start_in_memory_raft(temp: &TempDir, name: &str) -> InMemoryRaftNode {
     let local = Arc::new(LocalNode::new(identity, peer.clone(), Secret::new("secret")));
     let config = Config {
         heartbeat_interval: 50,
-        // No node starts an election on its own in this test.
-        election_timeout_min: 600_000,
+        election_timeout_min: 600_000, // No node starts an election on its own.
         election_timeout_max: 1_200_000,
         enable_pre_vote: Some(true),
         snapshot_policy: SnapshotPolicy::Never,
@@ -119,42 +118,43 @@ async fn rafts_elect_replicate_transfer_leadership_and_send_a_snapshot() {
         start_in_memory_raft(&temp, "b").await,
         start_in_memory_raft(&temp, "c").await,
     ];
+    let [a, b, c] = &nodes;
     let members: BTreeMap<NodeId, Peer> = nodes.iter().map(|node| (node.id, node.peer.clone())).collect();
     assert!(nodes.iter().all(|node| node.leader_contact.last().is_none()));
-    nodes[0].raft.initialize(members).await.unwrap();
-    wait_until("a leads", || nodes.iter().all(|node| node.leader() == Some(nodes[0].id)) && nodes[0].accepts_writes())
-        .await;
+    a.raft.initialize(members).await.unwrap();
+    wait_until("a leads", || nodes.iter().all(|node| node.leader() == Some(a.id)) && a.accepts_writes()).await;
 
     let payloads: Vec<Bytes> = (0..200_u32).map(|n| Bytes::from(vec![n as u8; 1000])).collect();
     for payload in &payloads {
-        nodes[0].write(payload.clone()).await;
+        a.write(payload.clone()).await;
     }
     wait_until("all applied", || nodes.iter().all(|node| node.applied_payloads() == payloads)).await;
-    nodes[1].wait_for_leader_contact().await;
-    nodes[2].wait_for_leader_contact().await;
+    b.wait_for_leader_contact().await;
+    c.wait_for_leader_contact().await;
 
-    nodes[0].raft.trigger().transfer_leader(nodes[1].id).await.unwrap();
-    wait_until("b leads", || nodes[1].accepts_writes()).await;
+    a.raft.trigger().transfer_leader(b.id).await.unwrap();
+    wait_until("b leads", || b.accepts_writes()).await;
 
-    // The log is purged, so a new node needs a snapshot.
-    nodes[1].write(Bytes::from_static(b"after")).await;
-    let last = nodes[1].raft.metrics().borrow_watched().last_log_index;
-    nodes[1].raft.trigger().snapshot().await.unwrap();
-    wait_until("purged", || nodes[1].raft.metrics().borrow_watched().purged.map(|id| id.index) == last).await;
-    let fourth = start_in_memory_raft(&temp, "d").await;
-    nodes[1].raft.add_learner(fourth.id, fourth.peer.clone(), true).await.unwrap();
-    wait_until("d has all", || fourth.applied_payloads().len() == payloads.len() + 1).await;
-    assert_eq!(fourth.machine.state.lock().unwrap().installed, 1);
+    // Purge the log, so that a new node needs a snapshot.
+    b.write(Bytes::from_static(b"after")).await;
+    let last = b.raft.metrics().borrow_watched().last_log_index;
+    b.raft.trigger().snapshot().await.unwrap();
+    wait_until("purged", || b.raft.metrics().borrow_watched().purged.map(|id| id.index) == last).await;
+    let d = start_in_memory_raft(&temp, "d").await;
+    let wait_until_caught_up = true;
+    b.raft.add_learner(d.id, d.peer.clone(), wait_until_caught_up).await.unwrap();
+    wait_until("d has all", || d.applied_payloads().len() == payloads.len() + 1).await;
+    assert_eq!(d.machine.state.lock().unwrap().installed, 1);
 
-    // A follower that is cut off records no contact, whatever openraft's metrics say.
-    nodes[2].stop.cancel();
-    nodes[0].wait_for_leader_contact().await;
-    let last = nodes[2].leader_contact.last();
-    for _ in 0..5 {
-        nodes[0].wait_for_leader_contact().await;
+    // Cut off `c`. It records no further contact, while the other follower receives several more heartbeats.
+    c.stop.cancel();
+    a.wait_for_leader_contact().await;
+    let last_contact = c.leader_contact.last();
+    for _heartbeat in 0..5 {
+        a.wait_for_leader_contact().await;
     }
-    assert_eq!(nodes[2].leader_contact.last(), last);
-    for node in nodes.iter().chain([&fourth]) {
+    assert_eq!(c.leader_contact.last(), last_contact);
+    for node in nodes.iter().chain([&d]) {
         node.raft.shutdown().await.unwrap();
     }
 }

@@ -134,8 +134,7 @@ async fn a_broken_transfer_resumes_at_its_offset() {
     for break_at in [12 * MIB, 20 * MIB] {
         proxy.breaks_at.store(break_at, Ordering::SeqCst);
         send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 1, 30 * MIB)).await.unwrap_err();
-        // The receiver notices the break a little later.
-        assert!(take_installed_snapshots(&b).is_empty());
+        assert!(take_installed_snapshots(&b).is_empty(), "a partial file is not installed");
     }
     proxy.breaks_at.store(u64::MAX, Ordering::SeqCst);
     send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 1, 30 * MIB)).await.unwrap();
@@ -148,7 +147,7 @@ async fn a_broken_transfer_resumes_at_its_offset() {
 }
 
 #[tokio::test]
-async fn a_transfer_does_not_resume_from_another_file_of_the_same_name() {
+async fn a_transfer_does_not_resume_from_another_file_for_the_same_index() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let network = PeerClientFactory::new(Arc::clone(&a.local));
@@ -177,7 +176,8 @@ fn files_are_equal(one: &Path, other: &Path) -> bool {
 fn resident_memory_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
+    let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
+    kib * 1024
 }
 
 /// Set in the child process that runs the test below alone, because it measures the memory of the whole process.
@@ -186,15 +186,17 @@ const CHILD_PROCESS_VAR: &str = "MOIM_TEST_ALONE";
 #[test]
 fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats() {
     let test = concat!(module_path!(), "::a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats");
-    let test = test.trim_start_matches("net::");
+    let test = test.trim_start_matches("net::"); // libtest's names omit the crate.
     if std::env::var_os(CHILD_PROCESS_VAR).is_some() {
         return tokio::runtime::Runtime::new().unwrap().block_on(send_snapshot_and_heartbeats());
     }
     let mut child = std::process::Command::new(std::env::current_exe().unwrap());
     let done = child.args(["--exact", test, "--nocapture"]).env(CHILD_PROCESS_VAR, "1").output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    // libtest also succeeds if the name matches no test.
-    assert!(String::from_utf8_lossy(&done.stdout).contains(" 1 passed;"), "there is no test {test}");
+    assert!(
+        String::from_utf8_lossy(&done.stdout).contains(" 1 passed;"),
+        "libtest succeeded, but found no test {test}"
+    );
 }
 
 async fn send_snapshot_and_heartbeats() {
@@ -204,7 +206,7 @@ async fn send_snapshot_and_heartbeats() {
     let network = PeerClientFactory::new(Arc::clone(&a.local));
     let snapshot = make_sparse_snapshot(&temp, 3, SNAPSHOT_BYTES);
     let before = resident_memory_bytes();
-    let sending = network.clone();
+
     let addr = b.addr.clone();
     let mut client =
         network.clone().new_heartbeat_client(b.id, &Peer { name: "peer".into(), addr: addr.clone() }).await;
@@ -221,12 +223,13 @@ async fn send_snapshot_and_heartbeats() {
         assert!(take_installed_snapshots(&b).is_empty(), "the heartbeats came after the snapshot");
         peak_memory
     };
+
     let began = Instant::now();
-    let (sent, peak_memory) = tokio::join!(timeout(WAIT_TIMEOUT, send_snapshot(&sending, &b, &addr, snapshot)), beats);
+    let (sent, peak_memory) = tokio::join!(timeout(WAIT_TIMEOUT, send_snapshot(&network, &b, &addr, snapshot)), beats);
     sent.expect("in time").unwrap();
     let growth = peak_memory.max(resident_memory_bytes()).saturating_sub(before);
     assert!(growth < 64 * MIB, "memory grew by {} MiB", growth / MIB);
-    assert!(began.elapsed() >= Duration::from_millis(2500), "the bandwidth is bounded: {:?}", began.elapsed());
+    assert!(began.elapsed() >= Duration::from_millis(2500), "snapshots are limited to 50 MiB/s: {:?}", began.elapsed());
     let files = take_installed_snapshots(&b);
     assert_eq!(files[0].path.metadata().unwrap().len(), SNAPSHOT_BYTES);
 }

@@ -62,10 +62,14 @@ async fn finish_one_write(in_flight: &mut JoinSet<moim_raft::Result<AppliedComma
 
 /// Returns text with six random bits per byte, so that it barely compresses.
 fn random_text(random: &mut FaultRng, bytes: usize) -> String {
-    let mut text = String::with_capacity(bytes + 4);
+    const CHARS_PER_DRAW: usize = 5;
+    let mut text = String::with_capacity(bytes + CHARS_PER_DRAW);
     while text.len() < bytes {
-        let bits = random.below(1 << 30);
-        text.extend((0..5).map(|n| char::from(b' ' + (bits >> (6 * n) & 0x3f) as u8)));
+        let mut bits = random.below(1 << (6 * CHARS_PER_DRAW));
+        for _ in 0..CHARS_PER_DRAW {
+            text.push(char::from(b' ' + (bits % 64) as u8));
+            bits /= 64;
+        }
     }
     text.truncate(bytes);
     text

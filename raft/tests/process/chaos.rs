@@ -13,6 +13,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::RangeInclusive,
     time::{Duration, Instant},
 };
 
@@ -20,6 +21,7 @@ use tokio::time::sleep;
 
 use crate::{
     child_handle::parse_key_value,
+    child_node::NO_LEADER,
     fault_proxy::LinkMode,
     load_generator::WriteLoadOptions,
     process_cluster::{FleetOptions, ProcessFleet},
@@ -106,13 +108,10 @@ enum FaultRepair {
 struct ChaosRun {
     fleet: ProcessFleet,
     random: FaultRng,
-    /// Active faults and their repair times.
-    repairs: Vec<(Instant, FaultRepair)>,
+    scheduled_repairs: Vec<(Instant, FaultRepair)>,
     paused: [bool; 3],
-    /// True if a disk was lost in this round.
-    disk_lost: bool,
-    /// Faults that have not been drawn yet.
-    pending_faults: Vec<ChaosFault>,
+    disk_lost_this_round: bool,
+    undrawn_faults: Vec<ChaosFault>,
     fault_counts: BTreeMap<ChaosFault, usize>,
     began: Instant,
 }
@@ -130,10 +129,10 @@ impl ChaosRun {
         Self {
             fleet,
             random: FaultRng::new(seed),
-            repairs: Vec::new(),
+            scheduled_repairs: Vec::new(),
             paused: [false; 3],
-            disk_lost: false,
-            pending_faults: Vec::new(),
+            disk_lost_this_round: false,
+            undrawn_faults: Vec::new(),
             fault_counts: BTreeMap::new(),
             began: Instant::now(),
         }
@@ -149,7 +148,7 @@ impl ChaosRun {
             let id = self.fleet.ids[leader];
             self.inject_fault(fault, leader).await;
             if fault != KillAll {
-                self.wait_for_leader_loss(leader, id).await;
+                self.wait_until_a_follower_loses_leader(leader, id).await;
                 self.fleet.wait_for_acks(20).await;
             }
             self.repair_all().await;
@@ -161,11 +160,12 @@ impl ChaosRun {
         self.fleet.close().await;
     }
 
-    /// Waits until another node has lost contact with this leader or follows a different one.
-    async fn wait_for_leader_loss(&self, leader: usize, id: u64) {
+    async fn wait_until_a_follower_loses_leader(&self, leader: usize, id: u64) {
         let has_lost_leader = |status: &str| {
-            let follows_another = ![0, id].contains(&parse_key_value::<u64>(status, "leader"));
-            follows_another || parse_key_value::<u64>(status, "silent") > LEADER_LOSS_TIMEOUT.as_millis() as u64
+            let followed: u64 = parse_key_value(status, "leader");
+            let follows_another = followed != NO_LEADER && followed != id;
+            let silence = Duration::from_millis(parse_key_value(status, "silent"));
+            follows_another || silence > LEADER_LOSS_TIMEOUT
         };
         loop {
             for i in (0..3).filter(|i| *i != leader) {
@@ -178,11 +178,11 @@ impl ChaosRun {
     }
 
     async fn run_episode(mut self) {
-        let is_done = |chaos: &Self| {
+        let has_covered_enough = |chaos: &Self| {
             let terms = chaos.fleet.ledger.lock().unwrap().term_count();
             terms >= CHAOS_RAFT_TERMS_MIN && ALL_FAULTS.iter().all(|fault| chaos.fault_counts.contains_key(fault))
         };
-        while self.began.elapsed() < CHAOS_EPISODE_DURATION || !is_done(&self) {
+        while self.began.elapsed() < CHAOS_EPISODE_DURATION || !has_covered_enough(&self) {
             self.run_round().await;
         }
         let acked = self.fleet.ack_count();
@@ -204,7 +204,7 @@ impl ChaosRun {
         self.set_random_delays();
         self.fleet.start_all_loads().await;
         let end = Instant::now() + CHAOS_ROUND_DURATION;
-        let mut first = self.uncovered_fault();
+        let mut first_fault = self.uncovered_fault();
         while Instant::now() < end || self.fleet.ack_count() - acked < CHAOS_ROUND_ACKS_MIN {
             // Faults at this rate can prevent a quorum for many minutes, especially after a disk loss. Once the round
             // is overdue, repair the cluster before each new fault.
@@ -215,7 +215,7 @@ impl ChaosRun {
             let pause = self.random.between(100, 1500);
             sleep(Duration::from_millis(pause)).await;
             self.repair_due_faults(Instant::now()).await;
-            let fault = first.take().unwrap_or_else(|| self.next_fault());
+            let fault = first_fault.take().unwrap_or_else(|| self.next_fault());
             let active = self.active_nodes();
             if !active.is_empty() {
                 let victim = self.random.pick(&active);
@@ -228,14 +228,15 @@ impl ChaosRun {
         self.fleet.stop_all_loads().await;
         self.fleet.assert_converged().await;
         self.fleet.wait_all_voters().await;
-        self.disk_lost = false;
+        self.disk_lost_this_round = false;
         self.log(&format!("recovered, {} acknowledged", self.fleet.ack_count() - acked));
     }
 
     /// Returns a fault that earlier rounds could not inject. A round starts with it, because every fault is possible
     /// while all nodes are healthy.
     fn uncovered_fault(&self) -> Option<ChaosFault> {
-        if self.fault_counts.is_empty() {
+        let is_first_round = self.fault_counts.is_empty();
+        if is_first_round {
             return None;
         }
         ALL_FAULTS.into_iter().find(|fault| !self.fault_counts.contains_key(fault))
@@ -243,11 +244,11 @@ impl ChaosRun {
 
     /// Draws a fault without replacement, so that each one occurs.
     fn next_fault(&mut self) -> ChaosFault {
-        if self.pending_faults.is_empty() {
-            self.pending_faults = ALL_FAULTS.to_vec();
+        if self.undrawn_faults.is_empty() {
+            self.undrawn_faults = ALL_FAULTS.to_vec();
         }
-        let at = self.random.below(self.pending_faults.len() as u64) as usize;
-        self.pending_faults.swap_remove(at)
+        let at = self.random.below(self.undrawn_faults.len() as u64) as usize;
+        self.undrawn_faults.swap_remove(at)
     }
 
     fn log(&self, what: &str) {
@@ -256,15 +257,16 @@ impl ChaosRun {
 
     /// Repairs all faults, and waits until every node is back.
     async fn repair_all(&mut self) {
-        self.repair_due_faults(Instant::now() + Duration::from_secs(3600)).await;
+        let after_all_repairs = Instant::now() + Duration::from_secs(3600);
+        self.repair_due_faults(after_all_repairs).await;
         let healed = self.fleet.wait_started().await;
         self.log(&format!("all healed after {healed:?}"));
     }
 
     async fn repair_due_faults(&mut self, now: Instant) {
         let (mut due, later): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
-        self.repairs = later;
+            std::mem::take(&mut self.scheduled_repairs).into_iter().partition(|(at, _)| *at <= now);
+        self.scheduled_repairs = later;
         due.sort_by_key(|(at, _)| *at);
         for (_, repair) in due {
             self.log(&format!("{repair:?}"));
@@ -282,9 +284,9 @@ impl ChaosRun {
         }
     }
 
-    fn schedule_repair(&mut self, from_ms: u64, to_ms: u64, repair: FaultRepair) {
-        let at = Instant::now() + Duration::from_millis(self.random.between(from_ms, to_ms));
-        self.repairs.push((at, repair));
+    fn schedule_repair(&mut self, delay_ms: RangeInclusive<u64>, repair: FaultRepair) {
+        let at = Instant::now() + Duration::from_millis(self.random.between(*delay_ms.start(), *delay_ms.end()));
+        self.scheduled_repairs.push((at, repair));
     }
 
     /// Returns the nodes that are running and not paused.
@@ -296,7 +298,7 @@ impl ChaosRun {
     async fn inject_fault(&mut self, fault: ChaosFault, i: usize) -> bool {
         let active = self.active_nodes();
         let mode = self.random.pick(&[LinkMode::Hold, LinkMode::Drop, LinkMode::Reset]);
-        let other = (i + 1 + self.random.below(2) as usize) % 3;
+        let other = self.random.pick(&[(i + 1) % 3, (i + 2) % 3]);
         match fault {
             Kill => self.kill(i).await,
             KillAll => {
@@ -304,21 +306,21 @@ impl ChaosRun {
                     self.kill(i).await;
                 }
             }
-            LoseDisk if self.disk_lost => return false,
+            LoseDisk if self.disk_lost_this_round => return false,
             LoseDisk => {
                 self.kill(i).await;
                 self.log("its disk is gone");
                 self.fleet.wipe_disk(i);
-                self.disk_lost = true;
+                self.disk_lost_this_round = true;
             }
             Pause => {
                 self.log(&format!("pause {i}"));
                 self.fleet.node(i).signal(Signal::STOP);
                 self.paused[i] = true;
-                self.schedule_repair(1000, 5000, FaultRepair::Resume(i));
+                self.schedule_repair(1000..=5000, FaultRepair::Resume(i));
             }
             TransferLeadership => {
-                let Some(leader) = self.leader(&active).await else { return false };
+                let Some(leader) = self.leader_among(&active).await else { return false };
                 self.log(&format!("transfer from {leader}"));
                 self.fleet.node(leader).send("transfer").await;
             }
@@ -335,7 +337,7 @@ impl ChaosRun {
     async fn kill(&mut self, i: usize) {
         self.log(&format!("kill {i}"));
         self.fleet.kill(i).await;
-        self.schedule_repair(100, 3000, FaultRepair::Start(i));
+        self.schedule_repair(100..=3000, FaultRepair::Start(i));
     }
 
     fn cut_links(&mut self, directions: &[(usize, usize)], mode: LinkMode) {
@@ -343,12 +345,11 @@ impl ChaosRun {
         let end = Instant::now() + Duration::from_millis(self.random.between(500, 4000));
         for (from, to) in directions {
             self.fleet.links().set(*from, *to, mode);
-            self.repairs.push((end, FaultRepair::HealLink(*from, *to)));
+            self.scheduled_repairs.push((end, FaultRepair::HealLink(*from, *to)));
         }
     }
 
-    /// Returns the active node that reports itself as leader.
-    async fn leader(&self, active: &[usize]) -> Option<usize> {
+    async fn leader_among(&self, active: &[usize]) -> Option<usize> {
         for i in active {
             if self.fleet.is_leader(*i).await {
                 return Some(*i);

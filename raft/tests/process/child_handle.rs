@@ -112,8 +112,7 @@ impl NodeProcess {
 
     /// Kills the node like `kill -9`, and waits until all its output has been read.
     pub async fn kill(mut self) {
-        // The node may already have exited.
-        _ = self.child.start_kill();
+        _ = self.child.start_kill(); // It may already have exited.
         self.wait_for_exit().await;
     }
 

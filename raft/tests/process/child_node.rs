@@ -46,7 +46,7 @@ use std::{
 use moim_raft::{
     Feeds, Play, Secret, Store, StoreConfig,
     command::{Command, Limits, Namespace, NodeInfo, RoomEntryBody, Sid, User},
-    state::AppliedCommand,
+    state::{AppliedCommand, read::EntryKind},
 };
 use tokio::{
     net::TcpListener,
@@ -67,6 +67,10 @@ static FAILPOINTS_RESUMED: AtomicBool = AtomicBool::new(false);
 /// First character of every line that a node prints.
 pub const CHILD_OUTPUT_PREFIX: char = '@';
 
+/// What `status` reports as `leader` while there is none.
+pub const NO_LEADER: u64 = 0;
+
+const PARENT_GONE_EXIT_CODE: i32 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a failed store may take to close, and to respond to its callers.
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,7 +81,7 @@ pub fn print_to_parent(line: impl Display) {
     let line = format!("{CHILD_OUTPUT_PREFIX}{line}\n");
     let mut out = std::io::stdout().lock();
     if out.write_all(line.as_bytes()).and_then(|()| out.flush()).is_err() {
-        exit(3);
+        exit(PARENT_GONE_EXIT_CODE);
     }
 }
 
@@ -91,7 +95,7 @@ pub fn run_child_node(listen: &str) -> ! {
             let Ok(line) = line else { break };
             _ = sender.send(line);
         }
-        exit(3);
+        exit(PARENT_GONE_EXIT_CODE);
     });
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(serve_parent_requests(listen, requests));
@@ -123,27 +127,26 @@ async fn serve_parent_requests(listen: &str, mut requests: mpsc::UnboundedReceiv
                 print_to_parent(format_args!("{number} ok"));
             }
             (_, Some(node)) => {
-                let node = node.clone();
-                let number = number.to_owned();
-                let request = request.to_owned();
                 // Spawn a task, so that a slow request does not block the others.
-                tokio::spawn(async move {
-                    let completed = timeout(PARENT_REQUEST_TIMEOUT, node.handle_request(&request)).await;
-                    match completed.unwrap_or_else(|_| Err("it took too long".to_owned())) {
-                        Ok(words) => print_to_parent(format_args!("{number} ok {words}")),
-                        Err(why) => print_to_parent(format_args!("{number} no {}", why.replace('\n', " "))),
-                    }
-                    if request == "close" {
-                        exit(0);
-                    }
-                });
+                tokio::spawn(respond_to_parent(node.clone(), number.to_owned(), request.to_owned()));
             }
             _ => print_to_parent(format_args!("{number} no it is not open")),
         }
     }
 }
 
-/// Arms a failpoint. The arguments are `POINT NTH kill|eio|enospc|pause`.
+async fn respond_to_parent(node: Arc<ChildNode>, number: String, request: String) {
+    let completed = timeout(PARENT_REQUEST_TIMEOUT, node.handle_request(&request)).await;
+    match completed.unwrap_or_else(|_| Err("it took too long".to_owned())) {
+        Ok(words) => print_to_parent(format_args!("{number} ok {words}")),
+        Err(why) => print_to_parent(format_args!("{number} no {}", why.replace('\n', " "))),
+    }
+    if request == "close" {
+        exit(0);
+    }
+}
+
+/// Makes the `nth` pass through `point`, a named place in the store's code, fail, pause or kill the process.
 #[cfg(debug_assertions)]
 fn arm_failpoint(words: &str) {
     let [point, nth, action] = words.split(' ').collect::<Vec<_>>()[..] else { panic!("{words}") };
@@ -171,7 +174,7 @@ struct ChildNode {
     store: Store,
     name: String,
     load: Arc<Mutex<Option<RunningWriteLoad>>>,
-    writes: AtomicU64,
+    names_issued: AtomicU64,
     fatal_watcher: JoinHandle<()>,
 }
 
@@ -197,13 +200,13 @@ async fn open_child_node(words: &str, listener: TcpListener) -> moim_raft::Resul
         disk: Default::default(),
     };
     let (store, feeds) = Store::open(config, listener).await?;
-    tokio::spawn(run_noop_player(feeds));
+    tokio::spawn(resolve_all_tickets(feeds));
     tokio::spawn(report_leader_changes(store.clone()));
     let load = Arc::<Mutex<Option<RunningWriteLoad>>>::default();
     let fatal_watcher = tokio::spawn(exit_on_fatal_error(store.clone(), load.clone()));
     // Include the id, because a node with the same name on a new disk counts its incarnations from 1 again.
     let name = format!("{name}.{:x}", store.node());
-    Ok(ChildNode { store, name, load, writes: AtomicU64::new(0), fatal_watcher })
+    Ok(ChildNode { store, name, load, names_issued: AtomicU64::new(0), fatal_watcher })
 }
 
 async fn exit_on_fatal_error(store: Store, load: Arc<Mutex<Option<RunningWriteLoad>>>) {
@@ -212,16 +215,15 @@ async fn exit_on_fatal_error(store: Store, load: Arc<Mutex<Option<RunningWriteLo
     // As in the server, callers get their responses before the process exits.
     _ = timeout(STORE_CLOSE_TIMEOUT, store.close()).await;
     let running = load.lock().unwrap().take();
-    let completed = match running {
+    let all_callers_answered = match running {
         Some(running) => timeout(STORE_CLOSE_TIMEOUT, running.stop()).await.is_ok(),
         None => true,
     };
-    print_to_parent(if completed { "answered" } else { "hanging" });
+    print_to_parent(if all_callers_answered { "answered" } else { "hanging" });
     exit(1);
 }
 
-/// Completes the tickets of all commands, and does nothing else.
-async fn run_noop_player(mut feeds: Feeds) {
+async fn resolve_all_tickets(mut feeds: Feeds) {
     while let Some(play) = feeds.plays.recv().await {
         if let Play::Commands(commands) = play {
             commands.into_iter().for_each(|(applied, ticket)| ticket.resolve(Ok(&applied)));
@@ -230,15 +232,15 @@ async fn run_noop_player(mut feeds: Feeds) {
 }
 
 async fn report_leader_changes(store: Store) {
-    let mut reported = (0, None);
+    let mut reported = None;
     loop {
         let status = store.status();
-        let now = (status.term, status.leader);
-        if now != reported {
+        let term_and_leader = Some((status.term, status.leader));
+        if term_and_leader != reported {
             if let Some(leader) = status.leader {
                 print_to_parent(format_args!("term {} {leader}", status.term));
             }
-            reported = now;
+            reported = term_and_leader;
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -303,8 +305,7 @@ impl ChildNode {
                 Ok(String::new())
             }
             "close" => {
-                // Stop watching first, because a deliberate shutdown is not a failure.
-                self.fatal_watcher.abort();
+                self.fatal_watcher.abort(); // A deliberate shutdown is not a failure.
                 self.store.close().await.map(|()| String::new()).map_err(|e| e.to_string())
             }
             _ => Err(format!("unknown: {request}")),
@@ -316,7 +317,7 @@ impl ChildNode {
         format!(
             "node={} leader={} term={} committed={} applied={} snapshot={} incarnation={} started={} voters={} silent={}",
             s.node,
-            s.leader.unwrap_or(0),
+            s.leader.unwrap_or(NO_LEADER),
             s.term,
             s.committed,
             s.applied,
@@ -337,7 +338,7 @@ impl ChildNode {
     }
 
     fn unique_name(&self) -> String {
-        let n = self.writes.fetch_add(1, Ordering::Relaxed);
+        let n = self.names_issued.fetch_add(1, Ordering::Relaxed);
         format!("w.{}.{}.{n}", self.name, self.store.incarnation())
     }
 
@@ -350,8 +351,7 @@ impl ChildNode {
             let ns = test_ns();
             let mut out = String::new();
             for (room, _) in state.rooms_after(&ns, "", None) {
-                let (entries, _) =
-                    state.history(&ns, &room, None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
+                let (entries, _has_more) = state.history(&ns, &room, None, None, usize::MAX, EntryKind::Any);
                 for entry in entries {
                     if let RoomEntryBody::Message { text, .. } = entry.what {
                         out += &format!("{room} {} {text}\n", entry.position.0);
@@ -378,16 +378,21 @@ pub async fn open_session_in_namespace(
     name: &str,
 ) -> moim_raft::Result<(Sid, AppliedCommand)> {
     let user = User::new(name).expect("a short name");
-    // Derive the session's ids from the name with FNV-1a.
+    let pid = hash_name(name);
+    let sid = Sid::from_random(*pid.first_chunk().expect("it is longer"));
+    let applied = store.propose_and_wait(Command::Open { sid: sid.clone(), ns, user, guest: false, pid }).await?;
+    Ok((sid, applied))
+}
+
+/// Stretches a name to 32 pseudo-random bytes with FNV-1a, for a session's private id (`pid`) and its public one.
+fn hash_name(name: &str) -> [u8; 32] {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    let mut pid = [0; 32];
-    for (i, byte) in pid.iter_mut().enumerate() {
+    let mut bytes = [0; 32];
+    for (i, byte) in bytes.iter_mut().enumerate() {
         for b in name.bytes().chain([i as u8]) {
             hash = (hash ^ u64::from(b)).wrapping_mul(0x100_0000_01b3);
         }
         *byte = (hash >> 32) as u8;
     }
-    let sid = Sid::from_random(*pid.first_chunk().expect("it is longer"));
-    let applied = store.propose_and_wait(Command::Open { sid: sid.clone(), ns, user, guest: false, pid }).await?;
-    Ok((sid, applied))
+    bytes
 }

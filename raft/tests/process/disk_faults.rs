@@ -11,6 +11,9 @@ use crate::{
     test_file_systems::Mount,
 };
 
+const EIO_TEXT: &str = "os error 5";
+const ENOSPC_TEXT: &str = "os error 28";
+
 fn disk_fault_fleet_options() -> FleetOptions {
     let load = WriteLoadOptions { proposers: 2, pause_ms: 30, ..WriteLoadOptions::default() };
     FleetOptions { load, snapshot_every: 50, ..FleetOptions::default() }
@@ -23,8 +26,8 @@ async fn assert_exited_with_reason(fleet: &mut ProcessFleet, victim: usize, why:
     assert_eq!(status.code(), Some(1), "{status}: {reported:?}");
     let [(who, line)] = &reported[..] else { panic!("one line, not {reported:?}") };
     assert!(*who == victim && line.contains(why), "{reported:?}, not {why}");
-    let completed = std::mem::take(&mut fleet.ledger.lock().unwrap().completed);
-    assert_eq!(completed, [victim], "all of its callers got responses");
+    let answered_callers = std::mem::take(&mut fleet.ledger.lock().unwrap().answered_callers);
+    assert_eq!(answered_callers, [victim], "all of its callers got responses");
 }
 
 /// Waits until the node accepts a write, which it never does after its log has failed. Returns false if it exits.
@@ -49,7 +52,7 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
         // An error after the write simulates a failed sync.
         ("log-before-write", "enospc", 60),
         ("log-before-write", "eio", 60),
-        ("log-after-write", "eio", 60),
+        ("log-after-write", "eio", 60), // This simulates a failed sync.
         ("vote-before-save", "eio", 1),
         ("checkpoint-before-batch", "enospc", 1),
         ("checkpoint-after-flush", "eio", 1),
@@ -62,15 +65,17 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
         let is_vote = point.starts_with("vote");
         let victim = if random.below(2) == 0 && !is_vote { leader } else { (leader + 1) % 3 };
         let nth = 1 + random.below(max_nth);
+
         fleet.node(victim).request(&format!("arm {point} {nth} {error}")).await.unwrap();
         if is_vote {
             let to = fleet.ids[victim];
             _ = fleet.node(leader).request(&format!("transfer {to}")).await;
         }
-        assert_exited_with_reason(&mut fleet, victim, if error == "eio" { "os error 5" } else { "os error 28" }).await;
+        assert_exited_with_reason(&mut fleet, victim, if error == "eio" { EIO_TEXT } else { ENOSPC_TEXT }).await;
         let hits = std::mem::take(&mut fleet.ledger.lock().unwrap().failpoint_hits);
         assert_eq!(hits, [(victim, point.to_owned())]);
         fleet.wait_for_acks(50).await;
+
         fleet.start_node(victim).await.unwrap_or_else(|why| panic!("{point} {error}: does not start: {why}"));
         let healed = fleet.wait_started().await;
         fleet.stop_all_loads().await;
@@ -95,8 +100,8 @@ async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
     }
     fleet.wait_for_acks(50).await;
     assert!(wait_for_accepted_write(&mut fleet, victim).await, "the node has exited");
-    let left: Vec<_> = std::fs::read_dir(fleet.data_dirs[victim].join("snapshots")).unwrap().collect();
-    assert!(left.is_empty(), "{left:?}");
+    let leftovers: Vec<_> = std::fs::read_dir(fleet.data_dirs[victim].join("snapshots")).unwrap().collect();
+    assert!(leftovers.is_empty(), "{leftovers:?}");
     fleet.stop_all_loads().await;
     fleet.assert_converged().await;
     let reported = std::mem::take(&mut fleet.ledger.lock().unwrap().fatal);
@@ -108,7 +113,8 @@ async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
 /// All three nodes write a checkpoint at the same moment, to disks that stall.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_concurrent_checkpoints_block_no_commit() {
-    let mut fleet = ProcessFleet::new(FleetOptions { snapshot_every: 1 << 30, ..disk_fault_fleet_options() }).await;
+    let never = 1 << 30;
+    let mut fleet = ProcessFleet::new(FleetOptions { snapshot_every: never, ..disk_fault_fleet_options() }).await;
     fleet.start_all_loads().await;
     for i in 0..3 {
         fleet.node(i).request("arm checkpoint-before-batch 1 pause").await.unwrap();
@@ -144,7 +150,7 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
         fleet.wait_for_acks(50).await;
 
         let ballast = disk.path.join("ballast");
-        std::fs::write(&ballast, vec![1; 242 << 20]).unwrap();
+        std::fs::write(&ballast, vec![1; 242 << 20]).unwrap(); // This fills over 90 % of the disk, but not all of it.
         let began = Instant::now();
         if nodes > 1 {
             while fleet.is_leader(0).await {
@@ -153,12 +159,12 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
             }
             fleet.wait_for_acks(50).await;
             // The full node still serves its clients, since their messages enter the log whichever node they use.
-            fleet.poll_until(0, "write", |_| true, Instant::now()).await;
+            fleet.poll_until_ok(0, "write", Instant::now()).await;
         } else {
             let refusal = loop {
                 match fleet.node(0).request("write").await {
                     Err(why) if why.contains("full") => break why,
-                    reported => assert!(began.elapsed() < WAIT_TIMEOUT, "{reported:?}"),
+                    other => assert!(began.elapsed() < WAIT_TIMEOUT, "{other:?}"),
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             };
@@ -167,7 +173,7 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
             }
         }
         std::fs::remove_file(&ballast).unwrap();
-        fleet.poll_until(0, "write", |_| true, Instant::now()).await;
+        fleet.poll_until_ok(0, "write", Instant::now()).await;
         fleet.make_leader(0).await;
         fleet.wait_for_acks(50).await;
         fleet.stop_all_loads().await;
@@ -186,11 +192,11 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
     let disk = Mount::tmpfs(dir.path().join("full"), "64m").unwrap();
     let data = vec![disk.path.join("data"), dir.path().join("n1"), dir.path().join("n2")];
     let mut fleet = ProcessFleet::new(FleetOptions { data_dirs: Some(data), ..disk_fault_fleet_options() }).await;
-    for leads in [true, false] {
+    for full_node_leads in [true, false] {
         disk.resize("64m");
         fleet.start_all_loads().await;
         fleet.wait_for_acks(50).await;
-        fleet.make_leader(if leads { 0 } else { 1 }).await;
+        fleet.make_leader(if full_node_leads { 0 } else { 1 }).await;
 
         let ballast = disk.path.join("ballast");
         let filled = std::process::Command::new("dd")
@@ -201,10 +207,10 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
         // The log fails only after using half of its preallocated space, so write large messages to get there sooner.
         let began = Instant::now();
         while !fleet.nodes[0].as_mut().is_some_and(NodeProcess::has_exited) {
-            let written = fleet.node(1).request("fill 65536 8192").await;
+            let written = fleet.node(1).request("fill 65536 8192").await; // 64 KiB in messages of 8 KiB.
             assert!(began.elapsed() < WAIT_TIMEOUT, "the node does not exit: {written:?}");
         }
-        assert_exited_with_reason(&mut fleet, 0, "os error 28").await;
+        assert_exited_with_reason(&mut fleet, 0, ENOSPC_TEXT).await;
         fleet.wait_for_acks(50).await;
 
         // The node starts on its reserve, or reports why it cannot. It continues once there is free space, unless it
@@ -213,16 +219,16 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
         std::fs::remove_file(&ballast).unwrap();
         disk.resize("128m");
         if let Err(why) = started {
-            assert!(why.contains("os error 28"), "{why}");
+            assert!(why.contains(ENOSPC_TEXT), "{why}");
             fleet.start_node(0).await.expect("there is free space");
         } else if !wait_for_accepted_write(&mut fleet, 0).await {
-            assert_exited_with_reason(&mut fleet, 0, "os error 28").await;
+            assert_exited_with_reason(&mut fleet, 0, ENOSPC_TEXT).await;
             fleet.start_node(0).await.expect("there is free space");
         }
         fleet.wait_started().await;
         fleet.stop_all_loads().await;
         fleet.assert_converged().await;
-        eprintln!("full, {}: caught up", if leads { "leader" } else { "follower" });
+        eprintln!("full, {}: caught up", if full_node_leads { "leader" } else { "follower" });
     }
     fleet.close().await;
     drop(disk);

@@ -16,6 +16,8 @@ use crate::{
 const SIGABRT: i32 = 6;
 /// Small enough to get a snapshot about every two seconds.
 const ENTRIES_PER_SNAPSHOT: u64 = 50;
+const FREQUENT_POINT_PASSES_MAX: u64 = 40;
+const RARE_POINT_PASSES_MAX: u64 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum CrashVictimRole {
@@ -42,7 +44,7 @@ impl FailpointCrashRun {
         let leader = self.fleet.leader().await;
         match role {
             CrashVictimRole::Leader => leader,
-            CrashVictimRole::Follower => (leader + 1 + self.random.below(2) as usize) % 3,
+            CrashVictimRole::Follower => self.random.pick(&[(leader + 1) % 3, (leader + 2) % 3]),
         }
     }
 
@@ -64,16 +66,16 @@ impl FailpointCrashRun {
     async fn crash_all_nodes(&mut self, point: &str) {
         self.fleet.start_all_loads().await;
         self.fleet.wait_for_acks(20).await;
-        let spared = self.random.below(3) as usize;
-        let victims: Vec<usize> = (0..3).filter(|i| *i != spared).collect();
+        let killed_last = self.random.below(3) as usize;
+        let victims: Vec<usize> = (0..3).filter(|i| *i != killed_last).collect();
         for victim in &victims {
-            let nth = 1 + self.random.below(40);
+            let nth = 1 + self.random.below(FREQUENT_POINT_PASSES_MAX);
             self.arm_failpoint(*victim, point, nth).await;
         }
         for victim in &victims {
             self.assert_crashed_at(*victim, point, "All").await;
         }
-        self.fleet.kill(spared).await;
+        self.fleet.kill(killed_last).await;
         for i in 0..3 {
             self.fleet.start_node(i).await.unwrap_or_else(|why| panic!("{point} All: does not start: {why}"));
         }
@@ -128,7 +130,8 @@ impl FailpointCrashRun {
         let hits = std::mem::take(&mut self.fleet.ledger.lock().unwrap().failpoint_hits);
         let hit = hits.contains(&(victim, point.to_owned()));
         assert!(hit && status.signal() == Some(SIGABRT), "{point} {scenario}: {status}, hit: {hits:?}");
-        self.fleet.ledger.lock().unwrap().failpoint_hits.extend(hits.into_iter().filter(|(i, _)| *i != victim));
+        let hits_of_other_victims = hits.into_iter().filter(|(i, _)| *i != victim);
+        self.fleet.ledger.lock().unwrap().failpoint_hits.extend(hits_of_other_victims);
     }
 
     async fn assert_recovered(&mut self, point: &str, scenario: &str) {
@@ -139,14 +142,13 @@ impl FailpointCrashRun {
     }
 }
 
-/// Returns the roles to test at a failpoint. Leader and follower alternate, unless `MOIM_TEST_NIGHTLY` asks for both.
-/// Only followers install snapshots.
-fn roles_for_failpoint(nth: usize, point: &str) -> Vec<CrashVictimRole> {
+/// Leader and follower alternate, unless `MOIM_TEST_NIGHTLY` asks for both. Only followers install snapshots.
+fn roles_for_failpoint(point_index: usize, point: &str) -> Vec<CrashVictimRole> {
     if point.starts_with("install-") {
         vec![CrashVictimRole::Follower]
     } else if is_nightly() {
         vec![CrashVictimRole::Leader, CrashVictimRole::Follower]
-    } else if nth.is_multiple_of(2) {
+    } else if point_index.is_multiple_of(2) {
         vec![CrashVictimRole::Leader]
     } else {
         vec![CrashVictimRole::Follower]
@@ -160,8 +162,8 @@ fn is_nightly() -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_killed_at_a_failpoint_loses_nothing() {
     let mut crashes = FailpointCrashRun::new().await;
-    for (nth, point) in moim_raft::fail::FAILPOINTS.into_iter().enumerate() {
-        for role in roles_for_failpoint(nth, point) {
+    for (point_index, point) in moim_raft::fail::FAILPOINTS.into_iter().enumerate() {
+        for role in roles_for_failpoint(point_index, point) {
             match point {
                 "vote-before-save" | "vote-after-save" => crashes.crash_during_vote(point, role).await,
                 "install-before-current" | "install-after-current" => crashes.crash_during_install(point).await,
@@ -169,8 +171,8 @@ async fn a_node_that_is_killed_at_a_failpoint_loses_nothing() {
                 | "checkpoint-after-flush"
                 | "snapshot-before-rename"
                 | "snapshot-after-rename"
-                | "purge" => crashes.crash_one_node(point, role, 1).await,
-                _ => crashes.crash_one_node(point, role, 40).await,
+                | "purge" => crashes.crash_one_node(point, role, RARE_POINT_PASSES_MAX).await,
+                _ => crashes.crash_one_node(point, role, FREQUENT_POINT_PASSES_MAX).await,
             }
         }
         // This would lose any entry that is acknowledged before it is synced.

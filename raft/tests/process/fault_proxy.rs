@@ -167,8 +167,8 @@ struct Hello {
     from: Option<usize>,
 }
 
-/// The limit for each direction of a connection.
-const IN_FLIGHT_CHUNKS_MAX: usize = 16;
+const CHUNKS_PER_DIRECTION_MAX: usize = 16;
+const HELLO_BYTES_MAX: usize = 256;
 
 const FROM_DIALER: usize = 0;
 const TO_DIALER: usize = 1;
@@ -240,14 +240,14 @@ impl Connection {
     }
 
     async fn pump(&self, direction: usize, from: OwnedReadHalf, to: OwnedWriteHalf) {
-        let (sender, receiver) = mpsc::channel(IN_FLIGHT_CHUNKS_MAX);
-        let listening = async {
+        let (sender, receiver) = mpsc::channel(CHUNKS_PER_DIRECTION_MAX);
+        let reading = async {
             self.read_chunks(direction, from, sender).await;
             std::future::pending().await
         };
         tokio::select! {
             () = self.deliver_chunks(direction, receiver, to) => {}
-            () = listening => {}
+            () = reading => {}
         }
     }
 
@@ -276,22 +276,26 @@ impl Connection {
         while let Some((at, bytes)) = receiver.recv().await {
             self.wait_for_transit(direction, bytes.len(), at).await;
             let is_not_held = |table: &LinkTable| self.mode(table, direction) != LinkMode::Hold;
-            let dropped = match table.wait_for(is_not_held).await {
+            let drops = match table.wait_for(is_not_held).await {
                 Ok(table) => self.mode(&table, direction) == LinkMode::Drop,
                 Err(_) => return,
             };
-            if dropped {
+            let is_eof = bytes.is_empty();
+            if drops {
                 self.dropped.send_modify(|dropped| dropped[direction] = true);
-            } else if self.dropped.borrow()[direction] || to.write_all(&bytes).await.is_err() {
-                // Nothing may follow after dropped bytes.
+                if is_eof {
+                    // Returning would close the socket, and so deliver the EOF after all.
+                    std::future::pending::<()>().await;
+                }
+                continue;
+            }
+
+            let has_lost_bytes = self.dropped.borrow()[direction];
+            if has_lost_bytes || to.write_all(&bytes).await.is_err() {
                 return;
             }
-            if bytes.is_empty() {
-                if dropped {
-                    std::future::pending().await
-                } else {
-                    _ = to.shutdown().await;
-                }
+            if is_eof {
+                _ = to.shutdown().await;
             }
         }
     }
@@ -304,7 +308,7 @@ impl Connection {
         if hello.from.is_some() {
             return false;
         }
-        let take_len = 256_usize.saturating_sub(hello.first_bytes.len()).min(bytes.len());
+        let take_len = HELLO_BYTES_MAX.saturating_sub(hello.first_bytes.len()).min(bytes.len());
         hello.first_bytes.extend(&bytes[..take_len]);
         let is_in_hello = |id: &Option<[u8; 8]>| id.is_some_and(|id| hello_contains_id(&hello.first_bytes, &id));
         // A hello names its sender, and often its receiver as well.
@@ -317,7 +321,11 @@ impl Connection {
 /// Returns true if the hello contains this id. A hello is a 12-byte preamble and a frame, whose 10-byte header has the
 /// length at offset 2. Later bytes are not searched, because they may name any node.
 fn hello_contains_id(bytes: &[u8], id: &[u8; 8]) -> bool {
-    let body_len = bytes.get(14..18).map_or(0, |length| u32::from_be_bytes(length.try_into().unwrap()) as usize);
-    let hello = &bytes[..bytes.len().min(12 + 10 + body_len)];
+    const PREAMBLE_BYTES: usize = 12;
+    const FRAME_HEADER_BYTES: usize = 10;
+    const LENGTH_OFFSET: usize = PREAMBLE_BYTES + 2;
+    let length_field = bytes.get(LENGTH_OFFSET..LENGTH_OFFSET + size_of::<u32>());
+    let body_len = length_field.map_or(0, |length| u32::from_be_bytes(length.try_into().unwrap()) as usize);
+    let hello = &bytes[..bytes.len().min(PREAMBLE_BYTES + FRAME_HEADER_BYTES + body_len)];
     hello.windows(8).any(|window| window == id)
 }

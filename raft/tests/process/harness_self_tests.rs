@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT, parse_key_value},
+    child_node::NO_LEADER,
     fault_proxy::LinkMode,
     load_generator::WriteLoadOptions,
     process_cluster::{FleetOptions, ProcessFleet},
@@ -63,7 +64,8 @@ async fn each_direction_of_a_link_can_be_cut_separately() {
         let id = fleet.ids[leader];
         loop {
             let status = fleet.node(other).request("status").await.unwrap();
-            if ![0, id].contains(&parse_key_value::<u64>(&status, "leader")) {
+            let followed: u64 = parse_key_value(&status, "leader");
+            if followed != NO_LEADER && followed != id {
                 break;
             }
             assert!(began.elapsed() < WAIT_TIMEOUT, "{mode:?}: {status}");
@@ -84,7 +86,7 @@ async fn a_leader_that_was_paused_serves_no_stale_read() {
         let old = fleet.leader().await;
         let other = (old + 1) % 3;
         fleet.node(old).signal(Signal::STOP);
-        fleet.poll_until(other, "write", |_| true, Instant::now()).await;
+        fleet.poll_until_ok(other, "write", Instant::now()).await;
         let written: u64 = parse_key_value(&fleet.node(other).request("status").await.unwrap(), "applied");
         // The requests are already queued when the node resumes.
         let requests = (0..5).map(|_| fleet.node(old).request("fresh"));
@@ -93,11 +95,12 @@ async fn a_leader_that_was_paused_serves_no_stale_read() {
             fleet.node(old).signal(Signal::CONT);
         };
         let (responses, ()) = tokio::join!(futures_util::future::join_all(requests), waking);
-        for response in responses.into_iter().flatten() {
+        let successful_responses = responses.into_iter().filter_map(Result::ok);
+        for response in successful_responses {
             let read: u64 = parse_key_value(&response, "applied");
             assert!(read >= written, "{read} is read, {written} was acknowledged before");
         }
-        fleet.poll_until(old, "fresh", |_| true, Instant::now()).await;
+        fleet.poll_until_ok(old, "fresh", Instant::now()).await;
     }
     fleet.close().await;
 }
@@ -115,7 +118,8 @@ async fn process_parent() {
         // An orphaned process group receives `SIGHUP` only if all its threads have stopped by then.
         let threads = || std::fs::read_dir(format!("/proc/{}/task", node.pid)).expect("it is there").flatten();
         let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        while !threads().all(|thread| stat(thread).contains(") T ")) {
+        let is_stopped = |thread| stat(thread).contains(") T ");
+        while !threads().all(is_stopped) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -136,7 +140,8 @@ fn a_node_dies_with_its_parent_also_while_it_is_stopped() {
         let stdout = String::from_utf8(parent.stdout).unwrap();
         let pid = stdout.lines().find_map(|line| line.strip_prefix("pid ")).expect("it started a node");
         let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        let is_alive = || !stat().is_empty() && !stat().contains(") Z ");
+        let is_zombie = || stat().contains(") Z ");
+        let is_alive = || !stat().is_empty() && !is_zombie();
         let began = Instant::now();
         while is_alive() && began.elapsed() < Duration::from_secs(10) {
             std::thread::sleep(Duration::from_millis(10));

@@ -27,33 +27,40 @@ struct FleetWithLaggingNode {
     lagging: usize,
     leader: usize,
     other: usize,
-    /// The lagging node's applied index when it went down.
-    applied: u64,
+    applied_when_killed: u64,
 }
 
 impl FleetWithLaggingNode {
     async fn new(state_bytes: u64, snapshot_every: u64) -> Self {
         let load = WriteLoadOptions { proposers: 2, pause_ms: 30, ..WriteLoadOptions::default() };
         let mut fleet = ProcessFleet::new(FleetOptions { load, snapshot_every, ..FleetOptions::default() }).await;
-        let old = fleet.leader().await;
-        let lagging = (old + 1) % 3;
-        let leader = (old + 2) % 3;
-        let applied: u64 = parse_key_value(&fleet.node(lagging).request("status").await.unwrap(), "applied");
+        let old_leader = fleet.leader().await;
+        let lagging = (old_leader + 1) % 3;
+        let leader = (old_leader + 2) % 3;
+        let applied_when_killed: u64 =
+            parse_key_value(&fleet.node(lagging).request("status").await.unwrap(), "applied");
         fleet.kill(lagging).await;
-        // A log is purged only behind its second snapshot, so the writes must not outrun the first few snapshots.
-        let has_kept_up = |status: &str| {
+
+        // The log is purged only after a second snapshot, so the writes must not outrun the first few snapshots.
+        let may_write_more = |status: &str| {
             let snapshot: u64 = parse_key_value(status, "snapshot");
-            let is_due = parse_key_value::<u64>(status, "applied") >= snapshot + snapshot_every * 3 / 2;
-            !is_due || snapshot > applied + 4 * snapshot_every
+            let is_snapshot_overdue = parse_key_value::<u64>(status, "applied") >= snapshot + snapshot_every * 3 / 2;
+            let has_enough_snapshots = snapshot > applied_when_killed + 4 * snapshot_every;
+            !is_snapshot_overdue || has_enough_snapshots
         };
-        for _ in 0..state_bytes / (2 * MIB) {
-            fleet.node(old).request(&format!("fill {} {FILLER_MESSAGE_BYTES}", 2 * MIB)).await.expect("it is taken");
-            fleet.poll_until(leader, "status", has_kept_up, Instant::now()).await;
+        let step_bytes = 2 * MIB;
+        for _ in 0..state_bytes / step_bytes {
+            fleet
+                .node(old_leader)
+                .request(&format!("fill {step_bytes} {FILLER_MESSAGE_BYTES}"))
+                .await
+                .expect("it is taken");
+            fleet.poll_until(leader, "status", may_write_more, Instant::now()).await;
         }
-        // Promote a follower, whose log is already purged. The old leader keeps the entries that a recently seen node
-        // needs.
+
+        // Let a follower lead, whose log is already purged. The old leader keeps the entries that an absent node needs.
         fleet.make_leader(leader).await;
-        Self { fleet, lagging, leader, other: old, applied }
+        Self { fleet, lagging, leader, other: old_leader, applied_when_killed }
     }
 
     /// Restarts the healthy follower with a lease that outlasts the test, so that a busy machine causes no election.
@@ -65,8 +72,7 @@ impl FleetWithLaggingNode {
         self.fleet.wait_started().await;
     }
 
-    /// Limits the bandwidth to the lagging node.
-    fn limit_bandwidth(&self, bytes_per_second: Option<u64>) {
+    fn limit_bandwidth_to_lagging(&self, bytes_per_second: Option<u64>) {
         for from in [self.leader, self.other] {
             self.fleet.links().set_bandwidth(from, self.lagging, bytes_per_second);
         }
@@ -94,7 +100,7 @@ impl FleetWithLaggingNode {
     async fn wait_for_install(&self) {
         let mut stored = 0;
         let mut last_progress = Instant::now();
-        while self.status_field::<u64>(self.lagging, "applied").await <= self.applied {
+        while !self.has_lagging_node_advanced().await {
             let size = directory_size_bytes(&self.fleet.data_dirs[self.lagging]);
             if size > stored {
                 stored = size;
@@ -127,11 +133,14 @@ impl FleetWithLaggingNode {
     /// Checks that the lagging node reaches the state of the others, and that no partial file is left.
     async fn assert_caught_up(mut self) {
         self.fleet.assert_converged().await;
-        assert!(
-            self.status_field::<u64>(self.lagging, "applied").await > self.applied && self.partial_snapshot().is_none()
-        );
-        assert!(!self.snapshot_files(self.lagging).is_empty(), "it came from the log");
+        assert!(self.has_lagging_node_advanced().await);
+        assert!(self.partial_snapshot().is_none());
+        assert!(!self.snapshot_files(self.lagging).is_empty(), "it must catch up from a snapshot, not the log");
         self.fleet.close().await;
+    }
+
+    async fn has_lagging_node_advanced(&self) -> bool {
+        self.status_field::<u64>(self.lagging, "applied").await > self.applied_when_killed
     }
 
     async fn status_field<T: std::str::FromStr>(&self, i: usize, key: &str) -> T {
@@ -162,20 +171,24 @@ fn file_name(path: &Path) -> &str {
 fn process_memory_bytes(pid: u32, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with(field)).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
+    let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
+    kib * 1024
 }
 
 /// Resets the peak memory (`VmHWM`) of a process.
 fn reset_peak_memory(pid: u32) {
-    fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
+    let reset_peak_command = "5";
+    fs::write(format!("/proc/{pid}/clear_refs"), reset_peak_command).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     let state = test_size(48, 176) * MIB;
-    let mut cluster = FleetWithLaggingNode::new(state, 40).await;
+    let snapshot_every = 40;
+    let mut cluster = FleetWithLaggingNode::new(state, snapshot_every).await;
     cluster.give_follower_endless_lease().await;
-    cluster.limit_bandwidth(Some(2 * MIB));
+    cluster.limit_bandwidth_to_lagging(Some(2 * MIB));
+
     // Take a snapshot to flush any pending checkpoint, which would use memory during the transfer.
     cluster.fleet.node(cluster.leader).request("snapshot").await.expect("there is free space");
     let sender = cluster.fleet.node(cluster.leader).pid;
@@ -190,16 +203,18 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     // A node writes no new snapshot while it sends one, so the load does not distort the measurement.
     cluster.fleet.start_all_loads().await;
     for mib in 1..=5 {
-        cluster.limit_bandwidth(Some(2 * MIB));
+        cluster.limit_bandwidth_to_lagging(Some(2 * MIB));
         cluster.wait_for_snapshot_bytes(mib * MIB).await;
         // At this rate the rest takes minutes, so even on a busy machine the writes finish first.
-        cluster.limit_bandwidth(Some(MIB / 4));
+        cluster.limit_bandwidth_to_lagging(Some(MIB / 4));
         cluster.fleet.wait_for_acks(50).await;
         cluster.wait_for_heartbeats().await;
     }
     assert!(cluster.partial_snapshot().is_some(), "all of this comes before the end of the snapshot");
     cluster.fleet.stop_all_loads().await;
-    cluster.limit_bandwidth(Some(30 * MIB));
+
+    // Let the transfer finish, and compare the peak memory of both ends with the size of the state.
+    cluster.limit_bandwidth_to_lagging(Some(30 * MIB));
     let mut receiver_growth = 0;
     while cluster.partial_snapshot().is_some() {
         receiver_growth = process_memory_bytes(receiver, "VmHWM").saturating_sub(receiver_baseline);
@@ -215,7 +230,7 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     // `state/snapshot_memory_use.rs` measures the memory that the installation takes.
     assert!(sender_growth < state / 2, "the sender grew by {} MiB", sender_growth / MIB);
     assert!(receiver_growth < state / 2, "the receiver grew by {} MiB", receiver_growth / MIB);
-    cluster.limit_bandwidth(None);
+    cluster.limit_bandwidth_to_lagging(None);
     cluster.wait_for_install().await;
     cluster.fleet.assert_converged().await;
     assert_eq!(cluster.status_field::<u64>(cluster.leader, "term").await, term, "somebody stood for election");
@@ -224,8 +239,9 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
 
 /// Creates a fleet whose snapshot takes long enough over a throttled link to be interrupted.
 async fn small_lagging_fleet() -> FleetWithLaggingNode {
-    let cluster = FleetWithLaggingNode::new(16 * MIB, 20).await;
-    cluster.limit_bandwidth(Some(MIB));
+    let snapshot_every = 20;
+    let cluster = FleetWithLaggingNode::new(16 * MIB, snapshot_every).await;
+    cluster.limit_bandwidth_to_lagging(Some(MIB));
     cluster
 }
 
@@ -245,12 +261,12 @@ async fn a_receiver_killed_mid_transfer_installs_no_partial_snapshot() {
         // Restart the node in isolation, to see that it still has its old state.
         cluster.fleet.links().set_all_of(cluster.lagging, LinkMode::Hold);
         cluster.fleet.start_node(cluster.lagging).await.unwrap();
-        assert!(cluster.status_field::<u64>(cluster.lagging, "applied").await <= cluster.applied);
-        assert_eq!(cluster.partial_snapshot(), Some((part, bytes)), "it may be offered again");
+        assert!(!cluster.has_lagging_node_advanced().await);
+        assert_eq!(cluster.partial_snapshot(), Some((part, bytes)), "the partial file is kept for resuming");
         assert_eq!(cluster.snapshot_files(cluster.lagging), before, "a partial file is not a snapshot");
         cluster.fleet.links().heal();
     }
-    cluster.limit_bandwidth(None);
+    cluster.limit_bandwidth_to_lagging(None);
     cluster.assert_caught_up().await;
 }
 
@@ -261,13 +277,11 @@ async fn a_sender_killed_mid_transfer_is_replaced_by_another() {
     cluster.wait_for_snapshot_bytes(2 * MIB).await;
     let (part, _) = cluster.partial_snapshot().unwrap();
     cluster.fleet.kill(cluster.leader).await;
-    assert!(
-        cluster.status_field::<u64>(cluster.lagging, "applied").await <= cluster.applied,
-        "a partial snapshot is not installed"
-    );
+    assert!(!cluster.has_lagging_node_advanced().await, "a partial snapshot is not installed");
+
     // Whichever leader sends the next snapshot, the partial file must go.
     cluster.fleet.start_load(cluster.other).await;
-    cluster.limit_bandwidth(None);
+    cluster.limit_bandwidth_to_lagging(None);
     cluster.fleet.wait_for_acks(20).await;
     assert!(!part.exists(), "a partial file is left");
     cluster.fleet.start_node(cluster.leader).await.unwrap();

@@ -88,7 +88,9 @@ impl WriteLoadStats {
             Ok(_) => {
                 let now = Instant::now();
                 self.latencies_us.push(u32::try_from((now - began).as_micros()).unwrap_or(u32::MAX));
-                self.longest_gap = self.longest_gap.max(self.last_ack.map_or(Duration::ZERO, |last| now - last));
+                if let Some(last_ack) = self.last_ack {
+                    self.longest_gap = self.longest_gap.max(now - last_ack);
+                }
                 self.last_ack = Some(now);
             }
             Err(_) => self.unknown += 1,
@@ -100,8 +102,11 @@ impl fmt::Display for WriteLoadStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut micros = self.latencies_us.clone();
         micros.sort_unstable();
-        let quantile =
-            |fraction: f64| micros.get((micros.len() as f64 * fraction) as usize).or(micros.last()).unwrap_or(&0);
+        let max = micros.last().copied().unwrap_or(0);
+        let quantile = |fraction: f64| {
+            let rank = (micros.len() as f64 * fraction) as usize;
+            micros.get(rank).copied().unwrap_or(max)
+        };
         write!(
             f,
             "acked={} unknown={} refused={} seconds={:.3} p50={} p99={} max={} gap={}",
@@ -111,7 +116,7 @@ impl fmt::Display for WriteLoadStats {
             self.seconds,
             quantile(0.5),
             quantile(0.99),
-            micros.last().unwrap_or(&0),
+            max,
             self.longest_gap.as_micros()
         )
     }
@@ -187,7 +192,8 @@ async fn run_proposer(
         let command = if load.joins {
             let by = by.clone();
             let room = Room::new(format!("r{}", n % ROOM_COUNT)).expect("a short name");
-            if (n / ROOM_COUNT).is_multiple_of(2) { Command::Join { by, room } } else { Command::Leave { by, room } }
+            let is_joining_pass = (n / ROOM_COUNT).is_multiple_of(2);
+            if is_joining_pass { Command::Join { by, room } } else { Command::Leave { by, room } }
         } else {
             Command::Publish { by: by.clone(), room: room.clone(), text: n.to_string(), mid: None }
         };
@@ -202,7 +208,8 @@ async fn run_proposer(
             Err(why) => format!("trouble {name} {n} {why}"),
         };
         stats.lock().unwrap().record(&outcome, began);
-        if load.acks || line.starts_with("trouble") {
+        let is_unexpected_error = line.starts_with("trouble");
+        if load.acks || is_unexpected_error {
             print_to_parent(line);
         }
         match outcome {

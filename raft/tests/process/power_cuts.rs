@@ -24,28 +24,31 @@ use crate::{
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs mount, loop-device, mkfs.ext4"]
 async fn acknowledged_writes_survive_power_cuts() {
-    cut_power_repeatedly("ext4", total_cuts() - total_cuts() / 3).await;
+    cut_power_repeatedly("ext4", total_cuts() - cuts_on_xfs()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs mount, loop-device, mkfs.xfs"]
 async fn acknowledged_writes_survive_power_cuts_on_xfs() {
-    cut_power_repeatedly("xfs", total_cuts() / 3).await;
+    cut_power_repeatedly("xfs", cuts_on_xfs()).await;
 }
 
-/// Number of cuts on both file systems together.
+fn cuts_on_xfs() -> usize {
+    total_cuts() / 3
+}
+
 fn total_cuts() -> usize {
     std::env::var("MOIM_TEST_POWER_CUTS").map_or(6, |text| text.parse().expect("a number"))
 }
 
-async fn cut_power_repeatedly(kind: &'static str, cuts: usize) {
+async fn cut_power_repeatedly(fs_type: &'static str, cuts: usize) {
     let mut seed = std::env::var("MOIM_TEST_POWER_SEED").map_or(1, |text| text.parse().expect("a number"));
     let mut left = cuts;
     while left > 0 {
-        eprintln!("{kind}: MOIM_TEST_POWER_SEED={seed}, {left} cuts to come");
+        eprintln!("{fs_type}: MOIM_TEST_POWER_SEED={seed}, {left} cuts to come");
         // Start a new cluster now and then, because histories are never trimmed.
         let batch = left.min(30);
-        let mut power = PowerCutRun::new(kind, seed).await;
+        let mut power = PowerCutRun::new(fs_type, seed).await;
         for n in 0..batch {
             power.cut_power([PowerCutScope::One, PowerCutScope::Two, PowerCutScope::All][n % 3]).await;
         }
@@ -71,10 +74,10 @@ struct PowerCutRun {
 }
 
 impl PowerCutRun {
-    async fn new(kind: &'static str, seed: u64) -> Self {
+    async fn new(fs_type: &'static str, seed: u64) -> Self {
         let dir = temp_directory::temp_dir();
         let disks: Vec<DiskImage> =
-            (0..3).map(|i| DiskImage::new(dir.path(), &format!("n{i}"), kind).unwrap()).collect();
+            (0..3).map(|i| DiskImage::new(dir.path(), &format!("n{i}"), fs_type).unwrap()).collect();
         let data = disks.iter().map(|disk| disk.mount.path.join("data")).collect();
         let load = WriteLoadOptions { proposers: 4, pause_ms: 30, ..WriteLoadOptions::default() };
         let options = FleetOptions { load, snapshot_every: 100, data_dirs: Some(data), ..FleetOptions::default() };
@@ -89,22 +92,20 @@ impl PowerCutRun {
         let first = self.random.below(3) as usize;
         let second = (first + 1) % 3;
         let third = (first + 2) % 3;
-        if self.random.below(3) == 0 {
+        let transfers_leadership = self.random.below(3) == 0;
+        if transfers_leadership {
             self.fleet.node(leader).send("transfer").await;
         }
-        let before = self.fleet.ack_count();
+        let acks_before = self.fleet.ack_count();
         let victims = match cut {
+            PowerCutScope::One => vec![first],
+            PowerCutScope::Two => vec![first, second],
             PowerCutScope::All => vec![first, second, third],
-            // Isolate the third node, so that the first two form the quorum.
-            PowerCutScope::One => {
-                self.fleet.links().set_all_of(third, LinkMode::Hold);
-                vec![first]
-            }
-            PowerCutScope::Two => {
-                self.fleet.links().set_all_of(third, LinkMode::Hold);
-                vec![first, second]
-            }
         };
+        if !victims.contains(&third) {
+            // Isolate the third node, so that the first two form the quorum.
+            self.fleet.links().set_all_of(third, LinkMode::Hold);
+        }
         let acks = self.random.between(50, 150) as usize;
         self.fleet.wait_for_acks(acks).await;
         sleep(Duration::from_millis(self.random.below(200))).await;
@@ -118,6 +119,7 @@ impl PowerCutRun {
             self.fleet.data_dirs[*i] = disk.mount.path.join("data");
             self.disks[*i] = Some(disk);
         }
+
         // The quorum's other node stays down, so that only the victim has the last writes.
         if let PowerCutScope::One = cut {
             self.fleet.kill(second).await;
@@ -130,7 +132,7 @@ impl PowerCutRun {
         self.fleet.wait_started().await;
         self.fleet.stop_all_loads().await;
         self.fleet.assert_converged().await;
-        let acked = self.fleet.ack_count() - before;
+        let acked = self.fleet.ack_count() - acks_before;
         eprintln!("{cut:?} of {victims:?}: {acked} acknowledged since the last one, all there");
         if let PowerCutScope::One = cut {
             self.fleet.start_node(second).await.expect("its disk is intact");

@@ -63,7 +63,6 @@ pub struct ProcessFleet {
     /// The addresses that the nodes advertise.
     addrs: Vec<String>,
     incarnations: Vec<SeenIncarnations>,
-    loaded: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -85,8 +84,7 @@ impl ProcessFleet {
         let nodes = (0..n).map(|_| None).collect();
         let ids = vec![0; n];
         let incarnations = vec![SeenIncarnations::default(); n];
-        let mut fleet =
-            Self { dir, options, links, nodes, ids, ledger, data_dirs: data, addrs, incarnations, loaded: false };
+        let mut fleet = Self { dir, options, links, nodes, ids, ledger, data_dirs: data, addrs, incarnations };
         for i in 0..n {
             fleet.spawn_process(i).await;
         }
@@ -100,10 +98,9 @@ impl ProcessFleet {
     /// Starts a process. It listens, but does not open its data directory yet.
     pub async fn spawn_process(&mut self, i: usize) {
         let ledger = self.ledger.clone();
-        let listen = match &self.links {
-            None if !self.addrs[i].is_empty() => self.addrs[i].clone(),
-            _ => ports::reserve_address().to_string(),
-        };
+        // Without a proxy in front of it, a node must restart at the address that the others know.
+        let keeps_address = self.links.is_none() && !self.addrs[i].is_empty();
+        let listen = if keeps_address { self.addrs[i].clone() } else { ports::reserve_address().to_string() };
         let process = NodeProcess::spawn(&listen, move |line| ledger.lock().unwrap().record(i, line)).await;
         match &self.links {
             Some(links) => {
@@ -174,8 +171,8 @@ impl ProcessFleet {
         for i in self.running_indexes() {
             let all_vote = |status: &str| {
                 let voters = find_key_value(status, "voters").unwrap_or_default();
-                voters.split(',').filter_map(|id| id.parse().ok()).collect::<BTreeSet<u64>>()
-                    == self.ids.iter().copied().collect()
+                let voters: BTreeSet<u64> = voters.split(',').filter_map(|id| id.parse().ok()).collect();
+                voters == self.ids.iter().copied().collect()
             };
             self.poll_until(i, "status", all_vote, began).await;
         }
@@ -241,7 +238,7 @@ impl ProcessFleet {
             let is_current = incarnation > seen.of_previous_process && incarnation >= seen.latest;
             assert!(is_current, "node {i} reports an old incarnation: {status}");
             seen.latest = incarnation;
-            self.poll_until(i, "write", |_| true, began).await;
+            self.poll_until_ok(i, "write", began).await;
         }
         began.elapsed()
     }
@@ -266,8 +263,11 @@ impl ProcessFleet {
         }
     }
 
+    pub async fn poll_until_ok(&self, i: usize, request: &str, began: Instant) -> String {
+        self.poll_until(i, request, |_| true, began).await
+    }
+
     pub async fn start_load(&mut self, i: usize) {
-        self.loaded = true;
         self.node(i).request(&format!("load {}", self.options.load)).await.expect("it takes the load");
     }
 
@@ -307,14 +307,15 @@ impl ProcessFleet {
             index = index.max(parse_key_value(&status, "applied"));
         }
         let began = Instant::now();
-        let mut hashes = BTreeMap::new();
+        let mut nodes_by_hash = BTreeMap::new();
         for i in self.running_indexes() {
-            let hash = self.poll_until(i, &format!("hash {index}"), |_| true, began).await;
-            hashes.entry(hash).or_insert_with(Vec::new).push(i);
+            let hash = self.poll_until_ok(i, &format!("hash {index}"), began).await;
+            nodes_by_hash.entry(hash).or_insert_with(Vec::new).push(i);
         }
+
         let mut violations: Vec<String> = Vec::new();
-        if hashes.len() != 1 {
-            violations.push(format!("the states differ: {hashes:?}"));
+        if nodes_by_hash.len() != 1 {
+            violations.push(format!("the states differ: {nodes_by_hash:?}"));
         }
         for i in self.running_indexes() {
             let path = self.dir.path().join(format!("dump-{i}"));

@@ -59,7 +59,7 @@ pub struct DiskImage {
     pub mount: Mount,
     file: PathBuf,
     fs_type: &'static str,
-    copies: u32,
+    remounts: u32,
 }
 
 impl DiskImage {
@@ -68,15 +68,16 @@ impl DiskImage {
         let file = dir.join(format!("{name}.img"));
         fs::File::create(&file).and_then(|file| file.set_len(IMAGE_BYTES)).map_err(|e| e.to_string())?;
         run_program(&format!("mkfs.{fs_type}"), &["-q", path_str(&file)])?;
-        Self::mount_file(file, fs_type, 0)
+        let remounts = 0;
+        Self::mount_file(file, fs_type, remounts)
     }
 
-    fn mount_file(file: PathBuf, fs_type: &'static str, copies: u32) -> Result<Self, String> {
+    fn mount_file(file: PathBuf, fs_type: &'static str, remounts: u32) -> Result<Self, String> {
         // A copy of an XFS image has the same UUID as the original, which is still mounted.
         let options = if fs_type == "xfs" { "loop,nouuid" } else { "loop" };
-        let mount =
-            Mount::new(file.with_extension(format!("{copies}")), &["-t", fs_type, "-o", options, path_str(&file)])?;
-        Ok(Self { mount, file, fs_type, copies })
+        let mount_point = file.with_extension(remounts.to_string());
+        let mount = Mount::new(mount_point, &["-t", fs_type, "-o", options, path_str(&file)])?;
+        Ok(Self { mount, file, fs_type, remounts })
     }
 
     /// Copies the image as a power cut would leave it now. Writers must be stopped. The kernel may still be writing, so
@@ -87,22 +88,23 @@ impl DiskImage {
             run_program("cp", &["--sparse=always", path_str(&self.file), path_str(&to)]).unwrap();
             to
         };
-        let mut one = copy("one");
-        let mut two = copy("two");
-        while run_program("cmp", &["-s", path_str(&one), path_str(&two)]).is_err() {
-            std::mem::swap(&mut one, &mut two);
-            two = copy(two.extension().and_then(|name| name.to_str()).expect("named above"));
+        let mut older = copy("one");
+        let mut newer = copy("two");
+        while run_program("cmp", &["-s", path_str(&older), path_str(&newer)]).is_err() {
+            let next = copy(older.extension().and_then(|name| name.to_str()).expect("named above"));
+            older = newer;
+            newer = next;
         }
-        fs::remove_file(two).unwrap();
-        PowerCutImage(one)
+        fs::remove_file(newer).unwrap();
+        PowerCutImage(older)
     }
 
     /// Replaces the image with the copy from a power cut, and mounts it. The old mount must no longer be in use.
     pub fn remount_from(self, cut: PowerCutImage) -> Self {
-        let Self { mount, file, fs_type, copies } = self;
+        let Self { mount, file, fs_type, remounts } = self;
         drop(mount);
         fs::rename(cut.0, &file).unwrap();
-        Self::mount_file(file, fs_type, copies + 1).expect("it mounts as it did before")
+        Self::mount_file(file, fs_type, remounts + 1).expect("it mounts as it did before")
     }
 }
 

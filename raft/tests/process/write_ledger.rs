@@ -15,12 +15,12 @@ pub struct WriteOutcomeLedger {
     acked: BTreeMap<WriteId, u64>,
     refused: BTreeSet<WriteId>,
     pub unknown: usize,
-    leaders: BTreeMap<u64, BTreeSet<u64>>,
+    leaders_by_term: BTreeMap<u64, BTreeSet<u64>>,
     /// The index and final message of each node that exited with a fatal error.
     pub fatal: Vec<(usize, String)>,
     /// Those of them that responded to all callers first.
-    pub completed: Vec<usize>,
-    /// Failpoints that nodes have reached.
+    pub answered_callers: Vec<usize>,
+    /// Each node's index with a failpoint that it has reached.
     pub failpoint_hits: Vec<(usize, String)>,
     /// Lines that no run should produce.
     unexpected: Vec<String>,
@@ -30,21 +30,24 @@ impl WriteOutcomeLedger {
     /// Records an event line of node `i`.
     pub fn record(&mut self, i: usize, line: &str) {
         let mut words = line.splitn(4, ' ');
-        let word = words.next().unwrap_or_default();
-        let who = words.next().unwrap_or_default();
+        let event = words.next().unwrap_or_default();
+        let subject = words.next().unwrap_or_default();
         let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
-        match (word, &numbers[..]) {
+        match (event, &numbers[..]) {
             ("ack", [n, position]) => {
-                if self.acked.insert((who.to_owned(), *n), *position).is_some() {
+                if self.acked.insert((subject.to_owned(), *n), *position).is_some() {
                     self.unexpected.push(format!("node {i}, twice: {line}"));
                 }
             }
-            ("refused", [n]) => _ = self.refused.insert((who.to_owned(), *n)),
+            ("refused", [n]) => _ = self.refused.insert((subject.to_owned(), *n)),
             ("unknown", [_]) => self.unknown += 1,
-            ("term", [leader]) => _ = self.leaders.entry(who.parse().unwrap()).or_default().insert(*leader),
+            ("term", [leader]) => {
+                let term = subject.parse().unwrap();
+                self.leaders_by_term.entry(term).or_default().insert(*leader);
+            }
             ("fatal", _) => self.fatal.push((i, line.to_owned())),
-            ("hit", _) => self.failpoint_hits.push((i, who.to_owned())),
-            ("answered", _) => self.completed.push(i),
+            ("hit", _) => self.failpoint_hits.push((i, subject.to_owned())),
+            ("answered", _) => self.answered_callers.push(i),
             _ => self.unexpected.push(format!("node {i}: {line}")),
         }
     }
@@ -54,40 +57,42 @@ impl WriteOutcomeLedger {
     }
 
     pub fn term_count(&self) -> usize {
-        self.leaders.len()
+        self.leaders_by_term.len()
     }
 
     /// Lists the contradictions between `dump`, one node's state, and the nodes' reports.
     pub fn violations(&self, dump: &str) -> Vec<String> {
         let mut violations = self.unexpected.clone();
-        let contested_terms = self.leaders.iter().filter(|(_, leaders)| leaders.len() > 1);
+        let contested_terms = self.leaders_by_term.iter().filter(|(_, leaders)| leaders.len() > 1);
         violations.extend(contested_terms.map(|(term, leaders)| format!("term {term} had the leaders {leaders:?}")));
+
         let mut stored: BTreeMap<WriteId, u64> = BTreeMap::new();
         let mut last_by_proposer: BTreeMap<String, u64> = BTreeMap::new();
         for line in dump.lines() {
             let mut words = line.split(' ');
-            let Some(who) = words.next() else { continue };
+            let Some(proposer) = words.next() else { continue };
             let Some(Ok(position)) = words.next().map(str::parse::<u64>) else { continue };
             let Some(Ok(n)) = words.next().map(str::parse::<u64>) else { continue };
-            if let Some(before) = stored.insert((who.to_owned(), n), position) {
-                violations.push(format!("{who} {n} is there twice, at {before} and {position}"));
+            if let Some(before) = stored.insert((proposer.to_owned(), n), position) {
+                violations.push(format!("{proposer} {n} is there twice, at {before} and {position}"));
             }
-            let previous = last_by_proposer.insert(who.to_owned(), n);
+            let previous = last_by_proposer.insert(proposer.to_owned(), n);
             if previous.is_some_and(|before| before > n) {
-                violations.push(format!("{who} {n} comes after a later one"));
+                violations.push(format!("{proposer} {n} comes after a later one"));
             }
         }
-        for ((who, n), position) in &self.acked {
-            match stored.get(&(who.clone(), *n)) {
-                None => violations.push(format!("{who} {n}, acknowledged at {position}, is lost")),
+
+        for ((proposer, n), position) in &self.acked {
+            match stored.get(&(proposer.clone(), *n)) {
+                None => violations.push(format!("{proposer} {n}, acknowledged at {position}, is lost")),
                 Some(at) if at != position => {
-                    violations.push(format!("{who} {n}, acknowledged at {position}, is at {at}"))
+                    violations.push(format!("{proposer} {n}, acknowledged at {position}, is at {at}"))
                 }
                 Some(_) => {}
             }
         }
         let refused_but_stored = self.refused.iter().filter(|write| stored.contains_key(write));
-        violations.extend(refused_but_stored.map(|(who, n)| format!("{who} {n} was refused and is there")));
+        violations.extend(refused_but_stored.map(|(proposer, n)| format!("{proposer} {n} was refused and is there")));
         violations
     }
 }

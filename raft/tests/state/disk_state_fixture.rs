@@ -27,7 +27,7 @@ pub struct DiskStateFixture {
     discarded_overlays: u64,
     /// All applied batches, with their outcomes.
     log: Vec<(Batch, BatchOutcome)>,
-    applied: usize,
+    applied_batches: usize,
     timeouts: SledTimeouts,
     /// Declared last, so that it is deleted after everything that uses it.
     _temporary: Option<TempDir>,
@@ -53,7 +53,7 @@ impl DiskStateFixture {
             state: State::default(),
             discarded_overlays: 0,
             log,
-            applied: 0,
+            applied_batches: 0,
             timeouts,
         };
         disk.replay_from_loaded(loaded);
@@ -61,24 +61,23 @@ impl DiskStateFixture {
     }
 
     fn checkpoints(&mut self) -> &mut Checkpoints {
-        self.checkpoints.as_mut().expect("open between two calls")
+        self.checkpoints.as_mut().expect("`None` only during `reopen`")
     }
 
     pub fn apply(&mut self, batch: &Batch, expected: &BatchOutcome) {
         self.log.push((batch.clone(), expected.clone()));
-        self.replay_log();
+        self.apply_rest_of_log();
     }
 
-    /// Applies the log from the current state to its end.
-    fn replay_log(&mut self) {
-        for (batch, expected) in &self.log[self.applied..] {
+    fn apply_rest_of_log(&mut self) {
+        for (batch, expected) in &self.log[self.applied_batches..] {
             assert_eq!(self.state.apply(batch), *expected);
         }
-        self.applied = self.log.len();
+        self.applied_batches = self.log.len();
     }
 
     fn applied_log_id(&self) -> WireLogId {
-        WireLogId { index: self.applied as u64, term: 1, node: 1 }
+        WireLogId { index: self.applied_batches as u64, term: 1, node: 1 }
     }
 
     fn applied_point(&self) -> AppliedPoint {
@@ -115,10 +114,10 @@ impl DiskStateFixture {
     /// Installs the newest snapshot as if it came from a peer, and applies the rest of the log.
     pub fn install_snapshot(&mut self) {
         self.write_snapshot();
-        let Some(file) = self.snapshots.newest_first().pop() else { return };
+        let Some(oldest) = self.snapshots.newest_first().pop() else { return };
         let received = self.dir.join("received");
-        std::fs::copy(&file, &received).unwrap();
-        let id = SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
+        std::fs::copy(&oldest, &received).unwrap();
+        let id = SnapshotReader::open(&oldest).unwrap().point().applied.map(LogId::from);
         let loaded = self.checkpoints().install(&received, id).blocking_recv().unwrap().unwrap();
         self.discarded_overlays = self.checkpoints().written();
         let old_kv = std::mem::take(self.state.kv_mut());
@@ -138,7 +137,7 @@ impl DiskStateFixture {
     }
 
     fn reopen(&mut self) {
-        self.checkpoints = None;
+        self.checkpoints = None; // Close them before opening their directory again.
         self.state = State::default();
         let opened = Checkpoints::open_with_timeouts(&self.dir.join("state"), &self.snapshots, self.timeouts);
         let (checkpoints, loaded) = opened.unwrap();
@@ -149,8 +148,8 @@ impl DiskStateFixture {
 
     fn replay_from_loaded(&mut self, loaded: LoadedCheckpoint) {
         self.state = State::from_kv(loaded.kv);
-        self.applied = loaded.point.and_then(|point| point.index()).unwrap_or(0) as usize;
-        self.replay_log();
+        self.applied_batches = loaded.point.and_then(|point| point.index()).unwrap_or(0) as usize;
+        self.apply_rest_of_log();
     }
 
     pub fn assert_equals(&mut self, other: &State) {

@@ -59,24 +59,35 @@ fn test_sid(name: &str) -> Sid {
 }
 
 fn test_pid(name: &str) -> [u8; 32] {
-    let mut hash = [0; 32];
-    hash[..name.len()].copy_from_slice(name.as_bytes());
-    hash
+    let mut private_id = [0; 32];
+    private_id[..name.len()].copy_from_slice(name.as_bytes());
+    private_id
+}
+
+#[derive(Clone, Copy, Default)]
+struct BatchCounters {
+    incarnation: u64,
+    last_sequence: u64,
 }
 
 /// A state, and simulated nodes that propose commands to it.
 struct StateTestDriver {
     state: State,
     stamp: u64,
-    /// Incarnation and last sequence of nodes 0 to 3.
-    nodes: [(u64, u64); 4],
+    counters_by_node: [BatchCounters; 4],
     /// The node that proposes the next commands.
     proposer: u64,
 }
 
 impl StateTestDriver {
     fn new() -> Self {
-        let mut driver = Self { state: State::default(), stamp: TEST_START_TIME_MS, nodes: [(0, 0); 4], proposer: 1 };
+        let mut driver = Self {
+            state: State::default(),
+            stamp: TEST_START_TIME_MS,
+            counters_by_node: Default::default(),
+            proposer: 1,
+        };
+        // Node 1 starts last, which makes it the proposer.
         for node in [3, 2, 1] {
             driver.start_node(node);
         }
@@ -107,17 +118,17 @@ impl StateTestDriver {
     /// Starts a new incarnation of a node, which also proposes the next commands.
     fn start_node(&mut self, node: u64) {
         self.proposer = node;
-        let (incarnation, sequence) = &mut self.nodes[node as usize];
-        *incarnation += 1;
-        *sequence = 0;
+        let counters = &mut self.counters_by_node[node as usize];
+        counters.incarnation += 1;
+        counters.last_sequence = 0;
         self.apply(Command::Started(NodeInfo::default()));
     }
 
     /// Builds a node's next batch without applying it.
     fn next_batch(&mut self, node: u64, commands: Vec<Command>) -> Batch {
-        let (incarnation, sequence) = &mut self.nodes[node as usize];
-        *sequence += 1;
-        Batch { node, incarnation: *incarnation, sequence: *sequence, stamp: self.stamp, commands }
+        let counters = &mut self.counters_by_node[node as usize];
+        counters.last_sequence += 1;
+        Batch { node, incarnation: counters.incarnation, sequence: counters.last_sequence, stamp: self.stamp, commands }
     }
 
     fn apply_all(&mut self, commands: Vec<Command>) -> Vec<AppliedCommand> {
@@ -137,7 +148,8 @@ impl StateTestDriver {
     }
 
     fn open_session(&mut self, name: &str, user: &str) -> SessionEpoch {
-        self.try_open_session(name, user, false).expect("opened")
+        let guest = false;
+        self.try_open_session(name, user, guest).expect("opened")
     }
 
     fn try_open_session(&mut self, name: &str, user: &str, guest: bool) -> Result<SessionEpoch, Refusal> {
@@ -164,34 +176,36 @@ impl StateTestDriver {
         self.resume_session(&epoch_at_generation(read, generation), "a", "alice")
     }
 
-    fn join(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
-        self.apply(Command::Join { by: by.clone(), room: test_room(name) })
+    fn join(&mut self, by: &SessionEpoch, room: &str) -> AppliedCommand {
+        self.apply(Command::Join { by: by.clone(), room: test_room(room) })
     }
 
-    fn leave(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
-        self.apply(Command::Leave { by: by.clone(), room: test_room(name) })
+    fn leave(&mut self, by: &SessionEpoch, room: &str) -> AppliedCommand {
+        self.apply(Command::Leave { by: by.clone(), room: test_room(room) })
     }
 
-    fn enter(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
-        self.apply(Command::Enter { by: by.clone(), room: test_room(name) })
+    /// Unlike `join` and `leave`, `enter` and `exit` affect only this session, not its user's membership.
+    fn enter(&mut self, by: &SessionEpoch, room: &str) -> AppliedCommand {
+        self.apply(Command::Enter { by: by.clone(), room: test_room(room) })
     }
 
-    fn exit(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
-        self.apply(Command::Exit { by: by.clone(), room: test_room(name) })
+    fn exit(&mut self, by: &SessionEpoch, room: &str) -> AppliedCommand {
+        self.apply(Command::Exit { by: by.clone(), room: test_room(room) })
     }
 
-    fn publish(&mut self, by: &SessionEpoch, name: &str, text: &str) -> AppliedCommand {
-        self.publish_with_mid(by, name, text, None)
+    fn publish(&mut self, by: &SessionEpoch, room: &str, text: &str) -> AppliedCommand {
+        self.publish_with_mid(by, room, text, None)
     }
 
-    fn publish_with_mid(&mut self, by: &SessionEpoch, name: &str, text: &str, mid: Option<&str>) -> AppliedCommand {
+    fn publish_with_mid(&mut self, by: &SessionEpoch, room: &str, text: &str, mid: Option<&str>) -> AppliedCommand {
         let text = text.to_owned();
         let mid = mid.map(str::to_owned);
-        self.apply(Command::Publish { by: by.clone(), room: test_room(name), text, mid })
+        self.apply(Command::Publish { by: by.clone(), room: test_room(room), text, mid })
     }
 
-    fn history_texts(&self, name: &str) -> Vec<String> {
-        let (entries, _) = self.state.history(&test_ns(), &test_room(name), None, None, usize::MAX, EntryKind::Any);
+    fn history_texts(&self, room: &str) -> Vec<String> {
+        let (entries, _has_more) =
+            self.state.history(&test_ns(), &test_room(room), None, None, usize::MAX, EntryKind::Any);
         entries.iter().map(summarize_entry).collect()
     }
 

@@ -15,6 +15,9 @@ use super::{
 
 use crate::temp_directory;
 
+const FUTURE_YEAR: i32 = 2100;
+const PAST_YEAR: i32 = 2001;
+
 struct TestCertAuthority {
     issuer: Issuer<'static, KeyPair>,
     root_store: RootCertStore,
@@ -44,6 +47,19 @@ impl TestCertAuthority {
     }
 }
 
+fn present_certificate(node: &NetworkTestNode, certificate: Arc<CertifiedKey>) {
+    node.local.certificates.set(Some(certificate), None).unwrap();
+}
+
+/// Makes the node present `certificate`, and require of its peers one that `authorities` have signed.
+fn require_certificates(
+    node: &NetworkTestNode,
+    certificate: Arc<CertifiedKey>,
+    authorities: &RootCertStore,
+) -> moim_raft::Result<()> {
+    node.local.certificates.set(Some(certificate), Some(authorities.clone()))
+}
+
 async fn start_nodes_with_secret<const N: usize>(temp: &TempDir) -> [NetworkTestNode; N] {
     let mut nodes = Vec::new();
     for n in 0..N {
@@ -58,24 +74,24 @@ async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
     let temp = temp_directory::temp_dir();
     let authority = TestCertAuthority::new();
     let nodes: [NetworkTestNode; 4] = start_nodes_with_secret(&temp).await;
-    nodes[1].local.certificates.set(Some(authority.issue_certificate(2100)), None).unwrap();
+    let has_no_certificate = |i: usize| i == 0;
+    let requires_certificate = |i: usize| i >= 2;
+    present_certificate(&nodes[1], authority.issue_certificate(FUTURE_YEAR));
     for strict in &nodes[2..] {
-        strict
-            .local
-            .certificates
-            .set(Some(authority.issue_certificate(2100)), Some(authority.root_store.clone()))
-            .unwrap();
+        require_certificates(strict, authority.issue_certificate(FUTURE_YEAR), &authority.root_store).unwrap();
     }
+
     for (i, from) in nodes.iter().enumerate() {
         for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
             for lane in ALL_LANES {
                 let dialed = dial(&from.local, &to.addr, lane, Some(to.id)).await;
-                // Node 0 has no certificate, and nodes 2 and 3 require one.
-                if i.min(j) == 0 && i.max(j) >= 2 {
+                if (has_no_certificate(i) && requires_certificate(j))
+                    || (has_no_certificate(j) && requires_certificate(i))
+                {
                     let why = refusal_reason(dialed);
                     assert!(why.contains("--peer-tls-cert and --peer-tls-key"), "{i} to {j} for {lane:?}: {why}");
                 } else {
-                    drop(dialed.unwrap_or_else(|e| panic!("{i} to {j} for {lane:?}: {e}")))
+                    dialed.unwrap_or_else(|e| panic!("{i} to {j} for {lane:?}: {e}"));
                 }
             }
         }
@@ -87,17 +103,18 @@ async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
     let temp = temp_directory::temp_dir();
     let authority = TestCertAuthority::new();
     let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
-    a.local.certificates.set(Some(authority.issue_certificate(2100)), Some(authority.root_store.clone())).unwrap();
+    require_certificates(&a, authority.issue_certificate(FUTURE_YEAR), &authority.root_store).unwrap();
     let cases = [
-        (TestCertAuthority::new().issue_certificate(2100), "is signed by a different CA", Lane::Raft),
-        (authority.issue_certificate(2001), "has expired", Lane::Beat),
+        (TestCertAuthority::new().issue_certificate(FUTURE_YEAR), "is signed by a different CA", Lane::Raft),
+        (authority.issue_certificate(PAST_YEAR), "has expired", Lane::Beat),
     ];
     // Each case uses a different lane, because a refused node backs off on that lane.
     for (presented, why, lane) in cases {
-        b.local.certificates.set(Some(presented), None).unwrap();
+        present_certificate(&b, presented);
         assert!(refusal_reason(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains(why));
         assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains(why));
     }
+
     // A binary without TLS support has no certificate to present.
     a.local.set_cluster_view(PRE_TLS_CLUSTER);
     let mut old = TcpStream::connect(&a.addr).await.unwrap();
@@ -114,17 +131,22 @@ async fn a_certificate_needs_one_of_the_allowed_names_if_any_are_listed() {
     let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
     let names = ["a.moim.example", "10.0.0.1"].map(|name| name.try_into().unwrap());
     a.local.certificates.set_names(names.into());
-    let set =
-        |name| a.local.certificates.set(Some(authority.issue_for_name(name, 2100)), Some(authority.root_store.clone()));
-    assert!(refusal_reason(set("shop.example")).contains("peer-tls.names"), "no other node would accept it");
-    set("a.moim.example").unwrap();
+    let set_certificate_of_a =
+        |name| require_certificates(&a, authority.issue_for_name(name, FUTURE_YEAR), &authority.root_store);
+    assert!(
+        refusal_reason(set_certificate_of_a("shop.example")).contains("peer-tls.names"),
+        "no other node would accept it"
+    );
+    set_certificate_of_a("a.moim.example").unwrap();
+
     let cases = [("10.0.0.1", Lane::Raft), ("*.moim.example", Lane::Beat), ("shop.example", Lane::Call)];
     for (name, lane) in cases {
-        b.local.certificates.set(Some(authority.issue_for_name(name, 2100)), None).unwrap();
+        present_certificate(&b, authority.issue_for_name(name, FUTURE_YEAR));
         let dialed = dial(&a.local, &b.addr, lane, Some(b.id)).await;
-        match name {
-            "shop.example" => assert!(refusal_reason(dialed).contains("has none of the names in peer-tls.names")),
-            _ => drop(dialed.unwrap_or_else(|e| panic!("{name}: {e}"))),
+        if name == "shop.example" {
+            assert!(refusal_reason(dialed).contains("has none of the names in peer-tls.names"));
+        } else {
+            dialed.unwrap_or_else(|e| panic!("{name}: {e}"));
         }
     }
 }
@@ -138,13 +160,15 @@ async fn the_authority_can_be_changed_and_a_node_keeps_no_certificate_that_other
     let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
     let mut both = old.root_store.clone();
     both.extend(new.root_store.roots.iter().cloned());
-    for (first, second) in [(&old, &old), (&new, &old), (&new, &new)] {
-        a.local.certificates.set(Some(first.issue_certificate(2100)), Some(both.clone())).unwrap();
-        b.local.certificates.set(Some(second.issue_certificate(2100)), Some(both.clone())).unwrap();
+    for (issuer_of_a, issuer_of_b) in [(&old, &old), (&new, &old), (&new, &new)] {
+        require_certificates(&a, issuer_of_a.issue_certificate(FUTURE_YEAR), &both).unwrap();
+        require_certificates(&b, issuer_of_b.issue_certificate(FUTURE_YEAR), &both).unwrap();
         dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap();
         dial(&b.local, &a.addr, Lane::Raft, Some(a.id)).await.unwrap();
     }
-    let why = refusal_reason(a.local.certificates.set(Some(old.issue_certificate(2100)), Some(new.root_store.clone())));
+
+    // A node rejects a certificate that its own authorities would refuse, and keeps the one it has.
+    let why = refusal_reason(require_certificates(&a, old.issue_certificate(FUTURE_YEAR), &new.root_store));
     assert!(why.contains("is signed by a different CA"), "{why}");
     dial(&a.local, &b.addr, Lane::Call, Some(b.id)).await.unwrap();
 }
