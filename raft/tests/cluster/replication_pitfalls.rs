@@ -403,7 +403,6 @@ fn every_pitfall_names_tests_that_exist() {
     }
 }
 
-/// Returns true if `source` has a function `name` with a test attribute.
 fn has_test_function(source: &str, name: &str) -> bool {
     let lines: Vec<&str> = source.lines().map(str::trim_start).collect();
     let signature = format!("fn {name}(");
@@ -450,7 +449,7 @@ fn dangerous_openraft_features_are_not_used() {
         let paths: Vec<PathBuf> = files_using(word).collect();
         assert!(paths.is_empty(), "{word} in {paths:?}");
     }
-    // An address is changed in place only after the node has proved, with its id and the secret, that it is there.
+    // `SetNodes` changes an address in place. Only `members.rs` may use it, once the node has proved that it is there.
     assert!(files_using("SetNodes").eq([crate_directory().join("src/cluster/members.rs")]));
 }
 

@@ -1,4 +1,5 @@
-//! Tests growing a cluster from one node to three, including nodes that first ran as separate clusters.
+//! Tests growing a cluster from one node to three, including nodes that first ran as separate clusters. A node's `join`
+//! list is the harness's `addrs`.
 
 use crate::harness::{InProcessCluster, wait_until};
 
@@ -42,10 +43,10 @@ async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other(
         c.stop_node(0).await;
         c.addrs.push(address_to_join);
         c.reopen_node(0).await;
-        // Both are up now. If the other were down at the first check, this node would start serving.
+        // Both nodes are up now, so the first poll of the `join` list finds the other cluster.
         wait_until(|| conflict(c).contains("split brain")).await;
     }
-    // A poll during the other node's restart found no conflict. The next one must report it again.
+    // `kept` may have polled while `other` restarted, and found no conflict. Its next poll must report it again.
     wait_until(|| conflict(&kept).contains("split brain")).await;
 
     let cluster = kept.store(0).status().cluster;

@@ -154,7 +154,7 @@ async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
     let c = InProcessCluster::new(3).await;
     let leader = c.leader_index().await;
     let slow = (leader + 1) % 3;
-    // A new cluster skips positions when it sets its level.
+    // Positions are compared below, so wait until the new cluster has set its level, which skips some.
     wait_until(|| c.store(leader).status().level.is_some()).await;
     let session = c.node(leader).open_lobby_session("client").await;
     let start = c.node(slow).execute_with_retry(noop_command()).await.position;
@@ -178,6 +178,7 @@ async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
     assert_eq!(since_start, (start.0..=end.0).collect::<Vec<_>>(), "every position is played once, in order");
 }
 
+/// A node with a full feed cannot apply its own batch although it is committed. It must not resend the batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
     const TEXT: &str = "the delayed message";
@@ -214,7 +215,6 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
     c.assert_converged().await;
 }
 
-/// Counts the occurrences of `text` in a data directory's log files.
 fn count_in_log(data: &Path, text: &str) -> usize {
     let files = fs::read_dir(data.join("log")).unwrap().filter_map(|file| fs::read(file.ok()?.path()).ok());
     files.map(|bytes| String::from_utf8_lossy(&bytes).matches(text).count()).sum()
@@ -268,6 +268,7 @@ async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command(
     assert_eq!(expired_per_command(), vec![expiry_batch; sessions / expiry_batch]);
 }
 
+/// Node 1's feed is full, and one of its own proposals is still pending.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_closes_although_nobody_reads_its_feed() {
     let mut c = InProcessCluster::new(3).await;
@@ -603,7 +604,7 @@ async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
     cluster.wait_started().await;
 }
 
-/// The restored identity file would make the node reuse an incarnation number.
+/// Restoring an old identity file must not make the node reuse an incarnation number.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     let mut cluster = InProcessCluster::new(3).await;
@@ -617,6 +618,7 @@ async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
 
     let before = cluster.store(1).status().applied;
     std::fs::write(&identity, old).unwrap();
+    // With its marker file, the node would notice the rollback and refuse to start.
     std::fs::remove_file(folder_marker::path(&cluster.data_dir(0))).unwrap();
     cluster.reopen_node(0).await;
     cluster.wait_started().await;
@@ -645,7 +647,8 @@ async fn expect_node_open_error(cluster: &InProcessCluster, i: usize) -> String 
     }
 }
 
-/// Together with a lagging node, the old copy could form a majority that lacks acknowledged commands.
+/// Together with a lagging node, the old copy could form a majority that lacks acknowledged commands. It is detected by
+/// the *marker*, a file beside the data directory that records the node's progress.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_data_directory_does_not_start() {
     let mut c = InProcessCluster::new(1).await;

@@ -16,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::InProcessCluster;
 
-/// Timeout for every wait. Only a test that hangs should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn start_encrypted_pair() -> InProcessCluster {
@@ -30,8 +29,7 @@ async fn start_encrypted_pair() -> InProcessCluster {
     cluster
 }
 
-/// Opens a tunnel from node 0 to node 1 and returns both ends. Sending a byte starts its tasks, so that it can be
-/// parked.
+/// Opens a tunnel from node 0 (the *near* end) to node 1 (*far*). A first byte starts its tasks, so it can be parked.
 async fn open_tunnel(cluster: &InProcessCluster, accepted: &mut Receiver<Pipe>) -> [ByteStream; 2] {
     let mut near = cluster.store(0).open_tunnel(cluster.store(1).node()).await.unwrap();
     let mut far = ByteStream::Pipe(accepted.recv().await.unwrap());
@@ -75,7 +73,7 @@ async fn tunnel_whose_reader_has_stopped_is_parked_and_loses_no_byte() {
     let store = cluster.store(0);
     let mut accepted = cluster.store(1).accept_pipes();
     let [mut near, mut far] = open_tunnel(&cluster, &mut accepted).await;
-    // Send more than the two pipes can buffer.
+    // Send more than the pipes at both ends can buffer, while `near` reads nothing.
     let sent: Vec<u8> = (0..550_000).map(|n| (n % 251) as u8).collect();
     far.write_all(&sent).await.unwrap();
 

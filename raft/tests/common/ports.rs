@@ -18,7 +18,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Keeps the addresses reserved until the process exits.
 static RESERVED_SOCKETS: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
 
 /// Only Linux lets a listener share its address with a bound socket, so elsewhere the port is released.
@@ -43,7 +42,7 @@ pub fn reserve_port_group(offsets: &[u16]) -> u16 {
 /// Reserves this port. Returns `None` if it is in use.
 fn reserve_port(port: u16) -> Option<TcpSocket> {
     let socket = TcpSocket::new_v4().expect("a socket");
-    // Set `SO_REUSEADDR` only after binding, or the bind could take a port that another process has reserved.
+    // Unlike port 0, a given port may be another process's reservation, which binding with `SO_REUSEADDR` would share.
     socket.bind((Ipv4Addr::LOCALHOST, port).into()).ok()?;
     socket.set_reuseaddr(true).expect("an option");
     Some(socket)

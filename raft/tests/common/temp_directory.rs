@@ -1,5 +1,4 @@
-//! Temporary directories for tests, in memory if possible, where syncs are instant and other processes do not
-//! interfere.
+//! Temporary directories for tests, in memory if possible, where syncs are instant and nothing else interferes.
 
 #![allow(dead_code, reason = "each program uses its part")]
 

@@ -1,5 +1,5 @@
-//! Damages the log's files, and checks that the log either keeps everything acknowledged or refuses to open. The *mark*
-//! is a file that records how far the log was synced, and a *group* is the records of one sync.
+//! Damages the log's files, its *segments*, and checks that the log either keeps everything acknowledged or refuses to
+//! open. The *mark* is a file that records how far the log was synced, and a *group* is the records of one sync.
 
 use std::{
     fs, io,
@@ -21,7 +21,7 @@ use crate::{
 const SEGMENT_BYTES: u64 = 600;
 const SEGMENT_HEADER_BYTES: usize = 56;
 
-/// Writes at least three segments, with votes, a truncation, a purge and commit points, all acknowledged.
+/// Writes at least three segments, with votes, a truncation, a purge and commit points. `append` takes a term first.
 async fn write_sample_log(dir: &Path) -> (LogTestRig, LogContents) {
     let mut rig = LogTestRig::new(Log::open(dir, options(SEGMENT_BYTES)).expect("an empty directory opens"));
     rig.vote(1).await;
@@ -39,7 +39,6 @@ async fn write_sample_log(dir: &Path) -> (LogTestRig, LogContents) {
     (rig, written)
 }
 
-/// A log to damage, a backup of its files, and its expected contents.
 struct LogDamageFixture {
     dir: TempDir,
     backup: TempDir,
@@ -94,6 +93,7 @@ impl LogDamageFixture {
             Ok(log) => Ok(LogContents::read_from(&log).await),
             Err(e) => Err(e.to_string()),
         };
+        // A successful open may have changed any file, so all are restored.
         if contents.is_ok() {
             fs::remove_dir_all(&dir).unwrap();
             copy_directory(&self.backup.path().join("log"), &dir).unwrap();
@@ -200,8 +200,7 @@ async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
     assert_eq!(contents.as_ref(), Ok(&without_last), "cut at {cut} of {}", bytes.len());
 }
 
-/// A truncated file looks like a shorter log. Only the mark reveals the loss, and here it is at the start of the
-/// segment.
+/// A truncated file looks like a shorter log. Only the mark, here at the segment's start, can reveal the loss.
 #[tokio::test]
 async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
     let fixture = LogDamageFixture::after_kill().await;
@@ -261,7 +260,7 @@ async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
     }
 }
 
-/// The zeros preallocated after a killed log's end are not damage. Closing the log trims them.
+/// The zeros preallocated after a killed log's end are not damage.
 #[tokio::test]
 async fn preallocated_zeros_are_overwritten() {
     let fixture = LogDamageFixture::after_kill().await;
@@ -282,7 +281,7 @@ async fn preallocated_zeros_are_overwritten() {
 #[tokio::test]
 async fn records_of_an_earlier_log_at_the_same_offset_are_ignored() {
     let dirs = [temp_directory::temp_dir(), temp_directory::temp_dir()];
-    // The files are read while the logs are open, so that both have the same groups.
+    // Both logs stay open, because closing one would write a group that the other lacks at that offset.
     let rigs = dirs.each_ref().map(|dir| LogTestRig::new(Log::open(dir.path(), options(1 << 20)).unwrap()));
     let [mut earlier, mut current] = rigs;
     for index in 0..9 {

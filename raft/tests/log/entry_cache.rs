@@ -1,4 +1,5 @@
-//! Tests that the log caches only its newest entries, and reads and verifies the others from disk.
+//! Tests that the log caches only its newest entries, and reads and verifies the others from disk. Helpers take a term,
+//! then indexes.
 
 use std::{fs, ops::Range, path::Path, sync::mpsc};
 
@@ -103,11 +104,10 @@ async fn apply_reads_a_long_log_in_parts() {
     assert!(none.is_empty());
 }
 
-/// Resolves a conflict while both versions of an entry are still queued for the disk.
 #[tokio::test]
 async fn entries_that_replace_queued_entries_are_read_from_the_file() {
     let dir = temp_directory::temp_dir();
-    // Declared first so that it is dropped after the gate, which blocks the sync that it waits for.
+    // Declared before the gate, so that a panic opens the gate first: dropping the log waits for the blocked sync.
     let mut log;
     let (open_gate, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);

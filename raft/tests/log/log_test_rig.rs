@@ -21,7 +21,7 @@ use openraft::{
 };
 use tokio::sync::oneshot;
 
-/// Options that never move the sync mark on a timer, and cache almost nothing, so that reads go to the files.
+/// Options that cache almost nothing, so that reads go to the files, and in which no timer records the synced length.
 pub fn options(segment_bytes: u64) -> WalOptions {
     WalOptions {
         segment_bytes,
@@ -32,7 +32,7 @@ pub fn options(segment_bytes: u64) -> WalOptions {
     }
 }
 
-/// All segments in `dir`, oldest first.
+/// All segments (log files) in `dir`, oldest first.
 pub fn segments(dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
     let mut segments: Vec<_> = files.filter(|path| path.extension().is_some_and(|e| e == "wal")).collect();
@@ -88,7 +88,7 @@ fn term_and_payload(entry: LogEntry) -> (u64, Bytes) {
     }
 }
 
-/// Each call updates `expected` only after the log has acknowledged it.
+/// Each call changes `log`, and then makes the same change to `expected`.
 pub struct LogTestRig {
     pub log: Log,
     pub expected: LogContents,
@@ -112,7 +112,7 @@ impl LogTestRig {
         self.expected.entries.extend(indexes.map(|index| (index, term_and_payload(entry(term, index)))));
     }
 
-    /// Truncates the log from `next` on. The next write acknowledges it.
+    /// Truncates the log from `next` on. This is durable only with the next write.
     pub async fn truncate(&mut self, next: u64) {
         let expected = &self.expected;
         let id_at = |index| match expected.entries.get(&index) {
@@ -124,7 +124,7 @@ impl LogTestRig {
         self.expected.entries.split_off(&next);
     }
 
-    /// Purges the log up to `index`. The next write acknowledges it.
+    /// Purges the log up to and including `index`. This is durable only with the next write.
     pub async fn purge(&mut self, index: u64) {
         const TERM_BEYOND_LAST_ENTRY: u64 = 9;
         let term = self.expected.entries.get(&index).map_or(TERM_BEYOND_LAST_ENTRY, |(term, _)| *term);

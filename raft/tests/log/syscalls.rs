@@ -72,6 +72,7 @@ async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledg
             let child = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync", "-e", &inject], &log);
             let stdout = String::from_utf8_lossy(&child.stdout).into_owned();
             assert!(child.status.success(), "{inject}: {stdout}{}", String::from_utf8_lossy(&child.stderr));
+            // An error's text may contain the word "acknowledged" too.
             let is_ack = |line: &&str| line.contains("acknowledged ") && !line.contains("final: ");
             let acknowledged = stdout.lines().filter(is_ack).count() as u64;
             let hits = hits_per_fault.entry(fault).or_insert(0);
@@ -103,7 +104,7 @@ enum TracedSyscall {
     Acknowledged,
 }
 
-/// How `strace` shows the start of a write of zeros. A group's fifth byte is 1, so it never matches.
+/// How `strace` shows a write of zeros. No write of records matches, because its fifth byte is never 0.
 const ZERO_WRITE_PREFIX: &str = r#", "\0\0\0\0\0"#;
 
 /// Reads the output of `strace -f -y`. A call that another thread interrupts is split into two lines.

@@ -1,4 +1,5 @@
 //! Tests writing to the log: group commit, fatal errors, conflicts, purges, and random operations against a model.
+//! Helpers take a term and then indexes, and `options` takes the size of a segment (a log file).
 
 use std::{
     env,
@@ -25,7 +26,6 @@ use crate::{
     temp_directory,
 };
 
-/// Options that call `gate` before each sync.
 fn options_with_sync_hook(
     segment_bytes: u64,
     before_sync: impl Fn(&File) -> io::Result<()> + Send + Sync + 'static,
@@ -44,7 +44,7 @@ async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
     let gate = std::sync::Mutex::new(gate);
     let syncs = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&syncs);
-    // The first sync blocks until everything is queued. After that, the gate is open.
+    // The first sync blocks until `open_gate` is dropped, when everything is queued.
     let options = options_with_sync_hook(1 << 20, move |_| {
         counted.fetch_add(1, Ordering::SeqCst);
         let _ = gate.lock().unwrap().recv();
@@ -109,6 +109,7 @@ async fn first_failed_sync_fails_all_pending_and_later_writes() {
 #[tokio::test]
 async fn flusher_panic_fails_all_pending_writes() {
     let dir = temp_directory::temp_dir();
+    // Declared before the gate, so that a panic opens the gate first: dropping the log waits for the blocked sync.
     let mut log;
     let (open_gate, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
@@ -159,8 +160,7 @@ async fn child_that_writes() {
     assert!(queue_append(&mut log, 1, 0..1).await.is_err());
 }
 
-/// With a file size limit, the kernel writes what fits and then fails, as on a full disk. That leaves a real torn
-/// write.
+/// With a file size limit, the kernel writes what fits and then fails, leaving a torn write as a full disk does.
 #[tokio::test]
 async fn a_full_disk_stops_the_log_and_loses_nothing_acknowledged() {
     let dir = temp_directory::temp_dir();
@@ -201,8 +201,7 @@ async fn a_killed_process_loses_nothing_acknowledged() {
     assert!(recovered.entries.len() >= acknowledged, "{}", recovered.entries.len());
 }
 
-/// Entries of an older term replace newer ones across a segment boundary. They must be readable before and after
-/// reopening.
+/// Entries of an older term replace newer ones across a segment boundary. They are read before and after reopening.
 #[tokio::test]
 async fn entries_that_replace_a_longer_conflicting_tail_are_readable() {
     for segment_bytes in [1, 300, 1 << 20] {
@@ -326,6 +325,7 @@ async fn random_log_operations_agree_with_the_model() {
         let options = || WalOptions { cache_bytes, ..options(segment_bytes) };
         let mut rig = LogTestRig::new(Log::open(dir.path(), options()).unwrap());
         let mut term = 1;
+        // The log holds the indexes `first..next`. Each step votes, truncates, purges, reopens or appends.
         let mut first = 0;
         let mut next = 0;
         for step in 0..120 {

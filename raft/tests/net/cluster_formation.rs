@@ -1,4 +1,7 @@
 //! Tests cluster formation: in whatever order nodes start and stop, they end up in a single cluster.
+//!
+//! The node with the lowest id, the *founder*, proposes a cluster in a `Form` request. A member that accepts is *bound*
+//! to that founder, and the cluster is *settled* once all have. Raft is mocked, so tests set its state by hand.
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +29,6 @@ use crate::{node_fixture::NetworkTestNode, ports, temp_directory};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const CLUSTER_SECRET: &str = "a secret that is long enough for a new cluster";
 
-/// The parts of a node that survive a restart.
 #[derive(Clone)]
 struct NodeSetup {
     dir: PathBuf,
@@ -63,7 +65,7 @@ impl FormingNode {
         FormingNode { node, formation }
     }
 
-    /// Waits for the outcome. The node then adds learners, as a leader would.
+    /// Waits for the outcome, and then lets the node admit others that ask to join, as a leader would.
     async fn wait_for_formation(&mut self) -> FormationOutcome {
         let ended = timeout(WAIT_TIMEOUT, &mut self.formation).await;
         let status = self.node.formation.waiting().borrow().clone();
@@ -103,8 +105,7 @@ fn formed_cluster_id(outcome: &FormationOutcome) -> &str {
     }
 }
 
-/// Waits for all nodes and checks that they form one cluster with one founder. Returns the cluster's id and its
-/// founding members.
+/// Checks that the nodes form one cluster with one founder. Returns the cluster's id and its founding members.
 async fn assert_one_cluster_formed(nodes: &mut [FormingNode]) -> (String, Vec<NodeId>) {
     let outcomes = futures_util::future::join_all(nodes.iter_mut().map(FormingNode::wait_for_formation)).await;
     let clusters: BTreeSet<&str> = outcomes.iter().map(formed_cluster_id).collect();
@@ -238,8 +239,7 @@ async fn two_founders_that_share_only_one_member_make_one_cluster() {
     }
 }
 
-/// Like the previous test, but the shared node is bound to a proposal that cannot complete. No other founder may take
-/// it.
+/// Like the previous test, but the shared node is bound to a proposal that cannot complete yet.
 #[tokio::test]
 async fn a_bound_node_accepts_no_other_founder() {
     let temp = temp_directory::temp_dir();
@@ -355,7 +355,7 @@ async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
     for setup in &setups[..5] {
         nodes.push(FormingNode::start(setup, &join, 3).await);
     }
-    // Three nodes are not a majority of six, so while one is missing, the rest could form a second cluster.
+    // Six nodes are enough for two clusters of three, so a founder waits until it sees them all.
     nodes[4].wait_for_status("waiting for all 6 nodes").await;
     nodes.push(FormingNode::start(&setups[5], &join, 3).await);
     let (_, members) = assert_one_cluster_formed(&mut nodes).await;
@@ -365,8 +365,7 @@ async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
     assert!(setups[3..].iter().all(|setup| joined.contains(&setup.id)));
 }
 
-/// Five pods share a `join` list of three. The two unlisted pods have the lowest ids and start before the last listed
-/// one.
+/// Five nodes share a `join` list of three. The unlisted two have the lowest ids, and start before the last one.
 #[tokio::test]
 async fn nodes_that_no_list_names_do_not_found_the_cluster() {
     let temp = temp_directory::temp_dir();

@@ -1,5 +1,5 @@
-//! Tests the encryption of connections between nodes, including man-in-the-middle attacks. Everything listens on
-//! loopback.
+//! Tests the encryption of connections between nodes, including man-in-the-middle attacks, all on loopback. Nodes have
+//! a connection for each *lane*, or kind of traffic. Test nodes echo an `Ask("<ms> …")` after that many milliseconds.
 
 mod certificates;
 
@@ -37,9 +37,7 @@ use crate::ports;
 use crate::temp_directory;
 
 const CLUSTER_SECRET: &str = "secret";
-/// Timeout for every wait. Only a test that hangs should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Levels of the last version without TLS.
 const PRE_TLS_LEVELS: Levels = Levels { min: 1, max: 2 };
 const ALL_LANES: [Lane; 6] = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel];
 
@@ -90,7 +88,7 @@ fn refusal_reason<T>(result: Result<T>) -> String {
     }
 }
 
-/// Starts a proxy in front of a node. `handler` receives the dialer's stream and the node's.
+/// Starts a proxy in front of a node, and returns its address. `handler` receives the dialer's stream and the node's.
 async fn start_intercepting_proxy<F>(
     node: &NetworkTestNode,
     handler: impl Fn(TcpStream, TcpStream) -> F + Send + 'static,
@@ -289,8 +287,8 @@ fn impostor_tls_endpoints() -> (TlsAcceptor, TlsConnector) {
     (TlsAcceptor::from(Arc::new(server)), TlsConnector::from(Arc::new(client)))
 }
 
-/// An attacker terminates TLS on both sides and forwards every byte. Both nodes notice it, although both know the
-/// secret.
+/// An attacker terminates TLS on both sides and forwards every byte. A node's proof of the secret is bound to its TLS
+/// session, so the two proofs no longer match.
 #[tokio::test]
 async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
     let temp = temp_directory::temp_dir();
@@ -375,6 +373,7 @@ enum PreTlsHandshakeStep {
     Refuse(String),
 }
 
+/// The first bytes of a plain connection: the magic, and the lowest and highest protocol version.
 const PRE_TLS_PREAMBLE: &[u8; 12] = b"moimpeer\x00\x01\x00\x01";
 const PRE_TLS_NODE_ID: NodeId = 7;
 

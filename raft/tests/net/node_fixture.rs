@@ -96,12 +96,13 @@ impl Consensus for RecordingRaft {
     }
 }
 
-/// Echoes `Ask("<ms> …")` after that many milliseconds, and forwards bus frames and tunnels to channels.
+/// Answers formation requests, echoes `Ask("<ms> …")` after that many milliseconds, and passes bus frames (one-way
+/// messages) and tunnels (raw streams) to channels.
 pub struct EchoPeerApp {
     pub formation: Arc<Formation>,
     pub bus: mpsc::UnboundedSender<(NodeId, Bytes)>,
     pub tunnels: mpsc::UnboundedSender<TcpStream>,
-    /// If true, this node adds learners, as a leader would.
+    /// If true, this node accepts `Join` requests, as a leader would, and lists their senders in `joined`.
     pub leads: AtomicBool,
     pub joined: Mutex<Vec<NodeId>>,
     /// If true, `Form` fails with `Unavailable`, as if the node were stopping.
@@ -170,12 +171,11 @@ pub struct NetworkTestNode {
 }
 
 impl NetworkTestNode {
-    /// Starts a node on the data directory `dir` that listens on `addr` (port 0 for any free port).
+    /// Starts a node on the data directory `dir` that listens on `addr` and expects a cluster of `expect` voters.
     pub async fn start(dir: &Path, addr: &str, secret: &str, expect: usize) -> NetworkTestNode {
         Self::start_with_identity(Identity::open(dir).unwrap(), addr, Secret::new(secret), expect).await
     }
 
-    /// Starts a node that is in `cluster` already.
     pub async fn start_in_cluster(dir: &Path, cluster: &str, secret: &str) -> NetworkTestNode {
         Self::start_in_cluster_at(dir, &ports::reserve_address().to_string(), cluster, secret).await
     }
@@ -225,8 +225,7 @@ impl NetworkTestNode {
     pub async fn stop(self) {
         self.stop.cancel();
         self.task.await.unwrap();
-        // A process exit would unlock the directory. Here, a pending connection may keep the `LocalNode` alive for a
-        // moment.
+        // A process exit would unlock the directory. Here, a pending connection may keep it locked for a moment.
         self.local.identity().unlock();
     }
 

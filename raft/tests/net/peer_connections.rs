@@ -1,4 +1,7 @@
 //! Tests the network between nodes over real loopback connections.
+//!
+//! Nodes have a connection for each *lane*, or kind of traffic. Test nodes have a mock Raft, and echo
+//! `call_peer("<ms> …")` after that many milliseconds, or `call_peer("gate")` once their `gate` has a permit.
 
 use std::{
     fs,
@@ -38,7 +41,6 @@ use crate::ports;
 use crate::temp_directory;
 
 const ONE_SECOND: Duration = Duration::from_secs(1);
-/// Timeout for every wait. Only a test that hangs should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const ALL_LANES: [Lane; 6] = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel];
 const ALL_PEERS: Option<NodeId> = None;
@@ -58,7 +60,6 @@ fn refusal_reason<T>(result: Result<T, Error>) -> String {
     }
 }
 
-/// Dials `addr` in search of `wanted`, and returns the id of the node that was reached.
 async fn reached_node(dialer: &NetworkTestNode, addr: &str, lane: Lane, wanted: NodeId) -> NodeId {
     let (_, remote) = dial(&dialer.local, addr, lane, Some(wanted)).await.unwrap();
     remote.node
@@ -78,6 +79,7 @@ fn log_id(index: u64) -> LogId {
     moim_raft::wire::WireLogId { term: 1, node: 0, index }.into()
 }
 
+/// Builds an append that follows index 4, with one entry for each payload.
 fn append_entries_request(payloads: &[Bytes]) -> AppendEntriesRequest<TypeConfig> {
     let entries = payloads.iter().zip(5..).map(|(payload, index)| {
         openraft::Entry::new(log_id(index), EntryPayload::Normal(EncodedBatch(payload.clone())))
@@ -155,7 +157,6 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
     assert_eq!(reached_node(&a, nobody, Lane::Raft, id).await, b.id);
 }
 
-/// A node of another cluster is refused, and backs off no matter how often its caller retries.
 #[tokio::test]
 async fn a_refused_dialer_backs_off_and_keeps_retrying() {
     let temp = temp_directory::temp_dir();
@@ -187,7 +188,7 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
         tries += 1;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // Dials come after 0, 100, 300, 700 and 1500 ms, or later.
+    // With exponential backoff, dials come after 0, 100, 300, 700 and 1500 ms, however often the caller retries.
     assert!(began.elapsed() >= ONE_SECOND, "5 dials for {tries} requests in {:?}", began.elapsed());
     assert!(
         a.local.last_refusal_by_peer().is_some_and(|why| why.contains("different clusters")),
@@ -195,7 +196,7 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
         a.local.last_refusal_by_peer()
     );
 
-    // A node of the right cluster now takes over the address.
+    // A node of the right cluster takes over the address. Dials for `b` reach it too, once their backoff has passed.
     forwarding.abort();
     _ = forwarding.await;
     let c = NetworkTestNode::start_in_cluster_at(&temp.path().join("c"), &addr, "one", "secret").await;
@@ -499,7 +500,7 @@ async fn a_snapshot_is_refused_without_enough_free_space() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let (_, snapshot) = make_patterned_snapshot(&temp, 1);
-    // The file is sparse: it takes no disk space here, but would on the receiver.
+    // A sparse file of 4 TiB takes no disk space here, but the receiver would need twice that size.
     fs::File::options().write(true).open(&snapshot.snapshot.path).unwrap().set_len(4 << 40).unwrap();
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
     let never = std::future::pending::<ReplicationClosed>();
@@ -541,6 +542,7 @@ async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
     assert_eq!(count_incoming_snapshots(&b), 0);
 }
 
+/// The *bus* carries one-way frames. If a peer falls behind, `bus_send` drops them, whereas `bus_broadcast` fails.
 #[tokio::test]
 async fn the_bus_delivers_in_order() {
     let temp = temp_directory::temp_dir();
@@ -561,7 +563,7 @@ async fn a_bus_broadcast_is_delivered_or_refused_but_never_dropped() {
     let temp = temp_directory::temp_dir();
     let (a, mut b) = start_node_pair(&temp).await;
     a.peers.set_peers([(b.id, peer_info(&b))]);
-    // The queue fills up, because nothing is sent until this test awaits.
+    // Nothing is sent until this test awaits, so the queue fills up to its limit of 64 MiB.
     let small = Bytes::from_static(b"small");
     let large = Bytes::from(vec![1; 1 << 20]);
     let frames = std::iter::repeat_n(small, 10_000).chain(std::iter::repeat_n(large, 100));

@@ -71,6 +71,7 @@ async fn start_in_memory_raft(temp: &TempDir, name: &str) -> InMemoryRaftNode {
     let raft = Raft::new(local.node(), config, network, InMemoryRaftLog::default(), machine.clone()).await.unwrap();
     let leader_contact = LeaderContact::default();
     let stop = CancellationToken::new();
+    // The closure is the snapshot check, which accepts any file.
     let consensus = Arc::new(RaftConsensus::new(raft.clone(), leader_contact.clone(), |_, _| Ok(())));
     let mut tasks = JoinSet::new();
     tasks.spawn(serve(listener, Arc::clone(&local), consensus, Arc::new(NoopPeerApp), stop.clone()));

@@ -34,7 +34,6 @@ use crate::node_fixture::NetworkTestNode;
 use crate::temp_directory;
 
 const MIB: u64 = 1 << 20;
-/// Timeout for every wait. Only a test that hangs should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 type TestSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
@@ -45,7 +44,7 @@ async fn start_node_pair(temp: &TempDir) -> (NetworkTestNode, NetworkTestNode) {
     (a, b)
 }
 
-/// Creates a sparse snapshot file. Each MiB starts with `mark` and its own number, so that mix-ups show.
+/// Creates the sparse file `snapshot-<mark>`. Each MiB starts with `mark` and its own number, so that mix-ups show.
 fn make_sparse_snapshot(temp: &TempDir, mark: u8, bytes: u64) -> TestSnapshot {
     let path = temp.path().join(format!("snapshot-{mark}"));
     let file = File::create(&path).unwrap();
@@ -58,7 +57,7 @@ fn make_sparse_snapshot(temp: &TempDir, mark: u8, bytes: u64) -> TestSnapshot {
     Snapshot { meta, snapshot: SnapshotFile { path } }
 }
 
-/// A proxy that counts the bytes it forwards to the listener, and drops the connection at `breaks_at`.
+/// A proxy that drops the connection once the total that it has forwarded to the receiver reaches `breaks_at`.
 struct DisconnectingProxy {
     addr: String,
     forwarded: Arc<AtomicU64>,
@@ -142,7 +141,7 @@ async fn a_broken_transfer_resumes_at_its_offset() {
     assert_eq!(files.len(), 1);
     assert!(files_are_equal(&files[0].path, &temp.path().join("snapshot-1")));
     let forwarded = proxy.forwarded.load(Ordering::SeqCst);
-    // The bytes that were in flight at a break are sent twice.
+    // The bytes in flight at a break are sent twice. Starting over after each break would take 20 + 30 MiB.
     assert!((30 * MIB..44 * MIB).contains(&forwarded), "{forwarded} bytes for 30 MiB");
 }
 

@@ -206,8 +206,7 @@ impl ChaosRun {
         let end = Instant::now() + CHAOS_ROUND_DURATION;
         let mut first_fault = self.uncovered_fault();
         while Instant::now() < end || self.fleet.ack_count() - acked < CHAOS_ROUND_ACKS_MIN {
-            // Faults at this rate can prevent a quorum for many minutes, especially after a disk loss. Once the round
-            // is overdue, repair the cluster before each new fault.
+            // Faults at this rate can prevent a quorum for minutes, so an overdue round heals before each new one.
             if Instant::now() >= end {
                 self.repair_all().await;
                 self.fleet.wait_for_acks(CHAOS_ROUND_ACKS_MIN / 5).await;
@@ -232,8 +231,7 @@ impl ChaosRun {
         self.log(&format!("recovered, {} acknowledged", self.fleet.ack_count() - acked));
     }
 
-    /// Returns a fault that earlier rounds could not inject. A round starts with it, because every fault is possible
-    /// while all nodes are healthy.
+    /// Returns a fault that earlier rounds could not inject. A round starts with it, while all nodes are healthy.
     fn uncovered_fault(&self) -> Option<ChaosFault> {
         let is_first_round = self.fault_counts.is_empty();
         if is_first_round {

@@ -2,10 +2,10 @@
 //!
 //! A node is this test binary, started again to run [`CHILD_ENTRY_TEST_NAME`] with [`NODE_ADDR_VAR`] set.
 //!
-//! Requests and responses are lines on the child's stdin and stdout. See [`child_node`]. Invariants:
+//! Requests and responses are lines on the child's stdin and stdout, matched by a leading number: `7 hash 812` gets
+//! `@7 ok …` or `@7 no …`. [`child_node`] lists them all. Invariants:
 //!
-//! * A node responds only for itself: it has a private pipe and opens its own listener, and [`ProcessFleet`] checks
-//!   that each start has a higher incarnation.
+//! * A node responds only for itself: it has a private pipe and opens its own listener.
 //! * A node exits with its parent, however the parent dies, because its stdin closes. If the node is paused, the kernel
 //!   wakes it with `SIGHUP`, because it leads an orphaned process group.
 //! * Nothing that a node printed is lost: [`NodeProcess::wait_for_exit`] reads the pipe to its end.
@@ -99,10 +99,9 @@ impl NodeProcess {
         }
     }
 
-    /// Sends a request without waiting for its response.
+    /// Sends a request without waiting for its response. A node that is gone is not an error here.
     pub async fn send(&self, request: &str) {
         let number = self.next_request_id.fetch_add(1, Ordering::Relaxed);
-        // A node that is gone is not an error here.
         _ = self.stdin.lock().await.write_all(format!("{number} {request}\n").as_bytes()).await;
     }
 

@@ -1,5 +1,7 @@
 //! Tests disk faults. A node whose disk fails or fills up reports it and exits. Its callers get responses, the other
 //! nodes continue, and no acknowledged write is lost. A slow disk has no noticeable effect.
+//!
+//! The request `arm POINT NTH ACTION` makes a node's `NTH` pass through a failpoint fail, or pause until `go`.
 
 use std::time::{Duration, Instant};
 
@@ -49,7 +51,6 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
     let mut fleet = ProcessFleet::new(disk_fault_fleet_options()).await;
     let mut random = FaultRng::new(0);
     for (point, error, max_nth) in [
-        // An error after the write simulates a failed sync.
         ("log-before-write", "enospc", 60),
         ("log-before-write", "eio", 60),
         ("log-after-write", "eio", 60), // This simulates a failed sync.
@@ -61,7 +62,7 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
         fleet.start_all_loads().await;
         fleet.wait_for_acks(20).await;
         let leader = fleet.leader().await;
-        // Pick the leader or a follower at random. A vote needs a follower, which saves it when it stands for election.
+        // Pick the leader or a follower at random. A vote needs a follower, which saves one when it takes over.
         let is_vote = point.starts_with("vote");
         let victim = if random.below(2) == 0 && !is_vote { leader } else { (leader + 1) % 3 };
         let nth = 1 + random.below(max_nth);
@@ -161,6 +162,7 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
             // The full node still serves its clients, since their messages enter the log whichever node they use.
             fleet.poll_until_ok(0, "write", Instant::now()).await;
         } else {
+            // A single node has nobody to transfer leadership to, so it refuses writes.
             let refusal = loop {
                 match fleet.node(0).request("write").await {
                     Err(why) if why.contains("full") => break why,
@@ -213,8 +215,8 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
         assert_exited_with_reason(&mut fleet, 0, ENOSPC_TEXT).await;
         fleet.wait_for_acks(50).await;
 
-        // The node starts on its reserve, or reports why it cannot. It continues once there is free space, unless it
-        // used up the reserve first and exited as above.
+        // The node starts on the disk space that it keeps in reserve, or reports why it cannot. It continues once there
+        // is free space, unless it used up the reserve first and exited as above.
         let started = fleet.start_node(0).await;
         std::fs::remove_file(&ballast).unwrap();
         disk.resize("128m");

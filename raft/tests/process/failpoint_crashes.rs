@@ -1,5 +1,4 @@
-//! Crashes a leader or follower at each failpoint, and checks that it comes back and that no acknowledged write is
-//! lost.
+//! Crashes a leader or follower at each failpoint, and checks that it comes back and loses no acknowledged write.
 //!
 //! `MOIM_TEST_NIGHTLY=1 cargo test --test process crash` tries each point in both roles.
 
@@ -25,7 +24,6 @@ enum CrashVictimRole {
     Follower,
 }
 
-/// A fleet whose nodes are crashed one after another.
 struct FailpointCrashRun {
     fleet: ProcessFleet,
     random: FaultRng,
@@ -96,7 +94,7 @@ impl FailpointCrashRun {
         self.restart_after_crash(victim, point, &format!("{role:?}")).await;
     }
 
-    /// Crashes a node while it installs a snapshot.
+    /// Crashes a node while it installs a snapshot. The node first stays down until the log has moved past it.
     async fn crash_during_install(&mut self, point: &str) {
         let leader = self.fleet.leader().await;
         let victim = (leader + 1) % 3;
@@ -108,7 +106,7 @@ impl FailpointCrashRun {
         self.fleet
             .poll_until(leader, "status", |status| parse_key_value::<u64>(status, "committed") >= goal, Instant::now())
             .await;
-        // A leader keeps the entries that an absent node needs, whereas a follower has already purged them.
+        // A leader keeps the entries that an absent node needs, so let a follower lead, which has purged them.
         self.fleet.node(leader).request(&format!("transfer {}", self.fleet.ids[other])).await.unwrap();
         self.fleet.spawn_process(victim).await;
         self.arm_failpoint(victim, point, 1).await;
@@ -175,7 +173,7 @@ async fn a_node_that_is_killed_at_a_failpoint_loses_nothing() {
                 _ => crashes.crash_one_node(point, role, FREQUENT_POINT_PASSES_MAX).await,
             }
         }
-        // This would lose any entry that is acknowledged before it is synced.
+        // Crashing all nodes would lose any entry that is acknowledged before it is synced.
         if point == "log-after-write" || (is_nightly() && point.starts_with("log-")) {
             crashes.crash_all_nodes(point).await;
         }

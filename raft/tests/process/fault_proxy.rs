@@ -24,7 +24,6 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// What a link does with its bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkMode {
     #[default]
@@ -39,6 +38,7 @@ pub enum LinkMode {
     Refuse,
 }
 
+/// The matrices are indexed by sender, then receiver.
 #[derive(Clone, Default)]
 struct LinkTable {
     modes: Vec<Vec<LinkMode>>,
@@ -96,7 +96,6 @@ impl Links {
         Self { table, addrs, _listeners: listeners }
     }
 
-    /// Sets the real listen address of node `i`.
     pub fn set_target(&self, i: usize, addr: &str) {
         self.table.send_modify(|table| table.targets[i] = addr.to_owned());
     }
@@ -239,10 +238,12 @@ impl Connection {
         }
     }
 
+    /// Forwards one direction of the connection.
     async fn pump(&self, direction: usize, from: OwnedReadHalf, to: OwnedWriteHalf) {
         let (sender, receiver) = mpsc::channel(CHUNKS_PER_DIRECTION_MAX);
         let reading = async {
             self.read_chunks(direction, from, sender).await;
+            // Only the delivery ends the pump, because chunks may still be in transit.
             std::future::pending().await
         };
         tokio::select! {
@@ -311,15 +312,14 @@ impl Connection {
         let take_len = HELLO_BYTES_MAX.saturating_sub(hello.first_bytes.len()).min(bytes.len());
         hello.first_bytes.extend(&bytes[..take_len]);
         let is_in_hello = |id: &Option<[u8; 8]>| id.is_some_and(|id| hello_contains_id(&hello.first_bytes, &id));
-        // A hello names its sender, and often its receiver as well.
+        // A hello names its sender, and often its receiver as well, so skip the latter.
         let from = (0..table.ids.len()).find(|i| *i != self.to && is_in_hello(&table.ids[*i]));
         hello.from = from;
         from.is_some()
     }
 }
 
-/// Returns true if the hello contains this id. A hello is a 12-byte preamble and a frame, whose 10-byte header has the
-/// length at offset 2. Later bytes are not searched, because they may name any node.
+/// Searches only the hello, a preamble and one frame, because later bytes may name any node.
 fn hello_contains_id(bytes: &[u8], id: &[u8; 8]) -> bool {
     const PREAMBLE_BYTES: usize = 12;
     const FRAME_HEADER_BYTES: usize = 10;

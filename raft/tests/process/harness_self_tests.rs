@@ -35,7 +35,6 @@ async fn a_killed_node_restarts_with_its_id_and_a_higher_incarnation() {
     fleet.close().await;
 }
 
-/// The benchmarks run without the fault proxy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_without_a_fault_proxy_restart_at_the_same_address() {
     let load = WriteLoadOptions { proposers: 8, joins: true, acks: false, ..WriteLoadOptions::default() };
@@ -77,8 +76,7 @@ async fn each_direction_of_a_link_can_be_cut_separately() {
     fleet.close().await;
 }
 
-/// A leader is paused and replaced, and receives reads before it can find out. A read that trusted a lease would return
-/// stale data.
+/// A paused leader is replaced, and gets linearizable reads (`fresh`) before it finds out. It must not trust a lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_paused_serves_no_stale_read() {
     let fleet = ProcessFleet::new(FleetOptions::default()).await;
@@ -115,7 +113,7 @@ async fn process_parent() {
     let node = NodeProcess::spawn("127.0.0.1:0", |_| {}).await;
     if mode == "stop" {
         node.signal(Signal::STOP);
-        // An orphaned process group receives `SIGHUP` only if all its threads have stopped by then.
+        // The kernel ends a stopped orphan with `SIGHUP`, but only if all its threads stopped before the parent exits.
         let threads = || std::fs::read_dir(format!("/proc/{}/task", node.pid)).expect("it is there").flatten();
         let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
         let is_stopped = |thread| stat(thread).contains(") T ");

@@ -116,7 +116,8 @@ impl FleetWithLaggingNode {
         list_files(&self.fleet.data_dirs[i].join("snapshots"))
     }
 
-    /// Waits until the leader and the lagging node have each received another message from the other.
+    /// Waits until the leader and the lagging node have each heard from the other again. Both report their `silent`
+    /// time in milliseconds, the leader as a list of `ID:MS`.
     async fn wait_for_heartbeats(&self) {
         let now = Instant::now();
         let id = self.fleet.ids[self.lagging].to_string();
@@ -167,7 +168,7 @@ fn file_name(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-/// Reads a memory figure, such as `VmRSS`, from a process's status.
+/// Reads a memory figure from a process's status: `VmRSS` is the current resident size, and `VmHWM` its peak.
 fn process_memory_bytes(pid: u32, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with(field)).unwrap();
@@ -175,7 +176,6 @@ fn process_memory_bytes(pid: u32, field: &str) -> u64 {
     kib * 1024
 }
 
-/// Resets the peak memory (`VmHWM`) of a process.
 fn reset_peak_memory(pid: u32) {
     let reset_peak_command = "5";
     fs::write(format!("/proc/{pid}/clear_refs"), reset_peak_command).unwrap();
@@ -200,7 +200,7 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     let receiver = cluster.fleet.node(cluster.lagging).pid;
     let receiver_baseline = process_memory_bytes(receiver, "VmRSS");
 
-    // A node writes no new snapshot while it sends one, so the load does not distort the measurement.
+    // Commits and heartbeats continue during the transfer. Sending postpones new snapshots, which would use memory.
     cluster.fleet.start_all_loads().await;
     for mib in 1..=5 {
         cluster.limit_bandwidth_to_lagging(Some(2 * MIB));
@@ -227,7 +227,7 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
         sender_growth / MIB,
         receiver_growth / MIB
     );
-    // `state/snapshot_memory_use.rs` measures the memory that the installation takes.
+    // This covers the transfer only. `state/snapshot_memory_use.rs` measures the installation.
     assert!(sender_growth < state / 2, "the sender grew by {} MiB", sender_growth / MIB);
     assert!(receiver_growth < state / 2, "the receiver grew by {} MiB", receiver_growth / MIB);
     cluster.limit_bandwidth_to_lagging(None);

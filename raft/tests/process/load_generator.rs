@@ -26,7 +26,6 @@ use crate::{
     child_node::{open_session, print_to_parent},
 };
 
-/// How long a proposer waits after a failed write.
 pub const WRITE_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How many rooms a proposer cycles through when it joins and leaves.
 const ROOM_COUNT: u64 = 100;
@@ -69,8 +68,7 @@ impl WriteLoadOptions {
     }
 }
 
-/// The result of a load, printed as `acked= unknown= refused= seconds= p50= p99= max=
-/// gap=`. The last four are in microseconds, and `gap` is the longest time without an ack.
+/// The result of a load. It prints times in microseconds, and `gap` is the longest time without an ack.
 #[derive(Default)]
 pub struct WriteLoadStats {
     latencies_us: Vec<u32>,
@@ -171,7 +169,7 @@ impl RunningWriteLoad {
     }
 }
 
-/// Runs one proposer until it is stopped or its session has ended.
+/// Runs one proposer until it is stopped or its session has ended, which the store reports as `Refusal::Moved`.
 async fn run_proposer(
     store: &Store,
     name: &str,

@@ -110,6 +110,7 @@ impl PowerCutRun {
         self.fleet.wait_for_acks(acks).await;
         sleep(Duration::from_millis(self.random.below(200))).await;
 
+        // Freeze all victims at once, and then replace each disk with what had reached it.
         victims.iter().for_each(|i| self.fleet.node(*i).signal(Signal::STOP));
         let images: Vec<test_file_systems::PowerCutImage> =
             victims.iter().map(|i| self.disks[*i].as_ref().unwrap().cut_power()).collect();

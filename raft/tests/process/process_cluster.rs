@@ -1,4 +1,5 @@
-//! Runs a *fleet*, a cluster of child processes, and checks their states against the writes that they reported.
+//! Runs a *fleet*, a cluster of child processes, and checks their states against the *ledger* of writes that they
+//! reported. Requests to a node and its responses are lines of text, with values as `key=value`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct FleetOptions {
     pub nodes: usize,
-    /// Whether the nodes reach each other through [`Links`]. Benchmarks turn this off.
+    /// Whether the nodes reach each other through [`Links`], a proxy that injects faults.
     pub links: bool,
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
@@ -32,7 +33,6 @@ pub struct FleetOptions {
     pub snapshot_every: u64,
     /// Defaults to subdirectories of a temporary directory.
     pub data_dirs: Option<Vec<PathBuf>>,
-    /// The load that [`ProcessFleet::start_load`] starts on a node.
     pub load: WriteLoadOptions,
 }
 
@@ -165,7 +165,7 @@ impl ProcessFleet {
         self.incarnations[i] = SeenIncarnations::default();
     }
 
-    /// Waits until exactly the running nodes are voters.
+    /// Waits until every running node sees exactly the fleet's nodes as voters.
     pub async fn wait_all_voters(&self) {
         let began = Instant::now();
         for i in self.running_indexes() {
@@ -178,8 +178,7 @@ impl ProcessFleet {
         }
     }
 
-    /// Makes node `i` the leader. That may take several transfers, because a new leader does not know yet which nodes
-    /// can take over.
+    /// Makes node `i` the leader. That may take several transfers, as a new leader cannot tell yet who can take over.
     pub async fn make_leader(&self, i: usize) {
         let began = Instant::now();
         while !self.is_leader(i).await {
@@ -207,7 +206,6 @@ impl ProcessFleet {
         (0..self.nodes.len()).filter(|i| self.nodes[*i].is_some()).collect()
     }
 
-    /// True if node `i` reports itself as leader.
     pub async fn is_leader(&self, i: usize) -> bool {
         let status = self.node(i).request("status").await;
         status.is_ok_and(|status| parse_key_value::<u64>(&status, "leader") == self.ids[i])
@@ -227,7 +225,7 @@ impl ProcessFleet {
         }
     }
 
-    /// Waits until every running node accepts writes, in a newer incarnation than its previous process had.
+    /// Waits until every running node accepts writes in a newer incarnation than before. Returns how long that took.
     pub async fn wait_started(&mut self) -> Duration {
         let began = Instant::now();
         for i in self.running_indexes() {

@@ -27,7 +27,7 @@ pub struct WriteOutcomeLedger {
 }
 
 impl WriteOutcomeLedger {
-    /// Records an event line of node `i`.
+    /// Records an event of node `i`, such as `ack PROPOSER N POSITION`, `refused PROPOSER N` or `term TERM LEADER`.
     pub fn record(&mut self, i: usize, line: &str) {
         let mut words = line.splitn(4, ' ');
         let event = words.next().unwrap_or_default();
@@ -60,7 +60,8 @@ impl WriteOutcomeLedger {
         self.leaders_by_term.len()
     }
 
-    /// Lists the contradictions between `dump`, one node's state, and the nodes' reports.
+    /// Lists the contradictions between the reports and `dump`, a node's stored writes as lines of
+    /// `PROPOSER POSITION N`.
     pub fn violations(&self, dump: &str) -> Vec<String> {
         let mut violations = self.unexpected.clone();
         let contested_terms = self.leaders_by_term.iter().filter(|(_, leaders)| leaders.len() > 1);

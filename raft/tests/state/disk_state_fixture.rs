@@ -24,6 +24,7 @@ pub struct DiskStateFixture {
     snapshots: Snapshots,
     checkpoints: Option<Checkpoints>,
     pub state: State,
+    /// Each checkpoint freezes one overlay. This counts those that have since been dropped from memory.
     discarded_overlays: u64,
     /// All applied batches, with their outcomes.
     log: Vec<(Batch, BatchOutcome)>,
@@ -94,7 +95,7 @@ impl DiskStateFixture {
         self.checkpoints().checkpoint(changes, point);
     }
 
-    /// Drops the changes of written checkpoints, even while another one is being written.
+    /// Drops the in-memory changes that finished checkpoints hold, even while another one is being written.
     pub fn discard_written_changes(&mut self) {
         while self.discarded_overlays < self.checkpoints().written() {
             self.discarded_overlays += 1;
@@ -111,7 +112,8 @@ impl DiskStateFixture {
         path
     }
 
-    /// Installs the newest snapshot as if it came from a peer, and applies the rest of the log.
+    /// Writes a snapshot, installs the oldest one that is kept as if it came from a peer, and applies the rest of the
+    /// log.
     pub fn install_snapshot(&mut self) {
         self.write_snapshot();
         let Some(oldest) = self.snapshots.newest_first().pop() else { return };
@@ -119,6 +121,7 @@ impl DiskStateFixture {
         std::fs::copy(&oldest, &received).unwrap();
         let id = SnapshotReader::open(&oldest).unwrap().point().applied.map(LogId::from);
         let loaded = self.checkpoints().install(&received, id).blocking_recv().unwrap().unwrap();
+        // The frozen changes of earlier checkpoints go with the old state.
         self.discarded_overlays = self.checkpoints().written();
         let old_kv = std::mem::take(self.state.kv_mut());
         self.replay_from_loaded(loaded);

@@ -73,6 +73,7 @@ struct BatchCounters {
 /// A state, and simulated nodes that propose commands to it.
 struct StateTestDriver {
     state: State,
+    /// The leader's timestamp for the next batch, in milliseconds.
     stamp: u64,
     counters_by_node: [BatchCounters; 4],
     /// The node that proposes the next commands.
@@ -171,7 +172,7 @@ impl StateTestDriver {
         })
     }
 
-    /// Resumes alice's session "a", as read at this generation.
+    /// Resumes alice's session "a", claiming to have read it at `generation`.
     fn take_over_session(&mut self, read: &SessionEpoch, generation: Generation) -> Reply {
         self.resume_session(&epoch_at_generation(read, generation), "a", "alice")
     }
@@ -231,6 +232,7 @@ impl StateTestDriver {
     }
 
     fn rows_in_tables(&self, tables: &[u8]) -> usize {
+        // A key's first byte is its table.
         self.state.pairs().filter(|(key, _)| tables.contains(&key[0])).count()
     }
 
@@ -245,6 +247,7 @@ fn reloaded(state: &State) -> State {
     State::load(state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())))
 }
 
+/// Returns a message's text, `+user` for a join, `-user` for a leave, or `x<position>` for a deletion.
 fn summarize_entry(entry: &RoomEntry) -> String {
     match &entry.what {
         RoomEntryBody::Message { text, .. } | RoomEntryBody::Changed { text, .. } => text.clone(),

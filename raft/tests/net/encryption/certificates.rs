@@ -108,7 +108,7 @@ async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
         (TestCertAuthority::new().issue_certificate(FUTURE_YEAR), "is signed by a different CA", Lane::Raft),
         (authority.issue_certificate(PAST_YEAR), "has expired", Lane::Beat),
     ];
-    // Each case uses a different lane, because a refused node backs off on that lane.
+    // Each case uses a different lane (kind of connection), because a refused node backs off on that lane.
     for (presented, why, lane) in cases {
         present_certificate(&b, presented);
         assert!(refusal_reason(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains(why));
