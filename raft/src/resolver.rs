@@ -103,8 +103,12 @@ pub fn add_known_addresses(known: &KnownAddresses) {
 }
 
 fn registered_host(name: &str) -> Host {
-    let new = || Host::named(name, Arc::new(|name: &str| Ok((name, 0).to_socket_addrs()?.collect())));
-    HOSTS.lock().entry(name.to_owned()).or_insert_with(new).clone()
+    HOSTS.lock().entry(name.to_owned()).or_insert_with(|| Host::named(name, Arc::new(system_lookup))).clone()
+}
+
+fn system_lookup(name: &str) -> io::Result<Vec<SocketAddr>> {
+    let any_port = 0_u16;
+    Ok((name, any_port).to_socket_addrs()?.collect())
 }
 
 fn hosts_in_use() -> Vec<Host> {

@@ -275,10 +275,11 @@ impl State {
             let payers = self.payers(command);
             let cost_before = self.kv.cost();
             let result = self.apply_command(proposer, command);
-            let mut command_keys = self.kv.take_watched_keys();
-            self.update_user_index(&command_keys);
-            changed_keys.append(&mut command_keys);
+            let mut watched_keys = self.kv.take_watched_keys();
+            self.update_user_index(&watched_keys);
+            changed_keys.append(&mut watched_keys);
             payers.split(self.kv.cost() - cost_before, &mut charge);
+
             let first_event = events.len();
             self.derive_events(command, &result, events);
             self.append_to_outbox(&events[first_event..]);
@@ -299,8 +300,20 @@ impl State {
     /// The state's clock after a command with this stamp.
     fn clock_after_stamp(&self, stamp: Stamp) -> Stamp {
         let may_reset = self.cluster_supports(level::CLOCK_RESET) && !self.cluster_supports(level::CLOCK_SHIFTS);
-        let was_ahead = may_reset && stamp > 0 && stamp.saturating_add(CLOCK_RESET_THRESHOLD_MS) < self.clock;
-        if was_ahead { stamp } else { self.clock.max(stamp) }
+        let is_stamped = stamp > 0;
+        let was_clock_ahead = is_stamped && stamp.saturating_add(CLOCK_RESET_THRESHOLD_MS) < self.clock;
+        if may_reset && was_clock_ahead { stamp } else { self.clock.max(stamp) }
+    }
+
+    /// Gives the current command a further position, because each entry or event that it writes needs its own.
+    fn advance_to_unused_position(&mut self) {
+        self.position.0 += 1;
+    }
+
+    fn advance_position_if_used_by(&mut self, earlier_effects: &[Effect]) {
+        if !earlier_effects.is_empty() {
+            self.advance_to_unused_position();
+        }
     }
 
     fn apply_command(&mut self, proposer: Proposer, command: &Command) -> AppliedCommand {
@@ -309,7 +322,7 @@ impl State {
         let mut effects = Vec::with_capacity(2);
         let reply = self.dispatch_command(proposer, command, &mut effects).unwrap_or_else(Reply::Refused);
         if command.deletes_content() && !matches!(reply, Reply::Refused(_)) {
-            self.record_deletion();
+            self.record_uncompacted_deletion();
             self.record_deletion_in_outbox();
         }
         AppliedCommand { position: self.position, at: self.time(), reply, effects }
@@ -324,7 +337,7 @@ impl State {
     /// Raises the level. A lower level is ignored, because it may come from a leader's late command.
     fn raise_cluster_level(&mut self, level: Level) -> Result<Reply, Refusal> {
         if self.level.is_none_or(|current| current < level) {
-            self.record_unlogged_leaves(level);
+            self.record_start_of_user_events(level);
             let is_first_level = self.level.is_none();
             self.level = Some(level);
             if is_first_level && self.cluster_supports(level::NEW_CLUSTER_POSITIONS) {

@@ -27,18 +27,16 @@ pub const QUEUED_COMMAND_BYTES_MAX: usize = 64 << 20;
 struct Proposal {
     command: Command,
     ticket: Ticket,
-    since: Instant,
+    queued_at: Instant,
 }
 
 pub struct ProposalQueue {
     priority: VecDeque<Proposal>,
     normal: VecDeque<Proposal>,
     bytes: usize,
-    /// Set to the reason while all commands are refused.
-    refusing: Option<String>,
-    /// Set to the reason once all commands are refused permanently.
-    closed: Option<String>,
-    /// Why commands that add data are refused, and until when.
+    temporary_refusal: Option<String>,
+    permanent_refusal: Option<String>,
+    /// Why commands that add data are refused, because a disk is full, and until when.
     refusing_growth: Option<(String, Instant)>,
 }
 
@@ -49,8 +47,8 @@ impl ProposalQueue {
             priority: VecDeque::new(),
             normal: VecDeque::new(),
             bytes: 0,
-            refusing: Some(why.to_owned()),
-            closed: None,
+            temporary_refusal: Some(why.to_owned()),
+            permanent_refusal: None,
             refusing_growth: None,
         }
     }
@@ -71,7 +69,7 @@ impl ProposalQueue {
         {
             return Some(Error::unavailable(why));
         }
-        if let Some(why) = self.closed.as_deref().or(self.refusing.as_deref()) {
+        if let Some(why) = self.permanent_refusal.as_deref().or(self.temporary_refusal.as_deref()) {
             return Some(Error::unavailable(why));
         }
         let is_full = self.len() >= QUEUED_COMMANDS_MAX || self.bytes >= QUEUED_COMMAND_BYTES_MAX;
@@ -85,7 +83,7 @@ impl ProposalQueue {
             CommandLane::Priority => &mut self.priority,
             CommandLane::Normal => &mut self.normal,
         };
-        lane.push_back(Proposal { command, ticket, since: Instant::now() });
+        lane.push_back(Proposal { command, ticket, queued_at: Instant::now() });
     }
 
     /// Removes the next batch's commands and tickets. Both are empty if the queue is.
@@ -103,11 +101,10 @@ impl ProposalQueue {
         (commands, tickets)
     }
 
-    /// Removes the commands that have timed out, and returns their tickets.
-    pub fn pop_expired(&mut self, is_late: impl Fn(Instant) -> bool) -> Vec<Ticket> {
+    pub fn pop_expired(&mut self, has_timed_out: impl Fn(Instant) -> bool) -> Vec<Ticket> {
         let mut dropped = Vec::new();
         for lane in [&mut self.priority, &mut self.normal] {
-            while let Some(proposal) = lane.pop_front_if(|proposal| is_late(proposal.since)) {
+            while let Some(proposal) = lane.pop_front_if(|proposal| has_timed_out(proposal.queued_at)) {
                 self.bytes -= proposal.command.size();
                 dropped.push(proposal.ticket);
             }
@@ -118,19 +115,20 @@ impl ProposalQueue {
     /// Refuses all commands until [`ProposalQueue::start_accepting`]. Empties the queue and returns its tickets, in
     /// order.
     pub fn start_refusing(&mut self, why: &str) -> Vec<Ticket> {
-        self.refusing = Some(why.to_owned());
+        self.temporary_refusal = Some(why.to_owned());
         self.bytes = 0;
         self.priority.drain(..).chain(self.normal.drain(..)).map(|proposal| proposal.ticket).collect()
     }
 
     /// Refuses all further commands, even after [`ProposalQueue::start_accepting`].
     pub fn close(&mut self, why: &str) {
-        self.closed = Some(why.to_owned());
+        self.permanent_refusal = Some(why.to_owned());
     }
 
     /// Why commands that add data are currently refused.
     pub fn growth_refusal(&self) -> Option<&str> {
-        self.refusing_growth.as_ref().filter(|(_, until)| Instant::now() < *until).map(|(why, _)| why.as_str())
+        let (why, until) = self.refusing_growth.as_ref()?;
+        (Instant::now() < *until).then_some(why.as_str())
     }
 
     pub fn refuse_growth(&mut self, why: &str, until: Instant) {
@@ -138,7 +136,7 @@ impl ProposalQueue {
     }
 
     pub fn start_accepting(&mut self) {
-        self.refusing = None;
+        self.temporary_refusal = None;
     }
 
     pub fn len(&self) -> usize {

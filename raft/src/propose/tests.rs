@@ -42,48 +42,70 @@ fn started_proposals() -> (Proposals, OwnBatchProgress) {
     (proposals, OwnBatchProgress { incarnation: 1, sequence: 1, over: false })
 }
 
+fn push_copies(proposals: &Proposals, count: usize, command: Command) {
+    for _ in 0..count {
+        proposals.push(command.clone(), Ticket::fire_and_forget());
+    }
+}
+
+struct BatchId {
+    incarnation: u64,
+    sequence: u64,
+}
+
+fn put_in_flight(proposals: &Proposals, id: BatchId, commands: Vec<Command>, tickets: Vec<Ticket>) -> Batch {
+    proposals.start_batch(NODE, id.incarnation, id.sequence, commands, tickets)
+}
+
+fn is_incarnation_over(proposals: &Proposals) -> bool {
+    proposals.watch_batch_progress().borrow().over
+}
+
 #[test]
 fn session_commands_have_priority_and_others_keep_their_order() {
-    let (proposals, after) = started_proposals();
-    let lost = Command::Lost(Vec::new());
+    let (proposals, last_batch) = started_proposals();
+    let session_command = Command::Lost(Vec::new());
     let object = publish_with_extra_fields("2");
     proposals.set_level(object.level());
-    for command in [publish("1".into()), object.clone(), lost.clone(), publish("3".into())] {
+    for command in [publish("1".into()), object.clone(), session_command.clone(), publish("3".into())] {
         proposals.push(command, Ticket::fire_and_forget());
     }
-    let batch = proposals.try_start_batch(NODE, after).unwrap();
-    assert_eq!(batch.commands, [lost, publish("1".into()), object, publish("3".into())]);
+    let batch = proposals.try_start_batch(NODE, last_batch).unwrap();
+    assert_eq!(batch.commands, [session_command, publish("1".into()), object, publish("3".into())]);
     assert_eq!((batch.incarnation, batch.sequence), (1, 2));
 }
 
 #[test]
 fn a_batch_is_bounded_by_commands_and_by_bytes() {
-    let (proposals, after) = started_proposals();
-    (0..BATCH_COMMANDS_MAX + 1).for_each(|_| proposals.push(publish(String::new()), Ticket::fire_and_forget()));
-    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), BATCH_COMMANDS_MAX);
-    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 1);
-    (0..5).for_each(|_| proposals.push(publish("x".repeat(BATCH_BYTES_MAX / 3)), Ticket::fire_and_forget()));
-    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 3);
-    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 2);
+    let (proposals, last_batch) = started_proposals();
+    let next_batch_len = || proposals.try_start_batch(NODE, last_batch).unwrap().commands.len();
+
+    push_copies(&proposals, BATCH_COMMANDS_MAX + 1, publish(String::new()));
+    assert_eq!(next_batch_len(), BATCH_COMMANDS_MAX);
+    assert_eq!(next_batch_len(), 1);
+
+    push_copies(&proposals, 5, publish("x".repeat(BATCH_BYTES_MAX / 3)));
+    assert_eq!(next_batch_len(), 3, "each text takes a third of a batch");
+    assert_eq!(next_batch_len(), 2);
+
     proposals.push(publish("x".repeat(TEXT_BYTES_MAX)), Ticket::fire_and_forget());
-    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 1, "the longest allowed text");
+    assert_eq!(next_batch_len(), 1, "the longest allowed text");
+
     proposals.set_level(level::MESSAGE_FIELDS);
-    (0..5).for_each(|_| {
-        proposals.push(publish_with_extra_fields(&"x".repeat(BATCH_BYTES_MAX / 6)), Ticket::fire_and_forget())
-    });
-    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 3, "other fields count too");
-    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 2);
+    push_copies(&proposals, 5, publish_with_extra_fields(&"x".repeat(BATCH_BYTES_MAX / 6)));
+    assert_eq!(next_batch_len(), 3, "text and fields each take a sixth of a batch");
+    assert_eq!(next_batch_len(), 2);
     assert_eq!(proposals.queue.lock().bytes(), 0);
 }
 
 #[test]
 fn a_session_note_counts_towards_the_size_of_a_batch() {
-    let (proposals, after) = started_proposals();
+    let (proposals, last_batch) = started_proposals();
     proposals.set_level(level::SESSION_NOTES);
     let by = SessionEpoch { sid: Sid::from_random([1; _]), generation: 1 };
     let note = Command::Note { by, note: vec![0; BATCH_BYTES_MAX / 3] };
-    (0..5).for_each(|_| proposals.push(note.clone(), Ticket::fire_and_forget()));
-    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 3);
+    push_copies(&proposals, 5, note);
+    assert_eq!(proposals.try_start_batch(NODE, last_batch).unwrap().commands.len(), 3);
 }
 
 #[test]
@@ -91,7 +113,7 @@ fn a_proposal_over_a_limit_or_without_a_quorum_fails_at_once() {
     let outcomes = TicketOutcomes::default();
     let (proposals, _) = started_proposals();
     proposals.push(publish("x".repeat(TEXT_BYTES_MAX + 1)), recording_ticket(&outcomes, "large"));
-    (0..QUEUED_COMMANDS_MAX).for_each(|_| proposals.push(publish(String::new()), Ticket::fire_and_forget()));
+    push_copies(&proposals, QUEUED_COMMANDS_MAX, publish(String::new()));
     proposals.push(publish(String::new()), recording_ticket(&outcomes, "one more"));
     proposals.refuse("no quorum");
     proposals.push(publish(String::new()), recording_ticket(&outcomes, "late"));
@@ -104,13 +126,16 @@ fn a_proposal_over_a_limit_or_without_a_quorum_fails_at_once() {
 #[test]
 fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, after) = started_proposals();
+    let (proposals, last_batch) = started_proposals();
     proposals.set_level(0);
     proposals.push(publish("early".into()), recording_ticket(&outcomes, "early"));
     assert!(outcomes.lock().unwrap()[0].starts_with("early: unavailable: the cluster is at level 0 until all"));
+
+    // A plain message needs only level 1.
     proposals.set_level(1);
     proposals.push(publish("in time".into()), recording_ticket(&outcomes, "in time"));
-    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands, [publish("in time".into())]);
+    assert_eq!(proposals.try_start_batch(NODE, last_batch).unwrap().commands, [publish("in time".into())]);
+
     let level_2_commands = [Command::ForgetMids(Vec::new()), Command::Undrain { node: NODE, incarnation: 1 }];
     for command in level_2_commands.clone() {
         proposals.push(command, recording_ticket(&outcomes, "second"));
@@ -120,59 +145,66 @@ fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
     }
     proposals.set_level(2);
     level_2_commands.iter().for_each(|command| proposals.push(command.clone(), Ticket::fire_and_forget()));
-    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands, level_2_commands);
+    assert_eq!(proposals.try_start_batch(NODE, last_batch).unwrap().commands, level_2_commands);
 }
 
 #[test]
 fn every_ticket_is_resolved_whatever_ends_the_wait() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, after) = started_proposals();
-    let names = |outcomes: &TicketOutcomes| {
+    let (proposals, last_batch) = started_proposals();
+    let take_resolved_names = || {
         let mut outcomes = outcomes.lock().unwrap();
         outcomes.drain(..).map(|what| what.split(':').next().unwrap().to_owned()).collect::<Vec<_>>()
     };
-    let send_and_queue = |proposals: &Proposals| {
-        proposals.push(publish("1".into()), recording_ticket(&outcomes, "flying"));
-        proposals.try_start_batch(NODE, after).unwrap();
-        proposals.push(publish("2".into()), recording_ticket(&outcomes, "waiting"));
+    let send_one_and_queue_one = |proposals: &Proposals| {
+        proposals.push(publish("1".into()), recording_ticket(&outcomes, "in flight"));
+        proposals.try_start_batch(NODE, last_batch).unwrap();
+        proposals.push(publish("2".into()), recording_ticket(&outcomes, "queued"));
     };
-    send_and_queue(&proposals);
+
+    send_one_and_queue_one(&proposals);
     proposals.time_out(Instant::now() + PROPOSAL_TIMEOUT);
-    assert_eq!(names(&outcomes), ["waiting", "flying"]);
-    send_and_queue(&proposals);
+    assert_eq!(take_resolved_names(), ["queued", "in flight"]);
+
+    send_one_and_queue_one(&proposals);
     proposals.end_incarnation(1);
     proposals.refuse("starting again");
-    assert_eq!(names(&outcomes), ["flying", "waiting"]);
+    assert_eq!(take_resolved_names(), ["in flight", "queued"]);
+
     proposals.accept();
-    send_and_queue(&proposals);
+    send_one_and_queue_one(&proposals);
     proposals.close("stopping");
-    assert_eq!(names(&outcomes), ["waiting", "flying"]);
+    assert_eq!(take_resolved_names(), ["queued", "in flight"]);
+
     let (proposals, _) = started_proposals();
-    send_and_queue(&proposals);
+    send_one_and_queue_one(&proposals);
     drop(proposals);
-    assert_eq!(names(&outcomes).len(), 2);
+    assert_eq!(take_resolved_names().len(), 2);
 }
 
 #[test]
 fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, after) = started_proposals();
+    let (proposals, last_batch) = started_proposals();
     proposals.push(publish("1".into()), recording_ticket(&outcomes, "one"));
-    let batch = proposals.try_start_batch(NODE, after).unwrap();
+    let batch = proposals.try_start_batch(NODE, last_batch).unwrap();
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::TooEarly)).is_empty());
     assert!(outcomes.lock().unwrap().is_empty());
+
     let tickets = proposals.complete_batch(&batch, &BatchOutcome::Applied(Vec::new()));
     assert_eq!(tickets.len(), 1);
     assert_eq!(
         *proposals.watch_batch_progress().borrow(),
         OwnBatchProgress { incarnation: 1, sequence: 2, over: false }
     );
+
+    // Act as the player. Any applied command will do as the outcome, and an empty state accepts only a start.
     let started = Batch { sequence: 1, commands: vec![Command::Started(Default::default())], ..batch };
     let BatchOutcome::Applied(applied) = State::default().apply(&started) else { panic!("a first start counts") };
     tickets.into_iter().for_each(|ticket| ticket.resolve(Ok(&applied[0])));
-    // The batch was sent twice.
+
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::Repeated)).is_empty());
-    assert!(!proposals.watch_batch_progress().borrow().over);
+    assert!(!is_incarnation_over(&proposals), "a batch that was sent twice is harmless");
     assert_eq!(*outcomes.lock().unwrap(), ["one: done"]);
 }
 
@@ -180,15 +212,17 @@ fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them
 fn each_batch_in_flight_keeps_its_tickets_until_it_is_applied_or_its_incarnation_ends() {
     let outcomes = TicketOutcomes::default();
     let (proposals, _) = started_proposals();
-    let [second, third, _] = [2, 3, 4]
-        .map(|n| proposals.start_batch(NODE, 1, n, Vec::new(), vec![recording_ticket(&outcomes, &n.to_string())]));
-    let resolved = || outcomes.lock().unwrap().iter().map(|outcome| &outcome[..1]).collect::<String>();
+    let [second, third, _] = [2, 3, 4].map(|sequence: u64| {
+        let ticket = recording_ticket(&outcomes, &sequence.to_string());
+        put_in_flight(&proposals, BatchId { incarnation: 1, sequence }, Vec::new(), vec![ticket])
+    });
+    let resolved_sequences = || outcomes.lock().unwrap().iter().map(|outcome| &outcome[..1]).collect::<String>();
     proposals.complete_batch(&third, &BatchOutcome::Skipped(BatchSkipReason::TooEarly));
     proposals.complete_batch(&second, &BatchOutcome::Applied(Vec::new()));
     proposals.complete_batch(&second, &BatchOutcome::Skipped(BatchSkipReason::Repeated));
-    assert_eq!(resolved(), "2");
+    assert_eq!(resolved_sequences(), "2", "dropping the returned ticket has resolved it");
     proposals.end_incarnation(1);
-    assert_eq!(resolved(), "234");
+    assert_eq!(resolved_sequences(), "234");
 }
 
 #[test]
@@ -196,18 +230,20 @@ fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_superse
     let outcomes = TicketOutcomes::default();
     let (proposals, _) = started_proposals();
     let started = vec![Command::Started(Default::default())];
-    let batch = proposals.start_batch(NODE, 1, 1, started, vec![recording_ticket(&outcomes, "one")]);
+    let ticket = recording_ticket(&outcomes, "one");
+    let batch = put_in_flight(&proposals, BatchId { incarnation: 1, sequence: 1 }, started, vec![ticket]);
+    // The batch is skipped as a duplicate although it was never applied, so another process has used its number.
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::Repeated)).is_empty());
-    assert!(proposals.watch_batch_progress().borrow().over, "it would be retried forever");
+    assert!(is_incarnation_over(&proposals), "it would be retried forever");
     assert_eq!(outcomes.lock().unwrap().len(), 1);
 
     proposals.begin_incarnation(2);
-    assert!(!proposals.is_superseded_by(3), "not before it is live");
-    let batch = proposals.start_batch(NODE, 2, 1, Vec::new(), Vec::new());
+    assert!(!proposals.is_superseded_by(3), "incarnation 2 is not live yet");
+    let batch = put_in_flight(&proposals, BatchId { incarnation: 2, sequence: 1 }, Vec::new(), Vec::new());
     proposals.complete_batch(&batch, &BatchOutcome::Applied(Vec::new()));
     assert!(proposals.is_superseded_by(3) && !proposals.is_superseded_by(2));
     proposals.end_incarnation(2);
-    assert!(!proposals.is_superseded_by(3), "it is this process's next incarnation");
+    assert!(!proposals.is_superseded_by(3), "after 2 has ended, 3 is this process's own next incarnation");
 }
 
 #[test]
@@ -215,42 +251,47 @@ fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
     let outcomes = TicketOutcomes::default();
     let (proposals, _) = started_proposals();
     proposals.begin_incarnation(5);
-    proposals.start_batch(NODE, 5, 1, vec![publish("1".into())], vec![recording_ticket(&outcomes, "one")]);
+    let ticket = recording_ticket(&outcomes, "one");
+    put_in_flight(&proposals, BatchId { incarnation: 5, sequence: 1 }, vec![publish("1".into())], vec![ticket]);
     proposals.end_incarnation(4);
     assert!(outcomes.lock().unwrap().is_empty());
     let progress = *proposals.watch_batch_progress().borrow();
     assert!(progress.over && progress.incarnation == 4);
     proposals.end_incarnation(5);
     assert_eq!(outcomes.lock().unwrap().len(), 1);
-    assert!(proposals.watch_batch_progress().borrow().over);
+    assert!(is_incarnation_over(&proposals));
 }
 
 #[test]
 fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
     let outcomes = TicketOutcomes::default();
     let proposals = Proposals::default();
+    let install_snapshot_after = |last: BatchId| {
+        let is_live = true;
+        proposals.resume_from_snapshot(last.incarnation, last.sequence, is_live);
+    };
     proposals.begin_incarnation(5);
-    proposals.start_batch(
-        NODE,
-        5,
-        1,
-        vec![Command::Started(Default::default())],
-        vec![recording_ticket(&outcomes, "start")],
-    );
-    proposals.resume_from_snapshot(4, 30, true);
+    let start = vec![Command::Started(Default::default())];
+    let ticket = recording_ticket(&outcomes, "start");
+    put_in_flight(&proposals, BatchId { incarnation: 5, sequence: 1 }, start, vec![ticket]);
+
+    install_snapshot_after(BatchId { incarnation: 4, sequence: 30 });
     assert!(
-        !proposals.watch_batch_progress().borrow().over && outcomes.lock().unwrap().is_empty(),
+        !is_incarnation_over(&proposals) && outcomes.lock().unwrap().is_empty(),
         "the snapshot is from an earlier incarnation"
     );
-    proposals.resume_from_snapshot(5, 1, true);
+
+    install_snapshot_after(BatchId { incarnation: 5, sequence: 1 });
     assert_eq!(
         *proposals.watch_batch_progress().borrow(),
         OwnBatchProgress { incarnation: 5, sequence: 1, over: false },
-        "it has started"
+        "the snapshot contains the start, so the incarnation is live from now on"
     );
-    proposals.start_batch(NODE, 5, 2, vec![publish("1".into())], vec![recording_ticket(&outcomes, "one")]);
-    proposals.resume_from_snapshot(5, 2, true);
-    assert!(proposals.watch_batch_progress().borrow().over, "the skipped entries may have attached sessions");
+
+    let ticket = recording_ticket(&outcomes, "one");
+    put_in_flight(&proposals, BatchId { incarnation: 5, sequence: 2 }, vec![publish("1".into())], vec![ticket]);
+    install_snapshot_after(BatchId { incarnation: 5, sequence: 2 });
+    assert!(is_incarnation_over(&proposals), "the skipped entries may have attached sessions");
     assert_eq!(outcomes.lock().unwrap().len(), 2);
 }
 

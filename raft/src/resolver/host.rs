@@ -73,13 +73,15 @@ impl Host {
     /// If the host has no address and its lookup fails, or no address accepts. The second case does not wait for a
     /// pending lookup, because a failover depends on a quick refusal.
     pub async fn connect(&self, port: u16, remote: Remote) -> io::Result<TcpStream> {
-        let lookup = self.begin_lookup();
+        let lookup_began = self.begin_lookup();
         let is_unverified = remote == Remote::Unverified;
-        if let Some(began) = lookup {
-            let is_first = is_unverified && !self.0.state.borrow().was_looked_up();
-            let head_start = if is_first { SAVED_ADDRESS_HEAD_START } else { LOOKUP_HEAD_START };
-            self.wait_for_lookup(began, head_start.saturating_sub(began.elapsed())).await;
+        if let Some(began) = lookup_began {
+            let may_be_saved_address = is_unverified && !self.0.state.borrow().was_looked_up();
+            let head_start = if may_be_saved_address { SAVED_ADDRESS_HEAD_START } else { LOOKUP_HEAD_START };
+            self.wait_for_lookup(began, head_start).await;
         }
+
+        // Each round dials one more address, then waits for an attempt to end, a lookup result or the attempt delay.
         let mut changes = self.0.state.subscribe();
         let mut dialed = Vec::new();
         let mut attempts = FuturesUnordered::new();
@@ -89,7 +91,7 @@ impl Host {
                 let state = changes.borrow_and_update();
                 let usable = if is_unverified && state.is_unknown_name() { &[][..] } else { &state.addresses };
                 let next = usable.iter().find(|address| !dialed.contains(*address)).copied();
-                let has_lookup_ended = state.pending_since != lookup;
+                let has_lookup_ended = state.pending_since != lookup_began;
                 (next, if has_lookup_ended { state.error.clone() } else { None })
             };
             if let Some(mut address) = next {
@@ -120,7 +122,7 @@ impl Host {
             return;
         }
         if let Some(began) = self.begin_lookup() {
-            self.wait_for_lookup(began, FIRST_LOOKUP_TIMEOUT.saturating_sub(began.elapsed())).await;
+            self.wait_for_lookup(began, FIRST_LOOKUP_TIMEOUT).await;
         }
     }
 
@@ -129,7 +131,7 @@ impl Host {
         if !self.0.state.borrow().was_looked_up() {
             self.wait_for_first_lookup().await;
         } else if let Some(began) = self.begin_lookup() {
-            self.wait_for_lookup(began, LOOKUP_HEAD_START.saturating_sub(began.elapsed())).await;
+            self.wait_for_lookup(began, LOOKUP_HEAD_START).await;
         }
         let mut addresses = if self.is_unknown_name() { Vec::new() } else { self.sorted_addresses() };
         addresses.dedup();
@@ -167,8 +169,12 @@ impl Host {
     }
 
     pub(super) fn record_use(&self) {
+        self.modify_without_notifying(|state| state.last_use = Some(Instant::now()));
+    }
+
+    fn modify_without_notifying(&self, modify: impl FnOnce(&mut LookupState)) {
         self.0.state.send_if_modified(|state| {
-            state.last_use = Some(Instant::now());
+            modify(state);
             false
         });
     }
@@ -195,16 +201,15 @@ impl Host {
     fn begin_lookup(&self) -> Option<Instant> {
         let lookup = self.0.lookup.clone()?;
         let now = Instant::now();
-        let mut pending = None;
-        self.0.state.send_if_modified(|state| {
-            pending = state.pending_since;
-            if pending.is_none() {
+        let mut already_pending = None;
+        self.modify_without_notifying(|state| {
+            already_pending = state.pending_since;
+            if already_pending.is_none() {
                 state.begin_lookup(now);
             }
-            false
         });
-        if pending.is_some() {
-            return pending;
+        if already_pending.is_some() {
+            return already_pending;
         }
         let name = self.name().to_owned();
         let state = self.0.state.clone();
@@ -215,9 +220,11 @@ impl Host {
         Some(now)
     }
 
-    async fn wait_for_lookup(&self, began: Instant, within: Duration) {
-        if !within.is_zero() {
-            _ = timeout(within, self.0.state.subscribe().wait_for(|state| state.pending_since != Some(began))).await;
+    /// Waits until the lookup that started at `began` has ended, or has run for `limit`.
+    async fn wait_for_lookup(&self, began: Instant, limit: Duration) {
+        let remaining = limit.saturating_sub(began.elapsed());
+        if !remaining.is_zero() {
+            _ = timeout(remaining, self.0.state.subscribe().wait_for(|state| state.pending_since != Some(began))).await;
         }
     }
 }

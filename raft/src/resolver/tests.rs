@@ -49,7 +49,7 @@ async fn connections_use_the_last_address_and_share_one_pending_lookup() {
     for _ in 0..5 {
         host.connect(port, Remote::Verified).await.unwrap();
     }
-    assert!(server.lookups.load(Relaxed) <= 1);
+    assert!(server.lookups.load(Relaxed) <= 1, "the server never responds, so the first lookup stays pending");
     drop(listener);
     assert_eq!(host.connect(port, Remote::Verified).await.unwrap_err().kind(), ErrorKind::ConnectionRefused);
 }
@@ -66,7 +66,7 @@ async fn a_first_connection_waits_for_the_lookup_and_a_failure_keeps_the_address
     server.responses.send(Ok(vec![(LOOPBACK, 0).into()])).unwrap();
     host.connect(port, Remote::Verified).await.unwrap();
     drop(server);
-    host.connect(port, Remote::Verified).await.unwrap();
+    host.connect(port, Remote::Verified).await.expect("lookups fail from now on, but the address stays");
 }
 
 #[tokio::test]
@@ -76,7 +76,7 @@ async fn only_a_node_is_dialed_at_the_address_of_a_name_that_no_longer_exists() 
     let host = Host::named("chat.test", Arc::new(|_: &str| Ok(("", 0).to_socket_addrs()?.collect())));
     assert!(host.is_unresolved());
     host.wait_for_first_lookup().await;
-    assert!(!host.is_unresolved());
+    assert!(!host.is_unresolved(), "the name is now known not to exist");
     host.set_initial_addresses(&[LOOPBACK]);
     host.connect(port, Remote::Verified).await.unwrap();
     let refused = host.connect(port, Remote::Unverified).await.unwrap_err();
@@ -95,11 +95,15 @@ fn lookups_are_a_problem_from_two_seconds_until_one_is_quick() {
     assert_eq!(warning(&state, 1), None);
     assert!(warning(&state, 2).unwrap().contains("takes more than 2 s, so this node cannot connect to it"));
     state.end_lookup(resolved_to(1), at(5));
-    assert_eq!([9, 10].map(|seconds| state.is_due_for_refresh(at(seconds))), [false, true]);
+    assert!(!state.is_due_for_refresh(at(9)));
+    assert!(state.is_due_for_refresh(at(10)), "a refresh is due 5 s after the last lookup ended");
+
     state.begin_lookup(at(10));
     state.end_lookup(Err("no server".to_owned()), at(10));
     assert!(warning(&state, 10).unwrap().contains("fails (no server), so this node uses its last address, 10.0.0.1"));
+
     state.begin_lookup(at(15));
     state.end_lookup(resolved_to(2), at(15));
-    assert_eq!((warning(&state, 60), Ok(state.addresses)), (None, resolved_to(2)));
+    assert_eq!(warning(&state, 60), None, "a quick success ends the problem");
+    assert_eq!(Ok(state.addresses), resolved_to(2));
 }

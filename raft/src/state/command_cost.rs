@@ -50,8 +50,9 @@ impl State {
         let user = &session.user;
         let bytes = command.payload_bytes();
         let is_full = |room: &Room| !self.has_history_capacity(ns, room, bytes);
-        let is_not_longer = |room, id| {
-            self.message(ns, room, id).is_none_or(|old| old.what.message().is_some_and(|old| bytes <= old.bytes()))
+        let edit_adds_no_bytes = |room, id| {
+            let Some(old) = self.message(ns, room, id) else { return true };
+            old.what.message().is_some_and(|old_content| bytes <= old_content.bytes())
         };
         match command {
             Command::Rewritten { message, .. } => self.expected_growth(message),
@@ -70,7 +71,7 @@ impl State {
             {
                 Growth::Replaces
             }
-            Command::Edit { room, message, .. } if is_not_longer(room, *message) => Growth::Replaces,
+            Command::Edit { room, message, .. } if edit_adds_no_bytes(room, *message) => Growth::Replaces,
             _ => Growth::Adds,
         }
     }

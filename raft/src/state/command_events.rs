@@ -48,7 +48,7 @@ impl State {
                 continue;
             }
             let direct = kind.room().and_then(|(ns, room)| match conversations.iter().find(|(name, _)| name == room) {
-                Some((_, users)) => Some(users.clone()),
+                Some((_, former_users)) => Some(former_users.clone()),
                 None => Some(self.conversation(ns, room)?.users),
             });
             let is_marked = self.cluster_supports(level::OPERATOR_EVENTS) && is_by_operator(command, &kind);

@@ -1,26 +1,28 @@
 //! Dispatches each command to the function that executes it.
 
-use super::{Proposer, State};
-use crate::command::{Command, Effect, Incarnation, MessageContent, Refusal, Reply};
+use super::{Proposer, State, cluster::node_incarnations::ANY_INCARNATION};
+use crate::command::{Command, Effect, MessageContent, Refusal, Reply};
 
 impl State {
     pub(super) fn dispatch_command(
         &mut self,
-        by: Proposer,
+        proposer: Proposer,
         command: &Command,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         match command {
-            Command::Started(info) => self.start_incarnation(by, info, effects),
+            Command::Started(info) => self.start_incarnation(proposer, info, effects),
             Command::ColdStarted { info, position } => {
                 self.skip_to_position(*position);
-                self.start_incarnation(by, info, effects)
+                self.start_incarnation(proposer, info, effects)
             }
             Command::Down { node, incarnation } => self.end_incarnation(*node, *incarnation, effects),
             Command::Removed { node } => self.remove_node(*node, effects),
-            Command::Open { sid, ns, user, guest, pid } => self.open_session(by, sid, ns, user, *guest, pid, effects),
-            Command::Resume { read, ns, user, pid } => self.resume_session(by, read, ns, user, pid, effects),
-            Command::Keep(epoch) => self.inherit_session(by, epoch, effects),
+            Command::Open { sid, ns, user, guest, pid } => {
+                self.open_session(proposer, sid, ns, user, *guest, pid, effects)
+            }
+            Command::Resume { read, ns, user, pid } => self.resume_session(proposer, read, ns, user, pid, effects),
+            Command::Keep(epoch) => self.inherit_session(proposer, epoch, effects),
             Command::Lost(epochs) => self.mark_sessions_lost(epochs, effects),
             Command::Close(epoch) => self.close_session(epoch, effects),
             Command::Expire(epochs) => self.expire_sessions(epochs, effects),
@@ -59,17 +61,17 @@ impl State {
             Command::DeleteRoom { ns, room } => self.delete_room(ns, room, effects),
             Command::DeleteUser { user } => self.delete_user(user, effects),
             Command::AwaitEnd(by) => self.mark_session_end_awaited(by),
-            Command::TakeEnds(sids) => self.claim_session_ends(by, sids),
+            Command::TakeEnds(sids) => self.claim_session_ends(proposer, sids),
             Command::ForgetEnds(sids) => self.delete_session_ends(sids),
             Command::SetLimits(limits) => self.set_limits(limits),
-            Command::DeclareLimits(limits) => self.declare_limits(by, limits),
+            Command::DeclareLimits(limits) => self.declare_limits(proposer, limits),
             Command::ChangeLimits { seen, limits } => self.change_limits(seen, limits),
-            Command::DeclareGrace(grace_ms) => self.declare_grace(by.node, *grace_ms),
+            Command::DeclareGrace(grace_ms) => self.declare_grace(proposer.node, *grace_ms),
             Command::ScheduleLimits { seen, next } => self.schedule_limits(seen, next),
-            Command::DeclareAvailability(availability) => self.declare_availability(by, *availability),
+            Command::DeclareAvailability(availability) => self.declare_availability(proposer, *availability),
             Command::Forget { node, incarnation } => self.forget_node(*node, *incarnation),
-            Command::TakeDrain { force } => self.acquire_drain_token(by, *force, effects),
-            Command::EndDrain { node } => self.release_drain_token(*node, Incarnation::MAX, effects),
+            Command::TakeDrain { force } => self.acquire_drain_token(proposer, *force, effects),
+            Command::EndDrain { node } => self.release_drain_token(*node, ANY_INCARNATION, effects),
             Command::Undrain { node, incarnation } => self.release_drain_token(*node, *incarnation, effects),
             Command::Offline(users) => self.expire_presence(users, effects),
             Command::SetLevel(level) => self.raise_cluster_level(*level),
@@ -106,10 +108,10 @@ impl State {
                 self.remove_reactions(ns, room, *message, filter, effects)
             }
             Command::EnsureProfile(by) => self.ensure_profile(by),
-            Command::DeclareWebhook(subscription) => self.declare_webhook(by.node, subscription.as_ref()),
+            Command::DeclareWebhook(subscription) => self.declare_webhook(proposer.node, subscription.as_ref()),
             Command::AckWebhook(id) => self.ack_webhook(*id),
             Command::SkipWebhookEvent(id) => self.skip_webhook_event(*id),
-            Command::Rewritten { message, original } => self.publish_rewritten(by, message, original, effects),
+            Command::Rewritten { message, original } => self.publish_rewritten(proposer, message, original, effects),
             Command::PostDirect { ns, user, as_server, message } => {
                 self.post_direct_message(ns, user, *as_server, message, effects)
             }

@@ -22,6 +22,8 @@ pub fn page_of_names<Name: Clone>(names: Vec<Name>, limit: usize) -> ListPage<Na
     (names, next)
 }
 
+const ANY_NAME_PREFIX: &str = "";
+
 impl State {
     /// Rooms of a namespace whose names begin with `prefix` and sort after `after`, in name order.
     pub fn rooms_after(
@@ -89,9 +91,10 @@ impl State {
         limit: usize,
     ) -> ListPage<(Sid, Vec<Room>), User> {
         let table = keys::namespace_key_prefix(Table::UserSessions, ns);
+        let rows = self.rows_after_name(&table, ANY_NAME_PREFIX, after.map(User::as_str)).take(limit);
         let mut sessions = Vec::new();
         let mut next = None;
-        for (nth, (key, sids)) in (1..).zip(self.rows_after_name(&table, "", after.map(User::as_str)).take(limit)) {
+        for (nth, (key, sids)) in (1..).zip(rows) {
             for sid in decode_state_value_or_panic::<NameSet>(&sids).names().filter_map(Sid::parse) {
                 // Bypass the session cache, because these sessions are not needed again.
                 let session = self.get_row::<Session>(&keys::session_row_key(&sid));
@@ -126,7 +129,7 @@ impl State {
     /// The next `limit` sessions that entered the room individually, in sid order.
     pub fn sids_entered(&self, ns: &Namespace, room: &Room, after: Option<&Sid>, limit: usize) -> Vec<Sid> {
         let table = keys::entered_sessions_key_prefix(ns, room);
-        let rows = self.rows_after_name(&table, "", after.map(Sid::as_str));
+        let rows = self.rows_after_name(&table, ANY_NAME_PREFIX, after.map(Sid::as_str));
         rows.filter_map(|(key, _)| Sid::parse(keys::last_text_in_key(&table, &key)?)).take(limit).collect()
     }
 
@@ -160,16 +163,14 @@ impl State {
         cache: &mut SessionCounts,
     ) -> (usize, Option<String>) {
         self.sum_over_row_page(&keys::room_members_key_prefix(ns, room), after, limit, |name, _| {
-            match cache.0.get(name) {
-                Some(sessions) => *sessions,
-                None => {
-                    let sessions = User::new(name).map_or(0, |user| self.user_sid_set(ns, &user).len() as usize);
-                    if cache.0.len() < SESSION_COUNT_CACHE_MAX {
-                        cache.0.insert(name.to_owned(), sessions);
-                    }
-                    sessions
-                }
+            if let Some(sessions) = cache.0.get(name) {
+                return *sessions;
             }
+            let sessions = User::new(name).map_or(0, |user| self.user_sid_set(ns, &user).len() as usize);
+            if cache.0.len() < SESSION_COUNT_CACHE_MAX {
+                cache.0.insert(name.to_owned(), sessions);
+            }
+            sessions
         })
     }
 
@@ -333,14 +334,15 @@ mod tests {
             assert_eq!(sids.len(), 3, "only sessions of this namespace");
             assert_eq!(sids[&numbered_sid(2)], [room_named("alone"), room_named("both")]);
             for name in ["alone", "both", "left"].map(room_named) {
-                let mut inside = collect_pages(|after| state.sids_of_members(&root_namespace(), &name, after, limit));
-                inside.extend(collect_pages(|after| {
+                let mut sids_in_room =
+                    collect_pages(|after| state.sids_of_members(&root_namespace(), &name, after, limit));
+                sids_in_room.extend(collect_pages(|after| {
                     page_of_names(state.sids_entered(&root_namespace(), &name, after, limit), limit)
                 }));
-                inside.sort();
-                inside.dedup();
-                assert_eq!(inside, state.sids_in_room(&root_namespace(), &name));
-                assert!(sids.iter().all(|(sid, rooms)| rooms.contains(&name) == inside.contains(sid)));
+                sids_in_room.sort();
+                sids_in_room.dedup();
+                assert_eq!(sids_in_room, state.sids_in_room(&root_namespace(), &name));
+                assert!(sids.iter().all(|(sid, rooms)| rooms.contains(&name) == sids_in_room.contains(sid)));
             }
         }
         // Two users with sessions, three rooms, two members of a room, and two sessions that entered one.
@@ -359,14 +361,21 @@ mod tests {
         assert_eq!(rooms("", None), ["alone", "both", "left"]);
         assert_eq!(rooms("", Some("both")), ["left"]);
         assert_eq!(rooms("", Some("gone")), ["left"], "the name to continue after need not exist");
-        assert_eq!((rooms("b", None), rooms("b", Some("alone"))), (vec!["both".to_owned()], vec!["both".to_owned()]));
+        assert_eq!(rooms("b", None), ["both"]);
+        assert_eq!(rooms("b", Some("alone")), ["both"]);
         assert!(rooms("b", Some("both")).is_empty() && rooms("b", Some("left")).is_empty());
         let users = |prefix, after: Option<&str>| -> Vec<String> {
             let after = after.and_then(User::new);
             state.users_after(&root_namespace(), prefix, after.as_ref()).map(|user| user.to_string()).collect()
         };
         assert_eq!(users("", None), ["ann", "bo"]);
-        assert_eq!((users("", Some("ann")), users("b", None)), (vec!["bo".to_owned()], vec!["bo".to_owned()]));
+        assert_eq!(users("", Some("ann")), ["bo"]);
+        assert_eq!(users("b", None), ["bo"]);
+    }
+
+    #[test]
+    fn counts_do_not_depend_on_the_page_size() {
+        let state = sample_state_with_sessions();
         for limit in 1..5 {
             let mut sessions = 0;
             let users = sum_paged_counts(|after| {

@@ -65,12 +65,10 @@ impl NameSet {
         let mut high = bytes.len();
         while low < high {
             let middle = low + (high - low) / 2;
-            let begin = bytes[low..middle]
-                .iter()
-                .rposition(|byte| *byte == NAME_SET_TERMINATOR)
-                .map_or(low, |end| low + end + 1);
-            let len =
-                bytes[begin..].iter().position(|byte| *byte == NAME_SET_TERMINATOR).unwrap_or(bytes.len() - begin);
+            // Compare with the name that contains the byte at `middle`.
+            let is_terminator = |byte: &u8| *byte == NAME_SET_TERMINATOR;
+            let begin = bytes[low..middle].iter().rposition(is_terminator).map_or(low, |end| low + end + 1);
+            let len = bytes[begin..].iter().position(is_terminator).unwrap_or(bytes.len() - begin);
             match bytes[begin..begin + len].cmp(name.as_bytes()) {
                 Ordering::Less => low = (begin + len + 1).min(high),
                 Ordering::Greater => high = begin,
@@ -94,7 +92,8 @@ mod tests {
         // Some names are a prefix or a suffix of others: these must not be confused.
         let names = ["b", "a", "ab", "방", "aa", "bb", "ba", "é"];
         for nth in 0..200 {
-            let name = names[(nth * nth / 3) % names.len()];
+            let scrambled = nth * nth / 3;
+            let name = names[scrambled % names.len()];
             assert_eq!(set.contains(name), model.contains(name));
             if model.remove(name) {
                 set.remove(name);

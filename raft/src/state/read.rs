@@ -117,7 +117,7 @@ impl State {
         let mut from = KeyBytes::from_slice(TABLE_PREFIX);
         loop {
             let next = self.kv.scan_from(TABLE_PREFIX, Bound::Included(&from)).next();
-            let Some((node, incarnation)) = next.and_then(|(key, _)| parse_u64_pair(key.get(1..17)?)) else { break };
+            let Some((node, incarnation)) = next.and_then(|(key, _)| parse_node_and_incarnation(&key)) else { break };
             incarnations.push((node, incarnation));
             let Some(after) = incarnation.checked_add(1) else { break };
             from = keys::node_sessions_key_prefix(node, after);
@@ -234,15 +234,18 @@ impl State {
                 .take(max)
                 .collect()
         };
+
         let mut entries = page(Table::History);
         if kind == EntryKind::Any {
             entries.extend([Table::MemberEvents, Table::Deletions].into_iter().flat_map(page));
         }
         entries.sort_unstable_by_key(|entry| entry.position);
         let more = entries.len() > limit;
-        match after {
-            Some(_) => entries.truncate(limit),
-            None => _ = entries.drain(..entries.len().saturating_sub(limit)),
+        if after.is_some() {
+            entries.truncate(limit);
+        } else {
+            let excess = entries.len().saturating_sub(limit);
+            entries.drain(..excess);
         }
         (entries, more)
     }
@@ -305,7 +308,8 @@ impl State {
         after: Option<&Namespace>,
     ) -> impl Iterator<Item = Namespace> {
         let tables = tables.iter().map(|table| TableKeyBuilder::new(*table).finish());
-        self.distinct_names(tables, "", after.map(Namespace::as_str)).filter_map(Namespace::new)
+        let any_name_prefix = "";
+        self.distinct_names(tables, any_name_prefix, after.map(Namespace::as_str)).filter_map(Namespace::new)
     }
 
     /// The last text of each key with this prefix.
@@ -314,7 +318,9 @@ impl State {
     }
 }
 
-fn parse_u64_pair(bytes: &[u8]) -> Option<(u64, u64)> {
-    let (first, second) = bytes.split_first_chunk::<8>()?;
-    Some((u64::from_be_bytes(*first), u64::from_be_bytes(second.try_into().ok()?)))
+fn parse_node_and_incarnation(key: &[u8]) -> Option<(NodeId, u64)> {
+    let (_table, rest) = key.split_first()?;
+    let (node, rest) = rest.split_first_chunk::<8>()?;
+    let incarnation = rest.first_chunk::<8>()?;
+    Some((u64::from_be_bytes(*node), u64::from_be_bytes(*incarnation)))
 }

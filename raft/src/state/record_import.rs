@@ -44,8 +44,7 @@ impl State {
         outcome: &mut RecordImportOutcome,
         effects: &mut Vec<Effect>,
     ) -> Result<(), RecordRefusal> {
-        // Each event needs a unique position.
-        self.position.0 += 1;
+        self.advance_to_unused_position();
         match group {
             [ExportRecord::Room { ns, room, about }, ..] if self.conflicting_room(ns, room, about).is_some() => {
                 if !import.skips_conflicts {
@@ -55,7 +54,8 @@ impl State {
             }
             [ExportRecord::Room { ns, room, about }, items @ ..] => {
                 let is_new = self.room_origin(ns, room).is_none();
-                if is_new && import.resumes && outcome.added.is_empty() {
+                let began_in_previous_command = import.resumes && outcome.added.is_empty();
+                if is_new && began_in_previous_command {
                     return Err(RecordRefusal::Deleted);
                 }
                 outcome.added.push(is_new);
@@ -100,13 +100,14 @@ impl State {
             }
             UserItem::ReadMark { room, message }
                 if self.is_member_since_import(export, ns, user, room)
-                    && self.read_mark(ns, user, room) < Some(*message) =>
+                    && self.read_mark(ns, user, room).is_none_or(|current| current < *message) =>
             {
                 let mark = ReadMark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: *message };
                 self.move_read_mark(mark, effects);
             }
             UserItem::Block(other) if !self.blocked_users(ns, user).contains(other.as_str()) => {
-                self.store_block(ns, user, other, false, effects).map_err(|_| RecordRefusal::TooManyBlocks)?;
+                let is_removal = false;
+                self.store_block(ns, user, other, is_removal, effects).map_err(|_| RecordRefusal::TooManyBlocks)?;
                 // The blocker leaves a conversation begun in this cluster. An imported one has the right members.
                 if let Some(room) = self.conversation_of(ns, user, other)
                     && !self.is_member_since_import(export, ns, user, &room)
@@ -130,8 +131,9 @@ impl State {
 
     /// Returns false if the ban has ended, or the user already has one that lasts at least as long.
     fn import_ban(&mut self, user: &User, until: Option<Stamp>, reason: &str, effects: &mut Vec<Effect>) -> bool {
-        let banned_until = self.active_ban(user).map_or(0, |ban| ban.until.unwrap_or(Stamp::MAX));
-        if until.unwrap_or(Stamp::MAX) <= banned_until.max(self.time()) {
+        const FOREVER: Stamp = Stamp::MAX;
+        let banned_until = self.active_ban(user).map_or(0, |ban| ban.until.unwrap_or(FOREVER));
+        if until.unwrap_or(FOREVER) <= banned_until.max(self.time()) {
             return false;
         }
         self.ban(user, until.map(|until| until - self.time()), reason, effects).is_ok()

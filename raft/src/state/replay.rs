@@ -110,7 +110,8 @@ impl State {
         seam: Position,
         limit: ReplayLimit,
     ) -> Result<Replay, ReplayRefusalReason> {
-        self.replay_with_notices(session, (offset, seam), limit, false).map(|(replay, _)| replay)
+        let with_receipts = false;
+        self.replay_with_notices(session, (offset, seam), limit, with_receipts).map(|(replay, _)| replay)
     }
 
     /// Like [`State::replay`], and also returns the notices that the session has missed.
@@ -125,7 +126,9 @@ impl State {
             return Err(ReplayRefusalReason::Future);
         }
         let offset = offset.max(session.first);
-        if self.last_dropped_membership_end(&session.ns, &session.user).max(session.forgotten) > offset {
+        let subscriptions_known_since =
+            self.last_dropped_membership_end(&session.ns, &session.user).max(session.forgotten);
+        if offset < subscriptions_known_since {
             return Err(ReplayRefusalReason::Trimmed);
         }
         let spans = self.membership_spans_since(session, offset).ok_or(ReplayRefusalReason::Trimmed)?;
@@ -133,15 +136,16 @@ impl State {
         let ends = access_ends(session, &spans, &user_events);
         let received = self.session_receiving_ranges(session, spans, &user_events, offset, seam)?;
         let replay = self.replay_ranges(session, &received, &ends, offset, seam, limit)?;
+
         user_events.retain(|event| event.position <= seam);
-        let current = received.iter().filter(|(room, _)| !ends.contains_key(room));
-        let current = current.filter_map(|(room, ranges)| Some((room, receives_since(ranges, seam)?)));
-        let room_data = current.clone().filter_map(|(room, since)| {
+        let accessible = received.iter().filter(|(room, _)| !ends.contains_key(room));
+        let still_received = accessible.filter_map(|(room, ranges)| Some((room, receives_since(ranges, seam)?)));
+        let room_data = still_received.clone().filter_map(|(room, since)| {
             let data = self.room_data(&session.ns, room);
             (since < data.changed && data.changed <= seam).then(|| (room.clone(), data))
         });
         let room_data = room_data.collect();
-        let members = self.member_notices(session, current, seam, with_receipts);
+        let members = self.member_notices(session, still_received, seam, with_receipts);
         Ok((replay, ReplayNotices { user_events, members, room_data }))
     }
 
@@ -168,21 +172,23 @@ impl State {
         let mut replay = Replay::default();
         let ns = &session.ns;
         let mut changed_rooms = Vec::new();
+
+        // Messages, deletions and broadcasts must be complete, so they get the budget first.
         for (room, ranges) in received {
             let changes = self.room_change_counts(ns, room);
             let access_end = ends.get(room);
-            let floor =
-                self.last_trimmed_position(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
+            let deletions_floor = changes.as_ref().map_or(Position(0), |changes| changes.floor);
+            let floor = self.last_trimmed_position(ns, room).max(deletions_floor);
             for &PositionRange { after, upto } in ranges {
                 if floor > after {
                     return Err(ReplayRefusalReason::Trimmed);
                 }
-                let messages = self.live_ranges(ns, room, after, upto).into_iter().map(|live| (Table::History, live));
-                let deletions = changes.is_some().then_some((Table::Deletions, (after, upto)));
-                let lists = messages.chain(deletions);
-                for entry in
-                    lists.flat_map(|(list, (after, upto))| self.room_entries_in_range(list, ns, room, after, upto))
-                {
+                let not_imported = self.live_ranges(ns, room, after, upto).into_iter();
+                let messages = not_imported
+                    .flat_map(|(after, upto)| self.room_entries_in_range(Table::History, ns, room, after, upto));
+                let deletions =
+                    changes.is_some().then(|| self.room_entries_in_range(Table::Deletions, ns, room, after, upto));
+                for entry in messages.chain(deletions.into_iter().flatten()) {
                     if access_end.is_some_and(|end| self.is_edited_after(ns, room, &entry, *end)) {
                         continue;
                     }
@@ -196,6 +202,8 @@ impl State {
             }
         }
         self.replay_broadcasts(session, offset, seam, &mut budget, &mut replay)?;
+
+        // Edits, reactions and member events use what is left, and are omitted room by room.
         for (room, after, record) in changed_rooms {
             let range = PositionRange { after, upto: seam };
             match self.replay_edits_and_reactions(ns, room, &record, range, &session.user, &mut budget) {
@@ -242,7 +250,8 @@ impl State {
             let room = room.name();
             let from = Position(joined.0.saturating_sub(1)).max(offset);
             let deletions = || self.room_entries_in_range(Table::Deletions, &session.ns, room, from, *left);
-            if *last_message > offset || deletions().next().is_some() {
+            let has_missed_entries = *last_message > offset || deletions().next().is_some();
+            if has_missed_entries {
                 received.entry(room.clone()).or_default().push(PositionRange { after: from, upto: *left });
             }
         }
@@ -280,9 +289,9 @@ impl State {
         if floor > offset {
             return None;
         }
-        let seam = ranges.last().map_or(offset, |range| range.upto);
+        let end = ranges.last().map_or(offset, |range| range.upto);
         let is_due = |at: Position| ranges.iter().any(|range| range.after < at && at <= range.upto);
-        let events = self.room_entries_in_range(Table::MemberEvents, &session.ns, room, offset, seam);
+        let events = self.room_entries_in_range(Table::MemberEvents, &session.ns, room, offset, end);
         let (due, others): (Vec<RoomEntry>, Vec<RoomEntry>) = events.partition(|entry| is_due(entry.position));
         // An event of this user outside its known membership spans shows that a span was dropped. The ranges alone
         // cannot show that, because they also exclude the periods when the session had silenced the room.
@@ -312,14 +321,14 @@ fn receives_since(ranges: &[PositionRange], seam: Position) -> Option<Position> 
 fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
     ranges.retain(|range| range.after < range.upto);
     ranges.sort_unstable();
-    ranges.dedup_by(|next, last| {
-        let overlap = next.after <= last.upto;
-        if overlap {
-            last.upto = last.upto.max(next.upto);
+    let mut merged: Vec<PositionRange> = Vec::new();
+    for next in ranges {
+        match merged.last_mut() {
+            Some(last) if next.after <= last.upto => last.upto = last.upto.max(next.upto),
+            _ => merged.push(next),
         }
-        overlap
-    });
-    ranges
+    }
+    merged
 }
 
 /// Removes a silenced period from a range, which may split it in two.
@@ -340,6 +349,14 @@ struct ReplayBudget {
 }
 
 impl ReplayBudget {
+    fn spend_entry(&mut self) -> Result<(), ReplayRefusalReason> {
+        self.spend(1, 0)
+    }
+
+    fn spend_bytes(&mut self, bytes: usize) -> Result<(), ReplayRefusalReason> {
+        self.spend(0, bytes)
+    }
+
     fn spend(&mut self, entries: usize, bytes: usize) -> Result<(), ReplayRefusalReason> {
         self.entries += entries;
         self.bytes += bytes;

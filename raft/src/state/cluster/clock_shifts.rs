@@ -47,7 +47,8 @@ impl Shifts {
 
     pub(crate) fn add(&mut self, shift: Shift) {
         if self.0.is_empty() {
-            self.0.push(self.last());
+            let zero_shift_until_now = Shift::default();
+            self.0.push(zero_shift_until_now);
         }
         if self.0.len() == CLOCK_SHIFTS_MAX {
             let oldest = self.0.remove(0);
@@ -112,7 +113,7 @@ mod tests {
             shifts.add(Shift { since, ms });
         }
         let lowest = |clock| shifts.lowest_within(clock, 50);
-        assert_eq!([310, 350, 351].map(lowest), [-30, -30, 500]);
+        assert_eq!([310, 350, 351].map(lowest), [-30, -30, 500], "-30 ended at 300, so it counts until 300 + 50");
         assert_eq!(shifts.lowest_within(u64::MAX, u64::MAX), -30);
     }
 
@@ -123,7 +124,8 @@ mod tests {
             shifts.add(Shift { since: n * 10, ms: if n == 7 { -5 } else { 9 } });
         }
         assert_eq!((shifts.0.len(), shifts.last()), (CLOCK_SHIFTS_MAX, Shift { since: 1990, ms: 9 }));
-        assert_eq!(shifts.lowest_within(2000, 10_000), -5);
-        assert_eq!(shifts.lowest_within(2000, 100), 9);
+        let clock = 2000;
+        assert_eq!(shifts.lowest_within(clock, 10_000), -5, "the 7th shift survives in the merged oldest one");
+        assert_eq!(shifts.lowest_within(clock, 100), 9, "the last 100 ms do not reach back to it");
     }
 }

@@ -18,7 +18,7 @@ impl State {
         self.get_row(&keys::meta_row_key("uncompacted"))
     }
 
-    pub(in crate::state) fn record_deletion(&mut self) {
+    pub(in crate::state) fn record_uncompacted_deletion(&mut self) {
         let key = keys::meta_row_key("uncompacted");
         if self.cluster_supports(level::COMPACTION) && !self.kv.has(&key) {
             self.put_new_row(key, &self.time());

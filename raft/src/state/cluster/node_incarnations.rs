@@ -29,6 +29,9 @@ pub struct Node {
 /// time. That only makes its reported gap too short.
 const ENDED_INCARNATIONS_MAX: usize = 8;
 
+/// An upper bound that includes every incarnation.
+pub(in crate::state) const ANY_INCARNATION: Incarnation = Incarnation::MAX;
+
 impl Node {
     fn never_started(id: NodeId) -> Self {
         Self {
@@ -45,7 +48,8 @@ impl Node {
     fn mark_down(&mut self, at: Stamp) {
         self.live = false;
         self.ended.push((self.incarnation, at));
-        self.ended.drain(..self.ended.len().saturating_sub(ENDED_INCARNATIONS_MAX));
+        let excess = self.ended.len().saturating_sub(ENDED_INCARNATIONS_MAX);
+        self.ended.drain(..excess);
     }
 
     /// When the incarnation's end was detected; `None` if it has not ended.
@@ -135,7 +139,7 @@ impl State {
         if let Some(node) = &before {
             self.end_incarnation(id, node.incarnation, effects)?;
         }
-        self.release_drain_token(id, Incarnation::MAX, effects)?;
+        self.release_drain_token(id, ANY_INCARNATION, effects)?;
         self.clear_declarations(id)?;
         // Create a record even for a node that never started, so that its id stays refused.
         let node = self.node(id).unwrap_or_else(|| Node::never_started(id));

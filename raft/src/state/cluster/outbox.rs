@@ -70,8 +70,9 @@ impl State {
     pub fn outbox_gap(&self) -> Option<EventId> {
         let gap = self.outbox.gap()?;
         let is_restore = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == gap.position);
-        if is_restore && let Some(first_start) = self.skipped.iter().find(|range| range.start.0 == gap.position.0 + 1) {
-            return Some(EventId { position: first_start.end, index: 0 });
+        let skipped_by_first_start = self.skipped.iter().find(|range| range.start.0 == gap.position.0 + 1);
+        if is_restore && let Some(skipped) = skipped_by_first_start {
+            return Some(EventId { position: skipped.end, index: 0 });
         }
         Some(gap)
     }
@@ -121,7 +122,8 @@ impl State {
     /// Acknowledges events. It is idempotent, so a late command of an earlier sender does no harm.
     pub(in crate::state) fn ack_webhook(&mut self, last: EventId) -> Result<Reply, Refusal> {
         self.delete_oldest_events(OUTBOX_DELETE_BATCH, |id, _| id <= last);
-        self.outbox.acked = self.outbox.acked.max(last.min(self.outbox.deleted));
+        let acked_and_deleted = last.min(self.outbox.deleted);
+        self.outbox.acked = self.outbox.acked.max(acked_and_deleted);
         self.store_outbox_record();
         Ok(Reply::Done)
     }
@@ -168,7 +170,8 @@ impl State {
             due.push(id);
         }
         if self.outbox.has_deferred_compaction && !due.is_empty() {
-            self.record_deletion();
+            // The text that the last compaction had to keep may be leaving now, so another one is needed.
+            self.record_uncompacted_deletion();
         }
         for id in &due {
             self.kv.delete(&keys::outbox_key(*id));

@@ -60,13 +60,12 @@ mod tests {
     const SAMPLE_BACKUP_TIME_MS: Stamp = 1_700_000_000_000;
 
     fn predecessor_restored_after(seconds: u64) -> Predecessor {
-        Predecessor::new(
-            "abc".to_owned(),
-            Position(100),
-            SAMPLE_BACKUP_TIME_MS,
-            SAMPLE_BACKUP_TIME_MS + seconds * 1000,
-            false,
-        )
+        predecessor_with_times(SAMPLE_BACKUP_TIME_MS, SAMPLE_BACKUP_TIME_MS + seconds * 1000)
+    }
+
+    fn predecessor_with_times(backed_up_at: Stamp, restored_at: Stamp) -> Predecessor {
+        let is_over = false;
+        Predecessor::new("abc".to_owned(), Position(100), backed_up_at, restored_at, is_over)
     }
 
     #[test]
@@ -81,8 +80,9 @@ mod tests {
             );
             assert!(first.skipped.0 + 10 * COMMANDS_PER_SECOND_MAX < second.skipped.0);
         }
-        let with_wrong_clock = Predecessor::new("abc".to_owned(), Position(100), 0, Stamp::MAX, false);
-        assert!(with_wrong_clock.skipped.0 < 36_u64.pow(11) / 20, "a wrong clock leaves enough positions");
+        let with_wrong_clock = predecessor_with_times(0, Stamp::MAX);
+        let positions_available = 36_u64.pow(11); // An id has 11 base-36 digits.
+        assert!(with_wrong_clock.skipped.0 < positions_available / 20, "a wrong clock leaves enough positions");
     }
 
     #[test]

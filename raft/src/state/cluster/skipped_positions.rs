@@ -41,7 +41,8 @@ impl State {
         // A restore has already counted the age of its data. Counting it again would put the positions ahead of the
         // clock, and thus above those of the next new cluster.
         let is_restored = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == self.position);
-        position_after(self.position, if is_restored { now } else { self.time() }, now)
+        let elapsed_since = if is_restored { now } else { self.time() };
+        position_after(self.position, elapsed_since, now)
     }
 
     /// Moves a new cluster above all ids that an earlier cluster has given to the same backend.
@@ -97,7 +98,7 @@ mod tests {
         [2, 1, 0].map(|back| Position(state.position().0 - back))
     }
 
-    fn copy(state: &State) -> State {
+    fn reload(state: &State) -> State {
         State::load(state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())))
     }
 
@@ -107,9 +108,9 @@ mod tests {
         let kept = cold_start(&mut snapshot, NOW);
         let mut lost = vec![Position(snapshot.position().0 + 1)];
         for round in 1..=3 {
-            let mut restored = copy(&snapshot);
+            let mut restored = reload(&snapshot);
             let assigned = cold_start(&mut restored, NOW + round);
-            let restored = copy(&restored);
+            let restored = reload(&restored);
             assert!(lost.iter().all(|position| restored.is_skipped_position(*position)));
             assert!(!kept.iter().chain(&assigned).any(|position| restored.is_skipped_position(*position)));
             lost.extend(assigned);
@@ -120,23 +121,29 @@ mod tests {
     fn a_new_cluster_begins_above_an_earlier_one_that_was_restored() {
         let new_cluster = |level, stamp| {
             let mut state = State::default();
-            let commands = vec![Command::Started(Default::default()), level];
+            let commands = vec![Command::Started(Default::default()), Command::SetLevel(level)];
             state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp, commands });
             state
         };
-        let newest = || Command::SetLevel(crate::level::KNOWN.max);
-        assert_eq!(new_cluster(Command::SetLevel(crate::level::PIPELINING), NOW).position(), Position(2));
+        let newest_level = crate::level::KNOWN.max;
+        let at_old_level = new_cluster(crate::level::PIPELINING, NOW);
+        assert_eq!(at_old_level.position(), Position(2), "a new cluster skips nothing at this level");
 
-        let mut restored = new_cluster(newest(), NOW);
+        // Change a cluster as restoring its backup a day later would.
+        let mut restored = new_cluster(newest_level, NOW);
         let next_day = NOW + 86_400_000;
-        let predecessor = crate::state::Predecessor::new("abc".to_owned(), restored.position(), NOW, next_day, false);
+        let is_over = false;
+        let predecessor = crate::state::Predecessor::new("abc".to_owned(), restored.position(), NOW, next_day, is_over);
         restored.outbox = crate::state::Outbox::with_gap_at(predecessor.skipped);
         restored.position = predecessor.skipped;
         restored.predecessors = vec![predecessor];
+
         let [first, ..] = cold_start(&mut restored, next_day + 1);
-        assert_eq!(restored.outbox_gap().map(|gap| gap.position), Some(first));
+        let gap = restored.outbox_gap().map(|gap| gap.position);
+        assert_eq!(gap, Some(first), "the webhook's gap reaches up to the first start");
         let [.., last] = cold_start(&mut restored, next_day + 2);
-        let new = new_cluster(newest(), next_day + 3);
+
+        let new = new_cluster(newest_level, next_day + 3);
         assert!(new.position() > last && new.is_skipped_position(last));
     }
 
@@ -146,14 +153,13 @@ mod tests {
         let assigned: Vec<_> =
             (0..=SKIPPED_RANGES_MAX as u64).map(|nth| cold_start(&mut state, NOW + nth)[0]).collect();
         assert_eq!(state.skipped.len(), SKIPPED_RANGES_MAX);
-        assert_eq!(
-            [Position(1), assigned[0], assigned[1]].map(|at| state.is_skipped_position(at)),
-            [true, true, false]
-        );
+        assert!(state.is_skipped_position(Position(1)));
+        assert!(state.is_skipped_position(assigned[0]), "it lay between the two ranges that were merged");
+        assert!(!state.is_skipped_position(assigned[1]));
     }
 
     #[test]
     fn a_wrong_clock_does_not_exhaust_the_positions() {
-        assert!(State::default().cold_start_position(Stamp::MAX).0 < 1 << 53);
+        assert!(State::default().cold_start_position(Stamp::MAX).0 < 1 << 53, "exact as a JSON number");
     }
 }

@@ -55,7 +55,8 @@ impl NameCount {
     fn update(&mut self, kv: &Kv, tables: &[u8], changed: &[KeyBytes]) {
         let mut changes: BTreeMap<&[u8], Vec<u8>> = BTreeMap::new();
         for (table, name) in changed.iter().filter_map(|key| key.split_first()) {
-            if tables.contains(table) && self.cursor.as_deref().is_none_or(|cursor| name <= cursor) {
+            let is_backfilled = self.cursor.as_deref().is_none_or(|cursor| name <= cursor);
+            if tables.contains(table) && is_backfilled {
                 changes.entry(name).or_default().push(*table);
             }
         }
@@ -80,7 +81,8 @@ impl NameCount {
             names.extend(rows.take(BACKFILL_NAMES_PER_BATCH).map(|(key, _)| key[1..].to_vec()));
         }
         self.count += names.len().min(BACKFILL_NAMES_PER_BATCH) as u64;
-        self.cursor = names.into_iter().nth(BACKFILL_NAMES_PER_BATCH - 1);
+        let last_of_full_step = names.into_iter().nth(BACKFILL_NAMES_PER_BATCH - 1);
+        self.cursor = last_of_full_step;
     }
 }
 

@@ -37,6 +37,11 @@ pub struct MidSummary {
     pub oldest_at: Stamp,
 }
 
+struct DeletionBounds {
+    at_least: u64,
+    at_most: u64,
+}
+
 impl State {
     /// Returns the first message with the same `mid`, if there was one within the window. `scope` identifies the
     /// receivers. A conversation has two scopes, its room and its recipient, and `alias` is the second.
@@ -89,8 +94,8 @@ impl State {
         scope: &str,
         message: &MessageContent,
     ) -> bool {
-        record.content == self.message_hash(ns, scope, message)
-            || record.content == fnv1a_64_hash(ns, scope, message.text, None)
+        let hash_without_fields = || fnv1a_64_hash(ns, scope, message.text, None);
+        record.content == self.message_hash(ns, scope, message) || record.content == hash_without_fields()
     }
 
     pub(super) fn store_mid(&mut self, user: &User, mid: &str, content: u64) {
@@ -120,7 +125,7 @@ impl State {
     fn evict_mids(&mut self, user: &User, summary: &mut MidSummary) {
         let too_many = (summary.count + 1).saturating_sub(self.limits.mids_per_user);
         if summary.count > 0 && (too_many > 0 || !self.is_in_mid_window(summary.oldest_at)) {
-            self.delete_oldest_mids(user, summary, too_many, u64::MAX);
+            self.delete_oldest_mids(user, summary, DeletionBounds { at_least: too_many, at_most: u64::MAX });
         }
     }
 
@@ -135,7 +140,7 @@ impl State {
                 continue;
             }
             let before = summary.count;
-            self.delete_oldest_mids(user, &mut summary, 0, remaining);
+            self.delete_oldest_mids(user, &mut summary, DeletionBounds { at_least: 0, at_most: remaining });
             remaining -= before - summary.count;
             if summary.count == 0 {
                 self.kv.delete(&key);
@@ -146,22 +151,23 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Deletes the first `too_many` `mid`s and then any expired ones, but at most `max` in total.
-    fn delete_oldest_mids(&mut self, user: &User, summary: &mut MidSummary, too_many: u64, max: u64) {
+    /// Deletes the oldest `mid`s: `at_least` whatever their age, and then the expired ones, up to `at_most` in total.
+    fn delete_oldest_mids(&mut self, user: &User, summary: &mut MidSummary, bounds: DeletionBounds) {
         let mut forgotten = Vec::new();
-        for (nth, (order, mid)) in (0..).zip(self.mids_in_arrival_order(user, summary.oldest)) {
+        for (nth, (order_key, mid)) in (0..).zip(self.mids_in_arrival_order(user, summary.oldest)) {
             let record: MidRecord =
                 self.get_row(&keys::mid_row_key(user, &mid)).expect("each row of the order has its `mid`");
-            if nth >= max || (nth >= too_many && self.is_in_mid_window(record.at)) {
+            let is_due = nth < bounds.at_least || !self.is_in_mid_window(record.at);
+            if nth >= bounds.at_most || !is_due {
                 summary.oldest = record.position;
                 summary.oldest_at = record.at;
                 break;
             }
-            forgotten.push((order, mid));
+            forgotten.push((order_key, mid));
         }
         summary.count -= forgotten.len() as u64;
-        for (order, mid) in forgotten {
-            self.kv.delete(&order);
+        for (order_key, mid) in forgotten {
+            self.kv.delete(&order_key);
             self.kv.delete(&keys::mid_row_key(user, &mid));
         }
     }
@@ -169,13 +175,14 @@ impl State {
     pub(super) fn delete_all_mids(&mut self, user: &User) {
         let key = keys::mid_summary_key(user);
         if let Some(mut summary) = self.get_row::<MidSummary>(&key) {
-            self.delete_oldest_mids(user, &mut summary, u64::MAX, u64::MAX);
+            self.delete_oldest_mids(user, &mut summary, DeletionBounds { at_least: u64::MAX, at_most: u64::MAX });
             self.kv.delete(&key);
         }
     }
 
     /// Scans the next `limit` users. Returns those with expired `mid`s, and a cursor if there may be more.
     pub fn users_with_old_mids(&self, after: Option<&User>, limit: usize) -> (Vec<User>, Option<User>) {
+        const SERVER_USER_NAME: &str = "";
         let prefix = TableKeyBuilder::new(Table::MidSummaries).finish();
         let from = after.map(keys::mid_summary_key);
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
@@ -185,7 +192,7 @@ impl State {
         for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
             scanned += 1;
             let user = match keys::last_text_in_key(&prefix, &key) {
-                Some("") => Some(User::SERVER),
+                Some(SERVER_USER_NAME) => Some(User::SERVER),
                 name => name.and_then(User::new),
             };
             let Some(user) = user else { continue };
@@ -205,7 +212,7 @@ impl State {
         let from = keys::mid_order_key(user, oldest);
         self.kv
             .scan_from(&prefix, Bound::Included(&from))
-            .map(|(order, mid)| (order.to_vec(), decode_state_value_or_panic(&mid)))
+            .map(|(order_key, mid)| (order_key.to_vec(), decode_state_value_or_panic(&mid)))
     }
 
     pub(super) fn is_in_mid_window(&self, at: Stamp) -> bool {

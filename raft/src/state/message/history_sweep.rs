@@ -33,7 +33,7 @@ impl State {
         let mut expiries = Vec::new();
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
-            self.store_conversation_users(ns, room, None);
+            self.remember_who_has_written(ns, room);
             let newest_to_keep =
                 if self.keeps_newest_message(ns, room, &record) { self.newest_message(ns, room) } else { None };
             let is_expired = |state: &Self, entry: &EntryTrimInfo| {
@@ -48,15 +48,12 @@ impl State {
                 expiries.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });
             }
             let trimmed_events = self.sweep_member_events(ns, room, &mut remaining, is_expired);
-            let trimmed_changes = self.sweep_changes(ns, room, &mut remaining, is_expired);
+            let trimmed_deletions = self.sweep_deletions(ns, room, &mut remaining, is_expired);
 
             if self.is_abandoned_conversation(ns, room, &record) {
-                // Each entry needs a unique position, even when one command writes several.
-                if !effects.is_empty() {
-                    self.position.0 += 1;
-                }
+                self.advance_position_if_used_by(effects);
                 self.delete_room(ns, room, effects)?;
-            } else if trimmed_history || trimmed_events || trimmed_changes {
+            } else if trimmed_history || trimmed_events || trimmed_deletions {
                 self.put_room(ns, room, &record);
             }
         }
@@ -79,7 +76,7 @@ impl State {
             return had_expired;
         }
         let Some(limits) = self.exceeded_size_limits(ns, room, record) else { return had_expired };
-        self.migrate_member_events(ns, room, record);
+        self.move_member_events_out_of_history(ns, room, record);
         self.trim_to_limits(ns, room, &mut record.trim_counters_mut(), limits, remaining);
         true
     }
@@ -101,8 +98,7 @@ impl State {
         had_expired
     }
 
-    /// Removes the expired records of deleted messages. Returns true if there were any.
-    fn sweep_changes(
+    fn sweep_deletions(
         &mut self,
         ns: &Namespace,
         room: &Room,
@@ -127,7 +123,8 @@ impl State {
         record: &RoomRecord,
     ) -> Option<HistoryTrimLimits> {
         let may_have_grown = record.bytes > self.limits.history_bytes && self.room_change_counts(ns, room).is_some();
-        let limits = self.history_trim_limits(Table::History).by_size(if may_have_grown { 2 } else { 1 });
+        let bytes_factor = if may_have_grown { 2 } else { 1 };
+        let limits = self.history_trim_limits(Table::History).size_limits_only(bytes_factor);
         let is_exceeded = !limits.is_satisfied_by(&record.clone().trim_counters_mut());
         (is_exceeded && self.cluster_supports(level::BOUNDED_TRIM)).then_some(limits)
     }
@@ -136,9 +133,11 @@ impl State {
     pub(crate) fn has_sweep_backlog(&self, ns: &Namespace, room: &Room) -> bool {
         let Some(record) = self.room(ns, room) else { return false };
         let entries = self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor);
-        let mut old = entries.take_while(|entry| self.is_past_history_ttl(entry.at));
-        record.entries > ROOM_SWEEP_ENTRIES_MAX as u64
-            && (self.exceeded_size_limits(ns, room, &record).is_some() || old.nth(ROOM_SWEEP_ENTRIES_MAX).is_some())
+        let mut expired = entries.take_while(|entry| self.is_past_history_ttl(entry.at));
+        if record.entries <= ROOM_SWEEP_ENTRIES_MAX as u64 {
+            return false;
+        }
+        self.exceeded_size_limits(ns, room, &record).is_some() || expired.nth(ROOM_SWEEP_ENTRIES_MAX).is_some()
     }
 
     fn is_past_history_ttl(&self, at: Stamp) -> bool {

@@ -7,7 +7,7 @@
 use std::ops::Bound;
 
 use super::{
-    message_changes::RoomChanges,
+    message_changes::{RemovalCause, RoomChanges},
     oldest_entry_cache::{EntryTrimInfo, OLDEST_ENTRY_PREFETCH_COUNT, history_entry_bytes},
 };
 use crate::{
@@ -83,14 +83,13 @@ pub(in crate::state) struct HistoryTrimLimits {
 
 impl HistoryTrimLimits {
     pub(in crate::state) fn is_satisfied_by(&self, list: &HistoryTrimCounters) -> bool {
-        let too_many = *list.entries > self.entries || *list.bytes > self.bytes;
+        let is_within_size = *list.entries <= self.entries && *list.bytes <= self.bytes;
         // The newest entry stays, whatever its size, because its sender is told that it was stored.
-        *list.entries <= 1 || !(too_many || self.is_too_old(*list.oldest))
+        *list.entries <= 1 || (is_within_size && !self.is_too_old(*list.oldest))
     }
 
-    /// The same limits without an age limit, and with `factor` times the bytes.
-    pub(super) fn by_size(self, factor: u64) -> Self {
-        Self { bytes: self.bytes.saturating_mul(factor), ttl_ms: u64::MAX, ..self }
+    pub(super) fn size_limits_only(self, bytes_factor: u64) -> Self {
+        Self { bytes: self.bytes.saturating_mul(bytes_factor), ttl_ms: u64::MAX, ..self }
     }
 
     /// The same limits at another time.
@@ -115,10 +114,10 @@ impl State {
         ns: &Namespace,
         room: &Room,
         list: &mut HistoryTrimCounters,
-        bounds: HistoryTrimLimits,
+        limits: HistoryTrimLimits,
         budget: &mut usize,
     ) {
-        while *budget > 0 && !bounds.is_satisfied_by(list) {
+        while *budget > 0 && !limits.is_satisfied_by(list) {
             let Some((oldest, next_at)) = self.pop_oldest_entry(ns, room, list) else { break };
             self.remove_oldest_entry(ns, room, list, &oldest);
             *list.oldest = next_at;
@@ -180,7 +179,7 @@ impl State {
         *list.entries -= 1;
         *list.bytes -= history_entry_bytes(&entry.what);
         if entry.what.is_changed() {
-            self.delete_message_change_rows(ns, room, entry.position, false);
+            self.delete_message_change_rows(ns, room, entry.position, RemovalCause::Deleted);
         }
         self.oldest_cache.invalidate(&keys::room_entries_key_prefix(list.table, ns, room));
         let after = Position(first.0.saturating_sub(1)).max(*list.floor);
@@ -240,7 +239,7 @@ impl State {
             self.record_trimmed_author(ns, room, previous, oldest.position, author);
         }
         if oldest.is_changed {
-            self.delete_message_change_rows(ns, room, oldest.position, true);
+            self.delete_message_change_rows(ns, room, oldest.position, RemovalCause::Trimmed);
         }
         // A membership span is dropped together with its leave event.
         if let Some(user) = &oldest.leaver {
@@ -275,15 +274,15 @@ impl State {
         let member_key = keys::room_member_key(ns, room, user);
         let row = if self.kv.has(&member_key) { member_key } else { keys::former_member_key(ns, user, room) };
         let Some(mut spans) = self.get_row::<MembershipSpans>(&row) else { return };
-        let is_past = |span: &MembershipSpan| span.left.is_some_and(|left| from <= left && left <= last);
-        // A span dropped by the leave that ends it is not a gap, because the user's events still record it.
-        let is_gap = from != self.position || !self.cluster_supports(level::USER_EVENTS);
-        if is_gap {
-            for span in spans.spans.iter().filter(|span| is_past(span)) {
+        let is_dropped = |span: &MembershipSpan| span.left.is_some_and(|left| from <= left && left <= last);
+        // A span that is dropped by its own leave, at the current position, is no gap: the user's events record it.
+        let is_in_user_events = from == self.position && self.cluster_supports(level::USER_EVENTS);
+        if !is_in_user_events {
+            for span in spans.spans.iter().filter(|span| is_dropped(span)) {
                 spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, span));
             }
         }
-        spans.spans.retain(|span| !is_past(span));
+        spans.spans.retain(|span| !is_dropped(span));
         if spans.spans.is_empty() {
             self.kv.delete(&row);
             // The user's sessions must still learn that a replay would be incomplete.

@@ -45,12 +45,23 @@ struct IdConflicts {
     possible_duplicates: u64,
 }
 
+impl ImportRecord {
+    /// Extends the last range if no live message has followed it, and otherwise adds a new one.
+    fn add_range(&mut self, after: Position, upto: Position, newest_before_import: Option<Position>) {
+        match self.ranges.last_mut() {
+            Some((_, end)) if newest_before_import.is_none_or(|newest| newest <= *end) => *end = upto,
+            _ => self.ranges.push((after, upto)),
+        }
+    }
+}
+
 impl State {
     pub(in crate::state) fn import_messages(&mut self, rooms: &[RoomImport]) -> ImportOutcome {
         let mut outcome = ImportOutcome::default();
+        let no_ids = &[];
         let refusal = rooms
             .iter()
-            .try_for_each(|import| self.import_into_room(import, &[], &mut outcome, &mut IdConflicts::default()))
+            .try_for_each(|import| self.import_into_room(import, no_ids, &mut outcome, &mut IdConflicts::default()))
             .err();
         ImportOutcome { refusal, ..outcome }
     }
@@ -88,6 +99,7 @@ impl State {
         let mut known = KnownMessages::load(self, ns, room, ids.iter().flatten().copied());
         // `Command::Import` passes no `ids`, and leaves them to a later backfill.
         let has_all_ids = imports.messages == 0 && !ids.is_empty();
+
         let result = messages.iter().enumerate().try_for_each(|(index, message)| {
             let id = ids.get(index).copied().flatten();
             let recognition = known.recognize(self, message, id);
@@ -99,19 +111,22 @@ impl State {
                 outcome.skipped += 1;
                 return Ok(());
             };
+
             let position = Position(self.position.0 + 1);
             let what = message.content().into();
             let entry = RoomEntry { position, at: message.at, user: message.user.clone(), what };
             let pending = total.saturating_sub(imports.messages).max(1);
             self.check_retention(&record, &entry, pending)?;
-            if self.position == start {
-                // Otherwise the room's first join would read all imported messages.
-                self.migrate_member_events(ns, room, &mut record);
+            let is_first_added = self.position == start;
+            if is_first_added {
+                // This scans the history. Left to the room's first join, it would scan all imported messages.
+                self.move_member_events_out_of_history(ns, room, &mut record);
             }
             self.position = position;
             self.put_new_row(keys::room_entry_key(Table::History, ns, room, position), &entry);
             record.trim_counters_mut().count_appended_entry(&entry);
             known.insert(self, key, id);
+
             outcome.imported += 1;
             if is_possible_duplicate {
                 conflicts.possible_duplicates += 1;
@@ -123,11 +138,10 @@ impl State {
             imports.latest = imports.latest.max(entry.at);
             Ok(())
         });
+
+        // Messages that were added before a refusal stay, so their records are stored either way.
         if self.position > start {
-            match imports.ranges.last_mut() {
-                Some((_, upto)) if newest.is_none_or(|newest| newest.position <= *upto) => *upto = self.position,
-                _ => imports.ranges.push((start, self.position)),
-            }
+            imports.add_range(start, self.position, newest.map(|head| head.position));
             if has_all_ids {
                 known.mark_ids_complete(self);
             }
@@ -167,7 +181,8 @@ impl State {
         upto: Position,
     ) -> Vec<(Position, Position)> {
         let mut live = Vec::new();
-        for (start, end) in self.import_record(ns, room).ranges.into_iter().chain([(upto, upto)]) {
+        let empty_range_at_end = (upto, upto);
+        for (start, end) in self.import_record(ns, room).ranges.into_iter().chain([empty_range_at_end]) {
             let live_end = start.min(upto);
             if after < live_end {
                 live.push((after, live_end));

@@ -74,24 +74,17 @@ impl<'a> KnownMessages<'a> {
     /// Looks up a message. If the room has it, both its id and its content are recorded as known.
     pub fn recognize(&mut self, state: &mut State, message: &ImportedMessage, id: Option<ImportId>) -> Recognition {
         let key = ImportKey { at: message.at, digest: message.digest };
-        let Some(ImportId::Given { id, repeat, alias }) = id else {
-            let masks: &[u64] =
-                if state.cluster_supports(level::IMPORT_IDS) { &[UNCLAIMED, CLAIMED, CHANGED] } else { &[UNCLAIMED] };
-            return if self.has_any(state, key, masks) {
-                Recognition::Known
-            } else {
-                Recognition::New { key, is_possible_duplicate: false }
-            };
-        };
+        let Some(ImportId::Given { id, repeat, alias }) = id else { return self.recognize_by_content(state, key) };
         let key_of = |nth| if nth == repeat { key } else { content_key(message.at, &message.user, &message.text, nth) };
         if !self.ids.contains(&id) {
             let has_other_id = self.has_any(state, key, &[CLAIMED]);
             let is_known_by_alias = has_other_id && alias.is_some_and(|alias| self.ids.contains(&alias));
             if !is_known_by_alias {
-                let key = self.next_unclaimed(state, repeat, key_of);
-                let has_claimed = self.claim(state, key);
-                if !has_claimed && !self.keys.contains(state, candidate_key(message.at, id)) {
-                    return Recognition::New { key, is_possible_duplicate: has_other_id };
+                let unclaimed = self.next_unclaimed(state, repeat, key_of);
+                let was_imported_without_id =
+                    self.claim(state, unclaimed) || self.keys.contains(state, candidate_key(message.at, id));
+                if !was_imported_without_id {
+                    return Recognition::New { key: unclaimed, is_possible_duplicate: has_other_id };
                 }
             }
             self.ids.insert(id);
@@ -104,7 +97,16 @@ impl<'a> KnownMessages<'a> {
         Recognition::Changed
     }
 
-    /// Records a message that was [`Recognition::New`].
+    fn recognize_by_content(&mut self, state: &mut State, key: ImportKey) -> Recognition {
+        let masks: &[u64] =
+            if state.cluster_supports(level::IMPORT_IDS) { &[UNCLAIMED, CLAIMED, CHANGED] } else { &[UNCLAIMED] };
+        if self.has_any(state, key, masks) {
+            Recognition::Known
+        } else {
+            Recognition::New { key, is_possible_duplicate: false }
+        }
+    }
+
     pub fn insert(&mut self, state: &mut State, key: ImportKey, id: Option<ImportId>) {
         let is_claimed = id.is_some_and(|id| self.insert_id(state, key.at, id));
         self.keys.insert(state, if is_claimed { masked(key, CLAIMED) } else { key });
@@ -128,7 +130,9 @@ impl<'a> KnownMessages<'a> {
             && self.keys.contains_time(state, entry.at)
             && self.insert_id(state, entry.at, id)
         {
-            let key = self.next_unclaimed(state, 0, |nth| content_key(entry.at, &entry.user, content.text, nth));
+            let key_of = |nth| content_key(entry.at, &entry.user, content.text, nth);
+            let first_repeat = 0;
+            let key = self.next_unclaimed(state, first_repeat, key_of);
             self.claim(state, key);
         }
     }

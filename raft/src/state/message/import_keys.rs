@@ -74,7 +74,8 @@ impl<'a> ImportKeys<'a> {
 
     /// Loads the page that a key belongs to, and searches it.
     fn seek(&mut self, state: &mut State, key: ImportKey) -> Result<usize, usize> {
-        if self.lowest.is_none_or(|lowest| key < lowest) || key > self.bound {
+        let is_in_cached_page = self.lowest.is_some_and(|lowest| lowest <= key && key <= self.bound);
+        if !is_in_cached_page {
             self.flush(state);
             (self.bound, self.page) = state.import_key_page(self.ns, self.room, key);
             self.lowest = Some(self.page.first().map_or(key, |first| key.min(*first)));

@@ -48,6 +48,12 @@ pub struct RoomChanges {
     pub closed: Position,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RemovalCause {
+    Deleted,
+    Trimmed,
+}
+
 impl State {
     pub(in crate::state) fn edit_message(
         &mut self,
@@ -117,16 +123,19 @@ impl State {
         let new = RoomEntry { what, ..old.clone() };
         let mut record = self.room_record_or_new(ns, room);
         let bytes = record.bytes - history_entry_bytes(&old.what) + history_entry_bytes(&new.what);
-        if bytes > record.bytes && bytes > self.limits.history_bytes.saturating_mul(2) {
+        let bytes_max_with_edits = self.limits.history_bytes.saturating_mul(2);
+        if bytes > record.bytes && bytes > bytes_max_with_edits {
             return Err(Refusal::TooLarge);
         }
         record.bytes = bytes;
         self.put_row(keys::room_row_key(ns, room), &record);
         self.replace_history_entry(ns, room, &new);
+
         let mut changes = self.message_changes(ns, room, message);
         self.reindex_message_change(ns, room, message, &mut changes.edited);
         self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &changes);
-        let change = MessageChange::Edited { reactions: self.reactions(ns, room, &new, None), message: new };
+        let reader = None;
+        let change = MessageChange::Edited { reactions: self.reactions(ns, room, &new, reader), message: new };
         effects.push(self.message_changed_effect(ns, room, change));
         Ok(Reply::Edited { message, at: self.time() })
     }
@@ -145,11 +154,11 @@ impl State {
             Some(entry) if entry.user != session.user => Err(Refusal::NotAuthor),
             Some(_) => self.delete_room_entries(&session.ns, room, &[message], effects),
             None => match self.trimmed_message(&session.ns, room, message) {
-                Some(trimmed) if !trimmed.is_written_by(&session.user) => Err(Refusal::AuthorUnknown),
-                Some(_) => {
+                Some(trimmed) if trimmed.is_written_by(&session.user) => {
                     self.add_tombstone(&session.ns, room, message, effects);
                     Ok(Reply::Done)
                 }
+                Some(_) => Err(Refusal::AuthorUnknown),
                 None => Ok(Reply::Done),
             },
         }
@@ -194,7 +203,7 @@ impl State {
         ns: &Namespace,
         room: &Room,
         message: Position,
-        is_trimmed: bool,
+        cause: RemovalCause,
     ) {
         let changes = self.message_changes(ns, room, message);
         self.kv.delete(&keys::room_entry_key(Table::MessageChanges, ns, room, message));
@@ -204,7 +213,7 @@ impl State {
         }
         let mut record = self.room_change_counts(ns, room).unwrap_or_default();
         record.names -= changes.reactor_name_bytes();
-        if is_trimmed {
+        if cause == RemovalCause::Trimmed {
             record.trimmed_edit = record.trimmed_edit.max(changes.edited);
         }
         self.put_room_change_counts(ns, room, &record);

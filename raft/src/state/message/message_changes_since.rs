@@ -33,9 +33,12 @@ impl State {
     pub fn room_changes_since(&self, ns: &Namespace, room: &Room, since: Position, limit: usize) -> RoomChangesPage {
         let mut page = RoomChangesPage { next: self.position, ..RoomChangesPage::default() };
         if !self.has_all_changes_since(ns, room, since) {
-            let (messages, _) = self.history(ns, room, None, None, limit, EntryKind::Message);
-            return RoomChangesPage { messages, trimmed: true, ..page };
+            let unbounded = None;
+            let (newest, _) = self.history(ns, room, unbounded, unbounded, limit, EntryKind::Message);
+            return RoomChangesPage { messages: newest, trimmed: true, ..page };
         }
+
+        // Merge the three lists by position. One row beyond the limit shows whether there are more.
         let entries = [Table::History, Table::Deletions].into_iter().flat_map(|table| {
             let entries = self.room_rows_after::<RoomEntry>(table, ns, room, since).take(limit + 1);
             entries.map(|entry| (entry.position, RoomChangeRow::Entry(entry)))
@@ -49,6 +52,7 @@ impl State {
             page.next = rows.last().map_or(since, |(position, _)| *position);
             page.more = true;
         }
+
         for (position, row) in rows {
             match row {
                 RoomChangeRow::Entry(entry) => match entry.what {
@@ -73,14 +77,16 @@ impl State {
     fn has_all_changes_since(&self, ns: &Namespace, room: &Room, since: Position) -> bool {
         let changes = self.room_change_counts(ns, room).unwrap_or_default();
         let floor = self.last_trimmed_position(ns, room).max(changes.floor).max(changes.trimmed_edit);
-        // A room of this name may have been deleted and recreated since, unless it has an older entry.
-        let may_be_recreated = || {
-            let first = self.room_rows_after::<RoomEntry>(Table::History, ns, room, Position(0)).next();
-            since > Position(0) && first.is_none_or(|first| first.position > since)
-        };
-        let is_in_history =
-            floor <= since && since <= self.position && !self.is_cursor_of_lost_history(ns, room, since);
-        is_in_history && !(self.last_room_deletion_position() > since && may_be_recreated())
+        if since < floor || since > self.position || self.is_cursor_of_lost_history(ns, room, since) {
+            return false;
+        }
+        let was_any_room_deleted = self.last_room_deletion_position() > since;
+        if !was_any_room_deleted || since == Position(0) {
+            return true;
+        }
+        // The deleted room may have had this name. Only an entry from before `since` shows that it did not.
+        let first = self.room_rows_after::<RoomEntry>(Table::History, ns, room, Position(0)).next();
+        first.is_some_and(|first| first.position <= since)
     }
 
     /// The room's changes after a position, as pairs of the change's position and the message's.

@@ -45,14 +45,15 @@ impl State {
         check: impl FnOnce(&Self) -> Result<(), Refusal>,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let recipient =
+        let scope = room.as_str();
+        let alias_scope =
             self.conversation(ns, room).and_then(|conversation| conversation.other_user(user).map(recipient_scope));
-        if let Some(first) = self.find_message_by_mid(ns, room.as_str(), recipient.as_deref(), user, &content)? {
+        if let Some(first) = self.find_message_by_mid(ns, scope, alias_scope.as_deref(), user, &content)? {
             // The reply is the same even if the user has since left the room, because the first message was accepted.
             return Ok(Reply::Published { position: first.position, at: first.at });
         }
         check(self)?;
-        self.add_message(ns, room, room.as_str(), user, content, effects)?;
+        self.add_message(ns, room, scope, user, content, effects)?;
         Ok(Reply::Published { position: self.position, at: self.time() })
     }
 
@@ -70,9 +71,10 @@ impl State {
         if let Some(mid) = content.mid {
             self.store_mid(user, &self.mid_in_namespace(ns, mid), self.message_hash(ns, scope, &content));
         }
-        let mut record = self.append_room_entry(ns, room, user, content.into(), |_| {}, effects);
+        let no_change = |_: &mut RoomRecord| {};
+        let mut record = self.append_room_entry(ns, room, user, content.into(), no_change, effects);
         if record.entries == UNMIGRATED_ENTRIES_MAX && self.cluster_supports(level::BOUNDED_WORK) {
-            self.migrate_member_events(ns, room, &mut record);
+            self.move_member_events_out_of_history(ns, room, &mut record);
             self.put_row(keys::room_row_key(ns, room), &record);
         }
         Ok(())
@@ -105,11 +107,11 @@ impl State {
         let floor_before = record.floor;
         if needs_trim {
             if self.cluster_supports(level::MEMBER_EVENTS) {
-                self.migrate_member_events(ns, room, &mut record);
+                self.move_member_events_out_of_history(ns, room, &mut record);
             }
             self.trim_room_entries(ns, room, &mut record.trim_counters_mut());
             self.put_row(keys::room_row_key(ns, room), &record);
-            self.record_deletion();
+            self.record_uncompacted_deletion();
         }
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
         if record.floor > floor_before {

@@ -60,14 +60,14 @@ impl OldestEntryCache {
     /// cached come from `read`.
     pub fn pop_oldest(
         &mut self,
-        rows: KeyBytes,
+        list_prefix: KeyBytes,
         floor: Position,
         read: impl Fn() -> VecDeque<EntryTrimInfo>,
     ) -> Option<(EntryTrimInfo, Stamp)> {
-        if self.0.len() >= OLDEST_ENTRY_CACHE_LISTS_MAX && !self.0.contains_key(&rows) {
+        if self.0.len() >= OLDEST_ENTRY_CACHE_LISTS_MAX && !self.0.contains_key(&list_prefix) {
             self.0.clear();
         }
-        let cached = self.0.entry(rows).or_default();
+        let cached = self.0.entry(list_prefix).or_default();
         while cached.front().is_some_and(|old| old.position <= floor) {
             cached.pop_front();
         }
@@ -83,7 +83,7 @@ impl OldestEntryCache {
     }
 
     /// Invalidates a list that was changed anywhere but at its ends.
-    pub fn invalidate(&mut self, rows: &KeyBytes) {
-        self.0.remove(rows);
+    pub fn invalidate(&mut self, list_prefix: &KeyBytes) {
+        self.0.remove(list_prefix);
     }
 }

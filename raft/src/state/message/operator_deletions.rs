@@ -9,6 +9,7 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
+use super::oldest_entry_cache::EntryTrimInfo;
 use crate::{
     command::{
         Effect, MemberRoom, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody, Sid, User, UserChange,
@@ -18,7 +19,7 @@ use crate::{
     level,
     state::{
         State, decode_state_value_or_panic,
-        room::room_membership::{MembershipSpans, RoomName},
+        room::room_membership::{MembershipSpans, RoomName, RoomRecord},
     },
 };
 
@@ -39,18 +40,18 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let mut record = self.room(ns, room).ok_or(Refusal::NotFound)?;
-        self.migrate_member_events(ns, room, &mut record);
+        self.move_member_events_out_of_history(ns, room, &mut record);
         self.put_row(keys::room_row_key(ns, room), &record);
-        self.store_conversation_users(ns, room, None);
+        self.remember_who_has_written(ns, room);
+
         let mut messages = 0;
         let mut member_events = 0;
-        let mut first_message = Position(0);
-        let mut first_event = Position(0);
+        let mut message_scan_from = Position(0);
+        let mut event_scan_from = Position(0);
         for position in entries {
-            if self.delete_message(ns, room, *position, &mut first_message) {
-                // Each tombstone needs a unique position, even if one command writes several.
+            if self.delete_message(ns, room, *position, &mut message_scan_from) {
                 if messages > 0 {
-                    self.position.0 += 1;
+                    self.advance_to_unused_position();
                 }
                 messages += 1;
                 if self.cluster_supports(level::DELETIONS) {
@@ -59,7 +60,7 @@ impl State {
                     let tombstone = RoomEntryBody::Deleted { message: *position };
                     self.append_room_entry(ns, room, &User::SERVER, tombstone, |_| {}, effects);
                 }
-            } else if self.delete_member_event(ns, room, *position, &mut first_event) {
+            } else if self.delete_member_event(ns, room, *position, &mut event_scan_from) {
                 member_events += 1;
             }
         }
@@ -71,21 +72,26 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Returns false if there is no such message.
-    fn delete_message(&mut self, ns: &Namespace, room: &Room, position: Position, first: &mut Position) -> bool {
+    /// Returns false if there is no such message. `scan_from` is a cursor that successive calls share to skip old rows.
+    fn delete_message(&mut self, ns: &Namespace, room: &Room, position: Position, scan_from: &mut Position) -> bool {
         let Some((message, mut record)) = self.message(ns, room, position).zip(self.room(ns, room)) else {
             return false;
         };
-        self.remove_room_entry(ns, room, &mut record.trim_counters_mut(), &message, first);
+        self.remove_room_entry(ns, room, &mut record.trim_counters_mut(), &message, scan_from);
         self.put_row(keys::room_row_key(ns, room), &record);
         true
     }
 
-    /// Returns false if there is no such join or leave.
-    fn delete_member_event(&mut self, ns: &Namespace, room: &Room, position: Position, first: &mut Position) -> bool {
+    fn delete_member_event(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        position: Position,
+        scan_from: &mut Position,
+    ) -> bool {
         let entry: Option<RoomEntry> = self.get_row(&keys::room_entry_key(Table::MemberEvents, ns, room, position));
         let Some((event, mut events)) = entry.zip(self.member_event_counts(ns, room)) else { return false };
-        self.remove_room_entry(ns, room, &mut events.trim_counters_mut(), &event, first);
+        self.remove_room_entry(ns, room, &mut events.trim_counters_mut(), &event, scan_from);
         self.put_row(keys::member_event_counts_key(ns, room), &events);
         if self.cluster_supports(level::PRESENCE_REPLAY) && position > self.last_deleted_member_event(ns, room) {
             self.put_row(keys::per_room_key(Table::DeletedMemberEvents, ns, room), &position);
@@ -114,77 +120,112 @@ impl State {
             None if rejoinable.is_empty() => return Err(Refusal::NotFound),
             record => record.unwrap_or_default(),
         };
-        self.migrate_member_events(ns, room, &mut record);
+        self.move_member_events_out_of_history(ns, room, &mut record);
         let mut budget = DELETE_BATCH_ROWS - rejoinable.len();
         for sid in &rejoinable {
             self.remove_rejoin_right(ns, room, sid);
         }
-        // Members.
-        let members = self.members(ns, room, None, budget);
+        let members = self.remove_members_of_deleted_room(ns, room, &mut record, budget, effects);
+        budget -= members.len();
+        budget -= self.remove_entered_sessions(ns, room, &mut record, &members, budget, effects);
+        budget -= self.remove_silences_of_room(ns, room, budget);
+        budget -= self.remove_former_members(ns, room, budget);
+
+        let any_entry = |_: &Self, _: &EntryTrimInfo| true;
+        self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut budget, any_entry);
+        let mut events = self.member_event_counts(ns, room).unwrap_or_default();
+        self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut budget, any_entry);
+        if let Some(mut changes) = self.room_change_counts(ns, room) {
+            self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut budget, any_entry);
+            self.put_room_change_counts(ns, room, &changes);
+        }
+        budget -= self.delete_import_keys(ns, room, budget);
+
+        if budget == 0 {
+            self.put_row(keys::room_row_key(ns, room), &record);
+            self.put_row(keys::member_event_counts_key(ns, room), &events);
+            return Ok(Reply::Unfinished);
+        }
+        // Unlike `put_room`, this forgets how far the room was trimmed, because replays would see that as a loss.
+        self.delete_room_records(ns, room);
+        if self.cluster_supports(level::DELETIONS) {
+            self.put_row(keys::meta_row_key("room deleted"), &self.position.clone());
+        }
+        Ok(Reply::Done)
+    }
+
+    fn remove_members_of_deleted_room(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        record: &mut RoomRecord,
+        limit: usize,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<User> {
+        let members = self.members(ns, room, None, limit);
         for user in members.iter().cloned() {
-            budget -= 1;
             record.members -= 1;
             self.record_room_deletion(ns, &user, room, effects);
             self.kv.delete(&keys::room_member_key(ns, room, &user));
             self.delete_membership_rows(ns, &user, room);
             effects.push(self.room_deleted_effect(ns, room, user));
         }
-        // Sessions that entered or silenced the room.
+        members
+    }
+
+    /// Removes sessions that have entered the room individually. Like the next two, returns how many.
+    fn remove_entered_sessions(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        record: &mut RoomRecord,
+        notified_members: &[User],
+        limit: usize,
+        effects: &mut Vec<Effect>,
+    ) -> usize {
+        let sids = self.sids_under_key_prefix(&keys::entered_sessions_key_prefix(ns, room), limit);
+        let count = sids.len();
         let mut notified = BTreeSet::new();
-        for sid in self.sids_under_key_prefix(&keys::entered_sessions_key_prefix(ns, room), budget) {
-            budget -= 1;
+        for sid in sids {
             record.entered -= 1;
             self.kv.delete(&keys::entered_session_key(ns, room, &sid));
             let Some(mut session) = self.session(&sid) else { continue };
             session.entered.retain(|(entered, _)| entered != room);
             self.put_session(&session);
-            if !members.contains(&session.user) {
+            if !notified_members.contains(&session.user) {
                 self.store_user_event(ns, &session.user, UserChange::Removed { room: room.clone(), sid: Some(sid) });
                 if notified.insert(session.user.clone()) {
                     effects.push(self.room_deleted_effect(ns, room, session.user));
                 }
             }
         }
-        for sid in self.sids_under_key_prefix(&keys::silenced_sessions_key_prefix(ns, room), budget) {
-            budget -= 1;
-            self.kv.delete(&keys::silenced_session_key(ns, room, &sid));
-            let mut silences = self.silenced_ranges(&sid);
+        count
+    }
+
+    fn remove_silences_of_room(&mut self, ns: &Namespace, room: &Room, limit: usize) -> usize {
+        let sids = self.sids_under_key_prefix(&keys::silenced_sessions_key_prefix(ns, room), limit);
+        for sid in &sids {
+            self.kv.delete(&keys::silenced_session_key(ns, room, sid));
+            let mut silences = self.silenced_ranges(sid);
             silences.retain(|silence| silence.room != *room);
-            self.put_row(keys::session_silences_key(&sid), &silences);
+            self.put_row(keys::session_silences_key(sid), &silences);
         }
-        // Former members.
+        sids.len()
+    }
+
+    fn remove_former_members(&mut self, ns: &Namespace, room: &Room, limit: usize) -> usize {
         let leave_index = keys::room_entries_key_prefix(Table::LeaveIndex, ns, room);
         let leaves: Vec<(KeyBytes, User)> = self
             .kv
             .scan(&leave_index)
-            .take(budget)
+            .take(limit)
             .map(|(key, user)| (KeyBytes::from_slice(&key), decode_state_value_or_panic(&user)))
             .collect();
-        for (row, user) in leaves {
-            budget -= 1;
-            self.kv.delete(&row);
-            self.kv.delete(&keys::former_member_key(ns, &user, room));
+        for (row, user) in &leaves {
+            self.kv.delete(row);
+            self.kv.delete(&keys::former_member_key(ns, user, room));
         }
-        // Entries.
-        self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut budget, |_, _| true);
-        let mut events = self.member_event_counts(ns, room).unwrap_or_default();
-        self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut budget, |_, _| true);
-        if let Some(mut changes) = self.room_change_counts(ns, room) {
-            self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut budget, |_, _| true);
-            self.put_room_change_counts(ns, room, &changes);
-        }
-        budget -= self.delete_import_keys(ns, room, budget);
-        if budget == 0 {
-            self.put_row(keys::room_row_key(ns, room), &record);
-            self.put_row(keys::member_event_counts_key(ns, room), &events);
-            return Ok(Reply::Unfinished);
-        }
-        // Unlike for an emptied room, the floor is not recorded, because the deletion would then count as a loss.
-        self.delete_room_records(ns, room);
-        if self.cluster_supports(level::DELETIONS) {
-            self.put_row(keys::meta_row_key("room deleted"), &self.position.clone());
-        }
-        Ok(Reply::Done)
+        leaves.len()
     }
 
     /// Records a room's deletion in a member's user events. A conversation takes two events: it leaves the user's list,
@@ -221,7 +262,7 @@ impl State {
     /// Deletes all that the state stores about a user, except room entries, reactions, a ban and other users' blocks.
     pub(in crate::state) fn delete_user(&mut self, user: &User, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         self.disconnect_user(user, effects)?;
-        let mut budget = DELETE_BATCH_ROWS;
+        let mut conversation_budget = DELETE_BATCH_ROWS;
         let mut room_budget = if self.cluster_supports(level::BOUNDED_WORK) { DELETE_BATCH_ROWS } else { usize::MAX };
         for ns in self.namespaces_of_user(user) {
             self.delete_memberships(&ns, user, &mut room_budget, effects);
@@ -230,17 +271,17 @@ impl State {
             }
             self.kv.delete(&keys::dropped_spans_key(&ns, user));
             self.kv.delete(&keys::per_user_key(Table::Blocks, &ns, user));
-            self.remove_from_conversations(&ns, user, &mut budget, effects);
+            self.remove_from_conversations(&ns, user, &mut conversation_budget, effects);
         }
         self.delete_all_mids(user);
-        Ok(if budget == 0 { Reply::Unfinished } else { Reply::Done })
+        Ok(if conversation_budget == 0 { Reply::Unfinished } else { Reply::Done })
     }
 
     /// Ends a user's memberships, and then deletes their spans. Each of these steps is deducted from `budget`.
     fn delete_memberships(&mut self, ns: &Namespace, user: &User, budget: &mut usize, effects: &mut Vec<Effect>) {
         for room in self.rooms_of_user(ns, user).into_iter().take(*budget) {
             *budget -= 1;
-            self.position.0 += 1;
+            self.advance_to_unused_position();
             self.remove_member(ns, user, &room, effects);
         }
         let former: Vec<_> = self.former_memberships(ns, user).take(*budget).collect();

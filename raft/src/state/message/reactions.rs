@@ -57,6 +57,11 @@ impl MessageChanges {
         by_user.map(|tally| tally.emoji.clone()).collect()
     }
 
+    fn reactions_for_everyone(&self) -> Reactions {
+        self.reactions_for_reader(None)
+    }
+
+    /// The counts, and in `mine` the reader's own emojis, unless the message is closed.
     pub(in crate::state) fn reactions_for_reader(&self, reader: Option<&User>) -> Reactions {
         let has_names = self.emojis.iter().all(|tally| !tally.users.is_empty());
         Reactions {
@@ -159,32 +164,33 @@ impl State {
         room: &Room,
         message: Position,
         emoji: &str,
-        removed: bool,
+        is_removal: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_if_allowed(by, room, Action::Write)?;
         let ns = &session.ns;
         let user = &session.user;
         let entry = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
-        if self.room_change_counts(ns, room).is_some_and(|record| message <= record.closed) {
+        let is_closed = self.room_change_counts(ns, room).is_some_and(|record| message <= record.closed);
+        if is_closed {
             return Err(Refusal::TooManyReactions);
         }
         let mut changes = self.merged_message_changes(ns, room, message);
         let emoji = self.stored_emoji_form(&changes, emoji);
         let has_reacted = changes.emojis_of_user(user).contains(&emoji);
-        if removed && has_reacted {
+        if is_removal && has_reacted {
             changes.remove_reaction(user, &emoji);
-        } else if !removed && !has_reacted {
+        } else if !is_removal && !has_reacted {
             changes.add_reaction(user, &emoji)?;
         } else {
             // Nothing changes, so that a retry is harmless.
-            return Ok(Reply::Reacted(changes.reactions_for_reader(None).counts));
+            return Ok(Reply::Reacted(changes.reactions_for_everyone().counts));
         }
         self.mark_message_changed(ns, room, entry);
         let reactions = changes.reactions_for_reader(Some(user));
         self.put_reactions(ns, room, message, changes);
         let reply = Reply::Reacted(reactions.counts.clone());
-        let cause = Some(Reaction { user: user.clone(), emoji, removed });
+        let cause = Some(Reaction { user: user.clone(), emoji, removed: is_removal });
         effects.push(self.message_changed_effect(ns, room, MessageChange::Reacted { message, reactions, cause }));
         Ok(reply)
     }
@@ -228,11 +234,8 @@ impl State {
             if removed.count == 0 {
                 continue;
             }
-            // Each change needs a unique position, even if one command makes several.
-            if !effects.is_empty() {
-                self.position.0 += 1;
-            }
-            let change = MessageChange::Reacted { message, reactions: changes.reactions_for_reader(None), cause: None };
+            self.advance_position_if_used_by(effects);
+            let change = MessageChange::Reacted { message, reactions: changes.reactions_for_everyone(), cause: None };
             self.put_reactions(ns, room, message, changes);
             effects.push(self.message_changed_effect(ns, room, change));
         }
@@ -253,7 +256,7 @@ impl State {
         let removed = changes.remove_matching(filter);
         if removed.count > 0 {
             let remaining = removed.users.iter().map(|user| (user.clone(), changes.emojis_of_user(user))).collect();
-            let change = MessageChange::Reacted { message, reactions: changes.reactions_for_reader(None), cause: None };
+            let change = MessageChange::Reacted { message, reactions: changes.reactions_for_everyone(), cause: None };
             self.put_reactions(ns, room, message, changes);
             effects.push(Effect::ReactionsRemoved {
                 ns: ns.clone(),
@@ -273,11 +276,11 @@ impl State {
         message: Position,
         mut new: MessageChanges,
     ) {
-        let before = self.message_changes(ns, room, message).reactor_name_bytes();
+        let old_name_bytes = self.message_changes(ns, room, message).reactor_name_bytes();
         self.reindex_message_change(ns, room, message, &mut new.reacted);
         self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &new);
         let mut record = self.room_change_counts(ns, room).unwrap_or_default();
-        record.names = record.names - before + new.reactor_name_bytes();
+        record.names = record.names - old_name_bytes + new.reactor_name_bytes();
         while record.names > REACTOR_BYTES_PER_ROOM_MAX {
             let Some((oldest, changes)) = self.next_changed_message(ns, room, record.closed) else { break };
             record.closed = oldest;
@@ -325,7 +328,8 @@ impl State {
         after: Option<&UserEntryScanCursor>,
         limit: usize,
     ) -> (Vec<(RoomName, Position)>, Option<UserEntryScanCursor>) {
-        self.scan_room_rows([Table::MessageChanges; 2], after, limit, |key, value| {
+        let first_and_last_table = [Table::MessageChanges; 2];
+        self.scan_room_rows(first_and_last_table, after, limit, |key, value| {
             let message = keys::position_from_entry_key(key)?;
             let changes: MessageChanges = decode_state_value_or_panic(value);
             let has_reacted = !changes.emojis_of_user(user).is_empty();

@@ -41,13 +41,10 @@ impl State {
                 continue;
             }
             let message = mark.message.min(newest);
-            if self.read_mark(ns, user, room) >= Some(message) {
+            if self.read_mark(ns, user, room).is_some_and(|current| current >= message) {
                 continue;
             }
-            // Each mark needs a unique position, even if one command sets several.
-            if !effects.is_empty() {
-                self.position.0 += 1;
-            }
+            self.advance_position_if_used_by(effects);
             self.move_read_mark(ReadMark { message, ..mark.clone() }, effects);
         }
         Ok(Reply::Done)
@@ -86,11 +83,11 @@ impl State {
         ns: &Namespace,
         room: &Room,
         user: &User,
-        before: u64,
+        members_before: u64,
         members: u64,
     ) -> Option<Effect> {
         let has_crossed = self.cluster_supports(level::RECEIPTS)
-            && before.min(members) == self.receipt_members_max()
+            && members_before.min(members) == self.receipt_members_max()
             && self.conversation(ns, room).is_none();
         has_crossed.then(|| Effect::ReceiptsSwitched {
             ns: ns.clone(),

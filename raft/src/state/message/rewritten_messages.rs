@@ -50,20 +50,20 @@ impl State {
         &mut self,
         by: Proposer,
         message: &Command,
-        original: &[u64],
+        original_hashes: &[u64],
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        if let Some(reply) = self.reply_to_retry(message, original) {
+        if let Some(reply) = self.reply_to_retry(message, original_hashes) {
             return Ok(reply);
         }
         let reply = self.dispatch_command(by, message, effects)?;
         // If this stored a new `mid`, give it the hash of the original.
         if let Some(RetryableMessage { mid_key, .. }) = self.retryable_message(message)
-            && let Some(&original_hash) = original.first()
+            && let Some(&first_hash) = original_hashes.first()
             && let Some(record) = self.get_row::<MidRecord>(&mid_key)
             && record.position == self.position
         {
-            self.put_row(mid_key, &MidRecord { content: original_hash, ..record });
+            self.put_row(mid_key, &MidRecord { content: first_hash, ..record });
         }
         Ok(reply)
     }

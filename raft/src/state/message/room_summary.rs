@@ -23,12 +23,13 @@ impl State {
     /// Each user's [unread count](State::unread_count) up to a position, from one shared scan of the history. A count
     /// is `None` if the user sent so many messages after its read mark that the scan hit its limit first.
     pub fn unread_counts_at(&self, ns: &Namespace, room: &Room, upto: Position, users: &[&User]) -> Vec<Option<usize>> {
-        let floors: Vec<Position> = users.iter().map(|user| self.unread_floor(ns, user, room)).collect();
-        let lowest = floors.iter().copied().min().unwrap_or(upto);
+        let read_up_to: Vec<Position> = users.iter().map(|user| self.unread_floor(ns, user, room)).collect();
+        let lowest = read_up_to.iter().copied().min().unwrap_or(upto);
         let mut counts = vec![Some(0); users.len()];
         let mut unfinished: Vec<usize> = (0..users.len()).collect();
         for (scanned, head) in self.live_messages_newest_first(ns, room, lowest, upto).enumerate() {
-            unfinished.retain(|&index| head.position > floors[index] && counts[index] < Some(UNREAD_MAX));
+            // A count is finished once the scan has reached the user's last read message, or the cap.
+            unfinished.retain(|&index| head.position > read_up_to[index] && counts[index] < Some(UNREAD_MAX));
             if unfinished.is_empty() || scanned == UNREAD_SCAN_MESSAGES_MAX {
                 for &index in &unfinished {
                     counts[index] = None;

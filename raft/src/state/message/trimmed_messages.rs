@@ -21,6 +21,7 @@ use crate::{
 const DIGESTS_PER_ROW: usize = 32;
 /// Number of full rows in the ring. The open row has the slot after them.
 const RING_SLOTS: u64 = 125;
+const OPEN_ROW_SLOT: u64 = RING_SLOTS;
 
 /// One row of the ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +67,7 @@ impl State {
             let next = AuthorDigests { number: open.number + 1, after: message, digests: Vec::new() };
             Ok(Some(std::mem::replace(open, next)))
         };
-        let open_key = keys::trimmed_authors_key(ns, room, RING_SLOTS);
+        let open_key = keys::trimmed_authors_key(ns, room, OPEN_ROW_SLOT);
         let first_row = |_: &Self| AuthorDigests { after: previous, ..AuthorDigests::default() };
         let Ok(full_row) = self.update_row(open_key, first_row, append);
         if let Some(full) = full_row {
@@ -76,10 +77,10 @@ impl State {
 
     /// Deletes the digests of a room that is gone.
     pub(in crate::state) fn delete_trimmed_authors(&mut self, ns: &Namespace, room: &Room) {
-        let Some(open) = self.get_row::<AuthorDigests>(&keys::trimmed_authors_key(ns, room, RING_SLOTS)) else {
+        let Some(open) = self.get_row::<AuthorDigests>(&keys::trimmed_authors_key(ns, room, OPEN_ROW_SLOT)) else {
             return;
         };
-        for slot in (0..open.number.min(RING_SLOTS)).chain([RING_SLOTS]) {
+        for slot in (0..open.number.min(RING_SLOTS)).chain([OPEN_ROW_SLOT]) {
             self.kv.delete(&keys::trimmed_authors_key(ns, room, slot));
         }
     }
@@ -90,10 +91,11 @@ impl State {
     }
 
     pub(super) fn trimmed_message(&self, ns: &Namespace, room: &Room, message: Position) -> Option<TrimmedMessage> {
-        if !self.cluster_supports(level::TRIMMED_DELETIONS)
-            || message == Position(0)
-            || message > self.room(ns, room)?.floor
-        {
+        if !self.cluster_supports(level::TRIMMED_DELETIONS) || message == Position(0) {
+            return None;
+        }
+        let last_trimmed = self.room(ns, room)?.floor;
+        if message > last_trimmed {
             return None;
         }
         let digest = match self.author_digests_around(ns, room, message) {

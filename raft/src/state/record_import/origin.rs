@@ -53,10 +53,10 @@ impl State {
         }
         self.room(ns, room)?;
         let is_conversation = self.conversation(ns, room).is_some();
+        let is_same_kind = is_conversation == about.conversation.is_some();
         let takes_records = match self.room_origin(ns, room) {
-            _ if is_conversation != about.conversation.is_some() => false,
-            Some(origin) => origin.digest == about.digest,
-            None => !is_conversation && self.has_only_joins(ns, room),
+            Some(origin) => is_same_kind && origin.digest == about.digest,
+            None => is_same_kind && !is_conversation && self.has_only_joins(ns, room),
         };
         (!takes_records).then(|| room.clone())
     }

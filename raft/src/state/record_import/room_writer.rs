@@ -53,7 +53,7 @@ impl<'a> RoomWriter<'a> {
         let origin = RoomOrigin { export, digest: about.digest, ..earlier.unwrap_or_default() };
 
         let mut record = state.room_record_or_new(ns, room);
-        state.migrate_member_events(ns, room, &mut record);
+        state.move_member_events_out_of_history(ns, room, &mut record);
         let newest = state.entry_heads_newest_first(ns, room).next().map_or(Position(0), |head| head.position);
         let mut writer = Self { state, effects, ns, room, record, origin, newest, has_stale_caches: false };
         if is_first {
@@ -123,13 +123,16 @@ impl<'a> RoomWriter<'a> {
         let Self { state, ns, room, .. } = self;
         let key = keys::room_entry_key(Table::History, ns, room, message.id);
         if message.id <= self.record.floor {
-            return if self.origin.covers(message.id) { Ok(false) } else { Err(RecordRefusal::BadId) };
+            let was_imported_and_trimmed = self.origin.covers(message.id);
+            return if was_imported_and_trimmed { Ok(false) } else { Err(RecordRefusal::BadId) };
         }
         if message.id <= self.newest
             && let Some(RoomEntry { at, user, .. }) = state.get_row(&key)
         {
-            return if at == message.at && user == message.user { Ok(false) } else { Err(RecordRefusal::BadId) };
+            let is_same_message = at == message.at && user == message.user;
+            return if is_same_message { Ok(false) } else { Err(RecordRefusal::BadId) };
         }
+
         let entry = history_entry(message);
         let mut record = self.record.clone();
         record.trim_counters_mut().count_appended_entry(&entry);
@@ -137,7 +140,8 @@ impl<'a> RoomWriter<'a> {
             return Err(RecordRefusal::RoomFull);
         }
         state.put_new_row(key, &entry);
-        self.has_stale_caches |= record.members + record.entered > 0;
+        let has_readers = record.members + record.entered > 0;
+        self.has_stale_caches |= has_readers;
         self.record = record;
         self.newest = self.newest.max(message.id);
         self.origin.extend_to(message.id);
@@ -153,7 +157,7 @@ impl<'a> RoomWriter<'a> {
         let mut changes =
             MessageChanges { emojis: message.reactions.iter().map(tally).collect(), ..Default::default() };
         if message.edited.is_some() {
-            state.position.0 += 1;
+            state.advance_to_unused_position();
             state.reindex_message_change(ns, room, message.id, &mut changes.edited);
         }
         if let Some(revision) = message.revision {
@@ -163,7 +167,7 @@ impl<'a> RoomWriter<'a> {
             state.put_row(key(Table::MessageChanges), &changes);
             state.put_room_change_counts(ns, room, &state.room_change_counts(ns, room).unwrap_or_default());
         } else {
-            state.position.0 += 1;
+            state.advance_to_unused_position();
             state.put_reactions(ns, room, message.id, changes);
         }
     }
@@ -186,7 +190,7 @@ impl<'a> RoomWriter<'a> {
         if has_blocked || state.joined_at(ns, user, room) == Some(joined) {
             return Ok(false);
         }
-        state.position.0 += 1;
+        state.advance_to_unused_position();
         match state.add_membership_rows(ns, user, room, joined, effects) {
             Ok(true) => record.members += 1,
             // The user has already joined in this cluster. The exported join wins, because unread messages begin there.

@@ -16,11 +16,12 @@ use crate::{
 const UNLOGGED_LEAVES_ROW: &str = "unlogged leaves";
 
 impl State {
-    /// Records where user events begin, if the cluster is rising from a level without them.
-    pub(in crate::state) fn record_unlogged_leaves(&mut self, raised_to: Level) {
+    /// Records where user events begin, if the cluster is rising from a level without them and has earlier leaves.
+    pub(in crate::state) fn record_start_of_user_events(&mut self, raised_to: Level) {
         let user_events_begin =
             !self.cluster_supports(level::USER_EVENTS) && level::supports(raised_to, level::BOUNDED_WORK);
-        if user_events_begin && self.kv.scan(&[Table::FormerMembers as u8]).next().is_some() {
+        let has_former_members = || self.kv.scan(&[Table::FormerMembers as u8]).next().is_some();
+        if user_events_begin && has_former_members() {
             self.put_row(keys::meta_row_key(UNLOGGED_LEAVES_ROW), &self.position.clone());
         }
     }
@@ -34,7 +35,8 @@ impl State {
     ) -> Option<Vec<(Room, MembershipSpans)>> {
         let mut rooms = BTreeSet::from_iter(self.rooms_of_user(ns, user));
         let unlogged: Position = self.get_row(&keys::meta_row_key(UNLOGGED_LEAVES_ROW)).unwrap_or_default();
-        if self.cluster_supports(level::BOUNDED_WORK) && offset >= unlogged {
+        let events_name_all_leaves = self.cluster_supports(level::BOUNDED_WORK) && offset >= unlogged;
+        if events_name_all_leaves {
             for event in self.stored_user_events_after(ns, user, offset)? {
                 if let UserChange::Left { room, .. } = event.change {
                     rooms.insert(room.name().clone());

@@ -71,8 +71,8 @@ impl State {
         for room in &mut rooms {
             collector.add_visibility_change(room);
         }
-        let small = rooms.iter().filter(|room| room.members <= self.limits.presence_limit);
-        collector.add_presence_changes(&small.map(|room| (room.name.as_str(), *room)).collect());
+        let with_presence = rooms.iter().filter(|room| room.members <= self.limits.presence_limit);
+        collector.add_presence_changes(&with_presence.map(|room| (room.name.as_str(), *room)).collect());
         if with_receipts {
             let small = rooms.into_iter().filter(|room| self.has_receipts(&session.ns, room.name));
             collector.scan_members(small, NoticeCollector::add_receipt);
@@ -97,9 +97,9 @@ impl NoticeCollector<'_> {
         let state = self.state;
         let Session { ns, user: own_user, .. } = self.session;
         let Some(since) = rooms.values().map(|room| room.since).min() else { return };
-        let members = rooms.values().map(|room| room.members).sum::<u64>().min(MEMBER_SCAN_ROWS) as usize;
-        let changes: Vec<(Position, User)> = state.presence_changes_after(ns, since).take(members + 1).collect();
-        if changes.len() > members {
+        let member_rows = rooms.values().map(|room| room.members).sum::<u64>().min(MEMBER_SCAN_ROWS) as usize;
+        let changes: Vec<(Position, User)> = state.presence_changes_after(ns, since).take(member_rows + 1).collect();
+        if changes.len() > member_rows {
             return self.scan_members(rooms.values().copied(), |collector, room, user| {
                 if let Some(at) = state.last_presence_change(ns, user) {
                     collector.add_presence(room, user, at);
@@ -148,7 +148,8 @@ impl NoticeCollector<'_> {
         let mut remaining = MEMBER_SCAN_ROWS;
         for room in rooms {
             if room.members > remaining {
-                self.add_if_missed(room, Position(room.since.0 + 1), MemberNotice::Outdated { members: room.members });
+                let first_missed = Position(room.since.0 + 1);
+                self.add_if_missed(room, first_missed, MemberNotice::Outdated { members: room.members });
                 continue;
             }
             remaining -= room.members;

@@ -28,10 +28,12 @@ impl State {
         if self.broadcast_totals().is_none() {
             return Ok(());
         }
-        let mut rooms: BTreeMap<String, Position> = self.socket_rooms(&session.sid);
-        rooms.insert(session.sid.to_string(), session.first);
+        let mut rooms_joined_at: BTreeMap<String, Position> = self.socket_rooms(&session.sid);
+        rooms_joined_at.insert(session.sid.to_string(), session.first);
+
+        // Collect the positions first, because one broadcast may have several of the session's audiences.
         let mut positions = BTreeSet::new();
-        let room_audiences = rooms.iter().map(|(room, since)| (Some(room.as_str()), *since));
+        let room_audiences = rooms_joined_at.iter().map(|(room, since)| (Some(room.as_str()), *since));
         let whole_namespace = (None, offset);
         for (audience, since) in room_audiences.chain([whole_namespace]) {
             let Some(record) = self.audience_record(&session.ns, audience) else { continue };
@@ -47,16 +49,17 @@ impl State {
                 .map(|(_, value)| decode_state_value_or_panic::<Position>(&value));
             for position in listed.take_while(|position| *position <= seam) {
                 if positions.insert(position) {
-                    budget.spend(1, 0)?;
+                    budget.spend_entry()?;
                 }
             }
         }
+
         for position in positions {
             let StoredBroadcast { broadcast, .. } =
                 self.get_row(&keys::broadcast_row_key(position)).ok_or(ReplayRefusalReason::Trimmed)?;
-            budget.spend(0, broadcast.bytes())?;
+            budget.spend_bytes(broadcast.bytes())?;
             let is_excluded =
-                broadcast.except.iter().any(|room| rooms.get(room).is_some_and(|since| *since < position));
+                broadcast.except.iter().any(|room| rooms_joined_at.get(room).is_some_and(|since| *since < position));
             if is_excluded {
                 replay.skipped = Some(position);
             } else {

@@ -48,9 +48,10 @@ impl State {
         by_activity.sort_by_cached_key(|(_, room)| {
             *cache.entry(ns, room, user).last.get_or_insert_with(|| last_activity(*room))
         });
-        let fully_read = by_activity
-            .iter()
-            .find(|(_, room)| !*cache.entry(ns, room, user).has_unread.get_or_insert_with(|| has_unread(*room)));
+        let fully_read = by_activity.iter().find(|(_, room)| {
+            let is_unread = *cache.entry(ns, room, user).has_unread.get_or_insert_with(|| has_unread(*room));
+            !is_unread
+        });
         self.activity_cache = cache;
         fully_read.or(by_activity.first()).map_or(0, |(index, _)| *index)
     }

@@ -33,8 +33,9 @@ impl State {
     pub(super) fn is_stranger(&self, ns: &Namespace, room: &Room, user: &User) -> bool {
         let Some(conversation) = self.conversation(ns, room) else { return false };
         let shares_room = |other| self.joined_rooms(ns, user).intersects(&self.joined_rooms(ns, other));
-        !self.conversation_user_or_derived(ns, room, user).has_written
-            && !conversation.other_user(user).is_some_and(shares_room)
+        let is_acquainted = self.conversation_user_or_derived(ns, room, user).has_written
+            || conversation.other_user(user).is_some_and(shares_room);
+        !is_acquainted
     }
 
     pub(in crate::state) fn conversation_user(
@@ -53,14 +54,21 @@ impl State {
         })
     }
 
-    /// Stores a conversation's rows. Call this before `sender` adds a message, or before messages are removed.
+    /// Call this before messages are removed, because a conversation without rows derives them from its history.
+    pub(in crate::state) fn remember_who_has_written(&mut self, ns: &Namespace, room: &Room) {
+        self.store_conversation_users(ns, room, None);
+    }
+
+    /// Stores a conversation's rows, with `sender` as having written. Call this before it adds a message.
     pub(in crate::state) fn store_conversation_users(&mut self, ns: &Namespace, room: &Room, sender: Option<&User>) {
         if !self.cluster_supports(level::ACCESS_RULE) {
             return;
         }
         for user in self.conversation(ns, room).iter().flat_map(|conversation| &conversation.users) {
             let mut row = self.conversation_user_or_derived(ns, room, user);
-            row.has_written |= Some(user) == sender;
+            if Some(user) == sender {
+                row.has_written = true;
+            }
             self.put_row(keys::conversation_user_key(ns, room, user), &row);
         }
     }

@@ -72,7 +72,8 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(by)?;
-        self.post_direct_message(&session.ns, &session.user, false, message, effects)
+        let as_server = false;
+        self.post_direct_message(&session.ns, &session.user, as_server, message, effects)
     }
 
     /// Adds a message to the conversation between `user` and the recipient, beginning one if necessary.
@@ -98,8 +99,9 @@ impl State {
             return Ok(Reply::Direct { room: existing, position: first.position, at: first.at });
         }
         // The proposer names a new conversation only if the sender has the right to begin it.
-        let listed = if name.is_some() && user != to { Right::Write } else { Right::None };
-        self.contact_facts(ns, [user, to], existing.is_some(), listed).check(Action::Contact)?;
+        let right_to_begin = if name.is_some() && user != to { Right::Write } else { Right::None };
+        let has_begun = existing.is_some();
+        self.contact_facts(ns, [user, to], has_begun, right_to_begin).check(Action::Contact)?;
         let room = match existing {
             Some(room) => room,
             None => self.begin_conversation(ns, name.as_ref().ok_or(Refusal::Forbidden)?, [user, to])?,
@@ -146,9 +148,13 @@ impl State {
             // The server may still write there, but its message makes nobody a member again.
             return self.room_facts(ns, room, sender).check(Action::Contact);
         }
-        let has_gone = |user: &User| conversation.guests.contains(user) && !self.has_sessions(ns, user);
-        let absent: Vec<&User> =
-            conversation.users.iter().filter(|user| !has_gone(user) && !self.is_member(ns, user, room)).collect();
+        let is_departed_guest = |user: &User| conversation.guests.contains(user) && !self.has_sessions(ns, user);
+        let absent: Vec<&User> = conversation
+            .users
+            .iter()
+            .filter(|user| !is_departed_guest(user) && !self.is_member(ns, user, room))
+            .collect();
+        // A sender's first message may make it visible to the other user, even if both are members already.
         if absent.is_empty() && self.conversation_user(ns, room, sender).is_some_and(|row| row.has_written) {
             return Ok(());
         }
@@ -204,6 +210,8 @@ impl State {
             self.put_row(keys::per_room_key(Table::Conversations, ns, &room), &conversation);
             self.anonymize_conversation_user(ns, &room, user);
             self.kv.delete(&keys::unpaired_user_key(ns, user, &room));
+
+            // The remaining user gets a new lookup row, so that deleting it later still finds the conversation.
             let Some(other) = conversation.other_user(user) else { continue };
             if self.cluster_supports(level::ACCESS_RULE) {
                 self.put_row(keys::unpaired_user_key(ns, other, &room), &room);

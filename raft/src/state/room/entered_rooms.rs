@@ -93,9 +93,9 @@ impl State {
         let Some(index) = session.entered.iter().position(|(entered, _)| entered == room) else { return false };
         let (_, since) = session.entered.remove(index);
         if session.exited.len() == ROOM_EXITS_PER_SESSION_MAX {
-            let (room, since, until) = session.exited.remove(0);
-            session.forgotten =
-                session.forgotten.max(self.replay_floor_after_span_drop(&session.ns, &room, since, until));
+            let (oldest_room, entered_at, exited_at) = session.exited.remove(0);
+            let replay_floor = self.replay_floor_after_span_drop(&session.ns, &oldest_room, entered_at, exited_at);
+            session.forgotten = session.forgotten.max(replay_floor);
         }
         session.exited.push((room.clone(), since, self.position));
         self.put_session(session);

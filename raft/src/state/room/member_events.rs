@@ -51,9 +51,10 @@ impl State {
         let counts_key = keys::member_event_counts_key(ns, room);
         if !self.kv.has(&counts_key) {
             let mut record = self.room_record_or_new(ns, room);
-            self.migrate_member_events(ns, room, &mut record);
+            self.move_member_events_out_of_history(ns, room, &mut record);
             self.put_row(keys::room_row_key(ns, room), &record);
         }
+
         let counted = self.update_row(keys::room_row_key(ns, room), State::new_room_record, |record| {
             let before = record.members;
             change(record);
@@ -67,6 +68,7 @@ impl State {
             }
             return record;
         }
+
         let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
         self.put_new_row(keys::room_entry_key(Table::MemberEvents, ns, room, self.position), &entry);
         let bounds = self.history_trim_limits(Table::MemberEvents);
@@ -95,7 +97,12 @@ impl State {
 
     /// Moves the member events out of a history from before level 3, unless that was already done. Afterwards `record`
     /// counts only messages; the caller must store it.
-    pub(in crate::state) fn migrate_member_events(&mut self, ns: &Namespace, room: &Room, record: &mut RoomRecord) {
+    pub(in crate::state) fn move_member_events_out_of_history(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        record: &mut RoomRecord,
+    ) {
         let counts_key = keys::member_event_counts_key(ns, room);
         if self.kv.has(&counts_key) {
             return;
