@@ -5,7 +5,7 @@
 //!
 //! - A host keeps its last good addresses until a lookup returns others. A failing name server changes nothing.
 //! - A host has at most one pending lookup, because the C library cannot cancel one.
-//! - Each connection starts a lookup, and also dials its result, so that it follows a host to a new address.
+//! - Each connection starts a lookup, and dials any new address from it too, so that it follows a host that moves.
 
 pub(crate) mod all_addresses;
 mod host;
@@ -68,7 +68,7 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
     host.connect(port, Remote::Verified).await
 }
 
-/// Waits for the first lookup of `HOST:PORT`, see [`Host::wait_for_first_lookup`].
+/// See [`Host::wait_for_first_lookup`].
 pub async fn wait_for_first_lookup(address: &str) {
     if let Ok((host, _)) = host_and_port(address) {
         host.wait_for_first_lookup().await;

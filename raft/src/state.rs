@@ -127,7 +127,7 @@ pub use crate::aliases::state::*;
 /// leader's clock must have been ahead.
 const CLOCK_RESET_THRESHOLD_MS: Stamp = 15_000;
 
-/// The user index and the totals are derived from the keys that are created and deleted in these tables.
+/// The tables whose created and deleted keys `kv` reports. The user index and the totals are derived from those keys.
 const WATCHED_TABLES: [&[u8]; 3] = [&user_index::INDEXED_TABLES, totals::ROOM_TABLES, totals::USER_TABLES];
 
 /// The replicated state. All of it lives in `kv`; the other fields are decoded copies of rows, caches and buffers.
@@ -176,7 +176,6 @@ impl Default for State {
     }
 }
 
-/// Result of applying a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BatchOutcome {
     /// One result for each command, in order.
@@ -184,7 +183,6 @@ pub enum BatchOutcome {
     Skipped(BatchSkipReason),
 }
 
-/// Why a batch did nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchSkipReason {
     /// The batch is a duplicate: it has already been applied.
@@ -195,7 +193,6 @@ pub enum BatchSkipReason {
     NotLive,
 }
 
-/// Result of one command, executed or refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppliedCommand {
     pub position: Position,
@@ -227,12 +224,10 @@ pub struct DrainToken {
 }
 
 impl State {
-    /// Builds an in-memory state from key-value pairs.
     pub fn load(pairs: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Self {
         Self::from_kv(Kv::load(pairs))
     }
 
-    /// Opens the state stored in `kv`.
     pub fn from_kv(kv: Kv) -> Self {
         let mut state = Self { kv, ..Self::default() };
         state.position = state.get_row(&keys::meta_row_key("position")).unwrap_or_default();
@@ -246,7 +241,6 @@ impl State {
         state
     }
 
-    /// Applies one log entry.
     pub fn apply(&mut self, batch: &Batch) -> BatchOutcome {
         self.apply_and_charge(batch, |_, _| {})
     }
@@ -292,12 +286,11 @@ impl State {
         BatchOutcome::Applied(applied)
     }
 
-    /// True if a backfill needs more batches to finish.
+    /// True if the user index or the totals have yet to cover older rows. Each batch advances these *backfills*.
     pub(crate) fn is_backfill_due(&self) -> bool {
         self.is_user_index_backfill_due() || self.is_totals_backfill_due()
     }
 
-    /// The state's clock after a command with this stamp.
     fn clock_after_stamp(&self, stamp: Stamp) -> Stamp {
         let may_reset = self.cluster_supports(level::CLOCK_RESET) && !self.cluster_supports(level::CLOCK_SHIFTS);
         let is_stamped = stamp > 0;
@@ -430,7 +423,6 @@ impl State {
         Ok(output)
     }
 
-    /// Stores a set, or deletes its row if the set is empty.
     fn put_set_or_delete_empty(&mut self, key: KeyBytes, set: &NameSet) {
         if set.is_empty() {
             _ = self.kv.delete(&key);
@@ -460,7 +452,6 @@ fn decode_state_value_or_panic<T: DeserializeOwned>(value: &[u8]) -> T {
     decode_state_value(value).expect("a state value decodes as it was encoded")
 }
 
-/// Encodes a value as the state stores it.
 pub(crate) fn encode_state_value<T: Serialize>(value: &T) -> ValueBytes {
     let mut bytes = Vec::new();
     encode_into_scratch(&mut bytes, value);

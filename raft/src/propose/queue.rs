@@ -41,7 +41,6 @@ pub struct ProposalQueue {
 }
 
 impl ProposalQueue {
-    /// An empty queue that refuses all commands.
     pub fn refusing(why: &str) -> Self {
         Self {
             priority: VecDeque::new(),
@@ -76,7 +75,7 @@ impl ProposalQueue {
         is_full.then(|| Error::unavailable("overloaded"))
     }
 
-    /// Adds a command. The caller must have checked [`ProposalQueue::refusal_reason`].
+    /// The caller must have checked [`ProposalQueue::refusal_reason`].
     pub fn push(&mut self, command: Command, ticket: Ticket) {
         self.bytes += command.size();
         let lane = match command.lane() {
@@ -125,7 +124,6 @@ impl ProposalQueue {
         self.permanent_refusal = Some(why.to_owned());
     }
 
-    /// Why commands that add data are currently refused.
     pub fn growth_refusal(&self) -> Option<&str> {
         let (why, until) = self.refusing_growth.as_ref()?;
         (Instant::now() < *until).then_some(why.as_str())

@@ -35,6 +35,7 @@ fn publish_with_extra_fields(text: &str) -> Command {
     Command::PublishObject { by, room, fields: text.clone(), text, mid }
 }
 
+/// Proposals in incarnation 1, and the progress after its first batch, which the next batch follows.
 fn started_proposals() -> (Proposals, OwnBatchProgress) {
     let proposals = Proposals::default();
     proposals.begin_incarnation(1);

@@ -19,7 +19,6 @@ impl Ticket {
         Self { callback: Some(Box::new(callback)), resumes_task: false }
     }
 
-    /// A ticket that sends its outcome to a waiting task.
     pub(crate) fn with_result_channel(task: oneshot::Sender<Result<AppliedCommand, Error>>) -> Self {
         Self { callback: Some(Box::new(move |outcome| _ = task.send(outcome.cloned()))), resumes_task: true }
     }
@@ -51,7 +50,7 @@ impl Drop for Ticket {
 /// Counts commands whose outcome is not known yet.
 #[derive(Default)]
 pub struct PendingTicketCounter {
-    /// Each unresolved ticket holds one clone.
+    /// Each unresolved ticket holds one clone, so the reference count is one more than their number.
     count: Arc<()>,
     resolved: Arc<Notify>,
 }

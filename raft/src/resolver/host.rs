@@ -99,6 +99,7 @@ impl Host {
                 address.set_port(port);
                 attempts.push(TcpStream::connect(address));
             } else if attempts.is_empty() {
+                // Nothing is left to try. Without an error, the lookup is still pending and may bring an address.
                 let unresolved = |why| io::Error::other(format!("name resolution of {} fails ({why})", self.name()));
                 if let Some(error) = last_error.take().or_else(|| lookup_error.map(unresolved)) {
                     return Err(error);

@@ -19,9 +19,8 @@ pub(super) struct LookupState {
     /// The result of the last successful lookup, in the system's order. The ports are 0.
     pub addresses: Vec<SocketAddr>,
     pub pending_since: Option<Instant>,
-    /// When the first lookup began that followed the last quick success.
+    /// Since when lookups have been pending, slow or failing. Only a quick success clears it.
     pub unconfirmed_since: Option<Instant>,
-    /// Why the last lookup failed, if it did.
     pub error: Option<String>,
     pub last_use: Option<Instant>,
     last_end: Option<Instant>,
@@ -56,7 +55,7 @@ impl LookupState {
 
     /// True if the last lookup's response was that the name has no address.
     pub fn is_unknown_name(&self) -> bool {
-        // The standard library reports only the text of an error of `getaddrinfo`.
+        // The standard library reports only the text of a `getaddrinfo` error, so compare it with each code's text.
         // SAFETY: For a valid code, `gai_strerror` returns a string that lives as long as the program.
         let text = |code| unsafe { CStr::from_ptr(libc::gai_strerror(code)) }.to_string_lossy();
         let is_unknown =

@@ -13,14 +13,13 @@ use crate::{
 pub enum Growth {
     /// The command adds rows.
     Adds,
-    /// The command usually frees as much as it stores, now or soon: it evicts or replaces a message, or opens or mutes
-    /// a room. Blocks count as this too, because a user who has written a lot must still be able to block someone.
+    /// The command usually frees as much as it stores, now or soon: it evicts or replaces a message, or enters or
+    /// silences a room. Blocks count as this too, so that a user who has written a lot can still block someone.
     Replaces,
     /// The command undoes or repeats an earlier one, so it stores no more than a bound set by the earlier commands.
     Bounded,
 }
 
-/// The users that share the cost of one command.
 pub(super) struct Payers(SmallVec<[User; 1]>);
 
 impl Payers {
@@ -41,7 +40,7 @@ impl State {
         (output, (self.kv.cost() - before).read)
     }
 
-    /// How a client's command is expected to change the state's size. Commands not listed here count as adding rows.
+    /// How a client's command is expected to change the state's size. Any other command counts as `Bounded`.
     pub fn expected_growth(&self, command: &Command) -> Growth {
         let Some(session) = requesting_session(command).and_then(|by| self.session(&by.sid)) else {
             return Growth::Bounded;
@@ -56,7 +55,7 @@ impl State {
         };
         match command {
             Command::Rewritten { message, .. } => self.expected_growth(message),
-            // A mute stores rows for each session.
+            // A member's exit silences the room, which stores rows for the session.
             Command::Exit { room, .. } if self.is_member(ns, user, room) => Growth::Replaces,
             Command::Leave { .. } | Command::Exit { .. } | Command::UndoEnter { .. } => Growth::Bounded,
             Command::Delete { .. } => Growth::Bounded,

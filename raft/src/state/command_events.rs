@@ -47,6 +47,7 @@ impl State {
             {
                 continue;
             }
+            // The users of the event's room, if it is a direct conversation or was one before this command.
             let direct = kind.room().and_then(|(ns, room)| match conversations.iter().find(|(name, _)| name == room) {
                 Some((_, former_users)) => Some(former_users.clone()),
                 None => Some(self.conversation(ns, room)?.users),

@@ -1,4 +1,4 @@
-//! Dispatches each command to the function that executes it.
+//! Dispatches each command to the function that executes it. A command's `by` is the session that requested it.
 
 use super::{Proposer, State, cluster::node_incarnations::ANY_INCARNATION};
 use crate::command::{Command, Effect, MessageContent, Refusal, Reply};

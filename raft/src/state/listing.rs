@@ -47,7 +47,8 @@ impl State {
         self.distinct_names(tables, prefix, after.map(User::as_str)).filter_map(User::new)
     }
 
-    /// Merges the names that follow these key prefixes, in order. Each costs one lookup per table that contains it.
+    /// Merges the names that come next in the keys of these `tables` (key prefixes), in order and without duplicates.
+    /// Each name costs one lookup per table that contains it.
     pub(super) fn distinct_names(
         &self,
         tables: impl IntoIterator<Item = KeyBytes>,
@@ -58,6 +59,7 @@ impl State {
             let (key, _) = self.rows_after_name(table, prefix, after).next()?;
             keys::first_text_in_key(table, &key).map(str::to_owned)
         };
+        // Each table with its head: its smallest name that has not been returned yet.
         let mut heads: Vec<_> = tables.into_iter().map(|table| (next_in(&table, after), table)).collect();
         std::iter::from_fn(move || {
             let name = heads.iter().filter_map(|(head, _)| head.as_ref()).min()?.clone();
@@ -213,7 +215,6 @@ impl State {
         self.count_matching_sessions(&keys::entered_sessions_key_prefix(ns, room), after, limit, is_counted)
     }
 
-    /// Counts the sessions that satisfy `is_counted`, among rows whose keys have a sid after the prefix.
     fn count_matching_sessions(
         &self,
         prefix: &[u8],
@@ -247,11 +248,10 @@ impl State {
     }
 }
 
-/// Caches the number of sessions of some of a namespace's users, between counts.
+/// Caches the number of sessions of some of a namespace's users, between counts. It takes a few megabytes when full.
 #[derive(Default)]
 pub struct SessionCounts(HashMap<String, usize>);
 
-/// Capacity of [`SessionCounts`], which takes a few megabytes when full.
 const SESSION_COUNT_CACHE_MAX: usize = 50_000;
 
 #[cfg(test)]
@@ -345,7 +345,7 @@ mod tests {
                 assert!(sids.iter().all(|(sid, rooms)| rooms.contains(&name) == sids_in_room.contains(sid)));
             }
         }
-        // Two users with sessions, three rooms, two members of a room, and two sessions that entered one.
+        // The namespace has 9 rows: 2 users with sessions, 3 rooms, 2 memberships and 2 entered rooms.
         assert!(state.is_namespace_small(&root_namespace(), 9) && !state.is_namespace_small(&root_namespace(), 8));
     }
 

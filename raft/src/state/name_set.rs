@@ -36,7 +36,6 @@ impl NameSet {
         is_present
     }
 
-    /// True if a name is in both sets.
     pub fn intersects(&self, other: &Self) -> bool {
         let (short, long) = if self.bytes() < other.bytes() { (self, other) } else { (other, self) };
         short.names().any(|name| long.contains(name))

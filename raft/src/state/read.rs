@@ -19,7 +19,6 @@ use crate::{
     keys::{self, Table, TableKeyBuilder},
 };
 
-/// Which of a room's entries to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
     Message,
@@ -38,7 +37,6 @@ impl State {
         nodes.filter(|node| !node.removed).collect()
     }
 
-    /// Ids of nodes that were removed permanently.
     pub fn removed_nodes(&self) -> BTreeSet<NodeId> {
         let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode_state_value_or_panic::<Node>(&value));
         nodes.filter(|node| node.removed).map(|node| node.id).collect()
@@ -61,7 +59,7 @@ impl State {
         self.session_cache.get(sid, || self.get_row(&keys::session_row_key(sid)))
     }
 
-    /// The session with this secret, in any namespace.
+    /// The session with this hash of its `pid` (the client's secret for resuming), in any namespace.
     pub fn session_of_pid(&self, pid: &PidHash) -> Option<Session> {
         self.get_row::<Sid>(&keys::pid_row_key(pid)).and_then(|sid| self.session(&sid))
     }
@@ -129,6 +127,7 @@ impl State {
         self.kv.has(&keys::room_member_key(ns, room, user))
     }
 
+    /// The periods from join to leave of a current or former member.
     pub fn membership_spans(&self, ns: &Namespace, user: &User, room: &Room) -> Option<MembershipSpans> {
         self.get_row(&keys::room_member_key(ns, room, user))
             .or_else(|| self.get_row(&keys::former_member_key(ns, user, room)))
@@ -213,6 +212,7 @@ impl State {
         limit: usize,
         kind: EntryKind,
     ) -> (Vec<RoomEntry>, bool) {
+        // Read one entry beyond the limit from each table, to learn whether there are more.
         let max = limit.saturating_add(1);
         let page = |table| {
             let rows = keys::room_entries_key_prefix(table, ns, room);
@@ -256,7 +256,6 @@ impl State {
         entry.filter(|entry| entry.what.message().is_some())
     }
 
-    /// Entries of one of the room's lists in `(after, upto]`, oldest first.
     pub(super) fn room_entries_in_range(
         &self,
         table: Table,
@@ -268,7 +267,6 @@ impl State {
         self.room_rows_after(table, ns, room, after).take_while(move |entry: &RoomEntry| entry.position <= upto)
     }
 
-    /// The rooms that the user has left, each with the membership spans.
     pub(super) fn former_memberships(
         &self,
         ns: &Namespace,
@@ -280,7 +278,7 @@ impl State {
         })
     }
 
-    /// End of the user's latest dropped membership span, in any room.
+    /// End of the user's latest membership whose record was dropped, in any room. A replay from below it is refused.
     pub(super) fn last_dropped_membership_end(&self, ns: &Namespace, user: &User) -> Position {
         self.get_row(&keys::dropped_spans_key(ns, user)).unwrap_or_default()
     }
@@ -295,13 +293,11 @@ impl State {
         self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions], after)
     }
 
-    /// True if there is a room or a session in this namespace.
     pub fn has_namespace(&self, ns: &Namespace) -> bool {
         let has_row = |table| self.kv.scan(&keys::namespace_key_prefix(table, ns)).next().is_some();
         has_row(Table::Rooms) || has_row(Table::UserSessions)
     }
 
-    /// Namespaces that have a row in one of these tables, in name order, after a name.
     pub(super) fn namespaces_in_tables(
         &self,
         tables: &[Table],
@@ -312,7 +308,6 @@ impl State {
         self.distinct_names(tables, any_name_prefix, after.map(Namespace::as_str)).filter_map(Namespace::new)
     }
 
-    /// The last text of each key with this prefix.
     pub(super) fn last_texts_of_keys<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = String> + 'a {
         self.kv.scan(prefix).filter_map(|(key, _)| keys::last_text_in_key(prefix, &key).map(str::to_owned))
     }

@@ -25,6 +25,7 @@ impl State {
     pub(super) fn import_records(&mut self, import: &RecordImport, effects: &mut Vec<Effect>) -> RecordImportOutcome {
         self.skip_beyond_position(import.position);
         let mut outcome = RecordImportOutcome::default();
+        // A room's items follow it as `InRoom` records, and form one group with it.
         let mut groups = import.records.chunk_by(|_, next| matches!(next, ExportRecord::InRoom { .. })).peekable();
         while outcome.refusal.is_none()
             && let Some(group) = groups.next()
@@ -35,7 +36,8 @@ impl State {
         outcome
     }
 
-    /// Imports a room with its items, or one other record. `is_whole` is false if the next command has more items.
+    /// Imports a room with its items, or one other record. `is_whole` is false if the next command has more items. Each
+    /// record appends to `outcome.added` whether it was new.
     fn import_group(
         &mut self,
         import: &RecordImport,

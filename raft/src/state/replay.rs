@@ -1,14 +1,14 @@
 //! The replay: everything that a reconnecting client missed, or the reason why that is no longer available.
 //!
 //! A replay covers `(offset, seam]`, from the client's last position to the command that resumed its session. For each
-//! room, it contains the entries from while the user was a member or the session had entered the room, minus the ranges
-//! where the session had silenced it. The rooms are merged by position. A replay is all or nothing: one trimmed
-//! message, dropped membership span or exceeded limit refuses it.
+//! room, it contains the entries from while the user was a member (a *span*) or the session had entered the room, minus
+//! the ranges where the session had silenced it. The rooms are merged by position. A replay is all or nothing: it is
+//! refused if it exceeds a limit, if a span was dropped, or if it starts below a *floor* (the last trimmed position).
 //!
-//! Since level 3, missing member events do not refuse a replay. If some of a room's are missing or would exceed a
-//! limit, the replay omits them all and names the room. The same goes for edits and reactions, which are replayed only
-//! for rooms that the session is still subscribed to. A deletion counts as a message, because a client must not keep
-//! showing the deleted text.
+//! Since level 3, missing member events (joins and leaves) do not refuse a replay. If some of a room's are missing or
+//! would exceed a limit, the replay omits them all and names the room. The same goes for edits and reactions, which are
+//! replayed only for rooms that the session is still subscribed to. A deletion counts as a message, because a client
+//! must not keep showing the deleted text.
 //!
 //! A replay reads current rows, but must show nothing from after the session lost access to a room (`access_ends`). For
 //! such a room it contains only entries, and omits any message that was edited later, as if it were deleted.
@@ -43,14 +43,12 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::state_replay::*;
 
-/// Bounds of one replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplayLimit {
     pub entries: usize,
     pub bytes: usize,
 }
 
-/// Everything that a reconnecting client missed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replay {
     /// Entries in order of position.
@@ -80,7 +78,6 @@ pub struct ReplayNotices {
     pub room_data: Vec<(Room, RoomData)>,
 }
 
-/// Why a replay is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayRefusalReason {
     /// The offset is above the seam or was skipped, so it comes from another history.
@@ -114,7 +111,7 @@ impl State {
         self.replay_with_notices(session, (offset, seam), limit, with_receipts).map(|(replay, _)| replay)
     }
 
-    /// Like [`State::replay`], and also returns the notices that the session has missed.
+    /// Like [`State::replay`], and also returns the missed notices. `with_receipts` adds other members' read marks.
     pub fn replay_with_notices(
         &self,
         session: &Session,
@@ -245,6 +242,7 @@ impl State {
             };
             received.entry(room).or_default().extend(spans.spans.iter().map(range));
         }
+        // Large rooms and conversations keep no ended spans, so those come from the user's leave events.
         for UserEvent { position: left, change } in user_events {
             let UserChange::Left { room, joined, last_message, is_room_deleted: false } = change else { continue };
             let room = room.name();
@@ -312,7 +310,7 @@ struct PositionRange {
     upto: Position,
 }
 
-/// The start of the range that reaches the seam, if there is one.
+/// The start of the range that reaches the seam; `None` if the session no longer receives the room there.
 fn receives_since(ranges: &[PositionRange], seam: Position) -> Option<Position> {
     ranges.last().filter(|range| range.upto == seam).map(|range| range.after)
 }
@@ -331,7 +329,6 @@ fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
     merged
 }
 
-/// Removes a silenced period from a range, which may split it in two.
 fn subtract_silenced_range(
     PositionRange { after, upto }: PositionRange,
     silence: &SilencedRange,

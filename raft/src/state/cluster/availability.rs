@@ -1,4 +1,6 @@
-//! Stores whether each node can take or keep a vote, and cleans up after a node that has left. Added in level 20.
+//! Stores each node's *availability*: whether it can serve as a Raft voter, or is shutting down. Added in level 20.
+//!
+//! Also deletes the *declarations* of a node that has left: what it has stored about its own settings and health.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +18,7 @@ impl State {
         self.get_row(&keys::meta_row_key(AVAILABILITY_ROW)).unwrap_or_default()
     }
 
+    /// True if a node has `node.take-votes`. Only such a node declares anything but `Leaving`.
     pub(crate) fn has_node_that_takes_votes(&self) -> bool {
         self.availabilities().values().any(|availability| *availability != Availability::Leaving)
     }
@@ -39,7 +42,7 @@ impl State {
         }
     }
 
-    /// The nodes that have declared a grace period, a webhook or an availability. These outlive a node unless cleared.
+    /// The nodes that have declared `history.grace`, a webhook or an availability. These outlive a node unless cleared.
     pub(crate) fn nodes_with_declarations(&self) -> impl Iterator<Item = NodeId> {
         let with_webhook = self.outbox().subscriptions.keys().copied();
         self.declared_grace().into_keys().chain(with_webhook).chain(self.availabilities().into_keys())

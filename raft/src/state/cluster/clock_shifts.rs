@@ -9,7 +9,7 @@
 //! | --- | --- | --- |
 //! | clock | the stamps of batches | durations: gaps, takeovers, deploys |
 //! | time of day | clock and current shift | the time of a message, and every time that is shown |
-//! | time for expiry | clock and lowest shift within the maximum age | expiring entries, `mid`s and bans |
+//! | time for expiry | clock and the lowest shift during the item's lifetime | expiring entries, `mid`s and bans |
 //!
 //! Invariant: before the cluster deletes something because of its age, it has run for at least that long, whatever the
 //! wall clocks showed meanwhile.
@@ -59,6 +59,7 @@ impl Shifts {
 
     /// The lowest shift that was in effect within the last `age` milliseconds.
     fn lowest_within(&self, clock: Stamp, age: u64) -> i64 {
+        // Each shift ends when the next one begins, and the last one never does.
         let ends = self.0.iter().skip(1).map(|next| next.since).chain([Stamp::MAX]);
         let recent = self.0.iter().zip(ends).filter(|(_, end)| end.saturating_add(age) >= clock);
         recent.map(|(shift, _)| shift.ms).min().unwrap_or_default()
@@ -85,17 +86,15 @@ impl State {
         self.time_of_day_at(self.clock)
     }
 
-    /// Converts a time on the state's clock to a time of day.
     pub fn time_of_day_at(&self, clock: Stamp) -> Stamp {
         clock.saturating_add_signed(self.shifts.last().ms)
     }
 
-    /// The current time of day to use when deciding whether an entry has reached this age.
+    /// The time of day for deciding whether an entry has reached this age. A recent jump forward does not count.
     pub(in crate::state) fn time_of_day_for_expiry(&self, age: u64) -> Stamp {
         self.time_of_day_for_expiry_at(self.clock, age)
     }
 
-    /// Like [`State::time_of_day_for_expiry`], at a given time on the state's clock.
     pub(in crate::state) fn time_of_day_for_expiry_at(&self, clock: Stamp, age: u64) -> Stamp {
         clock.saturating_add_signed(self.shifts.lowest_within(clock, age))
     }

@@ -1,5 +1,5 @@
-//! Compaction requests, and the deletions that are waiting for one. They are replicated, so that a node that was down
-//! compacts when it returns, and no restart forgets a deletion.
+//! Requests for a *compaction*, which erases deleted content from the nodes' files, and the deletions waiting for one.
+//! They are replicated, so that a node that was down compacts when it returns, and no restart forgets a deletion.
 
 use crate::{
     command::{Position, Refusal, Reply, Stamp},

@@ -8,12 +8,10 @@ use crate::{
     state::{BatchSkipReason, DrainToken, Proposer, State},
 };
 
-/// A node's record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub id: NodeId,
     pub info: NodeInfo,
-    /// Incarnation that started last.
     pub incarnation: Incarnation,
     /// False from a `Down` until the next start.
     pub live: bool,
@@ -52,7 +50,7 @@ impl Node {
         self.ended.drain(..excess);
     }
 
-    /// When the incarnation's end was detected; `None` if it has not ended.
+    /// When the incarnation's end was detected, or the oldest kept time if it is older; `None` if it has not ended.
     pub fn ended_at(&self, incarnation: Incarnation) -> Option<Stamp> {
         self.ended.iter().find(|(ended, _)| *ended >= incarnation).map(|(_, at)| *at)
     }
@@ -64,7 +62,7 @@ impl State {
         let node = self.node(batch.node);
         let is_start = matches!(batch.commands.first(), Some(Command::Started(_) | Command::ColdStarted { .. }));
         if batch.sequence == 1 && is_start {
-            // `start_incarnation` writes the row.
+            // A start opens a new incarnation, so it has no sequence to continue. `start_incarnation` records it.
             return match node {
                 Some(node) if node.removed => Err(BatchSkipReason::NotLive),
                 Some(node) if node.incarnation == batch.incarnation => Err(BatchSkipReason::Repeated),
@@ -193,7 +191,6 @@ impl State {
         self.put_row(keys::node_row_key(node.id), node);
     }
 
-    /// True if this is the node's live incarnation.
     pub fn is_live(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.node(node).is_some_and(|node| node.live && node.incarnation == incarnation)
     }

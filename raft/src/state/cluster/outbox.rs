@@ -23,7 +23,6 @@ const OUTBOX_DELETE_BATCH: usize = 1000;
 /// Bytes charged to each event on top of its value.
 const OUTBOX_ROW_OVERHEAD_BYTES: u64 = 64;
 
-/// The subscriptions, the cursors and the size of the outbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outbox {
     /// The nodes that have a webhook. An entry outlives a restart of its node.
@@ -36,9 +35,9 @@ pub struct Outbox {
     pub deleted: EventId,
     /// Total number of dropped events.
     pub dropped: u64,
-    /// Position of the last deletion or edit while the outbox had events. Those events may contain the deleted text.
+    /// Position of the last deletion or edit of a message while the outbox had events, which may contain its old text.
     pub last_deletion: Position,
-    /// True if such events were still in the outbox at the last compaction.
+    /// True if such events were still here at the last compaction, which therefore could not erase that text from disk.
     pub has_deferred_compaction: bool,
 }
 
@@ -64,9 +63,11 @@ impl State {
         &self.outbox
     }
 
-    /// The id that the webhook receives for the outbox's [gap](Outbox::gap). After a restore, it is the position of the
-    /// cluster's first start, because the predecessor may have assigned ids until then. The stored gap keeps the
-    /// restore's position: if the first start moved it, nodes of level 14 would apply that command differently.
+    /// The id that the webhook receives for the outbox's [gap](Outbox::gap).
+    ///
+    /// A restore stores the gap at its own position, but the predecessor may have assigned ids until this cluster's
+    /// first start, which skipped further. The later position is substituted on reading, because storing it would make
+    /// nodes of level 14 apply the start differently.
     pub fn outbox_gap(&self) -> Option<EventId> {
         let gap = self.outbox.gap()?;
         let is_restore = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == gap.position);
@@ -77,7 +78,6 @@ impl State {
         Some(gap)
     }
 
-    /// The events of the outbox, oldest first.
     pub fn outbox_events(&self) -> impl Iterator<Item = (EventId, ClusterEvent)> {
         self.outbox_rows().map(|(id, event, _)| (id, event))
     }
@@ -158,7 +158,7 @@ impl State {
         }
     }
 
-    /// Deletes up to `limit` events while `is_due` accepts the oldest id and the outbox's size. Returns how many.
+    /// Deletes up to `limit` events while `is_due` accepts the oldest id and the remaining bytes. Returns how many.
     fn delete_oldest_events(&mut self, limit: usize, is_due: impl Fn(EventId, u64) -> bool) -> u64 {
         let mut due = Vec::new();
         let mut bytes = self.outbox.bytes;

@@ -16,7 +16,6 @@ use crate::{
 /// Number of positions that a new cluster skips if the data's age is unknown, because the wall clock is behind it.
 const SKIPPED_POSITIONS_WITHOUT_CLOCK: u64 = 1 << 32;
 
-/// A cluster whose data this one started from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
     pub cluster: ClusterId,
@@ -29,7 +28,7 @@ pub struct Predecessor {
 }
 
 impl Predecessor {
-    /// `time` is the time of day of the last command, and `now` the wall clock.
+    /// `time` is the time of day of the data's last command, and `now` is the wall clock at the restore.
     pub fn new(cluster: ClusterId, last: Position, time: Stamp, now: Stamp, is_over: bool) -> Self {
         // Positions follow the clock, so that two clusters restored from the same backup assign different ids, and a
         // later new cluster assigns higher ones.

@@ -71,7 +71,6 @@ impl State {
         self.put_row(keys::meta_row_key("skipped"), &self.skipped.clone());
     }
 
-    /// The newest skipped ranges, at most `count`.
     pub(crate) fn last_skipped_ranges(&self, count: usize) -> Vec<Range<Position>> {
         self.skipped[self.skipped.len().saturating_sub(count)..].to_vec()
     }
@@ -106,6 +105,7 @@ mod tests {
     fn each_rollback_skips_the_positions_of_all_lost_histories() {
         let mut snapshot = State::default();
         let kept = cold_start(&mut snapshot, NOW);
+        // The first history continued after the snapshot. Each round rolls back to it, and is itself lost in the next.
         let mut lost = vec![Position(snapshot.position().0 + 1)];
         for round in 1..=3 {
             let mut restored = reload(&snapshot);

@@ -19,7 +19,6 @@ use crate::{
     state::State,
 };
 
-/// Name of the row with the [`Totals`].
 pub(crate) const TOTALS_ROW: &str = "totals";
 pub(in crate::state) const ROOM_TABLES: &[u8] = &[Table::Rooms as u8];
 pub(in crate::state) const USER_TABLES: &[u8] =
@@ -62,6 +61,7 @@ impl NameCount {
         }
         for (name, changed_tables) in changes {
             let exists = |table: &u8| kv.has(&row_key(*table, name));
+            // Creations and deletions alternate, so an odd number of them has flipped the row's existence.
             let has_flipped = |table: &u8| changed_tables.iter().filter(|changed| *changed == table).count() % 2 == 1;
             let existed = |table: &u8| exists(table) != has_flipped(table);
             if tables.iter().any(exists) {
@@ -101,7 +101,6 @@ impl State {
         self.totals().users.total()
     }
 
-    /// Updates the totals after a batch has created or deleted these keys, and advances their backfill by one step.
     pub(in crate::state) fn update_totals(&mut self, changed: &[KeyBytes]) {
         if !self.cluster_supports(level::TOTALS) {
             return;

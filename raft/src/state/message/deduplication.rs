@@ -16,7 +16,6 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Maximum number of `mid`s that one `ForgetMids` deletes.
 const MID_EXPIRY_BATCH: u64 = 1000;
 
 /// Record of the first message that was sent with a `mid`.
@@ -28,7 +27,6 @@ pub struct MidRecord {
     pub content: u64,
 }
 
-/// Number and age of a user's stored `mid`s.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MidSummary {
     pub count: u64,
@@ -43,8 +41,9 @@ struct DeletionBounds {
 }
 
 impl State {
-    /// Returns the first message with the same `mid`, if there was one within the window. `scope` identifies the
-    /// receivers. A conversation has two scopes, its room and its recipient, and `alias` is the second.
+    /// Returns the first message with the same `mid`, if there was one within the window. `scope` names the
+    /// destination. A retry in a direct conversation may name either the room or the recipient, so `alias` is the other
+    /// scope.
     pub(in crate::state) fn find_message_by_mid(
         &self,
         ns: &Namespace,
@@ -121,7 +120,6 @@ impl State {
         self.put_new_row(keys::mid_order_key(user, self.position), &mid);
     }
 
-    /// Deletes `mid`s that are older than the window, and the oldest if one more would exceed the limit.
     fn evict_mids(&mut self, user: &User, summary: &mut MidSummary) {
         let too_many = (summary.count + 1).saturating_sub(self.limits.mids_per_user);
         if summary.count > 0 && (too_many > 0 || !self.is_in_mid_window(summary.oldest_at)) {

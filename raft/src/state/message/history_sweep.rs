@@ -3,7 +3,7 @@
 //! Invariants since level 6:
 //! - A room keeps its newest message while it has a member, so that state stored in that message survives idle periods.
 //! - A direct conversation keeps it only while both users are members, and is deleted when its last message expires.
-//! - A room counts as stale only if a sweep would change it, or the leader would propose the same sweep forever.
+//! - A room is *stale* (due for a sweep) only if a sweep would change it, or the leader would propose that forever.
 
 use std::ops::Bound;
 
@@ -29,7 +29,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let mut remaining = ROOM_SWEEP_ENTRIES_MAX;
-        // These effects go last, because a deletion's position depends on whether other effects precede it.
+        // Kept out of `effects` until the end, so that they do not advance the position of a deletion below.
         let mut expiries = Vec::new();
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
@@ -42,8 +42,7 @@ impl State {
 
             let trimmed_history = self.sweep_history(ns, room, &mut record, &mut remaining, is_expired);
             if trimmed_history {
-                // Store the record before removing member events: the gap that a dropped membership span leaves depends
-                // on the floor.
+                // Store the record now, because removing member events reads the new floor (the last trimmed position).
                 self.put_row(keys::room_row_key(ns, room), &record);
                 expiries.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });
             }
@@ -61,7 +60,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Removes expired messages, and then those beyond the size limits. Returns true if either step applied.
+    /// Removes expired messages, and then those beyond the size limits. Returns true if there were any of either.
     fn sweep_history(
         &mut self,
         ns: &Namespace,
@@ -81,7 +80,6 @@ impl State {
         true
     }
 
-    /// Removes expired joins and leaves. Returns true if there were any.
     fn sweep_member_events(
         &mut self,
         ns: &Namespace,
@@ -115,7 +113,7 @@ impl State {
     }
 
     /// Returns the size limits if the history exceeds them. A room with edits may keep twice the bytes, because an edit
-    /// never trims the history.
+    /// can lengthen a message but never trims the history.
     pub(in crate::state) fn exceeded_size_limits(
         &self,
         ns: &Namespace,

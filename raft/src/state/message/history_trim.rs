@@ -31,12 +31,12 @@ const TOMBSTONES_PER_ROOM_MAX: u64 = 1000;
 /// Maximum number of entries that one append trims, because a lowered limit may leave millions to trim.
 const APPEND_TRIM_ENTRIES_MAX: usize = 100;
 
-/// The counters of one of a room's lists.
 pub(in crate::state) struct HistoryTrimCounters<'a> {
     table: Table,
     entries: &'a mut u64,
     bytes: &'a mut u64,
     floor: &'a mut Position,
+    /// Time of the oldest entry; zero if there is none.
     oldest: &'a mut Stamp,
 }
 
@@ -71,7 +71,6 @@ impl HistoryTrimCounters<'_> {
     }
 }
 
-/// Limits of a list at one moment.
 #[derive(Clone, Copy)]
 pub(in crate::state) struct HistoryTrimLimits {
     entries: u64,
@@ -92,7 +91,6 @@ impl HistoryTrimLimits {
         Self { bytes: self.bytes.saturating_mul(bytes_factor), ttl_ms: u64::MAX, ..self }
     }
 
-    /// The same limits at another time.
     pub(in crate::state) fn at(self, now: Stamp) -> Self {
         Self { now, ..self }
     }
@@ -108,7 +106,7 @@ impl State {
         self.trim_to_limits(ns, room, list, self.history_trim_limits(list.table), &mut budget);
     }
 
-    /// Removes the oldest entries until the list is within `bounds`. Each one is deducted from `budget`.
+    /// Removes the oldest entries until the list is within `limits`. Each one is deducted from `budget`.
     pub(super) fn trim_to_limits(
         &mut self,
         ns: &Namespace,
@@ -164,8 +162,8 @@ impl State {
 
     /// Removes an entry from anywhere in a list. The floor stays, so a replay does not count the entry as missing.
     ///
-    /// `first` is a lower bound on the list's positions. It is advanced, so that a series of calls steps over each
-    /// deleted row only once.
+    /// The list has no entry below `first`, where the search for the new oldest entry starts. It is advanced, so that a
+    /// series of calls steps over each deleted row only once.
     pub(super) fn remove_room_entry(
         &mut self,
         ns: &Namespace,
@@ -210,7 +208,7 @@ impl State {
         is_new
     }
 
-    /// Updates the time of the oldest entry and the caches, after entries were inserted anywhere in a list.
+    /// Updates the time of the oldest entry and the caches, after an insertion anywhere in a list.
     pub(in crate::state) fn reread_oldest_entry(
         &mut self,
         ns: &Namespace,
@@ -261,7 +259,9 @@ impl State {
         })
     }
 
-    /// Drops the user's membership spans that ended in `from..=last`. One of them ended at `last`.
+    /// Drops the user's membership spans (from a join to a leave) that ended in `from..=last`. One ended at `last`.
+    ///
+    /// A replay needs the spans, so this leaves a *gap*: `dropped` rises, and a replay from below it is refused.
     pub(in crate::state) fn drop_ended_membership_spans(
         &mut self,
         ns: &Namespace,

@@ -28,7 +28,6 @@ use crate::{
 /// How far the other system's clock may be ahead. A message dated later would keep all that follow it from expiring.
 pub const FUTURE_LEEWAY_MS: Stamp = 3_600_000;
 
-/// Summary of all imports into a room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportRecord {
     pub messages: u64,
@@ -38,10 +37,12 @@ pub struct ImportRecord {
     pub ranges: Vec<(Position, Position)>,
 }
 
-/// Messages whose id and content disagree with an earlier import. See [`Reply::ImportedWithIds`].
+/// Messages that disagree with an earlier import.
 #[derive(Default)]
 struct IdConflicts {
+    /// Indexes in the command of messages with a known id, but different content.
     changed: Vec<usize>,
+    /// Number of messages with known content, but a new id.
     possible_duplicates: u64,
 }
 
@@ -97,7 +98,7 @@ impl State {
         let newest = self.entry_heads_newest_first(ns, room).next();
         imports.latest = imports.latest.max(newest.as_ref().map_or(0, |newest| newest.at));
         let mut known = KnownMessages::load(self, ns, room, ids.iter().flatten().copied());
-        // `Command::Import` passes no `ids`, and leaves them to a later backfill.
+        // If the room's first import has ids, no earlier message lacks one, so they need no backfill from the history.
         let has_all_ids = imports.messages == 0 && !ids.is_empty();
 
         let result = messages.iter().enumerate().try_for_each(|(index, message)| {
@@ -192,7 +193,6 @@ impl State {
         live
     }
 
-    /// Deletes the import records of a room that is gone.
     pub(in crate::state) fn delete_import_rows(&mut self, ns: &Namespace, room: &Room) {
         let record = keys::per_room_key(Table::Imports, ns, room);
         if self.kv.has(&record) {

@@ -1,5 +1,9 @@
 //! Decides whether a message was already imported into a room: by its id in the source system, or else by its content
-//! (time, user and text).
+//! (time, user and text). Identical messages are numbered from 0, and that number, `repeat`, is part of the content.
+//!
+//! An id is `Given` by the import file, and then identifies the message, or is only recorded for later imports: one
+//! found `InFields`, or a mere `Candidate` such as a `uuid` field. An *alias* is a second id that an earlier import may
+//! have used.
 //!
 //! Each fact is a key in the room's [`ImportKeys`]. No key contains a position, so the keys stay valid in another
 //! cluster. All but the first kind were added in level 18:
@@ -28,8 +32,7 @@ use crate::{
     state::State,
 };
 
-/// XOR masks for the three kinds of content key. They keep the digest's high bits, so that all three share a
-/// page.
+/// XOR masks for the three kinds of content key. They keep the digest's high bits, so all three share a page.
 const UNCLAIMED: u64 = 0;
 const CLAIMED: u64 = 0x9e37_79b9;
 const CHANGED: u64 = 0x85eb_ca6b;
@@ -51,8 +54,8 @@ pub(super) enum Recognition {
 /// The messages already imported into a room, as seen during one command.
 pub(super) struct KnownMessages<'a> {
     keys: ImportKeys<'a>,
-    /// The command's ids that the room already has. Ids are read at the start and written at the end, in sorted order,
-    /// so that each page is written once.
+    /// The command's ids that the room has, including those just added. Ids are read at the start and written at the
+    /// end, in sorted order, so that each page is written once.
     ids: BTreeSet<SourceId>,
 }
 
@@ -77,6 +80,7 @@ impl<'a> KnownMessages<'a> {
         let Some(ImportId::Given { id, repeat, alias }) = id else { return self.recognize_by_content(state, key) };
         let key_of = |nth| if nth == repeat { key } else { content_key(message.at, &message.user, &message.text, nth) };
         if !self.ids.contains(&id) {
+            // An unknown id may still belong to a message that was imported under its alias, or without this id.
             let has_other_id = self.has_any(state, key, &[CLAIMED]);
             let is_known_by_alias = has_other_id && alias.is_some_and(|alias| self.ids.contains(&alias));
             if !is_known_by_alias {
@@ -89,7 +93,7 @@ impl<'a> KnownMessages<'a> {
             }
             self.ids.insert(id);
         }
-        // Identical messages are numbered, and an earlier file may have given this one another number.
+        // The id is known, so compare the content. An earlier file may have given it another `repeat`, so try 0 too.
         if self.has_any(state, key, &[CLAIMED, UNCLAIMED]) || self.has_any(state, key_of(0), &[CLAIMED, UNCLAIMED]) {
             return Recognition::Known;
         }
@@ -123,9 +127,8 @@ impl<'a> KnownMessages<'a> {
         self.keys.flush(state);
     }
 
-    /// Records the id of a message that is already in the history.
     fn backfill(&mut self, state: &mut State, entry: &RoomEntry, id: ImportId) {
-        // A client's message may have the same field, but no key has its time.
+        // Skip a client's message that has the same field: only imported messages have a key with their time.
         if let Some(content) = entry.what.message()
             && self.keys.contains_time(state, entry.at)
             && self.insert_id(state, entry.at, id)
@@ -137,7 +140,7 @@ impl<'a> KnownMessages<'a> {
         }
     }
 
-    /// Records an id. Returns true if it claims its message.
+    /// Records an id. Returns true if it claims its message, which a candidate or a repeated id does not.
     fn insert_id(&mut self, state: &mut State, at: Stamp, id: ImportId) -> bool {
         match id {
             ImportId::Given { id, .. } | ImportId::InFields(id) => self.ids.insert(id),
@@ -149,7 +152,7 @@ impl<'a> KnownMessages<'a> {
     }
 
     /// The first unclaimed key among identical messages, starting at number `repeat`. Ids claim these keys in order, so
-    /// an exponential search finds it. The search may skip a gap in the claims, which loses no message.
+    /// an exponential search finds it. Skipping a gap in the claims is possible, but loses no message.
     fn next_unclaimed(&mut self, state: &mut State, repeat: u64, key_of: impl Fn(u64) -> ImportKey) -> ImportKey {
         let key_at = |offset| key_of(repeat.wrapping_add(offset));
         let mut is_claimed = |offset| self.has_any(state, key_at(offset), &[CLAIMED]);

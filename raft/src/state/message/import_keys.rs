@@ -24,14 +24,13 @@ pub(in crate::state) struct ImportKey {
 
 /// A page with twice this many keys is split in half.
 const KEYS_PER_PAGE: usize = 32;
-/// Upper bound of a room's last page.
 const LAST_BOUND: ImportKey = ImportKey { at: Stamp::MAX, digest: u64::MAX };
 
 /// The keys of one room, with a write-back cache of one page.
 pub(in crate::state) struct ImportKeys<'a> {
     ns: &'a Namespace,
     room: &'a Room,
-    /// Lowest key that is known to belong to the cached page. `None` until a page is loaded.
+    /// The cached page is known to cover the keys from `lowest` to `bound`. `None` until a page is loaded.
     lowest: Option<ImportKey>,
     bound: ImportKey,
     page: Vec<ImportKey>,
@@ -47,7 +46,6 @@ impl<'a> ImportKeys<'a> {
         self.seek(state, key).is_ok()
     }
 
-    /// True if any key has this time.
     pub fn contains_time(&mut self, state: &mut State, at: Stamp) -> bool {
         let (Ok(index) | Err(index)) = self.seek(state, ImportKey { at, digest: 0 });
         self.page.get(index).is_some_and(|key| key.at == at)
@@ -72,7 +70,7 @@ impl<'a> ImportKeys<'a> {
         }
     }
 
-    /// Loads the page that a key belongs to, and searches it.
+    /// Loads the page that a key belongs to. Returns the key's index in it, or as `Err` where it would be inserted.
     fn seek(&mut self, state: &mut State, key: ImportKey) -> Result<usize, usize> {
         let is_in_cached_page = self.lowest.is_some_and(|lowest| lowest <= key && key <= self.bound);
         if !is_in_cached_page {

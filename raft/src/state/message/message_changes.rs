@@ -3,10 +3,10 @@
 //! Invariants:
 //! - A changed message keeps its position in the history, as [`RoomEntryBody::Changed`]. Only such an entry has a
 //!   [`MessageChanges`] row, so other messages cost no extra read.
-//! - The change index has one row for a stored message's last edit, and one for its last reaction. Each new change
-//!   moves the row forward.
-//! - Deletions are in a separate list, so they never evict a message.
-//! - A change never trims the history.
+//! - The *change index* lists a room's changes by position. It has one row for a stored message's last edit, and one
+//!   for its last reaction. Each new change moves the row forward.
+//! - A deletion adds a *tombstone* to a separate list, so it never evicts a message.
+//! - A change never trims the history. Edits may instead grow it to twice its byte limit.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,6 @@ use crate::{
     state::State,
 };
 
-/// The edit and reaction state of one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageChanges {
     /// Position of the last edit; zero if there was none.
@@ -31,20 +30,20 @@ pub struct MessageChanges {
     pub emojis: Vec<EmojiTally>,
 }
 
-/// Counts of a room's deletions and reactions.
+/// A room's totals and limits of changes. The first four fields describe its list of tombstones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomChanges {
     pub deletions: u64,
     pub bytes: u64,
-    /// Position of the last deletion that was trimmed.
+    /// Position of the last tombstone that was trimmed.
     pub floor: Position,
-    /// Time of the oldest deletion.
+    /// Time of the oldest tombstone.
     pub oldest: Stamp,
-    /// Position of the last edit whose message was trimmed.
+    /// Position of the last edit whose message was trimmed. A client that is further behind must reload the room.
     pub trimmed_edit: Position,
-    /// Total size of the user names in all reactions.
+    /// Total bytes of the user names in all reactions. Above a limit, the oldest messages lose their names.
     pub names: u64,
-    /// Newest message that accepts no more reactions, because their user names were dropped.
+    /// Newest message that has lost its names. It and all older ones accept no more reactions.
     pub closed: Position,
 }
 
@@ -77,7 +76,8 @@ impl State {
         self.replace_content(ns, room, &old, text, fields, effects)
     }
 
-    /// Edits a message as an operator. This is idempotent: the same content with the same revision changes nothing.
+    /// Edits a message as an operator. The same content with the same revision changes nothing. Any other edit that has
+    /// a revision is refused unless that is higher than the stored one.
     pub(in crate::state) fn post_edit(
         &mut self,
         ns: &Namespace,
@@ -140,8 +140,8 @@ impl State {
         Ok(Reply::Edited { message, at: self.time() })
     }
 
-    /// Deletes a message that the session's user wrote. Because the client may retry, a message that is already gone
-    /// counts as deleted, unless it was trimmed.
+    /// Deletes a message that the session's user wrote. A message that is already deleted is a success, because the
+    /// client may retry. A trimmed one may still be in caches, so it gets a tombstone if this user is its known author.
     pub(in crate::state) fn delete_own_message(
         &mut self,
         by: &SessionEpoch,
@@ -164,7 +164,6 @@ impl State {
         }
     }
 
-    /// Adds a tombstone to the room's deletions at the current position, and notifies the room.
     pub(super) fn add_tombstone(&mut self, ns: &Namespace, room: &Room, message: Position, effects: &mut Vec<Effect>) {
         let what = RoomEntryBody::Deleted { message };
         let entry = RoomEntry { position: self.position, at: self.time(), user: User::SERVER, what };
@@ -179,6 +178,7 @@ impl State {
     pub(super) fn replace_history_entry(&mut self, ns: &Namespace, room: &Room, entry: &RoomEntry) {
         self.put_row(keys::room_entry_key(Table::History, ns, room, entry.position), entry);
         self.oldest_cache.invalidate(&keys::room_entries_key_prefix(Table::History, ns, room));
+        // Even an empty record marks the room as changed, which makes a replay look for edits and reactions.
         if self.room_change_counts(ns, room).is_none() {
             self.put_room_change_counts(ns, room, &RoomChanges::default());
         }
@@ -197,7 +197,6 @@ impl State {
         self.put_new_row(keys::room_entry_key(Table::ChangeIndex, ns, room, *last), &(*last, message));
     }
 
-    /// Deletes the rows of a changed message that is being removed from the history.
     pub(super) fn delete_message_change_rows(
         &mut self,
         ns: &Namespace,
@@ -227,7 +226,6 @@ impl State {
         self.get_row(&keys::room_entry_key(Table::MessageChanges, ns, room, message)).unwrap_or_default()
     }
 
-    /// True if the entry is a message whose content was written after this position.
     pub fn is_edited_after(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, after: Position) -> bool {
         entry.what.is_changed() && self.message_changes(ns, room, entry.position).edited > after
     }

@@ -8,7 +8,6 @@ use crate::{
     state::{State, decode_state_value_or_panic, read::EntryKind},
 };
 
-/// One page of a room's changes since a position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoomChangesPage {
     /// New and changed messages, ordered by their last change. Each appears once across all pages.
@@ -21,7 +20,6 @@ pub struct RoomChangesPage {
     pub trimmed: bool,
 }
 
-/// A row of one of the lists that [`State::room_changes_since`] merges.
 enum RoomChangeRow {
     Entry(RoomEntry),
     /// An edit of this message, or a reaction to it.
@@ -73,7 +71,6 @@ impl State {
         page
     }
 
-    /// True if the room still has all its messages, edits and deletions after this position.
     fn has_all_changes_since(&self, ns: &Namespace, room: &Room, since: Position) -> bool {
         let changes = self.room_change_counts(ns, room).unwrap_or_default();
         let floor = self.last_trimmed_position(ns, room).max(changes.floor).max(changes.trimmed_edit);
@@ -109,8 +106,8 @@ impl State {
     ) -> impl Iterator<Item = T> + use<'_, T> {
         let rows = keys::room_entries_key_prefix(table, ns, room);
         let start = keys::room_entry_key(table, ns, room, after);
-        // sled has no rows above the position that it was last merged at. Skipping it lets most replays read no leaf,
-        // however many rooms their sessions have.
+        // If sled was last merged at or before `after`, it has none of these rows. Leaving it out lets most replays
+        // read no leaf, however many rooms their sessions have.
         let merged = self.kv.merged_position(&keys::meta_row_key("position"));
         let scan = if merged.is_some_and(|merged| after >= decode_state_value_or_panic::<Position>(merged)) {
             self.kv.scan_unmerged_from(&rows, Bound::Excluded(&start))

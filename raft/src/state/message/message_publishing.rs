@@ -11,8 +11,8 @@ use crate::{
     },
 };
 
-/// A room that nobody has joined gets its member event record at this size. Creating that record reads the whole
-/// history, so waiting for the first join or deletion could stall apply.
+/// A history from before level 3 holds joins and leaves too, and moving them out scans all of it. That normally happens
+/// at a room's first join or deletion. A room that has had neither does it at this size, while the scan is still short.
 const UNMIGRATED_ENTRIES_MAX: u64 = 255;
 
 impl State {
@@ -24,6 +24,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(by)?;
+        // The server has already checked the token's rights, so only the state's facts can still refuse.
         self.publish_deduplicated(
             &session.ns,
             room,
@@ -57,7 +58,7 @@ impl State {
         Ok(Reply::Published { position: self.position, at: self.time() })
     }
 
-    /// Adds a new message, and stores its `mid` for `scope`.
+    /// Adds a new message, and stores its `mid`. `scope` is the destination that a retry must name.
     pub(in crate::state) fn add_message(
         &mut self,
         ns: &Namespace,
@@ -91,11 +92,10 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> RoomRecord {
         let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
-        // The row is new, because no two entries share a position.
         self.put_new_row(keys::room_entry_key(Table::History, ns, room, self.position), &entry);
         self.activity_cache.invalidate(ns, room);
         let bounds = self.history_trim_limits(Table::History);
-        // `Err` returns the record without storing it, because it must be trimmed first.
+        // `update_row` stores the record only on `Ok`. One that must be trimmed first comes back unstored, as `Err`.
         let updated = self.update_row(keys::room_row_key(ns, room), State::new_room_record, |record| {
             change(record);
             let mut messages = record.trim_counters_mut();

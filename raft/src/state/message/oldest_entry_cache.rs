@@ -18,7 +18,6 @@ const OLDEST_ENTRY_CACHE_LISTS_MAX: usize = 16_384;
 /// Bytes counted for an entry in addition to its text.
 pub const HISTORY_ENTRY_OVERHEAD_BYTES: u64 = 64;
 
-/// What trimming needs to know about an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryTrimInfo {
     pub position: Position,

@@ -26,7 +26,6 @@ use crate::{
 /// Maximum number of rows that one command deletes from a room, or from a user's memberships or conversations.
 const DELETE_BATCH_ROWS: usize = 500;
 
-/// Cursor of a scan for a user's entries or reactions.
 #[derive(Clone, Debug)]
 pub struct UserEntryScanCursor(KeyBytes);
 
@@ -67,6 +66,7 @@ impl State {
         if messages + member_events == 0 {
             return Err(Refusal::NotFound);
         }
+        // `put_room` deletes the room if nothing is left in it.
         let record = self.room_record_or_new(ns, room);
         self.put_room(ns, room, &record);
         Ok(Reply::Done)
@@ -107,13 +107,15 @@ impl State {
         self.get_row(&keys::per_room_key(Table::DeletedMemberEvents, ns, room)).unwrap_or_default()
     }
 
-    /// Deletes a room: first its members and former members, so that no replay needs the entries, then the entries.
+    /// Deletes a room: first its members and former members, so that no replay needs the entries, then the entries. If
+    /// the budget of rows runs out, it replies `Unfinished`, and the caller repeats the command.
     pub(in crate::state) fn delete_room(
         &mut self,
         ns: &Namespace,
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
+        // A session's right to rejoin can outlive the room's record, and must be deleted even then.
         let rejoinable =
             self.sids_under_key_prefix(&keys::per_room_key(Table::RejoinRights, ns, room), DELETE_BATCH_ROWS);
         let mut record = match self.room(ns, room) {
@@ -244,7 +246,6 @@ impl State {
         self.store_user_event(ns, user, UserChange::Removed { room: name.clone(), sid: None });
     }
 
-    /// Position of the last deletion of any room.
     pub(super) fn last_room_deletion_position(&self) -> Position {
         self.get_row(&keys::meta_row_key("room deleted")).unwrap_or_default()
     }
@@ -277,7 +278,7 @@ impl State {
         Ok(if conversation_budget == 0 { Reply::Unfinished } else { Reply::Done })
     }
 
-    /// Ends a user's memberships, and then deletes their spans. Each of these steps is deducted from `budget`.
+    /// Ends a user's memberships, and then deletes the records of past ones. Each room is deducted from `budget`.
     fn delete_memberships(&mut self, ns: &Namespace, user: &User, budget: &mut usize, effects: &mut Vec<Effect>) {
         for room in self.rooms_of_user(ns, user).into_iter().take(*budget) {
             *budget -= 1;
@@ -307,7 +308,8 @@ impl State {
         })
     }
 
-    /// Passes the next `limit` rows of a range of tables to `find`. Their keys must begin with a namespace and a room.
+    /// Passes the key and value of the next `limit` rows to `find`, from the table `first` through the table `last`. A
+    /// key must be the table's byte, followed by a namespace and a room.
     pub(super) fn scan_room_rows<T>(
         &self,
         [first, last]: [Table; 2],

@@ -8,7 +8,6 @@ use crate::{
     state::State,
 };
 
-/// Where a page begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageStart {
     Before(Position),

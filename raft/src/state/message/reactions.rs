@@ -22,14 +22,11 @@ use crate::{
     state::{State, decode_state_value_or_panic, name_set::NameSet, room::room_membership::RoomName},
 };
 
-/// Maximum number of different emojis on one message.
 const EMOJIS_PER_MESSAGE_MAX: usize = 20;
-/// Maximum size of the user names in one message's reactions: 1700 UUIDs.
+/// Maximum size of the user names in one message's reactions: enough for 1700 names that are UUIDs.
 const REACTOR_BYTES_PER_MESSAGE_MAX: u64 = 64 << 10;
-/// Maximum size of the user names in all of a room's reactions.
 const REACTOR_BYTES_PER_ROOM_MAX: u64 = 1 << 20;
 
-/// One emoji on a message, with the users who reacted with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EmojiTally {
     pub emoji: String,
@@ -38,7 +35,6 @@ pub struct EmojiTally {
     pub users: NameSet,
 }
 
-/// The reactions that a filter has removed from a message.
 #[derive(Default)]
 struct RemovedReactions {
     count: u64,
@@ -47,7 +43,6 @@ struct RemovedReactions {
 }
 
 impl MessageChanges {
-    /// Size of the user names in all reactions.
     pub(super) fn reactor_name_bytes(&self) -> u64 {
         self.emojis.iter().map(|tally| tally.users.bytes()).sum()
     }
@@ -70,7 +65,7 @@ impl MessageChanges {
         }
     }
 
-    /// Merges the forms of each emoji into the first one.
+    /// Merges the tallies of an emoji's forms into the first one. A user who reacted with several forms counts once.
     fn merge_emoji_forms(&mut self) {
         for tally in std::mem::take(&mut self.emojis) {
             let Some(first) = self.emojis.iter_mut().find(|first| is_same_emoji(&first.emoji, &tally.emoji)) else {
@@ -88,7 +83,6 @@ impl MessageChanges {
         }
     }
 
-    /// Removes the reactions that a filter selects.
     fn remove_matching(&mut self, filter: &ReactionFilter) -> RemovedReactions {
         let mut removed = RemovedReactions::default();
         for tally in &mut self.emojis {
@@ -113,7 +107,7 @@ impl MessageChanges {
         removed
     }
 
-    /// Adds a reaction that the user has not made yet.
+    /// Adds a reaction that the user has not made yet. After a refusal, `self` is over its limits and must be dropped.
     fn add_reaction(&mut self, user: &User, emoji: &str) -> Result<(), Refusal> {
         let index = self.emojis.iter().position(|tally| tally.emoji == emoji).unwrap_or_else(|| {
             self.emojis.push(EmojiTally { emoji: emoji.to_owned(), count: 0, users: NameSet::default() });
@@ -127,7 +121,6 @@ impl MessageChanges {
         Ok(())
     }
 
-    /// Removes a reaction that the user has made.
     fn remove_reaction(&mut self, user: &User, emoji: &str) {
         for tally in self.emojis.iter_mut().filter(|tally| tally.emoji == emoji) {
             tally.count -= 1;
@@ -144,7 +137,6 @@ fn is_same_emoji(one: &str, other: &str) -> bool {
 }
 
 impl State {
-    /// The changes of a message, with one tally for each emoji.
     pub(in crate::state) fn merged_message_changes(
         &self,
         ns: &Namespace,
@@ -218,7 +210,6 @@ impl State {
         self.replace_history_entry(ns, room, &RoomEntry { what, ..entry });
     }
 
-    /// Removes all reactions of a user to these messages.
     pub(in crate::state) fn delete_user_reactions(
         &mut self,
         ns: &Namespace,
@@ -290,7 +281,6 @@ impl State {
         self.put_room_change_counts(ns, room, &record);
     }
 
-    /// The first changed message after a position, with its changes.
     fn next_changed_message(&self, ns: &Namespace, room: &Room, after: Position) -> Option<(Position, MessageChanges)> {
         let prefix = keys::room_entries_key_prefix(Table::MessageChanges, ns, room);
         let start = keys::room_entry_key(Table::MessageChanges, ns, room, after);
@@ -298,7 +288,6 @@ impl State {
         Some((keys::position_from_entry_key(&key)?, decode_state_value_or_panic(&value)))
     }
 
-    /// Stores the reactions to a message without their user names.
     fn drop_reactor_names(&mut self, ns: &Namespace, room: &Room, message: Position, mut changes: MessageChanges) {
         for tally in &mut changes.emojis {
             tally.users = NameSet::default();

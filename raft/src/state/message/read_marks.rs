@@ -20,7 +20,6 @@ use crate::{
 /// Unread counts are capped at this number.
 pub const UNREAD_MAX: usize = 100;
 
-/// A member's read mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredReadMark {
     pub message: Position,
@@ -67,7 +66,7 @@ impl State {
         self.get_row::<StoredReadMark>(&keys::read_mark_key(ns, user, room)).map(|mark| mark.message)
     }
 
-    /// True if the room is small enough for read receipts.
+    /// True if the room is small enough for *receipts*, which show a member's mark to the others.
     pub fn has_receipts(&self, ns: &Namespace, room: &Room) -> bool {
         let is_small = || self.room(ns, room).is_some_and(|record| record.members <= self.receipt_members_max());
         self.cluster_supports(level::RECEIPTS) && (is_small() || self.conversation(ns, room).is_some())
@@ -86,6 +85,7 @@ impl State {
         members_before: u64,
         members: u64,
     ) -> Option<Effect> {
+        // The two counts differ by one, so the limit is crossed exactly if the lower one is at the limit.
         let has_crossed = self.cluster_supports(level::RECEIPTS)
             && members_before.min(members) == self.receipt_members_max()
             && self.conversation(ns, room).is_none();
@@ -103,7 +103,6 @@ impl State {
         self.is_visible_in(ns, room, user).then_some(mark)
     }
 
-    /// The user's marks that were set in `(after, upto]`.
     pub(in crate::state) fn read_marks_set_in_range(
         &self,
         ns: &Namespace,
@@ -119,14 +118,15 @@ impl State {
         marks.filter(|(_, mark)| after < mark.position && mark.position <= upto).collect()
     }
 
-    /// Number of others' live messages after the user's mark and its join, up to [`UNREAD_MAX`]. Zero for a non-member.
+    /// Number of unread messages, up to [`UNREAD_MAX`]: those that others sent after the user's join and its mark.
+    /// Imported messages never count, and a non-member has none.
     pub fn unread_count(&self, ns: &Namespace, user: &User, room: &Room) -> usize {
         self.unread_messages(ns, user, room).take(UNREAD_MAX).count()
     }
 
     /// Messages after this position are unread. For a non-member, it is beyond all messages.
     pub(in crate::state) fn unread_floor(&self, ns: &Namespace, user: &User, room: &Room) -> Position {
-        // Below level 8, the first message of a direct conversation shares its position with both joins.
+        // Start just before the join: below level 8, a conversation's first message shares the joins' position.
         let before_join = self.joined_at(ns, user, room).map_or(Position(u64::MAX), |joined| Position(joined.0 - 1));
         self.read_mark(ns, user, room).unwrap_or_default().max(before_join)
     }
@@ -160,12 +160,10 @@ impl State {
         self.membership_spans(ns, user, room)?.spans.last().filter(|span| span.left.is_none()).map(|span| span.joined)
     }
 
-    /// Position of the room's newest message.
     pub fn newest_message(&self, ns: &Namespace, room: &Room) -> Option<Position> {
         self.newest_message_head(ns, room).map(|head| head.position)
     }
 
-    /// Position, time and author of the room's newest message.
     #[doc(hidden)]
     pub fn newest_message_head(&self, ns: &Namespace, room: &Room) -> Option<EntryHead> {
         self.entry_heads_newest_first(ns, room).find(EntryHead::is_message)

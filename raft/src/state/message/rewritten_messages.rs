@@ -23,8 +23,8 @@ struct RetryableMessage<'a> {
 }
 
 impl State {
-    /// The hashes that this message's `mid` may be stored with: one for its recipient, and one for its room. Empty
-    /// unless the command is a message with a `mid`.
+    /// The hashes that this message's `mid` may be stored with, one for each way to name its destination: by recipient
+    /// (in a conversation) and by room. Empty unless the command is a message with a `mid`.
     pub fn mid_hashes(&self, command: &Command) -> Vec<u64> {
         let Some(RetryableMessage { session, content, room, to, .. }) = self.retryable_message(command) else {
             return Vec::new();
@@ -85,6 +85,7 @@ impl State {
         let mid = content.mid?;
         let session = self.session_at_epoch(by).ok()?;
         let Session { ns, user, .. } = &session;
+        // A command names either the room or the recipient. For a conversation, look up the other.
         Some(RetryableMessage {
             content,
             room: room.cloned().or_else(|| self.conversation_of(ns, user, to?)),

@@ -45,7 +45,6 @@ impl State {
         counts
     }
 
-    /// True if a message of the room was deleted after this position.
     pub fn has_deletion_after(&self, ns: &Namespace, room: &Room, after: Position) -> bool {
         self.room_rows_after::<RoomEntry>(Table::Deletions, ns, room, after).next().is_some()
     }

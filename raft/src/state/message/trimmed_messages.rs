@@ -19,7 +19,7 @@ use crate::{
 
 /// Number of digests in a full row. Rows are short, because each trimmed message rewrites the open (unfilled) one.
 const DIGESTS_PER_ROW: usize = 32;
-/// Number of full rows in the ring. The open row has the slot after them.
+/// Number of full rows in the ring. Each new one overwrites the oldest.
 const RING_SLOTS: u64 = 125;
 const OPEN_ROW_SLOT: u64 = RING_SLOTS;
 
@@ -47,7 +47,7 @@ impl TrimmedMessage {
 }
 
 impl State {
-    /// Records the author of a message that is being trimmed. `previous` is the position of the last trimmed entry.
+    /// Records the author of a message that is being trimmed. `previous` is the entry that was trimmed before it.
     pub(super) fn record_trimmed_author(
         &mut self,
         ns: &Namespace,
@@ -59,6 +59,7 @@ impl State {
         if !self.cluster_supports(level::TRIMMED_DELETIONS) {
             return;
         }
+        // Returns the open row if this has filled it, and leaves an empty one in its place.
         let append = |open: &mut AuthorDigests| {
             open.digests.push((message, author_digest(message, author)));
             if open.digests.len() != DIGESTS_PER_ROW {
@@ -75,7 +76,6 @@ impl State {
         }
     }
 
-    /// Deletes the digests of a room that is gone.
     pub(in crate::state) fn delete_trimmed_authors(&mut self, ns: &Namespace, room: &Room) {
         let Some(open) = self.get_row::<AuthorDigests>(&keys::trimmed_authors_key(ns, room, OPEN_ROW_SLOT)) else {
             return;
@@ -100,6 +100,7 @@ impl State {
         }
         let digest = match self.author_digests_around(ns, room, message) {
             Some(digests) => {
+                // The row lists every trimmed message in its range, so any other id was not one.
                 let (_, digest) = digests.into_iter().find(|(id, _)| *id == message)?;
                 Some(digest)
             }
@@ -117,7 +118,6 @@ impl State {
         rows.filter(|row| row.after < message).max_by_key(|row| row.after).map(|row| row.digests)
     }
 
-    /// Notifies the room that an operator has deleted a trimmed message.
     pub(in crate::state) fn delete_trimmed_message(
         &mut self,
         ns: &Namespace,

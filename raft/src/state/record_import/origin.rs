@@ -14,9 +14,9 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RoomOrigin {
-    /// Digest of the room's records.
+    /// Digest of the room's exported records. It recognizes a repeated or resumed import.
     pub digest: u64,
-    /// Position of the last export that had these records.
+    /// The exporting cluster's position in the last export that had these records. No imported entry is above it.
     pub export: Position,
     /// Position of the oldest imported message or deletion.
     pub first: Option<Position>,
@@ -61,7 +61,6 @@ impl State {
         (!takes_records).then(|| room.clone())
     }
 
-    /// True if the room has received only some of its records.
     pub(crate) fn is_import_incomplete(&self, ns: &Namespace, room: &Room) -> bool {
         self.room_origin(ns, room).is_some_and(|origin| origin.completed_at.is_none())
     }
@@ -81,9 +80,9 @@ impl State {
         origin.export == export && origin.completed_at.is_some_and(|completed_at| joined <= completed_at)
     }
 
-    /// True if a client's cursor is from a history that the room does not have. Such a cursor is a skipped position
-    /// that no export has filled, or lies between the export and its import, like one from a room that the import
-    /// replaced.
+    /// True if a client's cursor is from a history that the room does not have. In an imported room, that is any cursor
+    /// from before the import that lies outside the imported range. Otherwise it is a position that this cluster
+    /// skipped, for example at a restore.
     #[doc(hidden)]
     pub fn is_cursor_of_lost_history(&self, ns: &Namespace, room: &Room, cursor: Position) -> bool {
         match self.room_origin(ns, room) {

@@ -1,4 +1,6 @@
 //! Writes one room's records from an export into the state.
+//!
+//! A *floor* is a list's last trimmed position. The room's *origin* records how far its import has come.
 
 use super::origin::RoomOrigin;
 use crate::{
@@ -34,7 +36,7 @@ pub(super) struct RoomWriter<'a> {
     origin: RoomOrigin,
     /// Highest position in the history. A message above it cannot be a duplicate, which saves a lookup.
     newest: Position,
-    /// True if a message was inserted while clients could read the room.
+    /// True if a message was inserted while clients could read the room, so their cached histories lack it.
     has_stale_caches: bool,
 }
 
@@ -65,7 +67,7 @@ impl<'a> RoomWriter<'a> {
     fn initialize(&mut self, about: &ExportedRoom) {
         let Self { state, effects, ns, room, record, origin, .. } = self;
         origin.begun_at = state.position;
-        // Replace the floor inherited from deleted rooms, which may be above the exported messages.
+        // A new room inherits the highest floor of all deleted rooms, which may be above the exported messages.
         record.floor = about.floor;
         if let Some(trimmed_edit) = about.changes_floor {
             let changes = RoomChanges { trimmed_edit, closed: about.reactions_closed, ..RoomChanges::default() };
@@ -88,6 +90,7 @@ impl<'a> RoomWriter<'a> {
     fn create_conversation(&mut self, ExportedConversation { users, guests, writers }: &ExportedConversation) {
         let Self { state, ns, room, .. } = self;
         state.put_conversation(ns, room, &Conversation { users: users.clone(), guests: guests.clone() });
+        // Without these rows, who has written is derived from the history.
         let Some(writers) = writers else { return };
         for user in users {
             let row = ConversationUser { has_written: writers.contains(user), visibility_changed: Position(0) };
@@ -115,6 +118,7 @@ impl<'a> RoomWriter<'a> {
                 Ok(self.add_tombstone(&RoomEntry { position, at, user: User::SERVER, what }))
             }
             RoomItem::ImportKeys(ref keys) => Ok(self.add_import_keys(keys)),
+            // Only a single user's export has these. A room's reactions arrive with its messages.
             RoomItem::Reaction { .. } => Ok(false),
         }
     }
@@ -165,6 +169,7 @@ impl<'a> RoomWriter<'a> {
         }
         if changes.emojis.is_empty() {
             state.put_row(key(Table::MessageChanges), &changes);
+            // Make sure that the room has this record, whose existence marks it as changed.
             state.put_room_change_counts(ns, room, &state.room_change_counts(ns, room).unwrap_or_default());
         } else {
             state.advance_to_unused_position();
@@ -205,7 +210,7 @@ impl<'a> RoomWriter<'a> {
         }
         if state.has_sessions(ns, user) {
             state.publish_user_event(ns, user, UserChange::Joined(state.member_room(ns, user, room)), effects);
-            // A replay would miss this join, because its position is old, so a disconnected client must not recover.
+            // A replay would miss this join, because its position is old. This row refuses replays from before now.
             state.put_row(keys::dropped_spans_key(ns, user), &state.position.clone());
         }
         Ok(true)
@@ -221,7 +226,7 @@ impl<'a> RoomWriter<'a> {
 
     fn add_import_keys(&mut self, new: &[(u64, u64)]) -> bool {
         let Self { state, ns, room, .. } = self;
-        // The keys are deleted together with this row, so they must not exist without it.
+        // These idempotency keys are deleted together with the room's `Imports` row, so they must not exist without it.
         let has_imports = state.kv.has(&keys::per_room_key(Table::Imports, ns, room));
         if has_imports {
             let mut import_keys = ImportKeys::new(ns, room);
@@ -242,7 +247,7 @@ impl<'a> RoomWriter<'a> {
         state.put_row(keys::per_room_key(Table::RoomOrigins, ns, room), &origin);
         if has_stale_caches {
             let mut changes = state.room_change_counts(ns, room).unwrap_or_default();
-            // A cache's cursor may be above the new messages. This floor makes its client reload the room.
+            // A client's cursor may be above the new messages. Claiming that changes were trimmed makes it reload.
             changes.trimmed_edit = state.position;
             state.put_room_change_counts(ns, room, &changes);
         }

@@ -13,7 +13,7 @@ use crate::{
 /// For each room that a session no longer has access to, the position of its last leave or exit.
 pub(super) type AccessEnds = BTreeMap<Room, Position>;
 
-/// Finds the ends. For rooms that keep no membership spans, they come from the user's events.
+/// Finds the ends. Large rooms and conversations keep no ended membership spans, so theirs come from the user's events.
 pub(super) fn access_ends(session: &Session, spans: &[(Room, MembershipSpans)], events: &[UserEvent]) -> AccessEnds {
     let from_spans = spans.iter().filter_map(|(room, spans)| Some((room, spans.spans.last()?.left?)));
     let from_events = events.iter().filter_map(|event| match &event.change {

@@ -12,7 +12,7 @@ use crate::{
     state::{State, room::room_membership::MembershipSpans, session::Session},
 };
 
-/// Name of the row that holds a position. Leaves up to it may be missing from the user events.
+/// The row with the position where user events began. Leaves up to it may be missing from them.
 const UNLOGGED_LEAVES_ROW: &str = "unlogged leaves";
 
 impl State {

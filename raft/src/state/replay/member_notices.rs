@@ -43,7 +43,6 @@ struct MissedRoom<'a> {
     members: u64,
 }
 
-/// Collects the notices of one replay.
 struct NoticeCollector<'a> {
     state: &'a State,
     session: &'a Session,
@@ -82,7 +81,8 @@ impl State {
 }
 
 impl NoticeCollector<'_> {
-    /// Adds a notice if the other user of a conversation became visible or hidden. It supersedes all earlier notices.
+    /// Marks a conversation as outdated if its other user became visible or hidden. The client then reloads the
+    /// members, so `room.since` moves up to that change.
     fn add_visibility_change(&mut self, room: &mut MissedRoom) {
         let Session { ns, user, .. } = self.session;
         let Some(conversation) = self.state.conversation(ns, room.name) else { return };
@@ -138,7 +138,7 @@ impl NoticeCollector<'_> {
         }
     }
 
-    /// Visits the other members of these rooms, up to [`MEMBER_SCAN_ROWS`].
+    /// Visits the other members of these rooms. A room beyond [`MEMBER_SCAN_ROWS`] is marked as outdated instead.
     fn scan_members<'a>(
         &mut self,
         rooms: impl Iterator<Item = MissedRoom<'a>>,

@@ -1,4 +1,6 @@
 //! Replays the [stored broadcasts](crate::state::StoredBroadcast) that a session has missed.
+//!
+//! They are indexed by *audience*: a socket room, a session's sid or the whole namespace.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +18,6 @@ use crate::{
 };
 
 impl State {
-    /// Adds the broadcasts in `(offset, seam]` that were addressed to the session.
     pub(super) fn replay_broadcasts(
         &self,
         session: &Session,

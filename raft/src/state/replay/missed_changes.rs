@@ -9,8 +9,8 @@ use crate::{
 impl State {
     /// The edits and reactions in `(after, upto]` as `reader` sees them; `None` if any are missing or over budget.
     ///
-    /// A message with a reaction after `upto` is included too, at `upto`. That reaction has replaced the index row of
-    /// the earlier ones, and its live event carries `mine` only for the user who reacted.
+    /// The index has only each message's last reaction. If that is after `upto`, it may hide missed ones, so it is
+    /// included too, at `upto`. Its live event would not suffice, because it lists no other reader's own emojis.
     pub(super) fn replay_edits_and_reactions(
         &self,
         ns: &Namespace,

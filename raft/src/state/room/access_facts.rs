@@ -1,4 +1,6 @@
 //! Reads the facts that the [access rule](crate::access) needs from the state.
+//!
+//! The server checks a token before it proposes a command, so commands are checked here with `TokenRights::ALL`.
 
 use super::direct_messages::Conversation;
 use crate::{
@@ -9,10 +11,9 @@ use crate::{
 };
 
 impl State {
-    /// The facts about a session in a room, given its token's rights.
     pub fn access_facts(&self, session: &Session, room: &Room, token: TokenRights) -> AccessFacts {
         let Session { ns, user, sid, entered, .. } = session;
-        // Grants matter only if the token does not list the room, so most requests skip these reads.
+        // An operator's grants matter only if the token gives no right to the room, so most requests skip these reads.
         let needs_grant = token.listed == Right::None;
         let membership = Membership {
             is_member: self.is_member(ns, user, room),
@@ -33,7 +34,7 @@ impl State {
     ) -> Result<Session, Refusal> {
         let session = self.session_at_epoch(by)?;
         let facts = match action {
-            // If the token lists the room, these two do not depend on the membership, and reading it would slow joins.
+            // With all rights, these two do not depend on the membership, and reading it would slow joins.
             Action::Join | Action::Enter => self.room_facts(&session.ns, room, &session.user),
             _ => self.access_facts(&session, room, TokenRights::ALL),
         };
@@ -70,10 +71,11 @@ impl State {
         AccessFacts { room: self.room_kind(ns, room, user), ..AccessFacts::of_token(TokenRights::ALL) }
     }
 
+    /// The room's kind for this user. `Reserved` is another pair's conversation, or a name kept for conversations.
     fn room_kind(&self, ns: &Namespace, room: &Room, user: &User) -> RoomKind {
         let is_strict = self.cluster_supports(level::ACCESS_RULE);
         let Some(conversation) = self.conversation(ns, room) else {
-            // Operators and earlier versions can create ordinary rooms with this prefix too.
+            // A name with the conversation prefix is reserved, unless an operator or earlier version has used it.
             let is_unused = Conversation::has_room_name_prefix(room) && self.room(ns, room).is_none();
             // Earlier versions reopened an ended conversation as an ordinary room. Only its members keep access.
             let was_private = Conversation::is_generated_name(room) && !self.is_member(ns, user, room);

@@ -40,6 +40,7 @@ impl State {
         if !self.cluster_supports(level::IDLE_EVICTION) {
             return 0;
         }
+        // Take the cache out, so that it can be filled while the closures read `self`.
         let mut cache = std::mem::take(&mut self.activity_cache);
         let last_activity =
             |room| self.newest_message(ns, room).max(self.joined_at(ns, user, room)).unwrap_or_default();

@@ -1,5 +1,5 @@
 //! Records which users of a conversation have written in it, and when each became visible to or hidden from the other.
-//! Added in level 8.
+//! A *stranger's* presence, profile and read mark are hidden. Added in level 8.
 //!
 //! Invariants:
 //! - Having written is permanent: it outlives the message.
@@ -20,7 +20,6 @@ const AUTHOR_SCAN_ENTRIES: usize = 1000;
 /// A conversation keeps a deleted user's row under this name, which no real user can have.
 pub(in crate::state) const DELETED_USER: User = User::SERVER;
 
-/// One of the two users of a conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversationUser {
     pub has_written: bool,

@@ -33,7 +33,7 @@ pub struct Conversation {
 impl Conversation {
     /// Names a new conversation. The name is random, because anybody could join a predictable room beforehand.
     pub fn random_name(mut random: [u8; 16]) -> Room {
-        // Make the first character a capital letter: see `is_generated_name`.
+        // The alphabet begins with `A` to `Z`, so this makes the first character a capital: see `is_generated_name`.
         random[0] %= 26;
         Room::new(format!("{CONVERSATION_ROOM_PREFIX}{}", bytes_to_url_safe_chars(&random)))
             .expect("it is short, and has no control characters")
@@ -76,7 +76,8 @@ impl State {
         self.post_direct_message(&session.ns, &session.user, as_server, message, effects)
     }
 
-    /// Adds a message to the conversation between `user` and the recipient, beginning one if necessary.
+    /// Adds a message to the conversation between `user` and the recipient, beginning one if necessary. With
+    /// `as_server`, its author is the server, and its `mid` is scoped to both users.
     pub(in crate::state) fn post_direct_message(
         &mut self,
         ns: &Namespace,
@@ -112,7 +113,7 @@ impl State {
 
     fn begin_conversation(&mut self, ns: &Namespace, room: &Room, [one, other]: [&User; 2]) -> Result<Room, Refusal> {
         if !Conversation::has_room_name_prefix(room) || self.room(ns, room).is_some() {
-            // 94 random bits do not repeat, so the proposer must have sent the same name twice.
+            // A random name never repeats, so the proposer must have sent the same one twice.
             return Err(Refusal::Moved);
         }
         let mut users = vec![one.clone(), other.clone()];
@@ -123,7 +124,7 @@ impl State {
         Ok(room.clone())
     }
 
-    /// Stores a new conversation, with the rows that let its users find it.
+    /// Stores a new conversation, with each user's lookup row: by the other user, or by the room if that was deleted.
     pub(in crate::state) fn put_conversation(&mut self, ns: &Namespace, room: &Room, conversation: &Conversation) {
         self.put_row(keys::per_room_key(Table::Conversations, ns, room), conversation);
         for user in &conversation.users {
@@ -174,7 +175,6 @@ impl State {
         if has_ended && self.cluster_supports(level::ACCESS_RULE) { Err(Refusal::NotFound) } else { Ok(()) }
     }
 
-    /// Deletes the rows of a conversation whose room is gone.
     pub(super) fn delete_conversation(&mut self, ns: &Namespace, room: &Room) {
         let Some(conversation) = self.conversation(ns, room) else { return };
         self.kv.delete(&keys::per_room_key(Table::Conversations, ns, room));
@@ -236,7 +236,6 @@ impl State {
         self.get_row(&keys::per_room_key(Table::Conversations, ns, room))
     }
 
-    /// The room of the conversation between two users.
     pub fn conversation_of(&self, ns: &Namespace, one: &User, other: &User) -> Option<Room> {
         self.get_row(&keys::user_pair_key(ns, one, other))
     }

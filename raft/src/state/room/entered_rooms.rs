@@ -1,5 +1,5 @@
 //! Entered rooms: rooms that a single session subscribes to, independently of its user's memberships. Since level 8,
-//! entering never changes a membership.
+//! entering never changes a membership. A member's session that exits a room *silences* it for that session alone.
 
 use super::conversation_list::CONVERSATIONS_PER_USER_MAX;
 use crate::{
@@ -38,6 +38,7 @@ impl State {
             return Err(Refusal::TooManyRooms);
         }
         if is_conversation {
+            // A token never lists a conversation, so the user's sockets need a grant to receive it.
             effects.push(Effect::Granted { ns: session.ns.clone(), user: session.user.clone(), room: room.clone() });
         }
         session.entered.push((room.clone(), self.position));
@@ -48,7 +49,6 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// The conversations that a session has entered.
     pub(in crate::state) fn entered_conversations<'a>(&self, session: &'a Session) -> impl Iterator<Item = &'a Room> {
         session.entered.iter().map(|(room, _)| room).filter(|room| self.conversation(&session.ns, room).is_some())
     }

@@ -8,8 +8,9 @@
 //!   leaves, or when its history must be trimmed. From then on, its history holds no member events.
 //! - A room with more members than `presence_limit` neither sends nor stores member events, because their number would
 //!   grow with the square of its size. Neither does a direct conversation.
-//! - A membership span is known as long as its leave event is stored. A dropped span counts as a gap only if a message
-//!   was sent during it. Since level 8, the user's events keep the spans of rooms without member events.
+//! - A membership *span* (from join to leave) is kept as long as its leave event. Dropping it makes a replay incomplete
+//!   only if a message was sent during it. Since level 8, the user's events keep the spans of rooms without member
+//!   events.
 
 use std::convert::Infallible;
 
@@ -23,7 +24,6 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Counts of a room's member events, and where they begin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberEventCounts {
     pub entries: u64,
@@ -63,6 +63,7 @@ impl State {
         let Ok((peak_members, record)) = counted;
         if !self.has_member_events(ns, room, peak_members) {
             if what == RoomEntryBody::Left {
+                // No leave event is stored, so the span goes now. `put_room` deletes the room if it is empty.
                 self.drop_ended_membership_spans(ns, room, user, self.position, self.position);
                 self.put_room(ns, room, &record);
             }
@@ -72,7 +73,7 @@ impl State {
         let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
         self.put_new_row(keys::room_entry_key(Table::MemberEvents, ns, room, self.position), &entry);
         let bounds = self.history_trim_limits(Table::MemberEvents);
-        // `Err` returns the counts without storing them, because the list must be trimmed first.
+        // `update_row` stores the counts only on `Ok`. If the list must be trimmed first, they come back as `Err`.
         let added = self.update_row(
             counts_key.clone(),
             |_| MemberEventCounts::default(),
@@ -126,7 +127,6 @@ impl State {
         self.put_row(counts_key, &events);
     }
 
-    /// Time of the join or leave at a position, if the room has that event.
     #[doc(hidden)]
     pub fn member_event_time(&self, ns: &Namespace, room: &Room, position: Position) -> Option<Stamp> {
         self.get_row(&keys::room_entry_key(Table::MemberEvents, ns, room, position)).map(|event: RoomEntry| event.at)
@@ -144,7 +144,7 @@ impl State {
     }
 
     /// Lowest offset that still gives a complete replay once this span is dropped: the position of the span's last
-    /// message, even if that was trimmed. Below level 3, it is the end of the span.
+    /// message, even if that was trimmed, or zero if it had none. Below level 3, it is the end of the span.
     pub(super) fn replay_floor_after_span_drop(
         &self,
         ns: &Namespace,
@@ -164,12 +164,10 @@ impl State {
         if last > since { last } else { Position(0) }
     }
 
-    /// Like [`State::replay_floor_after_span_drop`], for a [`MembershipSpan`].
     pub(in crate::state) fn span_replay_floor(&self, ns: &Namespace, room: &Room, span: &MembershipSpan) -> Position {
         self.replay_floor_after_span_drop(ns, room, span.joined, span.left.unwrap_or_default())
     }
 
-    /// Position of the room's last message that was trimmed.
     pub(in crate::state) fn last_trimmed_position(&self, ns: &Namespace, room: &Room) -> Position {
         self.room(ns, room).map_or_else(|| self.deleted_rooms_floor(), |record| record.floor)
     }
