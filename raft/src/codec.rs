@@ -101,19 +101,20 @@ pub fn decode<T: DeserializeOwned>(kind: EnvelopeKind, bytes: &[u8]) -> Result<T
 /// Returns an envelope's body after checking its format, kind, length and checksum.
 pub fn open(kind: EnvelopeKind, bytes: &[u8]) -> Result<&[u8]> {
     let wrong = |what: &str| Err(Error::refused(format!("{kind:?}: {what}")));
-    let Some((header, body)) = bytes.split_at_checked(ENVELOPE_HEADER_BYTES) else {
+    let Some((header, body)) = bytes.split_first_chunk::<ENVELOPE_HEADER_BYTES>() else {
         return wrong("shorter than its header");
     };
-    if header[0] != ENVELOPE_FORMAT_VERSION {
-        return wrong(&format!("format {} is unknown; it was written by another version", header[0]));
+    let [format, found_kind, l0, l1, l2, l3, checksum @ ..] = *header;
+    if format != ENVELOPE_FORMAT_VERSION {
+        return wrong(&format!("format {format} is unknown; it was written by another version"));
     }
-    if header[1] != kind as u8 {
-        return wrong(&format!("found kind {}", header[1]));
+    if found_kind != kind as u8 {
+        return wrong(&format!("found kind {found_kind}"));
     }
-    if u32::from_be_bytes([header[2], header[3], header[4], header[5]]) as usize != body.len() {
+    if u32::from_be_bytes([l0, l1, l2, l3]) as usize != body.len() {
         return wrong("its length does not match");
     }
-    if u32::from_be_bytes([header[6], header[7], header[8], header[9]]) != crc32fast::hash(body) {
+    if u32::from_be_bytes(checksum) != crc32fast::hash(body) {
         return wrong("its checksum does not match");
     }
     Ok(body)

@@ -104,12 +104,26 @@ pub enum Command {
     /// and all sessions of the previous one are lost.
     Started(NodeInfo),
     /// Declares an incarnation dead, because the leader has received nothing from it for `node.timeout`.
-    Down { node: NodeId, incarnation: Incarnation },
+    Down {
+        node: NodeId,
+        incarnation: Incarnation,
+    },
     /// Opens a session, at a client's first CONNECT. A guest's memberships end with its session.
-    Open { sid: Sid, ns: Namespace, user: User, guest: bool, pid: PidHash },
+    Open {
+        sid: Sid,
+        ns: Namespace,
+        user: User,
+        guest: bool,
+        pid: PidHash,
+    },
     /// Resumes a session on the proposing node, because its client has reconnected. `read` is the epoch that the
     /// proposer read from its state, and `user` is the user that the client has authenticated as.
-    Resume { read: SessionEpoch, ns: Namespace, user: User, pid: PidHash },
+    Resume {
+        read: SessionEpoch,
+        ns: Namespace,
+        user: User,
+        pid: PidHash,
+    },
     /// Records that these sessions have lost their transport. They expire unless they are resumed.
     Lost(Vec<SessionEpoch>),
     /// Ends a session, because its client called `disconnect()` or nobody claimed the new session.
@@ -117,38 +131,66 @@ pub enum Command {
     /// Ends lost sessions that, according to the leader, have outlived `session.ttl`.
     Expire(Vec<SessionEpoch>),
     /// Makes the session's user a member of the room.
-    Join { by: SessionEpoch, room: Room },
+    Join {
+        by: SessionEpoch,
+        room: Room,
+    },
     /// Ends the membership of the session's user in the room.
-    Leave { by: SessionEpoch, room: Room },
+    Leave {
+        by: SessionEpoch,
+        room: Room,
+    },
     /// Subscribes only this session to the room, until the session ends. Since level 3, this also undoes an `Exit` from
     /// a room that the user is a member of.
-    Enter { by: SessionEpoch, room: Room },
+    Enter {
+        by: SessionEpoch,
+        room: Room,
+    },
     /// Unsubscribes only this session from the room. Since level 3, this also works if its user is a member: the room
     /// is silenced for the session, and the user stays a member.
-    Exit { by: SessionEpoch, room: Room },
+    Exit {
+        by: SessionEpoch,
+        room: Room,
+    },
     /// Sends a message to a room. `text` is the JSON text as the client sent it.
-    Publish { by: SessionEpoch, room: Room, text: String, mid: Option<String> },
+    Publish {
+        by: SessionEpoch,
+        room: Room,
+        text: String,
+        mid: Option<String>,
+    },
     /// Replaces the limits that `apply` enforces.
     SetLimits(Limits),
-    /// Acquires the cluster's single drain token for the proposing node. `force` takes it from another node.
-    TakeDrain { force: bool },
+    /// Acquires the drain token, which lets only one node drain at a time. `force` takes it from another node.
+    TakeDrain {
+        force: bool,
+    },
     /// Releases `node`'s drain token, whichever incarnation took it. Since level 2, [`Command::Undrain`] is used.
-    EndDrain { node: NodeId },
+    EndDrain {
+        node: NodeId,
+    },
     /// Removes a node permanently, even if it never started: its id is never used again. The leader also removes it
     /// from Raft's configuration.
-    Removed { node: NodeId },
+    Removed {
+        node: NodeId,
+    },
     /// Marks users as offline that, according to the leader, have had no transport for `presence.grace`.
     Offline(Vec<AwayUser>),
     /// Raises the cluster's level, because the leader found that every member supports it.
     SetLevel(Level),
     /// Stores the number of voters that the cluster was formed with. The leader promotes learners up to this number.
-    SetExpected { voters: u64 },
+    SetExpected {
+        voters: u64,
+    },
     /// Trims these rooms, because the leader found entries older than `history.ttl` or, since level 10, too many.
     Sweep(Vec<(Namespace, Room)>),
     /// Deletes the `mid`s of these users that have left the deduplication window. The leader proposes it.
     ForgetMids(Vec<User>),
     /// Releases the drain token of `node`, with fencing: only if this incarnation or an earlier one acquired it.
-    Undrain { node: NodeId, incarnation: Incarnation },
+    Undrain {
+        node: NodeId,
+        incarnation: Incarnation,
+    },
     /// Like [`Command::Publish`], for a message with extra fields besides its text.
     PublishObject {
         by: SessionEpoch,
@@ -159,9 +201,14 @@ pub enum Command {
         mid: Option<String>,
     },
     /// Stores the server's note on a session: opaque bytes that replace any earlier note and end with the session.
-    Note { by: SessionEpoch, note: Vec<u8> },
+    Note {
+        by: SessionEpoch,
+        note: Vec<u8>,
+    },
     /// Ends all sessions of a user, as an operator. None of them can be resumed.
-    Disconnect { user: User },
+    Disconnect {
+        user: User,
+    },
     /// Bans a user: ends its sessions like [`Command::Disconnect`], and refuses new ones until the ban ends. A new ban
     /// replaces the previous one.
     Ban {
@@ -171,12 +218,21 @@ pub enum Command {
         /// Text that is shown to the user.
         reason: String,
     },
-    /// Ends a ban.
-    Unban { user: User },
+    Unban {
+        user: User,
+    },
     /// Makes a user a member of a room, as an operator, regardless of the rights of the user's sessions.
-    Grant { ns: Namespace, user: User, room: Room },
+    Grant {
+        ns: Namespace,
+        user: User,
+        room: Room,
+    },
     /// Removes a user and all of its sessions from a room, as an operator.
-    Revoke { ns: Namespace, user: User, room: Room },
+    Revoke {
+        ns: Namespace,
+        user: User,
+        room: Room,
+    },
     /// Sends a message without a session: from [`User::SERVER`], or on behalf of a user, who need not be a member.
     Post {
         ns: Namespace,
@@ -188,13 +244,22 @@ pub enum Command {
         mid: Option<String>,
     },
     /// Deletes messages of a room, or the joins and leaves of a deleted user, as an operator.
-    DeleteEntries { ns: Namespace, room: Room, entries: Vec<Position> },
+    DeleteEntries {
+        ns: Namespace,
+        room: Room,
+        entries: Vec<Position>,
+    },
     /// Deletes a room and its contents, as an operator. A large room takes several commands ([`Reply::Unfinished`]).
-    DeleteRoom { ns: Namespace, room: Room },
+    DeleteRoom {
+        ns: Namespace,
+        room: Room,
+    },
     /// Deletes a user's sessions, memberships and `mid`s, as an operator. The user's entries in rooms are left to
     /// [`Command::DeleteEntries`].
-    DeleteUser { user: User },
-    /// Marks a session so that, when it ends, a record of its end is stored until a node has handled it.
+    DeleteUser {
+        user: User,
+    },
+    /// Marks a session so that its end leaves an *end record*, which is kept until a node has run the end handlers.
     AwaitEnd(SessionEpoch),
     /// Claims the records of these ended sessions for the proposing node to handle.
     TakeEnds(Vec<Sid>),
@@ -205,48 +270,110 @@ pub enum Command {
     Keep(SessionEpoch),
     /// Sets the time of day to `ms` milliseconds ahead of the state's clock, because the leader believes that the wall
     /// clocks have jumped. `seen`, the time of the last shift that the leader knew of, fences off a late command.
-    Shift { seen: Stamp, ms: i64 },
+    Shift {
+        seen: Stamp,
+        ms: i64,
+    },
     /// Stores a change that an application handler has made to the rooms or the data of this session's socket.
-    ChangeSocket { by: SessionEpoch, change: SocketChange },
+    ChangeSocket {
+        by: SessionEpoch,
+        change: SocketChange,
+    },
     /// Emits an application handler's event, and stores it for `keep_ms`.
-    Broadcast { ns: Namespace, broadcast: Box<Broadcast>, keep_ms: u64 },
+    Broadcast {
+        ns: Namespace,
+        broadcast: Box<Broadcast>,
+        keep_ms: u64,
+    },
     /// Replaces the text and fields of a message, as its author.
-    Edit { by: SessionEpoch, room: Room, message: Position, text: String, fields: String },
+    Edit {
+        by: SessionEpoch,
+        room: Room,
+        message: Position,
+        text: String,
+        fields: String,
+    },
     /// Deletes a message, as its author.
-    Delete { by: SessionEpoch, room: Room, message: Position },
+    Delete {
+        by: SessionEpoch,
+        room: Room,
+        message: Position,
+    },
     /// Adds or removes a reaction of the session's user to a message.
-    React { by: SessionEpoch, room: Room, message: Position, emoji: String, remove: bool },
+    React {
+        by: SessionEpoch,
+        room: Room,
+        message: Position,
+        emoji: String,
+        remove: bool,
+    },
     /// Deletes all of a user's reactions to these messages, as an operator.
-    DeleteReactions { ns: Namespace, room: Room, messages: Vec<Position>, user: User },
+    DeleteReactions {
+        ns: Namespace,
+        room: Room,
+        messages: Vec<Position>,
+        user: User,
+    },
     /// Sets the read marks that a node has batched. They name no session, because a late mark does no harm.
     Read(Vec<ReadMark>),
     /// Sends a direct message to another user.
-    Direct { by: SessionEpoch, message: Box<DirectMessage> },
+    Direct {
+        by: SessionEpoch,
+        message: Box<DirectMessage>,
+    },
     /// Blocks direct messages between the session's user and `user`, or unblocks them if `remove` is set.
-    Block { by: SessionEpoch, user: User, remove: bool },
+    Block {
+        by: SessionEpoch,
+        user: User,
+        remove: bool,
+    },
     /// Sets the profile of the session's user: the JSON that other users see. `None` deletes the profile.
-    Describe { by: SessionEpoch, info: Option<String> },
-    /// Like [`Command::Join`], for a session whose rights do not cover the room. It needs a grant, a rejoin right, or a
-    /// user who belongs to the conversation. Since level 15, a membership is enough.
-    Rejoin { by: SessionEpoch, room: Room },
+    Describe {
+        by: SessionEpoch,
+        info: Option<String>,
+    },
+    /// Like [`Command::Join`], for a session whose rights do not cover the room. It needs an operator's grant (even one
+    /// that this session has left) or a user of the conversation. Since level 15, a membership is enough.
+    Rejoin {
+        by: SessionEpoch,
+        room: Room,
+    },
     /// Reports that these sessions are about to lose their transport, because the node that proxies them is draining.
     /// It changes only the [deploy record](crate::state::Deploy).
     ProxyDrained(Vec<SessionEpoch>),
     /// Reports that this user has connected without resuming a session. If one of its sessions moved in the last
     /// deploy, that session counts as recovered. This changes only the [deploy record](crate::state::Deploy).
-    Returned { ns: Namespace, user: User },
+    Returned {
+        ns: Namespace,
+        user: User,
+    },
     /// Ends the last deploy, so that the next drain begins another [deploy record](crate::state::Deploy).
     EndDeploy,
     /// Undoes [`Command::Enter`]. Unlike [`Command::Exit`], it never silences a room that the user is a member of.
-    UndoEnter { by: SessionEpoch, room: Room },
+    UndoEnter {
+        by: SessionEpoch,
+        room: Room,
+    },
     /// Announces the deletion of a message that was already trimmed from the history, as an operator.
-    DeleteTrimmed { ns: Namespace, room: Room, message: Position },
+    DeleteTrimmed {
+        ns: Namespace,
+        room: Room,
+        message: Position,
+    },
     /// Removes the reactions to a message that match `filter`, as an operator.
-    RemoveReactions { ns: Namespace, room: Room, message: Position, filter: Box<ReactionFilter> },
+    RemoveReactions {
+        ns: Namespace,
+        room: Room,
+        message: Position,
+        filter: Box<ReactionFilter>,
+    },
     /// Gives the session's user an empty profile, unless it has one.
     EnsureProfile(SessionEpoch),
-    /// Like [`Command::Started`], from a node that found no other node running. The cluster skips to `position`.
-    ColdStarted { info: Box<NodeInfo>, position: Position },
+    /// Like [`Command::Started`], when no other node runs. Skips to `position`, in case all disks were rolled back.
+    ColdStarted {
+        info: Box<NodeInfo>,
+        position: Position,
+    },
     /// Makes every node purge deleted data from its files.
     Compact,
     /// Does nothing. A leader with a full disk substitutes it for each command that it refuses.
@@ -254,7 +381,10 @@ pub enum Command {
     /// Stores the limits that the proposing incarnation is configured with.
     DeclareLimits(ExplicitLimits),
     /// Like [`Command::SetLimits`], but fenced: it applies only if the cluster's limits are still `seen`.
-    ChangeLimits { seen: Box<Limits>, limits: Box<Limits> },
+    ChangeLimits {
+        seen: Box<Limits>,
+        limits: Box<Limits>,
+    },
     /// Appends messages from another system to rooms, as an operator. It is idempotent, and notifies nobody.
     Import(Vec<RoomImport>),
     /// Does nothing. The leader proposes it while a backfill is incomplete, because each batch advances the backfill.
@@ -265,17 +395,33 @@ pub enum Command {
     AckWebhook(EventId),
     /// Sends a client's message whose content the application has changed. `original` holds the
     /// [hashes](crate::state::State::mid_hashes) of what the client sent, so that a retry is still recognised.
-    Rewritten { message: Box<Command>, original: Vec<u64> },
+    Rewritten {
+        message: Box<Command>,
+        original: Vec<u64>,
+    },
     /// Sends a message to the conversation of `user` and the recipient, as an operator, from that user or the server.
-    PostDirect { ns: Namespace, user: User, as_server: bool, message: Box<DirectMessage> },
+    PostDirect {
+        ns: Namespace,
+        user: User,
+        as_server: bool,
+        message: Box<DirectMessage>,
+    },
     /// Replaces the JSON that a room stores for its members, as an operator. `None` deletes it.
-    SetRoomData { ns: Namespace, room: Room, data: Option<String> },
+    SetRoomData {
+        ns: Namespace,
+        room: Room,
+        data: Option<String>,
+    },
     /// Applies the next operation of a worker.
     Worker(Box<WorkerCommand>),
     /// Drops this event from the outbox if it is the oldest, as an operator. The webhook receives a gap instead.
     SkipWebhookEvent(EventId),
     /// Replaces the text and fields of any message, as an operator.
-    PostEdit { ns: Namespace, room: Room, edit: Box<MessageEdit> },
+    PostEdit {
+        ns: Namespace,
+        room: Room,
+        edit: Box<MessageEdit>,
+    },
     /// Like [`Command::Import`], for messages that may have an id in their source system.
     ImportWithIds(Vec<RoomImportWithIds>),
     /// Records the ids of messages that [`Command::Import`] has added. It is idempotent.
@@ -285,12 +431,18 @@ pub enum Command {
     /// Stores the proposing node's configured grace period, in milliseconds. `None` if it no longer has one.
     DeclareGrace(Option<u64>),
     /// Replaces the limits, their grace period and any pending decrease, but only if the schedule is still `seen`.
-    ScheduleLimits { seen: Box<LimitSchedule>, next: Box<LimitSchedule> },
+    ScheduleLimits {
+        seen: Box<LimitSchedule>,
+        next: Box<LimitSchedule>,
+    },
     /// Stores whether the proposing incarnation can take or keep a vote.
     DeclareAvailability(Availability),
     /// Deletes the declarations of a node that has left Raft's configuration, but only if this was its last
     /// incarnation. Unlike [`Command::Removed`], this lets the node join again.
-    Forget { node: NodeId, incarnation: Incarnation },
+    Forget {
+        node: NodeId,
+        incarnation: Incarnation,
+    },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -305,6 +457,10 @@ pub enum CommandLane {
 
 /// Approximate size of a command in a batch, without its payload.
 pub(crate) const COMMAND_BASE_BYTES: usize = 96;
+const AWAY_USER_BASE_BYTES: usize = 16;
+const EPOCH_BYTES: usize = 32;
+const SID_BYTES: usize = 24;
+const POSITION_BYTES: usize = 8;
 
 struct CommandProperties {
     level: Level,
@@ -357,7 +513,8 @@ impl Command {
             }
             Self::ForgetMids(users) => priority(MID_EXPIRY, sum_item_bytes(users, |user| user.as_str().len())),
             Self::Offline(users) => {
-                priority(BASE, sum_item_bytes(users, |away| away.ns.as_str().len() + away.user.as_str().len() + 16))
+                let bytes = |away: &AwayUser| AWAY_USER_BASE_BYTES + away.ns.as_str().len() + away.user.as_str().len();
+                priority(BASE, sum_item_bytes(users, bytes))
             }
 
             // Sessions. `Close` uses the normal lane, so that a client's `disconnect()` stays behind its messages.
@@ -366,12 +523,12 @@ impl Command {
             Self::Note { note, .. } => priority(SESSION_NOTES, note.len()),
             Self::Describe { info, .. } => priority(PROFILES, info.as_ref().map_or(0, String::len)),
             Self::EnsureProfile(_) => priority(KEPT_PROFILES, 0),
-            Self::Lost(sessions) | Self::Expire(sessions) => priority(BASE, sessions.len() * 32),
-            Self::ProxyDrained(sessions) => priority(DEPLOY_MARKS, sessions.len() * 32),
+            Self::Lost(sessions) | Self::Expire(sessions) => priority(BASE, sessions.len() * EPOCH_BYTES),
+            Self::ProxyDrained(sessions) => priority(DEPLOY_MARKS, sessions.len() * EPOCH_BYTES),
             Self::Returned { .. } | Self::EndDeploy => priority(DEPLOY_MARKS, 0),
             Self::Close(_) => normal(BASE, 0),
             Self::AwaitEnd(_) => priority(SESSION_ENDS, 0),
-            Self::TakeEnds(sids) | Self::ForgetEnds(sids) => priority(SESSION_ENDS, sids.len() * 24),
+            Self::TakeEnds(sids) | Self::ForgetEnds(sids) => priority(SESSION_ENDS, sids.len() * SID_BYTES),
 
             // Client events.
             Self::Join { .. } | Self::Leave { .. } | Self::Enter { .. } | Self::Exit { .. } => normal(BASE, 0),
@@ -409,10 +566,10 @@ impl Command {
             Self::Ban { reason, .. } => priority(BANS, reason.len()),
             Self::Grant { .. } | Self::Revoke { .. } => priority(GRANTS, 0),
             Self::DeleteRoom { .. } | Self::DeleteUser { .. } => priority(OPERATOR_DELETIONS, 0),
-            Self::DeleteEntries { entries, .. } => priority(OPERATOR_DELETIONS, entries.len() * 8),
+            Self::DeleteEntries { entries, .. } => priority(OPERATOR_DELETIONS, entries.len() * POSITION_BYTES),
             Self::DeleteTrimmed { .. } => priority(TRIMMED_DELETIONS, 0),
             Self::RemoveReactions { .. } => priority(REACTION_REMOVAL, 0),
-            Self::DeleteReactions { messages, .. } => priority(REACTIONS, messages.len() * 8),
+            Self::DeleteReactions { messages, .. } => priority(REACTIONS, messages.len() * POSITION_BYTES),
         }
     }
 }

@@ -71,10 +71,14 @@ impl PeerCallHandler {
             },
             CallRequest::Padding(_) => CallResponse::Arrived,
             CallRequest::Hashes => CallResponse::Hashes(self.replica.hashes()),
-            CallRequest::Join { id, peer } if id == from.node => CallResponse::Join(self.handle_join(id, peer).await),
             CallRequest::Join { id, peer } => {
-                self.check_caller_is_member(&from)?;
-                CallResponse::Join(self.members.admit_learner(id, peer).await)
+                let is_forwarded = id != from.node;
+                CallResponse::Join(if is_forwarded {
+                    self.check_caller_is_member(&from)?;
+                    self.members.admit_learner(id, peer).await
+                } else {
+                    self.admit_or_forward(id, peer).await
+                })
             }
             CallRequest::Change(change) => {
                 self.check_caller_is_member(&from)?;
@@ -93,29 +97,36 @@ impl PeerCallHandler {
             }
         })
     }
-}
 
-impl PeerCallHandler {
-    /// Adds a node to the cluster, or forwards the request to the leader, because the joining node may not know where
-    /// the leader is. A request is forwarded at most once.
-    async fn handle_join(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
+    /// Adds a node to the cluster, or forwards its request once, because it may not know where the leader is.
+    async fn admit_or_forward(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
         // A node that was given a list of all nodes may also send the request to itself.
-        if id != self.members.node && self.consensus.member_by_id(id).is_some_and(|member| member.addr != peer.addr) {
+        let is_this_node = id == self.members.node;
+        // A member that joins again from a new address must be reachable there before the configuration says so.
+        let has_moved = self.consensus.member_by_id(id).is_some_and(|member| member.addr != peer.addr);
+        if has_moved && !is_this_node {
             self.members.leader.peers.set_address_hint(id, &peer.addr);
         }
-        let admitted = self.members.admit_learner(id, peer.clone()).await;
-        let other_leads = self.consensus.leader().is_some_and(|(leader, _)| ![id, self.members.node].contains(&leader));
-        if !other_leads || matches!(admitted, FromLeader::Leader(_)) {
-            return admitted;
+
+        let local_result = self.members.admit_learner(id, peer.clone()).await;
+        let was_decided_here = matches!(local_result, FromLeader::Leader(_));
+        let third_node_leads =
+            self.consensus.leader().is_some_and(|(leader, _)| leader != id && leader != self.members.node);
+        if was_decided_here || !third_node_leads {
+            return local_result;
         }
-        let request = || Ok(CallRequest::Join { id, peer });
-        let read = |response| match response {
+
+        let result_if_this_node_leads = future::ready(Ok(local_result));
+        let build_request = || Ok(CallRequest::Join { id, peer });
+        let parse_response = |response| match response {
             CallResponse::Join(result) => Some(result),
             _ => None,
         };
-        let forwarded =
-            self.members.leader.request(FORWARD_JOIN_TIMEOUT, future::ready(Ok(admitted)), request, read).await;
-        forwarded.map_or_else(|_| FromLeader::not_leader(), FromLeader::Leader)
+        let leader = &self.members.leader;
+        match leader.request(FORWARD_JOIN_TIMEOUT, result_if_this_node_leads, build_request, parse_response).await {
+            Ok(result) => FromLeader::Leader(result),
+            Err(_) => FromLeader::not_leader(),
+        }
     }
 
     fn check_caller_is_member(&self, from: &RemoteNode) -> Result<()> {

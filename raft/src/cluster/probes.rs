@@ -91,25 +91,26 @@ impl Probes {
     /// Records that a node has acknowledged the committed entries up to `index`.
     pub fn record_ack(&self, node: NodeId, index: u64) {
         self.0.send_if_modified(|nodes| {
-            nodes.entry(node).and_modify(|probed| probed.raise_durable(DurablePoint { term: 0, index }));
+            if let Some(probed) = nodes.get_mut(&node) {
+                probed.durable.index = probed.durable.index.max(index);
+            }
             false
         });
     }
 
     /// Probes all members, each independently of the others. Never returns.
     pub async fn run(self, consensus: RaftHandle, network: PeerClientFactory) {
-        let mut probed = BTreeSet::from([consensus.own_node_id()]);
+        let mut probed = BTreeSet::new();
         let mut running = FuturesUnordered::new();
         consensus.wait_until_members_are_known().await;
         loop {
             for (id, _) in consensus.members() {
-                let is_new = probed.insert(id);
-                if is_new {
+                if id != consensus.own_node_id() && probed.insert(id) {
                     running.push(self.probe_while_member(id, &consensus, &network));
                 }
             }
             tokio::select! {
-                Some(former) = running.next() => { probed.remove(&former); }
+                Some(former_member) = running.next() => { probed.remove(&former_member); }
                 () = next_tick(PROBE_INTERVAL) => {}
             }
         }
@@ -119,7 +120,8 @@ impl Probes {
         while let Some(peer) = consensus.member_by_id(id) {
             let began = Instant::now();
             let next = next_tick(PROBE_INTERVAL);
-            let outcome = network.probe(id, &peer, self.of(id).unwrap_or_default().durable).await;
+            let known_durable = self.of(id).unwrap_or_default().durable;
+            let outcome = network.probe(id, &peer, known_durable).await;
             self.0.send_modify(|nodes| nodes.entry(id).or_default().record(outcome, began));
             next.await;
         }

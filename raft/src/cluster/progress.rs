@@ -183,7 +183,8 @@ impl ProgressMonitor {
     fn record_follower_acks(&self) {
         let metrics = self.consensus.metrics();
         for (node, matched) in metrics.replication.unwrap_or_default() {
-            self.consensus.probes.record_ack(node, matched.min(metrics.local_committed).map_or(0, |id| id.index));
+            let acked_and_committed = matched.min(metrics.local_committed);
+            self.consensus.probes.record_ack(node, acked_and_committed.map_or(0, |id| id.index));
         }
     }
 
@@ -192,7 +193,8 @@ impl ProgressMonitor {
     fn sync_idle_log(&self, sample: &Sample) {
         let is_slow = |sync: Duration| sync >= DISK_STALL_AGE / 4;
         let is_urgent = !is_slow(sample.ages.sync) && sample.others.iter().any(|other| is_slow(other.ages.sync));
-        if self.consensus.log.sync_timer().is_idle_for(if is_urgent { PROBE_INTERVAL } else { IDLE_SYNC_INTERVAL }) {
+        let interval = if is_urgent { PROBE_INTERVAL } else { IDLE_SYNC_INTERVAL };
+        if self.consensus.log.sync_timer().is_idle_for(interval) {
             self.consensus.log.request_sync();
         }
     }

@@ -65,8 +65,9 @@ impl RaftHandle {
     where
         Job: Future<Output = Result<T>> + Send + 'static,
     {
-        let job = self.raft.with_state_machine(move |machine| Box::pin(std::future::ready(begin(machine))));
-        job.await.map_err(Error::unavailable)?.await
+        let starting = self.raft.with_state_machine(move |machine| Box::pin(std::future::ready(begin(machine))));
+        let job = starting.await.map_err(Error::unavailable)?;
+        job.await
     }
 
     pub fn new(
@@ -130,8 +131,12 @@ impl RaftHandle {
     pub fn newest_leader(&self) -> Option<(NodeId, u64)> {
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let current_term = metrics.vote.leader_id().term;
-        let heard = self.leader_request.lock().map(|(vote, _)| (vote.leader_id().voted_for, vote.leader_id().term));
-        heard.filter(|(_, term)| *term > current_term).or(metrics.current_leader.zip(Some(current_term)))
+        if let Some((vote, _)) = *self.leader_request.lock()
+            && vote.leader_id().term > current_term
+        {
+            return Some((vote.leader_id().voted_for, vote.leader_id().term));
+        }
+        Some((metrics.current_leader?, current_term))
     }
 
     /// Latency of a quorum, as seen from this node. The round trip is at least the one to the leader.
@@ -180,7 +185,8 @@ impl RaftHandle {
     pub fn is_outside_committed_config(&self, id: NodeId) -> bool {
         let metrics = self.metrics();
         let mut members = metrics.committed_membership_config.membership().nodes().peekable();
-        members.peek().is_some() && members.all(|(member, _)| *member != id)
+        let is_config_known = members.peek().is_some();
+        is_config_known && members.all(|(member, _)| *member != id)
     }
 
     pub fn members(&self) -> Vec<(NodeId, Peer)> {
@@ -202,8 +208,8 @@ impl RaftHandle {
 
     pub fn leading_term(&self) -> Option<u64> {
         let metrics = self.metrics();
-        (metrics.state == ServerState::Leader && self.vote().leader_id().term == metrics.current_term)
-            .then_some(metrics.current_term)
+        let are_metrics_current = self.vote().leader_id().term == metrics.current_term;
+        (metrics.state == ServerState::Leader && are_metrics_current).then_some(metrics.current_term)
     }
 
     /// Time of the last contact: on a leader, the last response of a quorum; on others, the last message of a leader.
@@ -218,7 +224,9 @@ impl RaftHandle {
 
     /// When a node last responded to this leader. Use [`Self::last_responses`] to decide that a node is silent.
     pub fn last_response_of(&self, node: NodeId) -> Option<Instant> {
-        self.metrics().heartbeat?.get(&node).copied().flatten().map(|at| to_tokio_instant(*at))
+        let responses = self.metrics().heartbeat?;
+        let at = responses.get(&node).copied().flatten()?;
+        Some(to_tokio_instant(*at))
     }
 
     /// True if a node has responded to this leader within [`NODE_UP_TIMEOUT`].
@@ -316,9 +324,10 @@ pub(crate) fn map_write_error(error: RaftError<TypeConfig, ClientWriteError<Type
 
 /// True if a leader that last heard from a quorum `since_ack` ago is in a heartbeat pause.
 pub(super) fn should_pause_heartbeats(since_ack: Duration) -> bool {
-    since_ack
-        .checked_sub(HEARTBEAT_PAUSE_THRESHOLD)
-        .is_some_and(|time| (time.as_millis() / HEARTBEAT_PAUSE_DURATION.as_millis()).is_multiple_of(2))
+    let Some(since_first_pause) = since_ack.checked_sub(HEARTBEAT_PAUSE_THRESHOLD) else { return false };
+    // Pauses alternate with equally long phases of sending.
+    let phase = since_first_pause.as_millis() / HEARTBEAT_PAUSE_DURATION.as_millis();
+    phase.is_multiple_of(2)
 }
 
 fn last_responses_in_term(metrics: RaftMetrics, term: u64) -> Option<BTreeMap<NodeId, Instant>> {
@@ -396,21 +405,22 @@ mod tests {
 
     #[test]
     fn a_leader_without_a_quorum_pauses_its_heartbeats_periodically() {
-        let is_paused =
-            [0, 2, 3, 4, 5, 6, 7, 8, 9].map(|seconds| should_pause_heartbeats(Duration::from_secs(seconds)));
-        assert_eq!(is_paused, [false, false, true, true, false, false, true, true, false]);
+        let is_paused_after = |seconds: &u64| should_pause_heartbeats(Duration::from_secs(*seconds));
+        let paused_seconds: Vec<u64> = (0..10).filter(is_paused_after).collect();
+        assert_eq!(paused_seconds, [3, 4, 7, 8], "after 3 s, it alternately pauses and sends for 2 s");
     }
 
     #[test]
     fn a_former_leader_does_not_know_which_nodes_are_silent() {
+        const LED_TERM: u64 = 7;
         let responded = |current_term, heartbeat| {
             let metrics = RaftMetrics { current_term, heartbeat, ..RaftMetrics::new_initial(1) };
-            last_responses_in_term(metrics, 7).map(|responses| responses.into_keys().collect::<Vec<_>>())
+            last_responses_in_term(metrics, LED_TERM).map(|responses| responses.into_keys().collect::<Vec<_>>())
         };
         let heartbeat = BTreeMap::from([(2, Some(InstantOf::<TypeConfig>::now().into())), (3, None)]);
-        assert_eq!(responded(7, Some(heartbeat.clone())), Some(vec![2]));
-        assert_eq!(responded(7, None), None, "it has stepped down");
-        assert_eq!(responded(9, Some(heartbeat)), None, "it was elected again");
+        assert_eq!(responded(LED_TERM, Some(heartbeat.clone())), Some(vec![2]), "node 3 has never responded");
+        assert_eq!(responded(LED_TERM, None), None, "it has stepped down");
+        assert_eq!(responded(LED_TERM + 2, Some(heartbeat)), None, "it was elected again");
     }
 
     #[test]

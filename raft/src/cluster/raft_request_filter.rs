@@ -39,7 +39,8 @@ impl RaftRequestFilter {
         let prev = rpc.prev_log_id;
         let is_heartbeat = rpc.entries.is_empty();
         let log_ids = prev.into_iter().chain(rpc.entries.iter().map(|entry| entry.log_id));
-        if self.admit_leader(vote, log_ids)? {
+        let is_current_leader = self.check_leader(vote, log_ids)?;
+        if is_current_leader {
             self.consensus.record_leader_request(vote, rpc.leader_commit);
             self.election.record_leader_request(vote);
         }
@@ -52,15 +53,17 @@ impl RaftRequestFilter {
         }
         match timeout(HEARTBEAT_RESPONSE_TIMEOUT, &mut response).await {
             Ok(response) => response,
-            Err(_) if self.consensus.log.confirms_heartbeat(vote, prev) => Ok(Ok(prev)),
+            Err(_) if self.consensus.log.confirms_heartbeat(vote, prev) => {
+                let matches_up_to_prev = Ok(prev);
+                Ok(matches_up_to_prev)
+            }
             Err(_) => response.await,
         }
     }
 
-    /// Returns whether the sender is the current leader (openraft rejects any other). Fails if its log contradicts
-    /// ours.
-    fn admit_leader(&self, vote: Vote, entries: impl Iterator<Item = LogId>) -> Result<bool> {
-        // The commit point is read before the vote. A later leader may move it, but only after it has changed the vote.
+    /// Returns whether the sender is the current leader (openraft rejects others). Fails if its log contradicts ours.
+    fn check_leader(&self, vote: Vote, entries: impl Iterator<Item = LogId>) -> Result<bool> {
+        // Read before the vote, so that a later leader's commit point is never compared with this sender's log.
         let committed = self.consensus.log.committed();
         let is_current = vote >= self.consensus.vote();
         if is_current && let Some(committed) = committed {
@@ -72,7 +75,8 @@ impl RaftRequestFilter {
     async fn filter_vote(&self, mut rpc: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
         self.rollback.wait_until_passed().await;
         if !self.rollback.may_lead(rpc.last_log_id) {
-            return Ok(VoteResponse::new(self.consensus.vote(), self.consensus.log.last_log_id(), false));
+            let is_granted = false;
+            return Ok(VoteResponse::new(self.consensus.vote(), self.consensus.log.last_log_id(), is_granted));
         }
         // Workaround: openraft ignores its lease if the request names this node's leader as the source of a transfer.
         rpc.leadership_transfer_from = Some(self.consensus.vote());
@@ -103,7 +107,7 @@ impl Consensus for RaftRequestFilter {
     fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>> {
         Box::pin(async move {
             self.rollback.wait_until_passed().await;
-            self.admit_leader(vote, meta.last_log_id.into_iter())?;
+            self.check_leader(vote, meta.last_log_id.into_iter())?;
             self.inner.install(vote, meta, file).await
         })
     }

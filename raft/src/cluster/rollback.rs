@@ -14,6 +14,7 @@
 //! back there is no evidence; see `state::cluster::skipped_positions` for that case.
 
 use std::{
+    cmp::Ordering,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::Duration,
@@ -81,10 +82,11 @@ impl RollbackCheck {
                 self.store_verdict(why).await;
                 return self.stop_node(why);
             }
-            if let Some(why) = self.find_other_history(&probed) {
+            if let Some(why) = self.check_for_skipped_position(&probed) {
                 return self.stop_node(&why);
             }
-            if self.passed.borrow().is_none() && self.local.superseded().borrow().is_none() {
+            let is_stopping = self.local.superseded().borrow().is_some();
+            if self.passed.borrow().is_none() && !is_stopping {
                 let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != self.local.node());
                 let voters: Vec<_> = others.map(|(id, _)| probed.get(&id)).collect();
                 self.passed.send_replace(decide_start(&voters, began.elapsed()));
@@ -96,7 +98,8 @@ impl RollbackCheck {
     /// Waits until this node may take part in Raft. Never returns if it went back.
     pub async fn wait_until_passed(&self) -> Start {
         let mut passed = self.passed.subscribe();
-        passed.wait_for(Option::is_some).await.ok().and_then(|start| *start).expect("the sender lives in `self`")
+        let start = *passed.wait_for(Option::is_some).await.expect("the sender lives in `self`");
+        start.expect("the wait ends only with a value")
     }
 
     /// True if a candidate with this last entry has everything that the other nodes have recently reported as
@@ -104,7 +107,8 @@ impl RollbackCheck {
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
         let is_recent = |node: &ProbedNode| node.failing_since.is_none_or(|at| at.elapsed() < COLD_START_PROBE_TIMEOUT);
         let reports = self.consensus.probes.all().into_values().filter(is_recent).filter_map(|node| node.last_report);
-        self.passed.borrow().is_some() && last >= reports.filter_map(|report| report.committed).map(LogId::from).max()
+        let highest_committed = reports.filter_map(|report| report.committed).map(LogId::from).max();
+        self.passed.borrow().is_some() && last >= highest_committed
     }
 
     /// Checks entries of a leader's log against this node's commit point. openraft assumes that they agree, and would
@@ -149,15 +153,16 @@ impl RollbackCheck {
         ));
     }
 
-    fn find_other_history(&self, probed: &ProbedNodes) -> Option<String> {
+    fn check_for_skipped_position(&self, probed: &ProbedNodes) -> Option<String> {
         let (position, index) = self.replica.read_at(|state, index| (state.position(), index));
         let has_skipped = |report: &ProgressReport| report.skipped.iter().any(|range| range.contains(&position));
         let voters = self.consensus.voters();
-        let mut others =
-            voters.iter().filter(|(id, _)| probed.get(id).and_then(ProbedNode::report).is_some_and(has_skipped));
-        // Stop only if a majority has skipped the position. If it is a minority, they are the ones that must stop.
-        let (other, _) = others.nth(majority(voters.len()) - 1)?;
-        Some(self.describe_other_history(*other, index))
+        let report_of = |id: &NodeId| probed.get(id).and_then(ProbedNode::report);
+        let skipped_by: Vec<NodeId> =
+            voters.iter().map(|(id, _)| *id).filter(|id| report_of(id).is_some_and(has_skipped)).collect();
+        // If only a minority has skipped the position, those nodes are the ones that must stop.
+        let skipping_majority = skipped_by.get(..majority(voters.len()))?;
+        Some(self.describe_other_history(*skipping_majority.last()?, index))
     }
 
     fn describe_other_history(&self, other: NodeId, index: u64) -> String {
@@ -216,8 +221,11 @@ fn decide_start(voters: &[Option<&ProbedNode>], waited: Duration) -> Option<Star
 
 /// True if two entries cannot be in the same log, since terms never decrease within a log.
 fn contradicts(one: LogId, other: LogId) -> bool {
-    let by_term = one.leader_id.term.cmp(&other.leader_id.term);
-    by_term.is_ne() && by_term != one.index.cmp(&other.index)
+    match one.leader_id.term.cmp(&other.leader_id.term) {
+        Ordering::Less => one.index >= other.index,
+        Ordering::Equal => false,
+        Ordering::Greater => one.index <= other.index,
+    }
 }
 
 #[cfg(test)]
@@ -228,8 +236,12 @@ mod tests {
     #[test]
     fn a_later_term_at_an_earlier_index_contradicts_a_log() {
         let id = |term, index| LogId::from(WireLogId { term, node: 0, index });
-        let of_term = |term| [9, 10, 11].map(|index| contradicts(id(term, index), id(5, 10)));
-        assert_eq!([4, 5, 6].map(of_term), [[false, true, true], [false; 3], [true, true, false]]);
+        let committed = id(5, 10);
+        let contradicting_indexes =
+            |term| -> Vec<u64> { (9..=11).filter(|index| contradicts(id(term, *index), committed)).collect() };
+        assert_eq!(contradicting_indexes(4), [10, 11], "an earlier term must come before index 10");
+        assert!(contradicting_indexes(5).is_empty());
+        assert_eq!(contradicting_indexes(6), [9, 10], "a later term must come after index 10");
     }
 
     #[test]
@@ -238,11 +250,11 @@ mod tests {
             last_report: Some(ProgressReport { has_started, ..ProgressReport::default() }),
             ..ProbedNode::default()
         };
-        let failing = |is_silent| ProbedNode { failing_since: Some(Instant::now()), is_silent, ..responding(true) };
         let running = responding(true);
         let starting = responding(false);
-        let silent = failing(true);
-        let down = failing(false);
+        let down = ProbedNode { failing_since: Some(Instant::now()), ..running.clone() };
+        let silent = ProbedNode { is_silent: true, ..down.clone() };
+        // The decision at once, after the short timeout and after the long one. `None` means that the node waits.
         let over_time = |voters: &[Option<&ProbedNode>]| {
             [Duration::ZERO, START_PROBE_TIMEOUT, COLD_START_PROBE_TIMEOUT].map(|waited| decide_start(voters, waited))
         };

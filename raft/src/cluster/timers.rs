@@ -73,18 +73,17 @@ struct LeaderTimers {
     /// Last session that was scanned for absent users. The next check continues after it.
     away_cursor: Option<SessionEpoch>,
     expiry: SessionExpiryQueue,
-    /// Scans for rooms with old entries, and for users with old `mid`s.
-    room_scan: ExpiredRowScan<RoomName>,
-    mid_scan: ExpiredRowScan<User>,
-    backfill: PendingTicketCounter,
-    down_declarations: PendingTicketCounter,
+    old_entry_scan: ExpiredRowScan<RoomName>,
+    old_mid_scan: ExpiredRowScan<User>,
+    backfill_steps: PendingTicketCounter,
+    node_commands: PendingTicketCounter,
 }
 
 impl ClusterTimers {
     pub async fn run(mut self) {
         let mut ticker = Ticker::new(TIMER_TICK_INTERVAL);
         let mut leading: Option<LeaderTimers> = None;
-        let mut refusing = true;
+        let mut was_refusing = true;
         let declarations = PendingTicketCounter::default();
         loop {
             let now = tokio::select! {
@@ -97,54 +96,69 @@ impl ClusterTimers {
                 }
             };
             self.proposals.time_out(now);
-            let members = self.consensus.members();
-            self.network.set_addrs(members.iter().cloned());
-            self.peers.set_peers(members);
-            let level = self.replica.read(|state| state.level());
-            self.proposals.set_level(level.unwrap_or(level::BASE));
-            // Contact from before a role change still counts, because a new leader or follower has had none in its new
-            // role.
-            let contact = self.consensus.last_cluster_contact().max(*self.last_contact.borrow());
-            self.last_contact.send_replace(contact);
-            let silent = contact.is_none_or(|at| now.duration_since(at) >= NO_QUORUM_TIMEOUT);
-            // A message grows every node's log, wherever its client is connected. A node with a full disk therefore
-            // refuses new data only if it leads, or if the leader accepts none either.
+            self.share_members_and_level();
+
+            let has_quorum = self.update_last_contact().is_some_and(|at| now.duration_since(at) < NO_QUORUM_TIMEOUT);
             let leading_term = self.consensus.leading_term();
-            let mut exhausted = None;
-            if let Some(why) = self.consensus.space.full_reason()
-                && (leading_term.is_some() || self.proposals.stuck_for().is_some())
-            {
-                self.proposals.refuse_growth(&why);
-                if self.consensus.space.is_exhausted() {
-                    exhausted = Some(why);
-                }
-            }
-            let refuse = silent || !*self.started.borrow_and_update() || exhausted.is_some();
-            if let Some(why) = exhausted {
+            let no_space_reason = self.refuse_growth_on_full_disk(leading_term.is_some());
+            let must_refuse = !has_quorum || !*self.started.borrow_and_update() || no_space_reason.is_some();
+            if let Some(why) = no_space_reason {
                 // Repeated at each tick, because the start of an incarnation accepts proposals again.
                 self.proposals
                     .refuse(&format!("no space is left even for a deletion, so remove other files first; {why}"));
-            } else if refuse && !refusing {
+            } else if must_refuse && !was_refusing {
                 self.proposals.refuse("there is no quorum");
-            } else if refusing && !refuse {
+            } else if was_refusing && !must_refuse {
                 self.proposals.accept();
             }
-            refusing = refuse;
-            if refuse {
+            was_refusing = must_refuse;
+            if must_refuse {
                 leading = None;
                 continue;
             }
-            self.replica.limits_at_start.get_or_init(|| self.replica.read(|state| state.limit_schedule()));
-            if declarations.is_empty()
-                && let Some(declaration) = self.replica.read(|state| self.limits.due_declaration(state))
-            {
-                self.proposals.push(declaration, declarations.new_ticket());
-            }
+
+            self.declare_own_limits(&declarations);
             leading.take_if(|timers| Some(timers.term) != leading_term);
             if let Some(term) = leading_term {
                 let timers = leading.get_or_insert_with(|| LeaderTimers::new(term, now));
                 self.run_leader_timers(timers, now);
             }
+        }
+    }
+
+    fn share_members_and_level(&self) {
+        let members = self.consensus.members();
+        self.network.set_addrs(members.iter().cloned());
+        self.peers.set_peers(members);
+        let level = self.replica.read(|state| state.level());
+        self.proposals.set_level(level.unwrap_or(level::BASE));
+    }
+
+    /// Returns the last contact. One from before a role change still counts, since the new role has had none yet.
+    fn update_last_contact(&self) -> Option<Instant> {
+        let contact = self.consensus.last_cluster_contact().max(*self.last_contact.borrow());
+        self.last_contact.send_replace(contact);
+        contact
+    }
+
+    /// Refuses new data if the disk is full. Returns the reason if not even deletions fit.
+    fn refuse_growth_on_full_disk(&self, leads: bool) -> Option<String> {
+        let why = self.consensus.space.full_reason()?;
+        // Refusing saves a follower nothing while the leader appends other nodes' messages to its log anyway.
+        if !leads && self.proposals.stuck_for().is_none() {
+            return None;
+        }
+        self.proposals.refuse_growth(&why);
+        self.consensus.space.is_exhausted().then_some(why)
+    }
+
+    /// Proposes this node's configured limits, after noting the cluster's limits from before they could have an effect.
+    fn declare_own_limits(&self, pending: &PendingTicketCounter) {
+        self.replica.limits_at_start.get_or_init(|| self.replica.read(|state| state.limit_schedule()));
+        if pending.is_empty()
+            && let Some(declaration) = self.replica.read(|state| self.limits.due_declaration(state))
+        {
+            self.proposals.push(declaration, pending.new_ticket());
         }
     }
 
@@ -154,7 +168,7 @@ impl ClusterTimers {
             leading.last_check = now;
             self.propose_limits();
             self.raise_feature_level();
-            if leading.down_declarations.is_empty() {
+            if leading.node_commands.is_empty() {
                 self.declare_nodes_down(leading, now);
                 self.clean_up_after_absent_nodes(leading);
             }
@@ -171,8 +185,9 @@ impl ClusterTimers {
         }
         self.expire_sessions(leading);
         self.sweep_old_data(leading);
-        if leading.backfill.is_empty() && self.replica.read(|state| state.is_backfill_due()) {
-            self.proposals.push(Command::Noop, leading.backfill.new_ticket());
+        if leading.backfill_steps.is_empty() && self.replica.read(|state| state.is_backfill_due()) {
+            // Each applied batch advances the backfill of a new table, so an idle cluster needs empty ones.
+            self.proposals.push(Command::Noop, leading.backfill_steps.new_ticket());
         }
     }
 
@@ -192,7 +207,9 @@ impl ClusterTimers {
             let announced = |id| state.node(id).filter(|node| !node.removed).map(|node| node.info.levels);
             (state.level(), level::common(members.iter().map(|(id, _)| announced(*id))))
         });
-        if let Some(common) = common.filter(|common| level.is_none_or(|level| level < *common)) {
+        if let Some(common) = common
+            && level.is_none_or(|level| level < common)
+        {
             tracing::info!(
                 level = common,
                 "all nodes support this level. The cluster uses it from now on, and versions of moim that do not \
@@ -210,11 +227,14 @@ impl ClusterTimers {
                 continue;
             }
             let last_response = responses.get(&node.id).copied();
-            let is_gone = self.local.peer_liveness(node.id).is_gone_after(last_response.map(|at| at.elapsed()));
-            let timeout = if is_gone { self.node_timeout / GONE_NODE_TIMEOUT_DIVISOR } else { self.node_timeout };
+            let has_disconnected =
+                self.local.peer_liveness(node.id).is_gone_after(last_response.map(|at| at.elapsed()));
+            let timeout =
+                if has_disconnected { self.node_timeout / GONE_NODE_TIMEOUT_DIVISOR } else { self.node_timeout };
             // A stalled node responds to heartbeats, but cannot record that its clients have gone.
-            let report = self.consensus.probes.report_of(node.id).filter(|report| report.has_released_clients);
-            let is_stalled = report.and_then(|report| report.stall).is_some_and(|stall| stall.age >= self.node_timeout);
+            let is_stalled = self.consensus.probes.report_of(node.id).is_some_and(|report| {
+                report.has_released_clients && report.stall.is_some_and(|stall| stall.age >= self.node_timeout)
+            });
             if is_stalled || time_since_node_contact(last_response, since, now) >= timeout {
                 let fault = if is_stalled { "has stalled" } else { "does not respond" };
                 tracing::warn!(
@@ -223,7 +243,7 @@ impl ClusterTimers {
                     "a node {fault} and is considered down. Its clients can continue on other nodes"
                 );
                 let down = Command::Down { node: node.id, incarnation: node.incarnation };
-                self.proposals.push(down, leading.down_declarations.new_ticket());
+                self.proposals.push(down, leading.node_commands.new_ticket());
             }
         }
     }
@@ -232,15 +252,25 @@ impl ClusterTimers {
     /// never return to do it themselves.
     fn clean_up_after_absent_nodes(&self, leading: &LeaderTimers) {
         let commands = self.replica.read(|state| {
-            let ended = |id| state.node(id).filter(|node| !node.live).map(|node| (node.id, node.incarnation));
-            let holder = state.drain_token().map(|held| held.node).filter(|id| !self.consensus.is_voter(*id));
-            let undrain = holder.and_then(ended).map(|(node, incarnation)| Command::Undrain { node, incarnation });
-            let forgotten = state.nodes_with_declarations().filter(|id| self.consensus.member_by_id(*id).is_none());
-            let forget = forgotten.filter_map(ended).map(|(node, incarnation)| Command::Forget { node, incarnation });
-            undrain.into_iter().chain(forget).collect::<Vec<_>>()
+            let ended_incarnation = |id| state.node(id).filter(|node| !node.live).map(|node| node.incarnation);
+            let mut commands = Vec::new();
+            if let Some(node) = state.drain_token().map(|held| held.node)
+                && !self.consensus.is_voter(node)
+                && let Some(incarnation) = ended_incarnation(node)
+            {
+                commands.push(Command::Undrain { node, incarnation });
+            }
+            for node in state.nodes_with_declarations() {
+                if self.consensus.member_by_id(node).is_none()
+                    && let Some(incarnation) = ended_incarnation(node)
+                {
+                    commands.push(Command::Forget { node, incarnation });
+                }
+            }
+            commands
         });
         for command in commands.into_iter().filter(|command| self.proposals.cluster_supports(command.level())) {
-            self.proposals.push(command, leading.down_declarations.new_ticket());
+            self.proposals.push(command, leading.node_commands.new_ticket());
         }
     }
 
@@ -250,11 +280,13 @@ impl ClusterTimers {
     fn declare_users_offline(&self, leading: &mut LeaderTimers, lost: &[SessionEpoch], now: Instant) {
         let begin = lost.partition_point(|epoch| leading.away_cursor.as_ref().is_some_and(|checked| epoch <= checked));
         let checked = &lost[begin..lost.len().min(begin + AWAY_USER_SCAN_MAX)];
-        leading.away_cursor = checked.last().filter(|last| lost.last() != Some(last)).cloned();
+        let has_reached_end = begin + checked.len() == lost.len();
+        leading.away_cursor = if has_reached_end { None } else { checked.last().cloned() };
         for batch in checked.chunks(AWAY_USER_SCAN_BATCH) {
             let away = self.replica.read(|state| state.away_users(batch));
             away.into_iter().for_each(|away| leading.away_users.add_holding(away, now));
         }
+
         let mut offline = leading.away_users.held_at_least(self.presence_grace, now);
         offline.truncate(OFFLINE_USERS_PER_CHECK_MAX);
         for away in &offline {
@@ -276,7 +308,7 @@ impl ClusterTimers {
     /// Removes old data from idle rooms and users. Normally a new message trims its room and its sender's `mid`s.
     fn sweep_old_data(&self, leading: &mut LeaderTimers) {
         let stamp = self.clock.batch_stamp();
-        leading.room_scan.advance(
+        leading.old_entry_scan.advance(
             |after| {
                 self.replica.read(|state| {
                     let (stale, next) = state.stale_rooms_at(stamp, after, expired_row_scan::TABLE_SCAN_BATCH_ROWS);
@@ -288,7 +320,7 @@ impl ClusterTimers {
             |rooms, ticket| self.proposals.push(Command::Sweep(rooms), ticket),
         );
         if self.proposals.cluster_supports(level::MID_EXPIRY) {
-            leading.mid_scan.advance(
+            leading.old_mid_scan.advance(
                 |after| {
                     self.replica.read(|state| state.users_with_old_mids(after, expired_row_scan::TABLE_SCAN_BATCH_ROWS))
                 },
@@ -318,10 +350,10 @@ impl LeaderTimers {
             last_check,
             away_cursor: None,
             expiry: SessionExpiryQueue::default(),
-            room_scan: ExpiredRowScan::default(),
-            mid_scan: ExpiredRowScan::default(),
-            backfill: PendingTicketCounter::default(),
-            down_declarations: PendingTicketCounter::default(),
+            old_entry_scan: ExpiredRowScan::default(),
+            old_mid_scan: ExpiredRowScan::default(),
+            backfill_steps: PendingTicketCounter::default(),
+            node_commands: PendingTicketCounter::default(),
         }
     }
 }

@@ -140,7 +140,7 @@ impl fmt::Display for Sid {
 /// Maps the low 6 bits of each byte to one URL-safe character.
 pub fn bytes_to_url_safe_chars(bytes: &[u8]) -> String {
     const BASE64_URL_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    bytes.iter().map(|b| char::from(BASE64_URL_ALPHABET[usize::from(b & 63)])).collect()
+    bytes.iter().map(|b| char::from(BASE64_URL_ALPHABET[usize::from(b % 64)])).collect()
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ pub fn content_digest(user: &User, text: &str, repeat: u64) -> u64 {
 }
 
 fn digest(text: &str) -> u64 {
-    Sha256::digest(text)[..8].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))
+    u64::from_be_bytes(Sha256::digest(text)[..8].try_into().expect("a slice of eight bytes"))
 }
 
 #[cfg(test)]

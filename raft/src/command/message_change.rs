@@ -79,6 +79,7 @@ pub struct ReadMark {
 impl ReadMark {
     /// Rough size in bytes.
     pub fn bytes(&self) -> usize {
-        self.ns.as_str().len() + self.user.as_str().len() + self.room.as_str().len() + 16
+        const BASE_BYTES: usize = 16;
+        BASE_BYTES + self.ns.as_str().len() + self.user.as_str().len() + self.room.as_str().len()
     }
 }

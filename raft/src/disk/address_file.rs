@@ -14,7 +14,9 @@ pub fn read(data: &Path) -> KnownAddresses {
     let bytes = read_if_exists(&data.join(ADDRESS_FILE)).ok().flatten().unwrap_or_default();
     let parse = |line: &str| {
         let mut words = line.split_whitespace();
-        Some((words.next()?.to_owned(), words.filter_map(|word| word.parse().ok()).collect()))
+        let name = words.next()?.to_owned();
+        let addresses = words.filter_map(|word| word.parse().ok()).collect();
+        Some((name, addresses))
     };
     String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect()
 }

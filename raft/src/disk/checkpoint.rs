@@ -254,6 +254,7 @@ impl Checkpoints {
         let reader = directory.reader(&health);
         let point = directory.point.clone();
         let kv = Kv::backed_by_checkpoint(reader.clone(), point.as_ref().map(AppliedPoint::sum).unwrap_or_default());
+
         let (jobs, receiver) = channel();
         let writer = CheckpointWriter::new(directory, reader, snapshots.clone(), health.clone(), stopping.clone());
         let thread = std::thread::Builder::new()
@@ -372,7 +373,7 @@ impl Checkpoints {
     /// Writes the queued checkpoints, then stops the thread.
     pub fn close(&mut self) {
         self.begin_stop();
-        self.jobs = None;
+        drop(self.jobs.take());
         if let Some(thread) = self.thread.take() {
             _ = thread.join();
         }

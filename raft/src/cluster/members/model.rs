@@ -23,6 +23,8 @@ const STEPS: u64 = 4000;
 /// The others notice a failure after `DETECTION_STEPS`. `TIMEOUT_STEPS` stands for `node.timeout`.
 const DETECTION_STEPS: u64 = 60;
 const TIMEOUT_STEPS: u64 = 300;
+/// The nodes below this id begin as voters.
+const FIRST_SPARE: NodeId = 4;
 
 type VoterSets = Vec<BTreeSet<NodeId>>;
 
@@ -30,7 +32,8 @@ type VoterSets = Vec<BTreeSet<NodeId>>;
 enum Payload {
     Blank,
     Voters(VoterSets),
-    Declare(NodeId, Availability),
+    /// A node announces that it is a spare, or is leaving.
+    Announce(NodeId, Availability),
     Down(NodeId),
 }
 
@@ -48,15 +51,14 @@ struct Node {
     term: u64,
     has_exited: bool,
     is_stopping: bool,
-    /// The step when the node became unreachable.
-    silent_since: Option<u64>,
+    silent_since_step: Option<u64>,
 }
 
 /// How a stopping node decides to exit. The deliberately wrong rules show that the model can fail.
 #[derive(Clone, Copy)]
 enum ExitRule {
     Real,
-    WithoutHold,
+    ExitsAtOnce,
     TrustsUncommittedConfig,
 }
 
@@ -80,8 +82,7 @@ struct Model {
     committed: Vec<Entry>,
 }
 
-/// The index and voter sets of the last configuration entry.
-fn newest_config(log: &[Entry]) -> (usize, &VoterSets) {
+fn newest_config_index_and_sets(log: &[Entry]) -> (usize, &VoterSets) {
     let configs = log.iter().enumerate().rev();
     let mut configs = configs.filter_map(|(at, entry)| match &entry.payload {
         Payload::Voters(sets) => Some((at, sets)),
@@ -91,7 +92,7 @@ fn newest_config(log: &[Entry]) -> (usize, &VoterSets) {
 }
 
 fn newest_voter_sets(log: &[Entry]) -> &VoterSets {
-    let (_, sets) = newest_config(log);
+    let (_, sets) = newest_config_index_and_sets(log);
     sets
 }
 
@@ -110,7 +111,7 @@ impl Node {
 
     fn availability_of(&self, id: NodeId) -> Option<Availability> {
         self.applied().rev().find_map(|payload| match payload {
-            Payload::Declare(node, availability) if *node == id => Some(*availability),
+            Payload::Announce(node, availability) if *node == id => Some(*availability),
             _ => None,
         })
     }
@@ -120,12 +121,12 @@ impl Node {
         let last = self
             .applied()
             .rev()
-            .find(|payload| matches!(payload, Payload::Declare(node, _) | Payload::Down(node) if *node == id));
+            .find(|payload| matches!(payload, Payload::Announce(node, _) | Payload::Down(node) if *node == id));
         last != Some(&Payload::Down(id))
     }
 
     fn is_changing(&self) -> bool {
-        let (at, sets) = newest_config(&self.log);
+        let (at, sets) = newest_config_index_and_sets(&self.log);
         at >= self.commit || sets.len() > 1
     }
 
@@ -137,8 +138,8 @@ impl Node {
 impl Model {
     /// Voters 1 to 3, and ready spares from 4 on.
     fn new(seed: u64, spares: u64, exit_rule: ExitRule) -> Self {
-        let declarations = (4..4 + spares).map(|id| Payload::Declare(id, Availability::Spare));
-        let payloads = [Payload::Voters(vec![[1, 2, 3].into()])].into_iter().chain(declarations);
+        let announcements = (FIRST_SPARE..FIRST_SPARE + spares).map(|id| Payload::Announce(id, Availability::Spare));
+        let payloads = [Payload::Voters(vec![[1, 2, 3].into()])].into_iter().chain(announcements);
         let log: Vec<_> = payloads.map(|payload| Entry { term: 1, payload }).collect();
         let node = Node {
             commit: log.len(),
@@ -146,21 +147,26 @@ impl Model {
             term: 1,
             has_exited: false,
             is_stopping: false,
-            silent_since: None,
+            silent_since_step: None,
         };
         let mut random = FaultRng::new(seed);
-        let nodes = (1..4 + spares).map(|id| (id, node.clone())).collect();
+        let nodes = (1..FIRST_SPARE + spares).map(|id| (id, node.clone())).collect();
         Self { nodes, leader: Some(random.between(1, 3)), exit_rule, random, now: 0, swaps: 0, committed: log }
     }
 
+    /// Picks the step of each event. Stops often come close together, as in a deploy, while faults come at any time.
+    fn schedule(&mut self, events: &[Event]) -> Vec<u64> {
+        let stop_spread = self.random.pick(&[1, FAULT_STEPS / 10, FAULT_STEPS]);
+        let stop_times: Vec<_> = events.iter().map(|_| self.random.below(stop_spread)).collect();
+        let time_of = |(event, stop_time): (&Event, u64)| match event {
+            Event::Stop(_) => stop_time,
+            _ => self.random.below(FAULT_STEPS),
+        };
+        events.iter().zip(stop_times).map(time_of).collect()
+    }
+
     fn run(&mut self, events: &[Event]) {
-        let spread = self.random.pick(&[1, FAULT_STEPS / 10, FAULT_STEPS]);
-        let mut times: Vec<_> = events.iter().map(|_| self.random.below(spread)).collect();
-        for (event, time) in events.iter().zip(&mut times) {
-            if !matches!(event, Event::Stop(_)) {
-                *time = self.random.below(FAULT_STEPS);
-            }
-        }
+        let times = self.schedule(events);
         for now in 0..STEPS {
             self.now = now;
             for (event, _) in events.iter().zip(&times).filter(|(_, time)| **time == now) {
@@ -170,7 +176,7 @@ impl Model {
             match self.random.below(6) {
                 0 => self.campaign(id),
                 1 => self.lead(),
-                2 => self.act(id),
+                2 => self.announce_or_exit(id),
                 _ => self.replicate(id),
             }
         }
@@ -184,9 +190,13 @@ impl Model {
         match event {
             Event::Stop(id) => self.node(id).is_stopping = true,
             Event::Crash(id) => self.exit(id),
-            Event::CrashLeader => self.leader.into_iter().for_each(|id| self.exit(id)),
+            Event::CrashLeader => {
+                if let Some(leader) = self.leader {
+                    self.exit(leader);
+                }
+            }
             Event::Cut(id) => self.silence(id),
-            Event::Heal(id) if !self.nodes[&id].has_exited => self.node(id).silent_since = None,
+            Event::Heal(id) if !self.nodes[&id].has_exited => self.node(id).silent_since_step = None,
             Event::Heal(_) => {}
         }
     }
@@ -198,16 +208,16 @@ impl Model {
 
     fn silence(&mut self, id: NodeId) {
         let now = self.now;
-        self.node(id).silent_since.get_or_insert(now);
+        self.node(id).silent_since_step.get_or_insert(now);
         self.leader.take_if(|leader| *leader == id);
     }
 
     fn is_connected(&self, id: NodeId) -> bool {
-        self.nodes[&id].silent_since.is_none()
+        self.nodes[&id].silent_since_step.is_none()
     }
 
     fn silent_steps(&self, id: NodeId) -> u64 {
-        self.nodes[&id].silent_since.map_or(0, |since| self.now - since)
+        self.nodes[&id].silent_since_step.map_or(0, |since| self.now - since)
     }
 
     fn seems_up(&self, id: NodeId) -> bool {
@@ -253,13 +263,15 @@ impl Model {
     fn lead(&mut self) {
         let Some(id) = self.leader else { return };
         let Node { log, commit, term, .. } = self.nodes[&id].clone();
-        let (config_at, sets) = newest_config(&log);
+        let (config_at, sets) = newest_config_index_and_sets(&log);
         let is_stored = |end: &usize| is_quorum(sets, |voter| self.nodes[&voter].log.starts_with(&log[..*end]));
-        if let Some(end) = (commit + 1..=log.len()).rev().filter(|end| log[end - 1].term == term).find(is_stored) {
+        let is_of_this_term = |end: &usize| log[end - 1].term == term;
+        if let Some(end) = (commit + 1..=log.len()).rev().filter(is_of_this_term).find(is_stored) {
             self.node(id).commit = end;
             self.committed = log[..end].to_vec();
             return;
         }
+
         let is_overdue =
             |other: &NodeId| self.silent_steps(*other) >= TIMEOUT_STEPS && self.nodes[&id].counts_as_started(*other);
         if commit == log.len()
@@ -267,21 +279,27 @@ impl Model {
         {
             return self.append(Payload::Down(down));
         }
+
         // openraft refuses a change until the previous one and an entry of this term are committed.
         if config_at >= commit || log[commit - 1].term != term {
             return;
         }
-        if !all_voters(sets).contains(&id) {
+        let has_lost_its_vote = !all_voters(sets).contains(&id);
+        if has_lost_its_vote {
             self.leader = None;
             return;
         }
         match next_membership_step(&self.membership_view(id)) {
             None => {}
-            Some(MembershipStep::LeaveJoint) => self.append(Payload::Voters(vec![sets[1].clone()])),
+            Some(MembershipStep::LeaveJoint) => {
+                let new_voters = sets[1].clone();
+                self.append(Payload::Voters(vec![new_voters]));
+            }
             Some(MembershipStep::TransferLeadership) => self.leader = None,
             Some(MembershipStep::Swap { old, new }) => {
-                let next = sets[0].iter().copied().filter(|voter| *voter != old).chain([new]).collect();
-                self.append(Payload::Voters(vec![sets[0].clone(), next]));
+                let old_voters = sets[0].clone();
+                let new_voters = old_voters.iter().copied().filter(|voter| *voter != old).chain([new]).collect();
+                self.append(Payload::Voters(vec![old_voters, new_voters]));
                 self.swaps += 1;
             }
             Some(step) => panic!("a transfer of votes needs no {step:?}"),
@@ -319,17 +337,17 @@ impl Model {
         }
     }
 
-    /// Lets a node update its declaration, or exit. A stopping node that takes votes declares that twice.
-    fn act(&mut self, id: NodeId) {
+    fn announce_or_exit(&mut self, id: NodeId) {
         let node = &self.nodes[&id];
-        let leaving = Payload::Declare(id, Availability::Leaving);
-        let applied = node.applied().filter(|payload| **payload == leaving).count();
-        let takes_votes = id > 3;
+        let leaving = Payload::Announce(id, Availability::Leaving);
+        let times_announced = node.applied().filter(|payload| **payload == leaving).count();
+        let takes_votes = id >= FIRST_SPARE;
         if !self.is_connected(id) {
             return;
         }
-        let declarations_needed = if takes_votes { 2 } else { 1 };
-        if node.is_stopping && applied >= declarations_needed {
+        // The leader may pick a spare just before it sees its first `Leaving`. A second one follows that swap in the log.
+        let announcements_needed = if takes_votes { 2 } else { 1 };
+        if node.is_stopping && times_announced >= announcements_needed {
             if self.may_exit(id) {
                 self.exit(id);
             }
@@ -338,7 +356,7 @@ impl Model {
         let due = if node.is_stopping {
             leaving
         } else if takes_votes && !node.counts_as_started(id) {
-            Payload::Declare(id, Availability::Spare)
+            Payload::Announce(id, Availability::Spare)
         } else {
             return;
         };
@@ -369,11 +387,12 @@ impl Model {
             can_move_votes: true,
             members: self.nodes.keys().copied().map(member).collect(),
         };
+        let has_no_reason_to_stay = |view: &LocalView| view.hold().is_none();
         match self.exit_rule {
-            ExitRule::Real => view.hold().is_none(),
-            ExitRule::WithoutHold => true,
+            ExitRule::Real => has_no_reason_to_stay(&view),
+            ExitRule::ExitsAtOnce => true,
             ExitRule::TrustsUncommittedConfig => {
-                LocalView { committed_voters: view.voters.clone(), ..view }.hold().is_none()
+                has_no_reason_to_stay(&LocalView { committed_voters: view.voters.clone(), ..view })
             }
         }
     }
@@ -435,23 +454,27 @@ fn each_stop_moves_one_vote() {
 
 #[test]
 fn blue_green_survives_one_crash() {
-    assert_eq!(failing_seed(3, ExitRule::Real, blue_green_with_crash(6), keeps_quorum), None);
+    let spares = 3;
+    assert_eq!(failing_seed(spares, ExitRule::Real, blue_green_with_crash(3 + spares), keeps_quorum), None);
 }
 
 #[test]
 fn spares_may_stop_together_with_the_voters() {
-    let events = |random: &mut FaultRng| [blue_green_with_crash(8)(random), stops(4..=5)].concat();
-    assert_eq!(failing_seed(5, ExitRule::Real, events, keeps_quorum), None);
+    let spares = 5;
+    let deploy = blue_green_with_crash(3 + spares);
+    let events = |random: &mut FaultRng| [deploy(random), stops([FIRST_SPARE, FIRST_SPARE + 1])].concat();
+    assert_eq!(failing_seed(spares, ExitRule::Real, events, keeps_quorum), None);
 }
 
 #[test]
-fn flapping_node_costs_at_most_one_swap_for_each_cut() {
+fn flapping_node_costs_at_most_one_swap() {
+    let spares = 2;
     let events = |random: &mut FaultRng| {
-        let victim = random.between(1, 5);
+        let victim = random.between(1, 3 + spares);
         [[Event::Cut(victim), Event::Heal(victim)]; 3].concat()
     };
     let is_right = |model: &Model| keeps_quorum(model) && model.swaps <= 1;
-    assert_eq!(failing_seed(2, ExitRule::Real, events, is_right), None);
+    assert_eq!(failing_seed(spares, ExitRule::Real, events, is_right), None);
 }
 
 #[test]
@@ -462,20 +485,22 @@ fn no_vote_moves_without_a_spare() {
 /// Enough faults may break the quorum, but `campaign` asserts that no committed entry is ever lost.
 #[test]
 fn committed_entries_survive_any_faults() {
+    let spares = 3;
     let events = |random: &mut FaultRng| {
         let event = |_| {
-            let id = random.between(1, 6);
+            let id = random.between(1, 3 + spares);
             random.pick(&[Event::Stop(id), Event::Crash(id), Event::Cut(id), Event::Heal(id), Event::Heal(id)])
         };
         (0..8).map(event).collect()
     };
     let has_three_voters = |model: &Model| newest_voter_sets(&model.committed).iter().all(|set| set.len() == 3);
-    assert_eq!(failing_seed(3, ExitRule::Real, events, has_three_voters), None);
+    assert_eq!(failing_seed(spares, ExitRule::Real, events, has_three_voters), None);
 }
 
 #[test]
 fn weaker_exit_rules_lose_the_quorum() {
-    for rule in [ExitRule::WithoutHold, ExitRule::TrustsUncommittedConfig] {
-        assert!(failing_seed(3, rule, blue_green_with_crash(6), keeps_quorum).is_some());
+    let spares = 3;
+    for rule in [ExitRule::ExitsAtOnce, ExitRule::TrustsUncommittedConfig] {
+        assert!(failing_seed(spares, rule, blue_green_with_crash(3 + spares), keeps_quorum).is_some());
     }
 }

@@ -139,8 +139,9 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
         return Some("it is a spare, and takes the vote of the next voter that stops or fails".to_owned());
     }
     let name = &member.name;
+    let is_plain_learner = member.availability.is_none();
     if let Some(voter) = view.voter_with_same_name(id)
-        && member.availability.is_none()
+        && is_plain_learner
         && view.members[&voter].silent_for < view.replace_after
     {
         return Some(if view.is_up(voter) {
@@ -218,7 +219,7 @@ impl MembershipView {
         self.members.get(&id).is_some_and(|member| member.up)
     }
 
-    fn is_running(&self, id: NodeId) -> bool {
+    fn is_up_and_started(&self, id: NodeId) -> bool {
         self.is_up(id) && self.members[&id].started
     }
 
@@ -256,8 +257,10 @@ impl MembershipView {
             }
             Some(Availability::Spare) | None => {}
         }
+        if member.caught_up || self.is_spare(id) {
+            return Ok(());
+        }
         match member.lag {
-            _ if member.caught_up || self.is_spare(id) => Ok(()),
             Some(lag) if lag < CAUGHT_UP_LAG_MAX => Err(format!(
                 "{name} has caught up; it can become a voter once it has kept up for {} s",
                 LEARNER_PROMOTION_DELAY.as_secs()
@@ -267,31 +270,31 @@ impl MembershipView {
         }
     }
 
-    /// Checks that a majority of these voters is up and stays up.
-    fn check_majority_stays_up(&self, voters: &BTreeSet<NodeId>, without: NodeId) -> Result<(), String> {
-        let draining = self.draining.filter(|id| voters.contains(id));
-        let stays = |id: &&NodeId| self.is_up(**id) && draining != Some(**id);
+    /// Checks that a majority of `voters`, the set that remains once `outgoing` has left, is up and not draining.
+    fn check_majority_stays_up(&self, voters: &BTreeSet<NodeId>, outgoing: NodeId) -> Result<(), String> {
+        let outgoing = self.member_name(outgoing);
+        if voters.is_empty() {
+            return Err(format!("{outgoing} is the only voter: removing it would destroy the cluster"));
+        }
+        let stays = |id: &&NodeId| self.is_up(**id) && self.draining != Some(**id);
         let up = voters.iter().filter(stays).count();
         let need = majority(voters.len());
-        if voters.is_empty() {
+        let is_one_short = up + 1 == need;
+        if let Some(draining) = self.draining
+            && voters.contains(&draining)
+            && self.is_up(draining)
+            && is_one_short
+        {
+            let draining = self.member_name(draining);
             return Err(format!(
-                "{} is the only voter: removing it would destroy the cluster",
-                self.member_name(without)
-            ));
-        }
-        if let Some(draining) = draining.filter(|id| up + 1 == need && self.is_up(*id)) {
-            return Err(format!(
-                "without {}, {} would be needed, but it is being drained: first restart it, or put it back into \
-                 service with \"moim undrain {1}\"",
-                self.member_name(without),
-                self.member_name(draining)
+                "without {outgoing}, {draining} would be needed, but it is being drained: first restart it, or put it \
+                 back into service with \"moim undrain {draining}\""
             ));
         }
         if up < need {
             return Err(format!(
-                "without {}, {up} of {} voters would be up, and {need} are needed: first bring the others back, or \
-                 remove the dead ones",
-                self.member_name(without),
+                "without {outgoing}, {up} of {} voters would be up, and {need} are needed: first bring the others \
+                 back, or remove the dead ones",
                 voters.len()
             ));
         }
@@ -305,9 +308,13 @@ impl MembershipView {
     /// Completes a removal that was decided, perhaps by an earlier leader.
     fn plan_unfinished_removal(&self) -> Option<MembershipStep> {
         self.members.keys().filter(|id| self.removed.contains(id)).find_map(|old| {
-            let replacement = if self.is_voter(*old) { self.replacement_for(*old) } else { None };
-            let step = replacement.and_then(|new| self.plan_replace(*old, new).ok().flatten());
-            step.or_else(|| self.plan_remove(*old).ok().flatten())
+            if self.is_voter(*old)
+                && let Some(new) = self.replacement_for(*old)
+                && let Ok(Some(step)) = self.plan_replace(*old, new)
+            {
+                return Some(step);
+            }
+            self.plan_remove(*old).ok().flatten()
         })
     }
 
@@ -316,19 +323,23 @@ impl MembershipView {
     fn replacement_for(&self, old: NodeId) -> Option<NodeId> {
         let is_fit = |id: &NodeId| self.check_promotable(*id).is_ok();
         let namesake = self.learners().filter(is_fit).find(|id| self.voter_with_same_name(*id) == Some(old));
-        let has_vacancy = (self.voters().len() as u64) <= self.expected_voters.unwrap_or(0);
+        let leaves_vacancy = (self.voters().len() as u64) <= self.expected_voters.unwrap_or(0);
         namesake.or_else(|| {
-            self.learners().filter(is_fit).find(|id| has_vacancy && self.voter_with_same_name(*id).is_none())
+            self.learners().filter(is_fit).find(|id| leaves_vacancy && self.voter_with_same_name(*id).is_none())
         })
     }
 
     /// Replaces a node that has been silent for `replace_after` with a new one of the same name.
     fn plan_dead_node_replacement(&self) -> Option<MembershipStep> {
         let is_dead = |id: &NodeId| self.members[id].silent_for >= self.replace_after;
-        let voter_replacement = self.learners().filter(|new| self.check_promotable(*new).is_ok()).find_map(|new| {
-            let old = self.voter_with_same_name(new).filter(is_dead)?;
-            self.plan_replace(old, new).ok().flatten()
-        });
+        for new in self.learners().filter(|new| self.check_promotable(*new).is_ok()) {
+            if let Some(old) = self.voter_with_same_name(new)
+                && is_dead(&old)
+                && let Ok(Some(step)) = self.plan_replace(old, new)
+            {
+                return Some(step);
+            }
+        }
         // A learner that lost its disk has no vote to transfer, so it is only removed.
         let has_replacement = |old: &NodeId| {
             self.members
@@ -336,18 +347,16 @@ impl MembershipView {
                 .any(|id| id != old && self.member_name(*id) == self.member_name(*old) && self.is_up(*id))
         };
         let is_obsolete = |old: &NodeId| (is_dead(old) && has_replacement(old)) || self.is_orphaned_learner(*old);
-        voter_replacement.or_else(|| self.learners().find(is_obsolete).map(MembershipStep::Remove))
+        self.learners().find(is_obsolete).map(MembershipStep::Remove)
     }
 
     /// True for a learner left behind by a voter that was once started before its disk was mounted, and so joined from
     /// the empty mount point. Now that the voter is back on its disk, that learner will never return. This does not
     /// apply where votes move, because there the learner may be the former voter.
     fn is_orphaned_learner(&self, learner: NodeId) -> bool {
-        let is_gone = !self.is_up(learner) && self.members[&learner].silent_for >= DEAD_NODE_TIMEOUT;
-        is_gone
-            && self
-                .voter_with_same_name(learner)
-                .is_some_and(|voter| self.is_running(voter) && !self.takes_votes(voter) && !self.takes_votes(learner))
+        let Some(voter) = self.voter_with_same_name(learner) else { return false };
+        let is_silent = !self.is_up(learner) && self.members[&learner].silent_for >= DEAD_NODE_TIMEOUT;
+        is_silent && self.is_up_and_started(voter) && !self.takes_votes(voter) && !self.takes_votes(learner)
     }
 
     fn next_promotion(&self) -> Option<MembershipStep> {
@@ -385,7 +394,8 @@ impl MembershipView {
     }
 
     fn plan_replace(&self, old: NodeId, new: NodeId) -> Result<Option<MembershipStep>, String> {
-        if !self.members.contains_key(&old) && self.removed.contains(&old) && self.is_voter(new) {
+        let is_done = !self.members.contains_key(&old) && self.removed.contains(&old) && self.is_voter(new);
+        if is_done {
             return Ok(None);
         }
         if !self.members.contains_key(&old) {

@@ -48,7 +48,11 @@ impl OwnVote {
     /// node for one that never takes a vote.
     pub fn first_declaration(&self) -> Option<Command> {
         let is_supported = self.leadership.replica.read(|state| state.cluster_supports(level::VOTE_TRANSFER));
-        if is_supported { self.availability(false).map(Command::DeclareAvailability) } else { None }
+        if !is_supported {
+            return None;
+        }
+        let is_fit = false;
+        self.availability(is_fit).map(Command::DeclareAvailability)
     }
 
     fn availability(&self, is_fit: bool) -> Option<Availability> {
@@ -63,7 +67,7 @@ impl OwnVote {
 
     /// Keeps this node's declaration up to date. Never returns.
     pub async fn run(self: Arc<Self>) {
-        let declarations = PendingTicketCounter::default();
+        let pending_declarations = PendingTicketCounter::default();
         let mut keeps_up_since = None;
         let mut has_caught_up = false;
         loop {
@@ -71,13 +75,17 @@ impl OwnVote {
             // Once caught up, ignore later lag: the leader sees it anyway, and a deploy's load must not leave it
             // without spares.
             if self.takes_votes && !has_caught_up {
-                keeps_up_since = self.keeps_up().then(|| keeps_up_since.unwrap_or_else(Instant::now));
-                has_caught_up = keeps_up_since.is_some_and(|since| since.elapsed() >= LEARNER_PROMOTION_DELAY);
+                if self.keeps_up() {
+                    let since = keeps_up_since.get_or_insert_with(Instant::now);
+                    has_caught_up = since.elapsed() >= LEARNER_PROMOTION_DELAY;
+                } else {
+                    keeps_up_since = None;
+                }
             }
             let is_fit = has_caught_up && self.is_sound() && self.view().reaches_live_voters();
             let Some(availability) = self.availability(is_fit) else { continue };
-            if self.declared() != Some(availability) && declarations.is_empty() && self.can_move_votes() {
-                self.proposals.push(Command::DeclareAvailability(availability), declarations.new_ticket());
+            if self.declared() != Some(availability) && pending_declarations.is_empty() && self.can_move_votes() {
+                self.proposals.push(Command::DeclareAvailability(availability), pending_declarations.new_ticket());
             }
         }
     }
@@ -137,7 +145,9 @@ impl OwnVote {
         let mut last_contact = Instant::now();
         while last_contact.elapsed() < time {
             sleep(HOLD_POLL_INTERVAL).await;
-            last_contact = last_contact.max(self.leadership.consensus.last_cluster_contact().unwrap_or(last_contact));
+            if let Some(contact) = self.leadership.consensus.last_cluster_contact() {
+                last_contact = last_contact.max(contact);
+            }
         }
     }
 
@@ -165,7 +175,7 @@ impl OwnVote {
     }
 
     fn declared(&self) -> Option<Availability> {
-        self.leadership.replica.read(|state| state.availabilities().remove(&self.id()))
+        self.leadership.replica.read(|state| state.availabilities().get(&self.id()).copied())
     }
 
     fn view(&self) -> LocalView {

@@ -18,19 +18,35 @@ use crate::{
     test_cluster::{InProcessCluster, wait_until},
 };
 
-/// Four nodes with three voters. Returns the indexes of the leader, the learner, and the voter that the learner is to
-/// replace.
-async fn cluster_with_learner() -> (InProcessCluster, usize, usize, usize) {
-    let cluster = InProcessCluster::with_long_lease(4, 3).await;
-    let leader = cluster.leader_index().await;
-    let votes = |i: usize| cluster.store(leader).status().voters.contains(&cluster.store(i).node());
-    let learner = (0..4).find(|i| !votes(*i)).unwrap();
-    let old = (0..4).find(|i| votes(*i) && *i != leader).unwrap();
-    wait_until(|| cluster.store(leader).read(|state| state.expected_voters()) == Some(3)).await;
-    (cluster, leader, learner, old)
+const NODES: usize = 4;
+const VOTERS: usize = 3;
+/// Long enough for the leader's membership task to act, if it could.
+const MEMBERSHIP_TASK_WAIT: Duration = Duration::from_millis(600);
+
+/// The index of each node. The learner is to replace the voter `old`, and `other` is the third voter.
+struct Roles {
+    leader: usize,
+    learner: usize,
+    old: usize,
+    other: usize,
 }
 
-/// The configuration stays joint, and the next leader has to finish the change.
+async fn cluster_with_learner() -> (InProcessCluster, Roles) {
+    let cluster = InProcessCluster::with_long_lease(NODES, VOTERS).await;
+    let leader = cluster.leader_index().await;
+    let votes = |i: usize| cluster.store(leader).status().voters.contains(&cluster.store(i).node());
+    let learner = (0..NODES).find(|i| !votes(*i)).unwrap();
+    let old = (0..NODES).find(|i| votes(*i) && *i != leader).unwrap();
+    let other = (0..NODES).find(|i| ![leader, learner, old].contains(i)).unwrap();
+    wait_until(|| cluster.store(leader).read(|state| state.expected_voters()) == Some(VOTERS as u64)).await;
+    (cluster, Roles { leader, learner, old, other })
+}
+
+/// Commits a command that changes nothing, through this node.
+async fn assert_cluster_commits(cluster: &InProcessCluster, node: usize) {
+    cluster.node(node).execute_with_retry(Command::EndDrain { node: 0 }).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_whose_leader_stopped_between_the_two_steps_is_finished_by_the_next() {
     stop_leader_in_joint_config().await;
@@ -76,7 +92,7 @@ fn voter_sets(store: &Store) -> Vec<BTreeSet<NodeId>> {
 }
 
 async fn stop_leader_in_joint_config() {
-    let (mut cluster, leader, learner, old) = cluster_with_learner().await;
+    let (mut cluster, Roles { leader, learner, old, other }) = cluster_with_learner().await;
     let new_id = cluster.store(learner).node();
     let old_id = cluster.store(old).node();
     let leader_id = cluster.store(leader).node();
@@ -88,27 +104,24 @@ async fn stop_leader_in_joint_config() {
         append_membership_config(&store, joint).await;
         assert_eq!(voter_sets(&store).len(), 2);
         wait_until(|| cluster.running_nodes().all(|node| voter_sets(&node.store).len() == 2)).await;
-        tokio::time::sleep(Duration::from_millis(600)).await;
+        tokio::time::sleep(MEMBERSHIP_TASK_WAIT).await;
         assert_eq!(voter_sets(&store).len(), 2, "nobody finishes it while the lock is held");
         cluster.stop_node(leader).await;
     }
-    let wanted = BTreeSet::from([
-        new_id,
-        leader_id,
-        cluster.store((0..4).find(|i| ![leader, learner, old].contains(i)).unwrap()).node(),
-    ]);
+
+    let wanted = BTreeSet::from([new_id, leader_id, cluster.store(other).node()]);
     for node in cluster.running_nodes() {
         let store = &node.store;
         if store.node() != old_id {
             wait_until(|| voter_sets(store) == [wanted.clone()]).await;
         }
     }
-    cluster.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
+    assert_cluster_commits(&cluster, learner).await;
     assert!(
         cluster.store(learner).status().peers.iter().any(|(id, _)| *id == old_id),
         "the outgoing voter stays a member"
     );
-    for i in (0..4).filter(|i| *i != leader) {
+    for i in (0..NODES).filter(|i| *i != leader) {
         cluster.stop_node(i).await;
     }
 }
@@ -116,7 +129,7 @@ async fn stop_leader_in_joint_config() {
 /// A node may win an election while its own demotion is in the log, and then commits it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_has_lost_its_vote_transfers_leadership() {
-    let (cluster, leader, learner, _) = cluster_with_learner().await;
+    let (cluster, Roles { leader, learner, .. }) = cluster_with_learner().await;
     let store = cluster.store(leader);
     let [joint, _] = joint_and_final_configs(&store, cluster.store(learner).node(), store.node());
     append_membership_config(&store, joint).await;
@@ -125,13 +138,13 @@ async fn a_leader_that_has_lost_its_vote_transfers_leadership() {
         !status.voters.contains(&status.node) && status.leader.is_some_and(|leader| leader != status.node)
     })
     .await;
-    cluster.node(leader).execute_with_retry(Command::EndDrain { node: 0 }).await;
+    assert_cluster_commits(&cluster, leader).await;
 }
 
 /// The removal was decided, and the leader stopped before it changed the configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_next() {
-    let (mut cluster, leader, learner, old) = cluster_with_learner().await;
+    let (mut cluster, Roles { leader, learner, old, .. }) = cluster_with_learner().await;
     let old_id = cluster.store(old).node();
     let new_id = cluster.store(learner).node();
     {
@@ -139,7 +152,7 @@ async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_
         let _held = store.membership_manager().state.lock.lock().await;
         cluster.node(leader).execute_with_retry(Command::Removed { node: old_id }).await;
         wait_until(|| cluster.running_nodes().all(|node| node.store.read(|state| state.is_removed(old_id)))).await;
-        tokio::time::sleep(Duration::from_millis(600)).await;
+        tokio::time::sleep(MEMBERSHIP_TASK_WAIT).await;
         assert!(store.status().voters.contains(&old_id));
         cluster.stop_node(leader).await;
     }
@@ -148,16 +161,15 @@ async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_
     wait_until(|| cluster.store(learner).status().voters.contains(&new_id)).await;
     wait_until(|| !cluster.store(learner).status().voters.contains(&old_id)).await;
     wait_until(|| cluster.store(old).is_removed()).await;
-    cluster.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
+    assert_cluster_commits(&cluster, learner).await;
 }
 
 /// A leader uses a new configuration before it is committed, but the next leader may still need the removed vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
-    let (cluster, leader, learner, old) = cluster_with_learner().await;
+    let (cluster, Roles { leader, learner, old, other }) = cluster_with_learner().await;
     let old_id = cluster.store(old).node();
     let new_id = cluster.store(learner).node();
-    let other = (0..4).find(|i| ![leader, learner, old].contains(i)).unwrap();
     let store = cluster.store(leader);
     let held = store.membership_manager().state.lock.lock().await;
     cluster.node(leader).execute_with_retry(Command::Removed { node: old_id }).await;

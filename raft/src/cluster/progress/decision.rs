@@ -60,9 +60,8 @@ pub struct OtherVoter {
 pub struct History {
     episode: Episode,
     since_stall: Duration,
-    cluster_slow_left: Duration,
-    /// Time since a majority of the others was last well.
-    since_others_well: Duration,
+    cluster_slow_hold_left: Duration,
+    others_unwell_for: Duration,
     /// How many recent episodes degraded the node.
     relapses: u32,
 }
@@ -70,7 +69,7 @@ pub struct History {
 /// A run of stalls that are less than the recovery time apart. It counts as one fault, to catch a flapping link.
 #[derive(Clone, Copy, Debug, Default)]
 struct Episode {
-    age: Duration,
+    since_first_cut: Duration,
     /// Total time stalled while a majority of the others was well.
     outlier_for: Duration,
     /// How often the node was cut off.
@@ -85,7 +84,29 @@ impl History {
 
     pub fn has_recovered(&self) -> bool {
         let doublings = if self.is_degraded() { self.relapses.min(RECOVERY_DOUBLINGS_MAX) } else { 0 };
-        self.since_stall >= RECOVERY_TIME * (1 << doublings)
+        self.since_stall >= RECOVERY_TIME * 2_u32.pow(doublings)
+    }
+
+    fn forget_past_stalls(&mut self) {
+        if self.has_recovered() {
+            if self.is_degraded() {
+                self.relapses += 1;
+            }
+            self.episode = Episode::default();
+        }
+        if self.since_stall >= RELAPSE_WINDOW {
+            self.relapses = 0;
+        }
+    }
+
+    fn service_level(&self) -> ServiceLevel {
+        if !self.is_degraded() || self.others_unwell_for >= OTHERS_UNWELL_TIMEOUT {
+            ServiceLevel::Serve
+        } else if self.episode.outlier_for < RELEASE_AFTER {
+            ServiceLevel::Withdraw
+        } else {
+            ServiceLevel::Release
+        }
     }
 }
 
@@ -94,44 +115,34 @@ pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History
     let stall = sample.stall();
     let are_others_well = sample.are_others_well(stall.as_ref());
     let is_outlier = stall.is_some() && are_others_well;
-    history.cluster_slow_left =
-        if sample.are_commits_slow() { CLUSTER_SLOW_HOLD } else { history.cluster_slow_left.saturating_sub(step) };
-    let is_cluster_slow = sample.has_contact && !history.cluster_slow_left.is_zero();
+    history.cluster_slow_hold_left =
+        if sample.are_commits_slow() { CLUSTER_SLOW_HOLD } else { history.cluster_slow_hold_left.saturating_sub(step) };
+    let is_cluster_slow = sample.has_contact && !history.cluster_slow_hold_left.is_zero();
     let is_cut_off = !is_cluster_slow && stall.as_ref().is_some_and(|stall| stall.cause == StallCause::Link);
 
     // An entry that is already halfway to a stall keeps the episode going.
     let is_recovering = stall.is_none() && sample.ages.link < sample.link_stall_age() / 2;
     history.since_stall = if is_recovering { history.since_stall + step } else { Duration::ZERO };
-    history.since_others_well = if are_others_well { Duration::ZERO } else { history.since_others_well + step };
+    history.others_unwell_for = if are_others_well { Duration::ZERO } else { history.others_unwell_for + step };
+
     let episode = &mut history.episode;
     if is_outlier {
         episode.outlier_for += step;
     }
     if is_cut_off && !episode.is_cut_off {
         episode.cuts += 1;
+        episode.is_cut_off = true;
+    } else if is_recovering {
+        episode.is_cut_off = false;
     }
-    episode.is_cut_off = is_cut_off || (episode.is_cut_off && !is_recovering);
     if episode.cuts > 0 {
-        episode.age = (episode.age + step).max(sample.ages.link);
+        // A cut is noticed late: it began when the waiting entry was sent.
+        episode.since_first_cut = (episode.since_first_cut + step).max(sample.ages.link);
     }
-    if history.has_recovered() {
-        if history.is_degraded() {
-            history.relapses += 1;
-        }
-        history.episode = Episode::default();
-    }
-    if history.since_stall >= RELAPSE_WINDOW {
-        history.relapses = 0;
-    }
+    history.forget_past_stalls();
 
-    let service = if !history.is_degraded() || history.since_others_well >= OTHERS_UNWELL_TIMEOUT {
-        ServiceLevel::Serve
-    } else if history.episode.outlier_for < RELEASE_AFTER {
-        ServiceLevel::Withdraw
-    } else {
-        ServiceLevel::Release
-    };
-    let cut_off_for = if is_cut_off { history.episode.age } else { Duration::ZERO };
+    let cut_off_for = if is_cut_off { history.episode.since_first_cut } else { Duration::ZERO };
+    let service = history.service_level();
     (history, Progress { stall, service, is_cluster_slow, cut_off_for })
 }
 
@@ -161,15 +172,17 @@ impl Sample {
 
     /// True if the cluster would be better off without this node.
     fn are_others_well(&self, stall: Option<&Stall>) -> bool {
-        let age = stall.map_or(Duration::ZERO, |stall| stall.age);
+        let own_stall_age = stall.map_or(Duration::ZERO, |stall| stall.age);
         // Followers wait for a stalled leader, and may have degraded for that reason alone.
-        let are_waiting = self.leads && stall.is_some();
+        let is_stalled_leader = self.leads && stall.is_some();
         let is_well = |other: &&OtherVoter| {
-            let link = if are_waiting { Duration::ZERO } else { other.ages.link };
+            if other.is_degraded && !is_stalled_leader {
+                return false;
+            }
+            let link = if is_stalled_leader { Duration::ZERO } else { other.ages.link };
             let delay = other.ages.sync.max(other.ages.apply).max(other.round_trip).max(link);
-            (are_waiting || !other.is_degraded)
-                && delay < DISK_STALL_AGE
-                && (age.is_zero() || delay * WELL_FACTOR <= age)
+            let is_much_faster = own_stall_age.is_zero() || delay * WELL_FACTOR <= own_stall_age;
+            delay < DISK_STALL_AGE && is_much_faster
         };
         self.others.iter().filter(is_well).count() >= majority(self.voters)
     }
@@ -181,8 +194,8 @@ impl Sample {
         } else {
             self.others.iter().find(|other| other.leads).map(|leader| leader.ages)
         };
-        let delay = leader_ages.map_or(Duration::ZERO, |ages| ages.link.max(ages.apply)).max(self.latency.sync);
-        self.has_contact && delay >= DISK_STALL_AGE
+        let leader_delay = leader_ages.map_or(Duration::ZERO, |ages| ages.link.max(ages.apply));
+        self.has_contact && leader_delay.max(self.latency.sync) >= DISK_STALL_AGE
     }
 }
 

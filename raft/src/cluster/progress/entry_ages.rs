@@ -34,10 +34,16 @@ mod tests {
     fn the_age_is_that_of_the_oldest_entry_that_is_not_done() {
         let mut ages = EntryAges::default();
         let mut now = Instant::now();
-        let seconds = [(5, 5), (5, 7), (6, 9), (6, 9), (7, 12), (12, 13), (13, 13)].map(|(done, arrived)| {
+        let mut age_a_second_later = |done, arrived| {
             now += Duration::from_secs(1);
             ages.sample(done, arrived, now).as_secs()
-        });
-        assert_eq!(seconds, [0, 0, 1, 2, 2, 0, 0]);
+        };
+        assert_eq!(age_a_second_later(5, 5), 0, "nothing waits");
+        assert_eq!(age_a_second_later(5, 7), 0, "6 and 7 have just arrived");
+        assert_eq!(age_a_second_later(6, 9), 1, "7 still waits, and 8 and 9 arrive");
+        assert_eq!(age_a_second_later(6, 9), 2);
+        assert_eq!(age_a_second_later(7, 12), 2, "8 is now the oldest");
+        assert_eq!(age_a_second_later(12, 13), 0, "only the new 13 waits");
+        assert_eq!(age_a_second_later(13, 13), 0);
     }
 }

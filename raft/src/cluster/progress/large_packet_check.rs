@@ -27,7 +27,8 @@ pub struct LargePacketCheck(Mutex<Option<(NodeId, Instant)>>);
 
 impl LargePacketCheck {
     pub fn failing_since(&self, leader: NodeId) -> Option<Instant> {
-        self.0.lock().filter(|(checked, _)| *checked == leader).map(|(_, since)| since)
+        let (checked, since) = (*self.0.lock())?;
+        (checked == leader).then_some(since)
     }
 
     /// Never returns.
@@ -44,7 +45,9 @@ impl LargePacketCheck {
                 let since = self.failing_since(id).unwrap_or_else(Instant::now);
                 *self.0.lock() = Some((id, since));
                 // Even an older version's refusal shows that the request has arrived.
-                if let Err(Error::Unavailable(_)) = peers.call(id, &peer.addr, &request, LINK_STALL_AGE).await {
+                let response = peers.call(id, &peer.addr, &request, LINK_STALL_AGE).await;
+                let is_still_failing = matches!(response, Err(Error::Unavailable(_)));
+                if is_still_failing {
                     continue;
                 }
             }

@@ -54,9 +54,12 @@ impl Sampler {
             self.last_contact = now;
             self.in_transit = EntryAges::default();
         }
-        self.last_contact = consensus.last_cluster_contact().map_or(self.last_contact, |at| at.max(self.last_contact));
+        if let Some(contact) = consensus.last_cluster_contact() {
+            self.last_contact = self.last_contact.max(contact);
+        }
         let silence = now.saturating_duration_since(self.last_contact);
         let leads = consensus.leading_term().is_some();
+
         let mut ages = PendingAges { sync: consensus.log.sync_timer().latency(), ..PendingAges::default() };
         let latency = consensus.latency();
         if ages.sync.max(latency.sync) >= LINK_STALL_AGE {
@@ -71,7 +74,8 @@ impl Sampler {
             } else {
                 self.follower_age(monitor, committed, ages.apply, now)
             };
-            ages.link = in_transit.min(now - self.last_slow_sync).max(silence);
+            let not_explained_by_disks = in_transit.min(now - self.last_slow_sync);
+            ages.link = not_explained_by_disks.max(silence);
         }
         Sample {
             ages,
@@ -86,7 +90,8 @@ impl Sampler {
 
     /// How long the next entry has waited for a quorum. A leader that commits slowly is busy, not stalled.
     fn commit_age(&mut self, consensus: &RaftHandle, committed: u64, now: Instant) -> Duration {
-        self.in_transit.sample(committed, consensus.log.last_index().unwrap_or(0).min(committed + 1), now)
+        let last = consensus.log.last_index().unwrap_or(0);
+        self.in_transit.sample(committed, last.min(committed + 1), now)
     }
 
     /// Age of the oldest entry on its way from the leader, or of the oldest batch or probe on its way there.
@@ -96,16 +101,19 @@ impl Sampler {
         // A batch's age includes apply. It is ignored on a full disk, where the leader may refuse it; that is reported
         // elsewhere.
         let batch = if consensus.space.full_reason().is_none() { monitor.proposals.uncommitted_for() } else { None };
+        let batch_before_apply = batch.map(|age| age.saturating_sub(apply));
         let probe = self.leader.and_then(|leader| consensus.probes.of(leader)?.failing_since).map(|since| now - since);
-        let large = self.leader.and_then(|leader| monitor.large_packets.failing_since(leader)).map(|since| now - since);
-        let outbound = batch.map(|age| age.saturating_sub(apply)).max(probe).max(large).unwrap_or_default();
+        let large_packet =
+            self.leader.and_then(|leader| monitor.large_packets.failing_since(leader)).map(|since| now - since);
+        let outbound = batch_before_apply.max(probe).max(large_packet).unwrap_or_default();
         inbound.max(outbound.min(now - self.leader_since))
     }
 
     fn awaited_nodes(&self, consensus: &RaftHandle, leads: bool) -> Vec<String> {
         let lags = consensus.replication_lags();
         let is_silent = |id| !consensus.has_responded_recently(id);
-        let is_awaited = |id| if leads { lags.get(&id) != Some(&0) || is_silent(id) } else { self.leader == Some(id) };
+        let is_behind = |id: NodeId| lags.get(&id).is_none_or(|lag| *lag > 0);
+        let is_awaited = |id| if leads { is_behind(id) || is_silent(id) } else { self.leader == Some(id) };
         let awaited =
             consensus.voters().into_iter().filter(|(id, _)| *id != consensus.own_node_id() && is_awaited(*id));
         let mut names: Vec<String> = awaited.map(|(_, peer)| peer.name).collect();

@@ -52,9 +52,11 @@ mod tests {
 
     /// Pages through rows 0 to 549. The even ones have expired.
     fn fake_expired_row_page(after: Option<&usize>) -> (Vec<usize>, Option<usize>) {
-        let rows = after.map_or(0, |after| after + 1)..550;
-        let next = rows.start + TABLE_SCAN_BATCH_ROWS - 1;
-        (rows.take(TABLE_SCAN_BATCH_ROWS).filter(|row| row % 2 == 0).collect(), Some(next).filter(|next| *next < 550))
+        const ROWS: usize = 550;
+        let first = after.map_or(0, |after| after + 1);
+        let last = first + TABLE_SCAN_BATCH_ROWS - 1;
+        let expired = (first..ROWS).take(TABLE_SCAN_BATCH_ROWS).filter(|row| row % 2 == 0).collect();
+        (expired, (last < ROWS).then_some(last))
     }
 
     #[test]
@@ -66,9 +68,9 @@ mod tests {
             proposed.borrow().iter().map(|(old, _)| old[0]).collect::<Vec<_>>()
         };
         assert_eq!(step(), [0, 100]);
-        assert_eq!(step(), [0, 100], "they are in flight");
+        assert_eq!(step(), [0, 100], "no new batch while two are in flight");
         proposed.borrow_mut().pop();
-        assert_eq!(step(), [0], "one still is");
+        assert_eq!(step(), [0], "no new batch while one is in flight");
         for first in [vec![200, 300], vec![400, 500], vec![0, 100]] {
             proposed.borrow_mut().clear();
             assert_eq!(step(), first);

@@ -41,8 +41,11 @@ mod tests {
         let begin = Instant::now();
         let mut starts = IncarnationStarts::new(begin);
         let at = |seconds| begin + Duration::from_secs(seconds);
-        assert_eq!(starts.observe(7, 1, at(1)), begin);
-        assert_eq!(starts.observe(7, 2, at(2)), at(2));
-        assert_eq!(starts.observe(7, 2, at(3)), at(2));
+        const NODE: NodeId = 7;
+        const FIRST: Incarnation = 1;
+        const SECOND: Incarnation = 2;
+        assert_eq!(starts.observe(NODE, FIRST, at(1)), begin);
+        assert_eq!(starts.observe(NODE, SECOND, at(2)), at(2));
+        assert_eq!(starts.observe(NODE, SECOND, at(3)), at(2));
     }
 }

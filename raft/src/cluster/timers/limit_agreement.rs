@@ -45,7 +45,7 @@ impl LimitAgreement {
             return None;
         }
         let own = self.own_settings(state)?;
-        if state.declared_grace().remove(&self.node) != own.grace_ms {
+        if state.declared_grace().get(&self.node).copied() != own.grace_ms {
             return Some(Command::DeclareGrace(own.grace_ms));
         }
         let is_default = own == LimitSettings::default() && state.limit_schedule() == LimitSchedule::default();
@@ -60,8 +60,9 @@ impl LimitAgreement {
         if state.cluster_supports(level::HISTORY_GRACE) {
             return Some(own);
         }
-        let grace_ms = own.grace_ms.take().unwrap_or_default();
-        if grace_ms > 0 && *state.limits() != Limits::UNBOUNDED {
+        let wants_grace = own.grace_ms.is_some_and(|grace_ms| grace_ms > 0);
+        own.grace_ms = None;
+        if wants_grace && has_stored_limits(state.limits()) {
             for (limit, value) in &mut own.limits {
                 if LimitKey::DELAYED.contains(&LimitKey::Limit(*limit)) {
                     *value = state.limits().get(*limit).max(*value);
@@ -74,14 +75,15 @@ impl LimitAgreement {
     /// The command that a leader proposes if the cluster's limits are not the agreed ones. `now` is the state's clock.
     pub fn due_change(&mut self, state: &State, voters: impl Iterator<Item = NodeId>, now: Stamp) -> Option<Command> {
         let current = state.limit_schedule();
-        let next = if self.explicit.is_none() || current.limits == Limits::UNBOUNDED {
+        let next = if self.explicit.is_none() || !has_stored_limits(&current.limits) {
             self.is_new_cluster = true;
             LimitSchedule { limits: self.initial.clone(), ..LimitSchedule::default() }
         } else {
             let declared = |id| if id == self.node { self.own_settings(state) } else { state.declared_settings(id) };
             let mut voters: Vec<_> = voters.map(declared).collect();
             // The first node of a restored or recovered cluster does not decide for those that have yet to join.
-            if !state.predecessors().is_empty() && self.expect.is_some_and(|expect| voters.len() < expect) {
+            let is_restored = !state.predecessors().is_empty();
+            if is_restored && self.expect.is_some_and(|expect| voters.len() < expect) {
                 voters.push(None);
             }
             let next = next_schedule(&current, &voters, self.is_new_cluster, now);
@@ -90,8 +92,11 @@ impl LimitAgreement {
             }
             next
         };
-        let is_clock_stale = current.deadline().is_some_and(|deadline| now < deadline)
-            && now.saturating_sub(state.clock()) > current.grace_ms / CLOCK_WRITES_PER_GRACE;
+
+        // Any command stores the clock, so an unchanged schedule is proposed for that purpose too.
+        let is_fall_pending = current.deadline().is_some_and(|deadline| now < deadline);
+        let is_clock_stale =
+            is_fall_pending && now.saturating_sub(state.clock()) > current.grace_ms / CLOCK_WRITES_PER_GRACE;
         if next == current && !is_clock_stale {
             None
         } else if state.cluster_supports(level::HISTORY_GRACE) {
@@ -108,8 +113,13 @@ impl LimitSchedule {
     /// The schedule that a leader derives from these voters' settings when the state's clock is `now`. `None` stands
     /// for a voter whose settings are unknown.
     pub fn with_voters(&self, voters: &[Option<LimitSettings>], now: Stamp) -> Self {
-        next_schedule(self, voters, false, now)
+        let is_new_cluster = false;
+        next_schedule(self, voters, is_new_cluster, now)
     }
+}
+
+fn has_stored_limits(limits: &Limits) -> bool {
+    *limits != Limits::UNBOUNDED
 }
 
 fn next_schedule(
@@ -122,29 +132,44 @@ fn next_schedule(
     let mut next = LimitSchedule::from_fn(|key| {
         if LimitKey::DELAYED.contains(&key) { agreed.get(key).max(current.get(key)) } else { agreed.get(key) }
     });
-    // A voter is briefly unknown after each start. It then neither cancels a pending fall nor lets it take effect.
+    next.pending = pending_fall(current, voters, is_new_cluster, now);
+    let is_fall_due = next.deadline().is_some_and(|deadline| deadline <= now);
+    if is_fall_due && !voters.contains(&None) { next.after_fall() } else { next }
+}
+
+/// The fall that the voters ask for. An unknown voter, as each is just after its start, cannot start or cancel one.
+fn pending_fall(
+    current: &LimitSchedule,
+    voters: &[Option<LimitSettings>],
+    is_new_cluster: bool,
+    now: Stamp,
+) -> Option<PendingFall> {
     let known: Vec<_> = voters.iter().filter(|voter| voter.is_some()).cloned().collect();
-    let is_complete = known.len() == voters.len();
+    let are_all_known = known.len() == voters.len();
     let wanted = agreed_values(current, &known, is_new_cluster);
-    let values: BTreeMap<_, _> = LimitKey::DELAYED
-        .into_iter()
-        .filter(|key| wanted.get(*key) < current.get(*key))
-        .filter_map(|key| Some((key, if is_complete { wanted.get(key) } else { current.pending_value(key)? })))
-        .collect();
+    let mut values = BTreeMap::new();
+    for key in LimitKey::DELAYED {
+        let value = if are_all_known { Some(wanted.get(key)) } else { current.pending_value(key) };
+        if let Some(value) = value
+            && wanted.get(key) < current.get(key)
+        {
+            values.insert(key, value);
+        }
+    }
     // Each new value gets a whole grace period.
-    let is_announced = values.iter().all(|(key, value)| current.pending_value(*key) == Some(*value));
+    let are_all_pending = values.iter().all(|(key, value)| current.pending_value(*key) == Some(*value));
     let since = match &current.pending {
-        Some(pending) if is_announced => pending.since,
+        Some(pending) if are_all_pending => pending.since,
         _ => now,
     };
-    next.pending = (!values.is_empty()).then_some(PendingFall { values, since });
-    if is_complete && next.deadline().is_some_and(|deadline| deadline <= now) { next.after_fall() } else { next }
+    (!values.is_empty()).then_some(PendingFall { values, since })
 }
 
 /// The values that the voters ask for, as if nothing were delayed.
 fn agreed_values(current: &LimitSchedule, voters: &[Option<LimitSettings>], is_new_cluster: bool) -> LimitSchedule {
     let limits: Vec<_> = voters.iter().map(|voter| Some(voter.as_ref()?.limits.clone())).collect();
-    let grace = voters.iter().map(|voter| voter.as_ref().and_then(|own| own.grace_ms).unwrap_or(current.grace_ms));
+    let configured_grace = |voter: &Option<LimitSettings>| voter.as_ref()?.grace_ms;
+    let grace = voters.iter().map(|voter| configured_grace(voter).unwrap_or(current.grace_ms));
     LimitSchedule {
         limits: agreed_limits(&current.limits, &limits, is_new_cluster),
         grace_ms: grace.max().unwrap_or(current.grace_ms),
@@ -158,7 +183,10 @@ fn agreed_limits(current: &Limits, voters: &[Option<ExplicitLimits>], is_new_clu
         let kept = current.get(limit);
         // A cluster's first limits come from its first leader, which must not undercut a default on its own.
         let unset = if is_new_cluster { kept.max(Limits::default().get(limit)) } else { kept };
-        let wanted = voters.iter().map(|voter| voter.as_ref().map_or(kept, |own| *own.get(&limit).unwrap_or(&unset)));
+        let wanted = voters.iter().map(|voter| match voter {
+            Some(configured) => configured.get(&limit).copied().unwrap_or(unset),
+            None => kept,
+        });
         wanted.max().unwrap_or(kept)
     });
     if !voters.iter().flatten().any(|own| own.contains_key(&Limit::HistoryBytes)) {
@@ -183,6 +211,9 @@ fn unset_history_bytes(current: &Limits, history_size: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::{Limit::*, *};
+
+    const NEW_CLUSTER: bool = true;
+    const OLD_CLUSTER: bool = false;
 
     fn given<const N: usize>(limits: [(Limit, u64); N]) -> Option<ExplicitLimits> {
         Some(limits.into())
@@ -210,9 +241,9 @@ mod tests {
                 ([set(10), set(20)], 20),
                 ([None, set(70)], 70),
             ] {
-                let agreed = agreed_limits(&current, &voters, false);
+                let agreed = agreed_limits(&current, &voters, OLD_CLUSTER);
                 assert_eq!(agreed.get(limit), expected, "{voters:?}");
-                assert_eq!(agreed_limits(&agreed, &voters, false), agreed, "the result is stable");
+                assert_eq!(agreed_limits(&agreed, &voters, OLD_CLUSTER), agreed, "the result is stable");
             }
         }
     }
@@ -267,16 +298,17 @@ mod tests {
 
     #[test]
     fn longest_grace_period_applies_to_a_fall_in_the_same_deploy() {
-        for (in_force, given, deadline, afterwards) in [
+        // Two voters lower `HistoryTtl` at time 100, and may configure a grace period in the same deploy.
+        for (grace_before, given, deadline, grace_after) in [
             (0, [None, None], None, 0),
             (0, [None, Some(30)], Some(130), 30),
             (50, [None, None], Some(150), 50),
             (50, [Some(0), Some(0)], Some(150), 0),
             (50, [Some(0), Some(u64::MAX)], Some(u64::MAX), u64::MAX),
         ] {
-            let current = LimitSchedule { grace_ms: in_force, ..LimitSchedule::from_fn(|_| 50) };
+            let current = LimitSchedule { grace_ms: grace_before, ..LimitSchedule::from_fn(|_| 50) };
             let next = current.with_voters(&given.map(|grace| voter([(HistoryTtl, 10)], grace)), 100);
-            assert_eq!((next.deadline(), next.after_fall().grace_ms), (deadline, afterwards), "{given:?}");
+            assert_eq!((next.deadline(), next.after_fall().grace_ms), (deadline, grace_after), "{given:?}");
         }
     }
 
@@ -285,21 +317,27 @@ mod tests {
         let size = |size| [voter([(HistorySize, size)], Some(50))];
         let large = LimitSchedule::default().with_voters(&size(10_000), 0);
         let waiting = large.with_voters(&size(2000), 0);
-        assert_eq!([waiting.limits.history_bytes, waiting.after_fall().limits.history_bytes], [40 << 20, 8 << 20]);
-        assert_eq!(waiting.with_voters(&size(10_000), 1), large);
+        assert_eq!(waiting.limits.history_bytes, 40 << 20, "4 MiB per 1000 messages");
+        assert_eq!(waiting.after_fall().limits.history_bytes, 8 << 20);
+        assert_eq!(waiting.with_voters(&size(10_000), 1), large, "restoring the size cancels both falls");
     }
 
     #[test]
     fn first_leader_alone_does_not_undercut_a_default() {
         let first = Limits { history_size: 10, ..Limits::default() };
         let low = given([(HistorySize, 10)]);
-        assert_eq!(agreed_limits(&first, &[low.clone(), given([])], true), Limits::default());
-        assert_eq!(agreed_limits(&first, &[low.clone(), low, None], true), first);
+        assert_eq!(agreed_limits(&first, &[low.clone(), given([])], NEW_CLUSTER), Limits::default());
+        assert_eq!(
+            agreed_limits(&first, &[low.clone(), low, None], NEW_CLUSTER),
+            first,
+            "an unknown voter changes nothing"
+        );
     }
 
     #[test]
     fn history_bytes_follows_the_size_unless_it_is_set() {
-        for (history_size, mib, voter, expected) in [
+        // The size and bytes in force, the only voter's settings, and the new bytes. 1000 messages derive 4 MiB.
+        for (history_size, mib, voter, expected_mib) in [
             (1000, 4, given([(HistorySize, 100_000)]), 400),
             (100_000, 4, given([]), 400),
             (100_000, 400, given([(HistorySize, 10)]), 4),
@@ -309,7 +347,7 @@ mod tests {
             (1000, 9, given([(HistorySize, 100_000)]), 400),
         ] {
             let current = Limits { history_size, history_bytes: mib << 20, ..Limits::default() };
-            assert_eq!(agreed_limits(&current, &[voter], false).history_bytes >> 20, expected, "{current:?}");
+            assert_eq!(agreed_limits(&current, &[voter], OLD_CLUSTER).history_bytes >> 20, expected_mib, "{current:?}");
         }
     }
 }

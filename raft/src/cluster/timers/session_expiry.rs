@@ -61,11 +61,13 @@ mod tests {
             sizes.push(batch.len());
             assert!(expiry.next_batch().is_none() && !expiry.is_done(), "one is in flight");
             assert!(expiry.wait_for_batch().now_or_never().is_none());
-            match sizes.len() {
-                1 => ticket.resolve(Err(Error::unavailable("no quorum"))),
-                _ => drop(ticket),
+            let is_first_batch = sizes.len() == 1;
+            if is_first_batch {
+                ticket.resolve(Err(Error::unavailable("no quorum")));
+            } else {
+                drop(ticket);
             }
-            assert!(expiry.wait_for_batch().now_or_never().is_some(), "nobody waits for a tick");
+            assert!(expiry.wait_for_batch().now_or_never().is_some(), "resolving or dropping the ticket ends the wait");
         }
         assert_eq!(sizes, [SESSION_EXPIRY_BATCH, SESSION_EXPIRY_BATCH, 1]);
         assert!(expiry.is_done());

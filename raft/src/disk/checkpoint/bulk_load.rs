@@ -37,7 +37,8 @@ pub fn load_snapshot_into_sled(
     let point = reader.point().clone();
     let mut loader = SledBulkLoader::new(path, heartbeat)?;
     reader.for_each(|key, value| {
-        if key.first().is_none_or(|table| *table == APPLIED_POINT_KEY[0]) {
+        let is_reserved_key = key.is_empty() || key.starts_with(APPLIED_POINT_KEY);
+        if is_reserved_key {
             return Err(Error::refused("a snapshot contains a key that belongs to no table"));
         }
         loader.push(key, value)
@@ -53,8 +54,7 @@ pub struct SledBulkLoader {
     batch: SplittingBatch,
     unflushed_bytes: usize,
     bytes_since_open: usize,
-    /// True once a sled call has failed.
-    has_failed: Cell<bool>,
+    has_sled_failed: Cell<bool>,
 }
 
 impl SledBulkLoader {
@@ -67,7 +67,7 @@ impl SledBulkLoader {
             batch: SplittingBatch::default(),
             unflushed_bytes: 0,
             bytes_since_open: 0,
-            has_failed: Cell::default(),
+            has_sled_failed: Cell::default(),
         })
     }
 
@@ -122,7 +122,10 @@ impl SledBulkLoader {
     fn flush(&mut self) -> Result<()> {
         self.unflushed_bytes = 0;
         let db = self.db.as_ref().ok_or_else(sled_not_reopened_error)?;
-        flush_and_repair(db, &self.path, None, &self.heartbeat).map(|_| ()).map_err(|e| self.record_failure(&e))
+        let concurrent_reader = None;
+        flush_and_repair(db, &self.path, concurrent_reader, &self.heartbeat)
+            .map(|_| ())
+            .map_err(|e| self.record_failure(&e))
     }
 
     fn reopen(&mut self) -> Result<()> {
@@ -137,7 +140,7 @@ impl SledBulkLoader {
     }
 
     fn record_failure(&self, error: &io::Error) -> Error {
-        self.has_failed.set(true);
+        self.has_sled_failed.set(true);
         sled_directory::sled_error("write", &self.path, error)
     }
 }
@@ -146,7 +149,7 @@ impl Drop for SledBulkLoader {
     /// Closes an unfinished directory only if its pairs could be flushed, and leaks the handle otherwise.
     fn drop(&mut self) {
         let Some(db) = self.db.take().map(LeakGuard::new) else { return };
-        if !self.has_failed.get() && !std::thread::panicking() && db.flush().is_ok() {
+        if !self.has_sled_failed.get() && !std::thread::panicking() && db.flush().is_ok() {
             drop(db.disarm());
         } else if let Err(e) = disk::truncate_files(&self.path.join(SLED_LEAF_DIRECTORY)) {
             tracing::warn!("the disk space of {} is not freed until this node restarts: {e}", self.path.display());

@@ -106,8 +106,8 @@ impl StoredJournal {
                 return None;
             }
         };
-        let next_part = |input: &mut _| file_parts::read_part(EnvelopeKind::Journal, input, &path).ok();
-        let Some(JournalPart::Base(base)) = next_part(&mut input) else {
+        let read_part = |input: &mut _| file_parts::read_part(EnvelopeKind::Journal, input, &path).ok();
+        let Some(JournalPart::Base(base)) = read_part(&mut input) else {
             warn_of_damage(&path, 0);
             return None;
         };
@@ -116,7 +116,7 @@ impl StoredJournal {
         let mut blocks = Vec::new();
         let mut committed_blocks = 0;
         loop {
-            match next_part(&mut input) {
+            match read_part(&mut input) {
                 Some(JournalPart::Rows(block)) => blocks.push(block),
                 Some(JournalPart::Commit(point)) => {
                     commits.push(point);
@@ -139,7 +139,8 @@ impl StoredJournal {
             SledPoint::At(point) => self.base == *point,
             SledPoint::MergingTo(target) => self.commits.contains(target),
         };
-        continues.then_some((self.journal, self.commits.pop()?))
+        let last_point = self.commits.pop()?;
+        continues.then_some((self.journal, last_point))
     }
 }
 

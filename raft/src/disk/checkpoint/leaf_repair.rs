@@ -50,7 +50,8 @@ pub fn flush_and_repair(
     let mut written = 0;
     for _ in 0..REPAIR_FLUSHES_MAX {
         written += db.flush()?.write_batch.heap_bytes_written;
-        if written < DAMAGED_LEAF_BYTES {
+        let may_include_damaged_leaf = written >= DAMAGED_LEAF_BYTES;
+        if !may_include_damaged_leaf {
             return Ok(written);
         }
         let file = SlotFile::open(path)?;

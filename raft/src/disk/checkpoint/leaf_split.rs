@@ -85,8 +85,9 @@ fn begins_leaf(key: &[u8], value_bytes: usize) -> bool {
 fn fillers_before(key: &[u8]) -> impl Iterator<Item = sled::InlineArray> {
     let last_nonzero = key.iter().rposition(|byte| *byte != 0).unwrap_or_default();
     let lower_byte = key.get(last_nonzero).map_or(0, |byte| byte.saturating_sub(1));
-    let mut filler = [&key[..last_nonzero], &[lower_byte], &[0xff; 8], &[0], FILLER_SUFFIX].concat();
-    let counter_offset = filler.len() - FILLER_SUFFIX.len() - 1;
+    let prefix = [&key[..last_nonzero], &[lower_byte], &[0xff; 8]].concat();
+    let counter_offset = prefix.len();
+    let mut filler = [prefix.as_slice(), &[0], FILLER_SUFFIX].concat();
     (0..SLED_LEAF_FANOUT).map(move |nth| {
         filler[counter_offset] = nth as u8;
         filler.as_slice().into()

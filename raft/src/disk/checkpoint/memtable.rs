@@ -18,8 +18,7 @@ use bytes::Bytes;
 use super::{SledBytes, key_filter::KeyFilter};
 use crate::disk::kv::KeyRange;
 
-/// A block ends once it reaches this size.
-const BLOCK_BYTES: usize = 256 << 10;
+const BLOCK_TARGET_BYTES: usize = 256 << 10;
 const ROW_HEADER_BYTES: usize = 8;
 const TOMBSTONE_LENGTH: u32 = u32::MAX;
 
@@ -58,15 +57,15 @@ impl Memtable {
         // The sort is stable, and cheap because each checkpoint's rows are already in order.
         rows.sort_by_key(|(key, _)| *key);
         let mut index = Vec::with_capacity(self.index.len() + rows.len());
-        let mut older = self.index.as_slice();
+        let mut unmerged_index = self.index.as_slice();
         let newest_rows = rows.chunk_by(|(a, _), (b, _)| a == b).filter_map(|versions| versions.last());
         for (key, address) in newest_rows {
-            let replaced = self.locate(older, key);
-            index.extend_from_slice(&older[..replaced.start]);
+            let replaced = self.locate(unmerged_index, key);
+            index.extend_from_slice(&unmerged_index[..replaced.start]);
             index.push(*address);
-            older = &older[replaced.end..];
+            unmerged_index = &unmerged_index[replaced.end..];
         }
-        index.extend_from_slice(older);
+        index.extend_from_slice(unmerged_index);
         Self {
             blocks: [&self.blocks, added].concat(),
             index,
@@ -117,7 +116,11 @@ impl Memtable {
 
     /// Returns where a key's row is in `index`. If it has none, the range is empty and marks where it would go.
     fn locate(&self, index: &[RowAddress], key: &[u8]) -> Range<usize> {
-        match index.binary_search_by(|address| self.row(*address).0.cmp(key)) {
+        let compare = |address: &RowAddress| {
+            let (row_key, _) = self.row(*address);
+            row_key.cmp(key)
+        };
+        match index.binary_search_by(compare) {
             Ok(at) => at..at + 1,
             Err(at) => at..at,
         }
@@ -143,7 +146,7 @@ pub fn encode_blocks<'a>(mut changes: impl Iterator<Item = Change<'a>>) -> impl 
     let mut block = Vec::new();
     iter::from_fn(move || {
         block.clear();
-        while block.len() < BLOCK_BYTES
+        while block.len() < BLOCK_TARGET_BYTES
             && let Some((key, value)) = changes.next()
         {
             block.extend((key.len() as u32).to_le_bytes());

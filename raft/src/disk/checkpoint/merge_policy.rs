@@ -75,11 +75,14 @@ mod tests {
     #[test]
     fn a_merge_is_due_by_its_cost_and_within_a_bound() {
         let is_due =
-            |merge: u64, backlog| MergePolicy { merge_bytes: merge << 20 }.is_due(backlog, ForMergeAndSnapshot);
-        assert!(is_due(1, journal_of(2)) && !is_due(20, journal_of(2)) && is_due(20, journal_of(20)));
+            |merge_mib: u64, backlog| MergePolicy { merge_bytes: merge_mib << 20 }.is_due(backlog, ForMergeAndSnapshot);
+        assert!(is_due(1, journal_of(2)), "the journal is larger than the merge");
+        assert!(!is_due(20, journal_of(2)));
+        assert!(is_due(20, journal_of(20)));
         assert!(is_due(20, MergeBacklog { skipped_tombstones: 18 << 20, ..journal_of(2) }), "scans are slow");
         assert!(is_due(20, MergeBacklog { was_interrupted: true, ..journal_of(2) }));
-        assert!(!is_due(1000, journal_of(31)) && is_due(1000, journal_of(32)));
+        assert!(!is_due(1000, journal_of(31)));
+        assert!(is_due(1000, journal_of(32)), "the journal is full");
         assert!(MergePolicy::for_pairs(0).is_due(journal_of(0), ForMergeAndSnapshot));
         assert!(!MergePolicy::for_pairs(1 << 20).is_due(journal_of(2), ForMergeAndSnapshot));
     }

@@ -37,10 +37,14 @@ const LARGE_LEAF_BYTES: u64 = 128 << 10;
 /// disk.
 pub fn is_reopen_due(db: &SledDb, changed_bytes: u64, state_bytes: u64) -> bool {
     let stats = db.stats().cache;
-    let written = stats.flush_sum.objects_flushed;
-    let leaf_bytes = TYPICAL_LEAF_BYTES.max(stats.flush_sum.write_batch.heap_bytes_written / written.max(1));
-    let wastes_disk = leaf_bytes >= LARGE_LEAF_BYTES && written * leaf_bytes >= state_bytes / 8;
-    wastes_disk || changed_bytes + written.min(stats.cache_misses) * leaf_bytes >= WRITTEN_LEAVES_BYTES_MAX
+    let leaves_written = stats.flush_sum.objects_flushed;
+    let average_leaf_bytes = stats.flush_sum.write_batch.heap_bytes_written / leaves_written.max(1);
+    let leaf_bytes = average_leaf_bytes.max(TYPICAL_LEAF_BYTES);
+    let wastes_disk = leaf_bytes >= LARGE_LEAF_BYTES && leaves_written * leaf_bytes >= state_bytes / 8;
+    // Changing a leaf that was read from disk keeps all of it in memory, not only the change.
+    let leaves_read_and_written = leaves_written.min(stats.cache_misses);
+    let memory_bytes = changed_bytes + leaves_read_and_written * leaf_bytes;
+    wastes_disk || memory_bytes >= WRITTEN_LEAVES_BYTES_MAX
 }
 
 /// Opens a second instance on the files of `current`, which must be flushed. An error leaves everything unchanged.

@@ -46,10 +46,13 @@ impl CheckpointRewrite {
 
     /// Applies a checkpoint's changes to the pairs that were already copied.
     pub fn apply(&mut self, changes: &Overlay) -> Result<()> {
-        changes.iter().take_while(|(key, _)| **key <= *self.cursor).try_for_each(|(key, value)| match value {
-            Some(value) => self.loader.push(key, value),
-            None => self.loader.remove(key),
-        })
+        for (key, value) in changes.iter().take_while(|(key, _)| **key <= *self.cursor) {
+            match value {
+                Some(value) => self.loader.push(key, value)?,
+                None => self.loader.remove(key)?,
+            }
+        }
+        Ok(())
     }
 
     /// Copies the next batch. Returns true once all pairs are copied.

@@ -50,8 +50,13 @@ impl<Lookup: Fn(&[u8])> SledScan<Lookup> {
             (self.look_up)(&key);
         }
         self.steps += 1;
-        let is_wanted = |row: &io::Result<SledPair>| !row.as_ref().is_ok_and(|(key, _)| is_filler(key));
-        let row = if self.back { self.rows.rfind(is_wanted) } else { self.rows.find(is_wanted) }.transpose()?;
+        // Fillers are temporary keys that force a leaf to split.
+        let is_wanted = |row: &io::Result<SledPair>| match row {
+            Ok((key, _)) => !is_filler(key),
+            Err(_) => true,
+        };
+        let row = if self.back { self.rows.rfind(is_wanted) } else { self.rows.find(is_wanted) };
+        let row = row.transpose()?;
         if let Some((key, value)) = &row {
             self.large_rows.record(key, value);
             self.position = Some(key.clone());

@@ -18,7 +18,8 @@ const SIZE_FILE: &str = "size";
 
 /// Reads the size stored in `dir`. Returns `None` if the file is missing or damaged.
 pub fn read(dir: &Path) -> Option<u64> {
-    codec::decode(EnvelopeKind::Meta, &fs::read(dir.join(SIZE_FILE)).ok()?).ok().map(u64::from_be_bytes)
+    let contents = fs::read(dir.join(SIZE_FILE)).ok()?;
+    codec::decode(EnvelopeKind::Meta, &contents).ok().map(u64::from_be_bytes)
 }
 
 /// Like [`read`], but falls back to the size of the newest snapshot.

@@ -104,16 +104,25 @@ impl SledDirectory {
     /// `Refused` if the directory is damaged.
     pub fn read_batch(&self, cursor: &mut Vec<u8>) -> Result<Option<Vec<SledPair>>> {
         let range = (Bound::Excluded(cursor.as_slice()), Bound::Unbounded);
-        let mut scan = SledScan::new(self, range, false, |key| _ = self.db.get(key));
+        let is_descending = false;
+        let mut scan = SledScan::new(self, range, is_descending, |key| _ = self.db.get(key));
         let mut failure = None;
-        let stored = iter::from_fn(|| scan.next_row().map_err(|e| failure = Some(e)).ok()?).fuse();
+        let next_until_failure = || {
+            scan.next_row().unwrap_or_else(|e| {
+                failure = Some(e);
+                None
+            })
+        };
+        let stored = iter::from_fn(next_until_failure).fuse();
         let changes = self.journal.memtable.range(range).map(|(key, value)| (key.into(), value.map(SledBytes::from)));
         let mut batch = Vec::new();
         let mut bytes = 0;
         let mut last_key = None;
         for (key, value) in merge_sorted(stored.map(|(key, value)| (key, Some(value))), changes, SledBytes::cmp) {
             bytes += value.as_ref().map_or(SCAN_TOMBSTONE_BYTES, |value| key.len() + value.len());
-            batch.extend(value.map(|value| (key.clone(), value)));
+            if let Some(value) = value {
+                batch.push((key.clone(), value));
+            }
             last_key = Some(key);
             if bytes >= SCAN_BATCH_BYTES {
                 break;
@@ -210,7 +219,11 @@ pub fn load_sled_dir_with_journal(path: &Path, heartbeat: &SledCallHeartbeat) ->
             LeakGuard::leak(directory.db);
             Err(Error::refused(format!("{} lacks the journal of an unfinished merge", path.display())))
         }
-        None => Journal::default().clear(path).map(|()| directory),
+        None => {
+            // Delete any journal that does not continue from sled's point.
+            Journal::default().clear(path)?;
+            Ok(directory)
+        }
     }
 }
 

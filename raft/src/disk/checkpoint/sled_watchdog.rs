@@ -11,7 +11,6 @@
 use std::{
     fs::{self, File},
     io::Write,
-    mem,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -82,7 +81,7 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
         WatchedSledCall::new(&health.write_heartbeat, timeout.write),
     ];
     let mut warning_timers = calls.each_ref().map(|call| WatchedSledCall::new(&call.heartbeat, call.timeout / 4));
-    let mut waited = health.cpu_wait.total();
+    let mut last_cpu_wait = health.cpu_wait.total();
     while let Err(RecvTimeoutError::Timeout) = closed.recv_timeout(poll_interval) {
         for slow_for in warning_timers.iter_mut().filter_map(|timer| timer.poll_timeout_once(poll_interval)) {
             tracing::warn!(
@@ -93,8 +92,9 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
         }
         // Count poll intervals, because a clock keeps running while the process is paused. The writer's CPU wait is
         // subtracted for readers too, because they may need a lock that it holds.
-        let before = mem::replace(&mut waited, health.cpu_wait.total());
-        let elapsed = poll_interval.saturating_sub(waited.saturating_sub(before));
+        let cpu_wait = health.cpu_wait.total();
+        let elapsed = poll_interval.saturating_sub(cpu_wait.saturating_sub(last_cpu_wait));
+        last_cpu_wait = cpu_wait;
         if find_stuck_sled_call(&mut calls, elapsed, || is_disk_responsive(dir)).is_some() {
             let hang = warning_timers.iter().map(|timer| timer.stuck_for).max().unwrap_or_default();
             let path = state_directory::current_sled_dir_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
@@ -111,10 +111,10 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
 fn find_stuck_sled_call(
     calls: &mut [WatchedSledCall],
     elapsed: Duration,
-    probe_disk: impl FnOnce() -> bool,
+    disk_responds: impl FnOnce() -> bool,
 ) -> Option<Duration> {
     calls.iter_mut().for_each(|call| call.add_elapsed(elapsed));
-    if calls.iter().any(|call| call.stuck_for >= call.timeout / 2) && !probe_disk() {
+    if calls.iter().any(|call| call.stuck_for >= call.timeout / 2) && !disk_responds() {
         calls.iter_mut().for_each(|call| call.stuck_for = Duration::ZERO);
     }
     // A call may have returned during the probe.
@@ -151,7 +151,8 @@ impl WatchedSledCall {
     /// Adds `elapsed` to `stuck_for`, or resets it if the call has made progress or returned.
     fn add_elapsed(&mut self, elapsed: Duration) {
         let count = self.heartbeat.counter_value();
-        let is_waiting = count == self.last_count && !count.is_multiple_of(2);
+        let is_in_call = !count.is_multiple_of(2);
+        let is_waiting = is_in_call && count == self.last_count;
         self.last_count = count;
         self.stuck_for = if is_waiting { self.stuck_for + elapsed } else { Duration::ZERO };
     }
@@ -175,62 +176,69 @@ mod tests {
         wire::{WireMembership, WireStoredMembership},
     };
 
-    const SLED_CALL_TIMEOUT: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    fn healthy_disk() -> bool {
+        true
+    }
+
+    fn stalled_disk() -> bool {
+        false
+    }
 
     #[test]
     fn a_call_is_stuck_when_it_makes_no_progress_within_the_limit() {
         let heartbeat = SledCallHeartbeat::default();
-        let mut calls = [WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT)];
-        let mut after = |elapsed| find_stuck_sled_call(&mut calls, elapsed, || true);
-        assert_eq!([after(SLED_CALL_TIMEOUT), after(SLED_CALL_TIMEOUT)], [None; 2], "there is no call");
+        let mut calls = [WatchedSledCall::new(&heartbeat, TIMEOUT)];
+        let mut after = |elapsed| find_stuck_sled_call(&mut calls, elapsed, healthy_disk);
+        assert_eq!([after(TIMEOUT), after(TIMEOUT)], [None; 2], "there is no call");
         heartbeat.watch_call(|| {
-            assert_eq!(after(SLED_CALL_TIMEOUT), None, "the call has just begun");
-            assert_eq!(after(SLED_CALL_TIMEOUT / 2), None);
+            assert_eq!(after(TIMEOUT), None, "the call has just begun");
+            assert_eq!(after(TIMEOUT / 2), None);
             heartbeat.report_progress();
-            assert_eq!(after(SLED_CALL_TIMEOUT), None, "the call made progress");
+            assert_eq!(after(TIMEOUT), None, "the call made progress");
             heartbeat.run_unwatched(|| {
-                assert_eq!(
-                    [after(SLED_CALL_TIMEOUT), after(SLED_CALL_TIMEOUT)],
-                    [None; 2],
-                    "this part may take any time"
-                )
+                assert_eq!([after(TIMEOUT), after(TIMEOUT)], [None; 2], "this part may take any time")
             });
-            assert_eq!(
-                [after(SLED_CALL_TIMEOUT), after(SLED_CALL_TIMEOUT / 2), after(SLED_CALL_TIMEOUT / 2)],
-                [None, None, Some(SLED_CALL_TIMEOUT)]
-            );
+            assert_eq!(after(TIMEOUT), None, "the first poll only notes the new counter");
+            assert_eq!(after(TIMEOUT / 2), None);
+            assert_eq!(after(TIMEOUT / 2), Some(TIMEOUT));
         });
-        assert_eq!(after(SLED_CALL_TIMEOUT), None, "the call has ended");
+        assert_eq!(after(TIMEOUT), None, "the call has ended");
     }
 
     #[test]
     fn a_call_that_waits_for_a_stalled_disk_is_not_stuck() {
         let heartbeat = SledCallHeartbeat::default();
-        let mut calls =
-            [WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT), WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT)];
+        let mut calls = [WatchedSledCall::new(&heartbeat, TIMEOUT), WatchedSledCall::new(&heartbeat, TIMEOUT)];
         heartbeat.watch_call(|| {
-            assert_eq!(find_stuck_sled_call(&mut calls, SLED_CALL_TIMEOUT, || true), None, "the calls have just begun");
-            assert_eq!(find_stuck_sled_call(&mut calls, SLED_CALL_TIMEOUT, || false), None, "the disk has stalled");
-            let comes_back = || {
+            assert_eq!(find_stuck_sled_call(&mut calls, TIMEOUT, healthy_disk), None, "the calls have just begun");
+            assert_eq!(find_stuck_sled_call(&mut calls, TIMEOUT, stalled_disk), None, "the disk has stalled");
+            let progress_during_probe = || {
                 heartbeat.report_progress();
                 true
             };
             assert_eq!(
-                find_stuck_sled_call(&mut calls, SLED_CALL_TIMEOUT, comes_back),
+                find_stuck_sled_call(&mut calls, TIMEOUT, progress_during_probe),
                 None,
-                "the calls made progress during the test"
+                "the calls made progress during the probe"
             );
-            assert_eq!(find_stuck_sled_call(&mut calls, SLED_CALL_TIMEOUT, || true), Some(SLED_CALL_TIMEOUT));
+            assert_eq!(find_stuck_sled_call(&mut calls, TIMEOUT, healthy_disk), Some(TIMEOUT));
         });
     }
 
     #[test]
     fn each_slow_call_gets_one_warning() {
         let heartbeat = SledCallHeartbeat::default();
-        let mut timer = WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT);
-        let mut four_polls = || [SLED_CALL_TIMEOUT / 2; 4].map(|elapsed| timer.poll_timeout_once(elapsed));
+        let mut timer = WatchedSledCall::new(&heartbeat, TIMEOUT);
+        let mut four_polls = || [TIMEOUT / 2; 4].map(|elapsed| timer.poll_timeout_once(elapsed));
         for _ in 0..2 {
-            assert_eq!(heartbeat.watch_call(&mut four_polls), [None, None, Some(SLED_CALL_TIMEOUT), None]);
+            let warnings = heartbeat.watch_call(&mut four_polls);
+            assert_eq!(
+                warnings,
+                [None, None, Some(TIMEOUT), None],
+                "one poll notices the call, and two add up to the timeout"
+            );
         }
         assert_eq!(four_polls(), [None; 4], "there is no call");
     }
@@ -245,6 +253,7 @@ mod tests {
     #[tokio::test]
     async fn checkpoint_reports_progress_with_each_batch() {
         const TEST_CHECKPOINT_BATCHES: u64 = 4;
+        const ANY_TABLE: u8 = 0x30;
         let dir = tempfile::tempdir().unwrap();
         let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
         let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) =
@@ -253,13 +262,14 @@ mod tests {
         health.progress.subscribe().wait_for(|progress| progress.verified).await.unwrap();
         let before = health.write_heartbeat.counter_value();
         for n in 0..TEST_CHECKPOINT_BATCHES * SLED_BATCH_PAIRS as u64 {
-            kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), [].into());
+            kv.put([&[ANY_TABLE][..], &n.to_be_bytes()].concat().into(), [].into());
         }
         let membership =
             WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
         let point = AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
         checkpoints.checkpoint(kv.freeze(), point);
         checkpoints.wait_idle().await.unwrap();
-        assert!(health.write_heartbeat.counter_value() - before >= 2 * TEST_CHECKPOINT_BATCHES);
+        let progress_reports = (health.write_heartbeat.counter_value() - before) / 2;
+        assert!(progress_reports >= TEST_CHECKPOINT_BATCHES);
     }
 }

@@ -2,6 +2,9 @@
 
 use super::{Availability::*, *};
 
+const TAKES_VOTES: bool = true;
+const TAKES_NO_VOTES: bool = false;
+
 fn view_of(me: NodeId) -> LocalView {
     let voters = BTreeSet::from([1, 2, 3]);
     let mut view = LocalView {
@@ -47,6 +50,7 @@ fn voter_waits_for_a_spare_until_its_demotion_is_committed() {
     view.kill(4);
     assert_eq!(view.hold(), Some(Hold::Spare), "only the leader declares a spare down");
     assert_eq!(LocalView { can_move_votes: false, ..view.clone() }.hold(), None);
+
     view.voters = [2, 3, 4].into();
     view.is_changing = true;
     assert_eq!(view.hold(), Some(Hold::UnfinishedChange));
@@ -58,16 +62,16 @@ fn voter_waits_for_a_spare_until_its_demotion_is_committed() {
 fn only_a_voter_that_the_quorum_needs_waits_for_a_new_node() {
     let mut view = view_of(1);
     view.member(4).started = false;
-    assert_eq!(view.hold(), None);
+    assert_eq!(view.hold(), None, "n2 and n3 are a quorum");
     view.member(2).availability = Some(Leaving);
-    assert_eq!(view.hold(), Some(Hold::LearnerCatchingUp));
+    assert_eq!(view.hold(), Some(Hold::LearnerCatchingUp), "n4 may turn out to be a spare");
     view.member(4).started = true;
     assert_eq!(view.hold(), None, "it has started, and takes no votes");
     view.member(4).availability = Some(Unfit);
     assert_eq!(view.hold(), Some(Hold::LearnerCatchingUp));
     view.member(4).started = false;
     view.kill(4);
-    assert_eq!(view.hold(), None);
+    assert_eq!(view.hold(), None, "no learner is left to wait for");
 }
 
 #[test]
@@ -88,10 +92,10 @@ fn node_that_takes_votes_is_ready_when_it_covers_the_next_stop() {
         let mut view = view_of(4);
         view.member(4).availability = Some(Spare);
         change(&mut view);
-        view.unready_reason(true).unwrap_or_default()
+        view.unready_reason(TAKES_VOTES).unwrap_or_default()
     };
-    assert_eq!(reason_with(|_| {}), "");
-    assert_eq!(reason_with(|view| view.voters = [1, 2, 4].into()), "");
+    assert_eq!(reason_with(|_| {}), "", "ready as a spare");
+    assert_eq!(reason_with(|view| view.voters = [1, 2, 4].into()), "", "ready as a voter");
     assert!(reason_with(|view| view.voters = [1, 4].into()).contains("needs 3 voters, and the cluster has 2"));
     assert!(reason_with(|view| view.is_changing = true).contains("under way"));
     assert!(reason_with(|view| view.member(4).availability = Some(Unfit)).contains("once it is healthy"));
@@ -105,15 +109,17 @@ fn node_that_takes_votes_is_ready_when_it_covers_the_next_stop() {
 }
 
 #[test]
-fn other_learner_is_ready_when_the_next_voter_may_be_stopped() {
+fn learner_that_takes_no_votes_is_ready_when_the_next_voter_may_be_stopped() {
+    let reason = |view: &LocalView| view.unready_reason(TAKES_NO_VOTES);
     let mut view = view_of(4);
-    assert_eq!(view.unready_reason(false), None);
+    assert_eq!(reason(&view), None);
     view.kill(2);
-    assert!(view.unready_reason(false).unwrap().ends_with("\"moim node replace n2 --by n4\""));
-    assert_eq!(LocalView { me: 1, ..view.clone() }.unready_reason(false), None, "it votes");
+    assert!(reason(&view).unwrap().ends_with("\"moim node replace n2 --by n4\""));
+    assert_eq!(reason(&LocalView { me: 1, ..view.clone() }), None, "a voter stays ready");
+
     let mut view = view_of(4);
     view.member(4).name = "n3".to_owned();
-    assert!(view.unready_reason(false).unwrap().ends_with("\"moim node replace n3\""), "n3 may not be missed yet");
+    assert!(reason(&view).unwrap().ends_with("\"moim node replace n3\""), "the old n3 may only seem to be up");
 }
 
 #[test]
@@ -122,5 +128,5 @@ fn spare_must_reach_only_the_voters_that_stay() {
     view.member(2).is_reachable = false;
     assert!(!view.reaches_live_voters());
     view.member(2).started = false;
-    assert!(view.reaches_live_voters());
+    assert!(view.reaches_live_voters(), "n2 was declared down");
 }

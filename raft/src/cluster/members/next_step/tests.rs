@@ -129,8 +129,9 @@ fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
         assert!(learner_no_vote_reason(&view, 4).unwrap().contains(why), "{:?}", learner_no_vote_reason(&view, 4));
         assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 4 }).unwrap_err().contains(why));
     }
+
     view.voter_sets[0].insert(4);
-    assert_eq!(next_membership_step(&view), None);
+    assert_eq!(next_membership_step(&view), None, "the vacancy is filled");
     assert!(
         learner_no_vote_reason(&view, 5).unwrap().contains("3 were expected"),
         "{:?}",
@@ -142,7 +143,7 @@ fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
         "an operator may exceed the expected number"
     );
     assert_eq!(plan_membership_change(&view, &MembershipChange::Promote { node: 4 }), Ok(None), "already a voter");
-    assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 9 }).is_err());
+    assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 9 }).is_err(), "not a member");
 }
 
 #[test]
@@ -152,6 +153,7 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
     assert_eq!(next_membership_step(&view), None);
     assert!(learner_no_vote_reason(&view, 9).unwrap().contains("a running voter is also named n3 (id 3)"));
     assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("stop one of the two"));
+
     view.set_down(3, DEAD_NODE_REPLACE_DELAY / 2);
     assert_eq!(next_membership_step(&view), None, "it may only be restarting");
     let why = learner_no_vote_reason(&view, 9).unwrap();
@@ -162,9 +164,11 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
             .unwrap_err()
             .contains("moim node replace n3")
     );
+
     view.set_down(3, DEAD_NODE_REPLACE_DELAY);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
     assert_eq!(learner_no_vote_reason(&view, 9).unwrap(), "it is being promoted to voter");
+
     view.members.get_mut(&9).unwrap().caught_up = false;
     assert_eq!(next_membership_step(&view), None);
     assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("kept up for 3 s"));
@@ -184,11 +188,12 @@ fn a_learner_with_a_voters_name_is_not_promoted_alongside_it() {
 #[test]
 fn a_node_name_is_free_when_no_live_node_has_it() {
     let mut view = view_with_three_voters();
-    assert!(check_node_name_free(&view, 9, "n4").is_ok() && check_node_name_free(&view, 3, "n3").is_ok());
+    assert!(check_node_name_free(&view, 9, "n4").is_ok());
+    assert!(check_node_name_free(&view, 3, "n3").is_ok(), "it is the node's own name");
     assert!(check_node_name_free(&view, 9, "n3").unwrap_err().contains("is already named n3 (id 3)"));
-    view.set_down(3, Duration::from_millis(900));
+    view.set_down(3, NODE_UP_TIMEOUT - Duration::from_millis(100));
     assert!(check_node_name_free(&view, 9, "n3").is_err(), "a new leader has had no responses yet");
-    view.set_down(3, Duration::from_secs(1));
+    view.set_down(3, NODE_UP_TIMEOUT);
     assert!(check_node_name_free(&view, 9, "n3").is_ok());
 }
 
@@ -212,12 +217,13 @@ fn a_removal_that_would_lose_the_quorum_is_refused() {
     assert!(why.contains("without n2, 1 of 2 voters would be up, and 2 are needed"), "{why}");
     assert!(plan_removal(&view, 1).is_err());
     assert_eq!(plan_removal(&view, 3), Ok(Some(MembershipStep::Remove(3))), "the dead one may go");
+
     view.remove_voter(3);
     view.remove_voter(2);
     assert!(plan_removal(&view, 1).unwrap_err().contains("only voter"));
     assert!(plan_removal(&view, 3).unwrap_err().contains("no such node"));
     view.removed.insert(3);
-    assert_eq!(plan_removal(&view, 3), Ok(None));
+    assert_eq!(plan_removal(&view, 3), Ok(None), "a repeated removal succeeds");
 }
 
 #[test]
@@ -233,11 +239,11 @@ fn a_removal_that_needs_a_draining_node_for_the_quorum_is_refused() {
 fn an_orphaned_learner_is_removed_when_its_voter_is_back() {
     let mut view = view_with_three_voters();
     view.add_member(9, "n3");
-    view.set_down(9, Duration::from_secs(2));
+    view.set_down(9, DEAD_NODE_TIMEOUT - Duration::from_secs(1));
     assert_eq!(next_membership_step(&view), None, "it may only be slow");
-    view.set_down(9, Duration::from_secs(3));
+    view.set_down(9, DEAD_NODE_TIMEOUT);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)));
-    view.set_down(3, Duration::from_secs(3));
+    view.set_down(3, DEAD_NODE_TIMEOUT);
     assert_eq!(next_membership_step(&view), None, "the voter is down too");
 }
 
@@ -257,6 +263,7 @@ fn a_removal_that_was_decided_is_finished_by_whoever_leads() {
     view.removed.insert(3);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(3)));
     assert_eq!(learner_no_vote_reason(&view, 3).unwrap(), "it is being removed");
+
     view.add_member(9, "n3");
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
     view.removed.insert(9);
@@ -265,8 +272,11 @@ fn a_removal_that_was_decided_is_finished_by_whoever_leads() {
         Some(MembershipStep::Remove(3)),
         "the learner that would replace it is removed too"
     );
+
     view.set_down(2, DEAD_NODE_REPLACE_DELAY);
-    assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)), "a learner can always go");
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)), "the quorum needs n3, but no learner");
+
+    // Node 9 is a member again but cannot vote yet, so a learner with another name takes the vote.
     view.add_member(10, "n10");
     view.removed.remove(&9);
     view.members.get_mut(&9).unwrap().started = false;
@@ -287,7 +297,7 @@ fn down_voters_are_swapped_first_and_the_leader_last() {
     view.declare(2, Availability::Leaving);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Swap { old: 2, new: 4 }));
     view.set_down(3, NODE_TIMEOUT / 2);
-    assert_eq!(next_membership_step(&view), Some(MembershipStep::Swap { old: 2, new: 4 }));
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Swap { old: 2, new: 4 }), "n3 may come back");
     view.set_down(3, NODE_TIMEOUT);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Swap { old: 3, new: 4 }));
     view.set_down(2, Duration::ZERO);
@@ -304,9 +314,9 @@ fn only_a_healthy_spare_takes_a_vote() {
         next_membership_step(&view)
     };
     let swap = Some(MembershipStep::Swap { old: 2, new: 4 });
-    assert_eq!(step_with(|spare| spare.caught_up = false), swap, "a new leader does not wait");
+    assert_eq!(step_with(|spare| spare.caught_up = false), swap, "a spare has already shown that it keeps up");
     assert_eq!(step_with(|spare| spare.name = "n2".to_owned()), swap, "it has the outgoing voter's name");
-    assert_eq!(step_with(|spare| spare.name = "n3".to_owned()), None);
+    assert_eq!(step_with(|spare| spare.name = "n3".to_owned()), None, "two voters would share a name");
     assert_eq!(step_with(|spare| spare.availability = None), None);
     assert_eq!(step_with(|spare| spare.availability = Some(Availability::Unfit)), None);
     assert_eq!(step_with(|spare| spare.availability = Some(Availability::Leaving)), None);
@@ -352,9 +362,10 @@ fn only_an_unreachable_learner_is_forgotten() {
     }
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Forget(4)));
     assert_eq!(next_membership_step(&MembershipView { may_forget: false, ..view.clone() }), None);
+
     view.members.remove(&4);
     view.forgotten.insert(4);
-    assert_eq!(plan_removal(&view, 4), Ok(Some(MembershipStep::Remove(4))));
+    assert_eq!(plan_removal(&view, 4), Ok(Some(MembershipStep::Remove(4))), "an operator can still bar its return");
 }
 
 #[test]

@@ -26,7 +26,10 @@ impl MembershipView {
         }
         let is_outgoing = |id: &NodeId| self.is_leaving(*id) || self.members[id].down_for >= self.node_timeout;
         let mut outgoing: Vec<NodeId> = voters.iter().copied().filter(is_outgoing).collect();
-        outgoing.sort_by_key(|id| (self.is_up(*id), *id == self.me));
+        outgoing.sort_by_key(|id| {
+            let is_leader = *id == self.me;
+            (self.is_up(*id), is_leader)
+        });
         let (old, new) = outgoing.into_iter().find_map(|old| Some((old, self.spare_for(old)?)))?;
         Some(if old == self.me { MembershipStep::TransferLeadership } else { MembershipStep::Swap { old, new } })
     }
@@ -34,16 +37,16 @@ impl MembershipView {
     /// A spare that can take this vote, preferably one with the voter's name. It must not share a name with another
     /// voter.
     fn spare_for(&self, old: NodeId) -> Option<NodeId> {
-        let spares = self.learners().filter(|id| self.is_spare(*id));
-        let fitting = spares.filter(|id| self.voter_with_same_name(*id).is_none_or(|namesake| namesake == old));
-        fitting.min_by_key(|id| self.voter_with_same_name(*id).is_none())
+        let spares = || self.learners().filter(|id| self.is_spare(*id));
+        let namesake = spares().find(|id| self.voter_with_same_name(*id) == Some(old));
+        namesake.or_else(|| spares().find(|id| self.voter_with_same_name(*id).is_none()))
     }
 
     /// True if a learner can take a vote now. It has already kept up for long enough, so a new leader need not wait.
     pub(super) fn is_spare(&self, id: NodeId) -> bool {
         let member = &self.members[&id];
         member.availability == Some(Availability::Spare)
-            && self.is_running(id)
+            && self.is_up_and_started(id)
             && member.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_MAX)
             && !self.removed.contains(&id)
     }
@@ -67,14 +70,17 @@ impl MembershipView {
             return None;
         }
         let is_due = |id: &NodeId| {
-            let delay = if self.has_running_namesake(*id) { DEAD_NODE_TIMEOUT } else { Duration::MAX };
-            self.members[id].unreachable_for >= delay.min(self.replace_after)
+            let unreachable_for = self.members[id].unreachable_for;
+            unreachable_for >= self.replace_after
+                || (unreachable_for >= DEAD_NODE_TIMEOUT && self.has_running_namesake(*id))
         };
         self.learners().find(is_due).map(MembershipStep::Forget)
     }
 
     fn has_running_namesake(&self, id: NodeId) -> bool {
         let name = self.member_name(id);
-        self.members.keys().any(|other| *other != id && self.member_name(*other) == name && self.is_running(*other))
+        self.members
+            .keys()
+            .any(|other| *other != id && self.member_name(*other) == name && self.is_up_and_started(*other))
     }
 }

@@ -6,6 +6,11 @@ const LEADER: bool = true;
 const FOLLOWER: bool = false;
 
 const STEP: Duration = Duration::from_millis(100);
+const STEPS_PER_SECOND: f64 = 10.0;
+
+/// Indexes into `Sample::others`.
+const NODE_B: usize = 0;
+const NODE_C: usize = 1;
 
 fn seconds(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds)
@@ -21,7 +26,7 @@ fn healthy(leads: bool) -> Sample {
 /// Simulates `time` seconds and returns the last decision. `fault` alters each sample, given the time elapsed.
 fn run(history: &mut History, leads: bool, time: f64, fault: impl Fn(&mut Sample, Duration)) -> Progress {
     let mut progress = Progress::default();
-    for step in 1..=(time * 10.0) as u32 {
+    for step in 1..=(time * STEPS_PER_SECOND) as u32 {
         let mut sample = healthy(leads);
         fault(&mut sample, STEP * step);
         let (next_history, decision) = decide(*history, &sample, STEP);
@@ -50,12 +55,15 @@ fn cut_off(sample: &mut Sample, age: Duration) {
 
 #[test]
 fn a_hung_disk_is_named_then_the_node_withdraws_and_then_it_releases_its_clients() {
-    let seen = [0.5, 2.0, 3.0, 5.0].map(|time| after(FOLLOWER, time, hung_disk));
+    let cause_and_service_at = |time| {
+        let progress = after(FOLLOWER, time, hung_disk);
+        (progress.stall.map(|stall| stall.cause), progress.service)
+    };
     let disk = Some(StallCause::Disk);
-    assert_eq!(
-        seen.map(|progress| (progress.stall.map(|stall| stall.cause), progress.service)),
-        [(None, Serve), (disk, Serve), (disk, Withdraw), (disk, Release)]
-    );
+    assert_eq!(cause_and_service_at(0.5), (None, Serve));
+    assert_eq!(cause_and_service_at(2.0), (disk, Serve), "a stall begins at 1 s");
+    assert_eq!(cause_and_service_at(3.0), (disk, Withdraw), "the node withdraws 1.5 s into the stall");
+    assert_eq!(cause_and_service_at(5.0), (disk, Release), "it releases its clients 3.5 s into the stall");
 }
 
 #[test]
@@ -75,7 +83,7 @@ fn equally_slow_nodes_keep_their_clients_and_their_leader() {
 fn a_leader_that_commits_nothing_withdraws_and_its_followers_do_not() {
     let all_wait = |sample: &mut Sample, age| {
         sample.ages.link = age;
-        sample.others[0].ages.link = age;
+        sample.others[NODE_B].ages.link = age;
     };
     assert_eq!(after(LEADER, 4.0, all_wait).service, Withdraw);
     let follower = after(FOLLOWER, 60.0, all_wait);
@@ -84,11 +92,11 @@ fn a_leader_that_commits_nothing_withdraws_and_its_followers_do_not() {
 
 #[test]
 fn a_leader_withdraws_if_a_majority_cannot_reach_it() {
-    let unreachable_for = |count| {
+    let unreachable_by = |count| {
         after(LEADER, 4.0, |sample, age| sample.others[..count].iter_mut().for_each(|other| other.ages.link = age))
     };
-    assert_eq!(unreachable_for(1), Progress::default());
-    let progress = unreachable_for(2);
+    assert_eq!(unreachable_by(1), Progress::default());
+    let progress = unreachable_by(2);
     assert_eq!(progress.service, Withdraw);
     assert!(progress.stall.unwrap().to_string().contains("link to b and to c is stalled"));
 }
@@ -108,7 +116,11 @@ fn long_round_trips_and_slow_disks_do_not_count_as_a_stalled_link() {
 
 #[test]
 fn a_backlog_of_a_few_seconds_disconnects_nobody() {
-    assert_eq!(after(LEADER, 60.0, |sample, _| sample.ages.apply = seconds(8.0)).service, Serve);
+    assert_eq!(
+        after(LEADER, 60.0, |sample, _| sample.ages.apply = seconds(8.0)).service,
+        Serve,
+        "apply stalls at 10 s"
+    );
     assert_eq!(after(LEADER, 15.0, |sample, age| sample.ages.apply = age).service, Release);
 }
 
@@ -120,37 +132,40 @@ fn a_slow_node_serves_again_when_the_quorum_needs_it() {
         sample.ages.sync = seconds(1.0);
         sample.others.pop();
     };
-    assert_eq!(run(&mut history, FOLLOWER, 1.0, one_is_down).service, Release);
+    assert_eq!(run(&mut history, FOLLOWER, 1.0, one_is_down).service, Release, "it may only be an election");
     assert_eq!(run(&mut history, FOLLOWER, 3.0, one_is_down).service, Serve);
 }
 
 #[test]
 fn a_flapping_link_counts_as_one_fault() {
     let mut history = History::default();
-    let rounds = [(); 3].map(|()| {
-        let down = run(&mut history, FOLLOWER, 4.0, cut_off);
-        (down.cut_off_for.as_secs(), run(&mut history, FOLLOWER, 2.0, no_fault).service)
-    });
-    assert_eq!(rounds, [(4, Serve), (10, Withdraw), (16, Withdraw)]);
+    // Each round is a 4 s outage and a 2 s recovery. `cut_off_for` counts from the start of the first outage.
+    for (round, service_in_recovery) in [(0, Serve), (1, Withdraw), (2, Withdraw)] {
+        let outage = run(&mut history, FOLLOWER, 4.0, cut_off);
+        assert_eq!(outage.cut_off_for.as_secs(), round * (4 + 2) + 4);
+        assert_eq!(run(&mut history, FOLLOWER, 2.0, no_fault).service, service_in_recovery);
+    }
 }
 
 #[test]
 fn the_recovery_time_doubles_with_each_relapse_until_the_node_has_been_well_for_long() {
     let mut history = History::default();
-    let recovery = |history: &mut History| {
+    let seconds_to_recover = |history: &mut History| {
         run(history, FOLLOWER, 5.0, hung_disk);
         (1..100).find(|_| run(history, FOLLOWER, 1.0, no_fault).service == Serve).unwrap()
     };
-    assert_eq!([(); 6].map(|()| recovery(&mut history)), [4, 8, 16, 32, 64, 64]);
+    for expected in [4, 8, 16, 32, 64, 64] {
+        assert_eq!(seconds_to_recover(&mut history), expected);
+    }
     run(&mut history, FOLLOWER, 60.0, no_fault);
-    assert_eq!(recovery(&mut history), 4);
+    assert_eq!(seconds_to_recover(&mut history), 4, "64 s and 60 s without a stall exceed the 120 s relapse window");
 }
 
 #[test]
 fn a_leader_withdraws_even_if_a_follower_has_blamed_itself_first() {
     let progress = after(LEADER, 4.0, |sample, age| {
         sample.others.iter_mut().for_each(|other| other.ages.link = age);
-        sample.others[0].is_degraded = true;
+        sample.others[NODE_B].is_degraded = true;
     });
     assert_eq!(progress.service, Withdraw);
 }
@@ -158,14 +173,16 @@ fn a_leader_withdraws_even_if_a_follower_has_blamed_itself_first() {
 #[test]
 fn the_backlog_at_the_end_of_a_common_stall_disconnects_nobody() {
     let mut history = History::default();
-    run(&mut history, FOLLOWER, 20.0, |sample, age| {
+    let leader_commits_nothing = |sample: &mut Sample, age| {
         sample.ages.link = age;
-        sample.others[0].ages.link = age;
-    });
-    let backlog = |sample: &mut Sample, _| {
-        sample.ages.link = seconds(20.0);
-        sample.others[1].ages.link = seconds(20.0);
+        sample.others[NODE_B].ages.link = age;
     };
-    let progress = run(&mut history, FOLLOWER, 1.0, backlog);
+    run(&mut history, FOLLOWER, 20.0, leader_commits_nothing);
+    // The leader `b` has recovered, but both followers still have entries from the start of the stall.
+    let followers_have_backlog = |sample: &mut Sample, _| {
+        sample.ages.link = seconds(20.0);
+        sample.others[NODE_C].ages.link = seconds(20.0);
+    };
+    let progress = run(&mut history, FOLLOWER, 1.0, followers_have_backlog);
     assert!(progress.is_cluster_slow && progress.cut_off_for.is_zero());
 }

@@ -26,7 +26,8 @@ pub fn pairs_for_damaged_leaves(alphabet: u64, short_pairs: u8) -> Pairs {
     let pairs_with = |length: u64| {
         let mut pairs = Pairs::new();
         for leaf in 1..=LEAVES {
-            pairs.insert(vec![leaf, 1], text[..length as usize + usize::from(leaf % 20)].to_vec());
+            let variation = usize::from(leaf % 20);
+            pairs.insert(vec![leaf, 1], text[..length as usize + variation].to_vec());
             pairs.extend((0..short_pairs).map(|nth| (vec![leaf, 2, nth], vec![nth])));
         }
         pairs
@@ -35,7 +36,9 @@ pub fn pairs_for_damaged_leaves(alphabet: u64, short_pairs: u8) -> Pairs {
     let mut length = DAMAGED_LEAF_BYTES;
     for _ in 0..3 {
         let (_dir, db) = unflushed_sled_with(&pairs_with(length));
-        length = length * DAMAGED_LEAF_BYTES * u64::from(LEAVES) / db.flush().unwrap().write_batch.heap_bytes_written;
+        let wanted_bytes = DAMAGED_LEAF_BYTES * u64::from(LEAVES);
+        let written_bytes = db.flush().unwrap().write_batch.heap_bytes_written;
+        length = length * wanted_bytes / written_bytes;
     }
     pairs_with(length)
 }
@@ -77,7 +80,8 @@ fn damaged_leaves_are_written_again() {
         let (dir, db) = unflushed_sled_with(&pairs);
         flush_and_repair(&db, dir.path(), None, &SledCallHeartbeat::default()).unwrap();
         let stats = db.stats().cache;
-        assert!(stats.flush_sum.objects_flushed > stats.flush_max.objects_flushed, "no repair for {alphabet} bytes");
+        let has_flushed_again = stats.flush_sum.objects_flushed > stats.flush_max.objects_flushed;
+        assert!(has_flushed_again, "no repair with an alphabet of {alphabet}");
         assert_eq!(count_damaged_slots(&dir), 0);
         assert!(pairs_on_disk(&dir, db) == pairs);
     }
@@ -109,7 +113,9 @@ fn scans_see_each_pair_while_leaves_are_resized() {
         let resize = move |key: &[u8; 1]| resize_leaf(&directory.db, key, Some(reader)).unwrap();
         let writing = scope.spawn(|| keys.iter().cycle().take(1000).for_each(resize));
         while !writing.is_finished() {
-            assert!(reader.rows((Bound::Unbounded, Bound::Unbounded), false).map(|(key, _)| [key[0]]).eq(keys));
+            let is_descending = false;
+            let scanned = reader.rows((Bound::Unbounded, Bound::Unbounded), is_descending);
+            assert!(scanned.map(|(key, _)| [key[0]]).eq(keys));
             assert!(keys.iter().all(|key| reader.get(key).is_some()));
         }
     });
