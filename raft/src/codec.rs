@@ -55,7 +55,6 @@ pub(crate) fn body_length<T: Serialize>(value: &T) -> usize {
     bincode::serde::encode_into_std_write(value, &mut std::io::sink(), bincode_config()).expect("values are plain data")
 }
 
-/// Appends a body to `start`.
 pub fn append_bincode_body<T: Serialize>(mut start: Vec<u8>, value: &T) -> Result<Vec<u8>> {
     let written = bincode::serde::encode_into_std_write(value, &mut start, bincode_config());
     written.map(|_| start).map_err(|e| Error::refused(format!("cannot encode: {e}")))
@@ -93,7 +92,6 @@ pub fn encode_with_envelope<T: Serialize>(kind: EnvelopeKind, value: &T) -> Resu
     Ok(out)
 }
 
-/// Checks an envelope and decodes its value.
 pub fn decode<T: DeserializeOwned>(kind: EnvelopeKind, bytes: &[u8]) -> Result<T> {
     from_body(open(kind, bytes)?)
 }

@@ -62,7 +62,7 @@ pub type Incarnation = u64;
 /// How often a session has been attached: 1 when it is opened, plus one for each resume.
 pub type Generation = u64;
 
-/// A time on the state's clock or a time of day, in milliseconds since the Unix epoch ([`crate::state::clock_shifts`]).
+/// Milliseconds since the Unix epoch: a time of day, or a time on the state's clock, which ignores wall clock jumps.
 pub type Stamp = u64;
 
 /// SHA-256 of a session's secret `pid`. The secret itself is never stored.
@@ -93,11 +93,11 @@ pub struct NodeInfo {
     pub admin: String,
     pub peer: String,
     pub version: String,
-    /// Levels that the node's binary supports.
     pub levels: Levels,
 }
 
-/// One requested change. Its [`Batch`] names the proposing node and incarnation.
+/// One requested change. Its [`Batch`] names the proposing node. `by` is the session that asks, and a `mid` is the
+/// client's idempotency key for a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Registers a new incarnation of the proposing node, as its first command. The incarnation becomes the live one,
@@ -261,9 +261,9 @@ pub enum Command {
     },
     /// Marks a session so that its end leaves an *end record*, which is kept until a node has run the end handlers.
     AwaitEnd(SessionEpoch),
-    /// Claims the records of these ended sessions for the proposing node to handle.
+    /// Claims the end records of these sessions for the proposing node to handle.
     TakeEnds(Vec<Sid>),
-    /// Deletes the records of these ended sessions, because they have been handled.
+    /// Deletes the end records of these sessions, because they have been handled.
     ForgetEnds(Vec<Sid>),
     /// Moves a session to its node's successor process, which has inherited the open connection in an upgrade in place.
     /// The client has lost nothing.
@@ -387,7 +387,7 @@ pub enum Command {
     },
     /// Appends messages from another system to rooms, as an operator. It is idempotent, and notifies nobody.
     Import(Vec<RoomImport>),
-    /// Does nothing. The leader proposes it while a backfill is incomplete, because each batch advances the backfill.
+    /// Does nothing. The leader proposes it while a new table is being backfilled, because each batch advances that.
     Noop,
     /// Stores the subscription of the proposing node's webhook. `None` if it no longer has one.
     DeclareWebhook(Option<WebhookSubscription>),

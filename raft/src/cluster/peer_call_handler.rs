@@ -57,8 +57,7 @@ impl PeerCallHandler {
                 })
             }
             CallRequest::ReadIndex => {
-                // The caller is about to wait for entries. If it has just restarted, replication to it is still backing
-                // off.
+                // The caller is about to wait for entries, and replication may still be backing off from its restart.
                 _ = self.consensus.raft.trigger().reset_backoff([from.node]).await;
                 CallResponse::ReadIndex(match self.consensus.read_index().await {
                     Ok(index) => FromLeader::Leader(index),
@@ -69,6 +68,7 @@ impl PeerCallHandler {
                 Some(handler) => CallResponse::Ask(handler(payload).await),
                 None => return Err(Error::unavailable("this node is still starting")),
             },
+            // A test of whether large packets get through.
             CallRequest::Padding(_) => CallResponse::Arrived,
             CallRequest::Hashes => CallResponse::Hashes(self.replica.hashes()),
             CallRequest::Join { id, peer } => {

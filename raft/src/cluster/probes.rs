@@ -21,7 +21,6 @@ use crate::{
 /// The round trip is a moving average that gives each new sample a weight of 1/4.
 const ROUND_TRIP_SMOOTHING: u32 = 4;
 
-/// Results of the probes of one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProbedNode {
     /// When the current run of failed probes began; `None` if the last probe got a response.
@@ -31,7 +30,8 @@ pub(crate) struct ProbedNode {
     pub round_trip: Duration,
     /// The report in the last response. Versions before level 9 send none.
     pub last_report: Option<ProgressReport>,
-    /// The highest term and index that the node is known to have synced.
+    /// The highest term and index that the node is known to have synced. Probes tell it, so that it can detect a
+    /// rollback.
     pub durable: DurablePoint,
 }
 
@@ -88,7 +88,7 @@ impl Probes {
         self.0.subscribe()
     }
 
-    /// Records that a node has acknowledged the committed entries up to `index`.
+    /// Records that a node has acknowledged the committed entries up to `index`, without waking subscribers.
     pub fn record_ack(&self, node: NodeId, index: u64) {
         self.0.send_if_modified(|nodes| {
             if let Some(probed) = nodes.get_mut(&node) {

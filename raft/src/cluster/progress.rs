@@ -47,7 +47,7 @@ const PROCESS_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// An idle log is synced this often, so that the start and end of a disk stall show even without writes.
 const IDLE_SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Most skipped ranges in a report, which must fit in a small packet.
+/// A report lists the last ranges of positions that cold starts have skipped. This many fit in a small packet.
 const REPORTED_SKIPS_MAX: usize = 16;
 
 /// A node's verdict on its own progress.
@@ -73,7 +73,6 @@ pub enum ServiceLevel {
     Release,
 }
 
-/// Samples this node's progress, and publishes the verdict.
 pub(crate) struct ProgressMonitor {
     consensus: RaftHandle,
     replica: Arc<Replica>,
@@ -119,26 +118,25 @@ impl ProgressMonitor {
         }
     }
 
-    /// The response to a probe.
+    /// The response to a probe. It also says what both nodes have synced, so that either can detect a disk rollback.
     pub fn report(&self, requester: NodeId) -> ProgressReport {
         let RaftHandle { log, probes, .. } = &self.consensus;
         self.record_follower_acks();
-        // An entry can be applied before it is on this node's disk. Report 0 then: the requester keeps its highest
-        // index.
+        // An entry can be applied before it is synced. Reporting 0 is harmless: the requester keeps the highest index.
         let applied = *self.replica.applied().borrow();
         let index = if log.is_stored(applied) { applied } else { 0 };
         let latest = self.latest.lock().report.clone();
         ProgressReport {
             has_started: self.has_started(),
             committed: log.committed().as_ref().map(Into::into),
-            // The vote in the metrics is synced.
+            // Unlike the log's newest vote, the one in the metrics is already synced.
             durable: DurablePoint { term: self.consensus.metrics().vote.leader_id().term, index },
             requester_durable: probes.of(requester).unwrap_or_default().durable,
             ..latest
         }
     }
 
-    /// Samples and decides periodically. Never returns.
+    /// Never returns.
     pub async fn run(self: Arc<Self>, leader: LeaderClient) {
         tokio::join!(self.run_sampling(), self.large_packets.run(&leader));
     }
@@ -151,6 +149,7 @@ impl ProgressMonitor {
             let before = Instant::now();
             next_tick(SAMPLE_INTERVAL).await;
             if before.elapsed() >= PROCESS_PAUSE_MIN {
+                // Let fresh probes arrive before judging.
                 sleep(PROBE_INTERVAL).await;
             }
             let has_started = self.has_started();
@@ -158,6 +157,8 @@ impl ProgressMonitor {
             let (next_history, progress) = decision::decide(history, &sample, SAMPLE_INTERVAL);
             history = next_history;
             log_stall_change(&mut logged, &progress, history.has_recovered());
+
+            // Apply may hold the state's lock while it reads a hung disk. The previous ranges are then reused.
             let skipped = self.replica.try_read(|state| state.last_skipped_ranges(REPORTED_SKIPS_MAX));
             let report = ProgressReport {
                 skipped: skipped.unwrap_or_else(|| self.latest.lock().report.skipped.clone()),
@@ -175,6 +176,7 @@ impl ProgressMonitor {
         }
     }
 
+    /// True once this process has started in its cluster. Unlike `started`, it stays true between incarnations.
     fn has_started(&self) -> bool {
         *self.started.borrow() || self.latest.lock().report.has_started
     }

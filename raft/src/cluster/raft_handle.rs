@@ -1,5 +1,4 @@
-//! Wraps openraft for the rest of the crate: who leads, when each node was last heard from, and what a read must wait
-//! for.
+//! Wraps openraft for the rest of the crate: who leads, when each node last responded, and what a read must wait for.
 //!
 //! Metrics are always copied, because holding a borrow would block Raft. They are not updated while openraft syncs a
 //! vote, which may take forever, so the vote is read from the log instead.
@@ -125,10 +124,9 @@ impl RaftHandle {
         self.leader_request.lock().map_or(0, |(_, commit)| commit)
     }
 
-    /// The leader and its term, even if openraft has not processed its requests yet. Reads the same metrics as
-    /// [`LeaderWatch`], because openraft publishes the full ones later, and a task woken by the watch would see no
-    /// leader.
+    /// The leader and its term, even if openraft has not processed that leader's requests yet.
     pub fn newest_leader(&self) -> Option<(NodeId, u64)> {
+        // The full metrics are published later than these, so a task woken by `LeaderWatch` would find no leader there.
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let current_term = metrics.vote.leader_id().term;
         if let Some((vote, _)) = *self.leader_request.lock()
@@ -171,7 +169,6 @@ impl RaftHandle {
         self.stored_membership().membership().voter_ids().eq([self.node])
     }
 
-    /// Watches which node leads, as far as this node knows.
     pub fn watch_leader(&self) -> LeaderWatch {
         LeaderWatch(self.raft.server_metrics())
     }
@@ -193,8 +190,7 @@ impl RaftHandle {
         self.stored_membership().membership().nodes().map(|(id, peer)| (*id, peer.clone())).collect()
     }
 
-    /// Waits until the metrics have a configuration, or Raft has stopped. They have none for a moment after each start,
-    /// even if one is stored.
+    /// Waits until the metrics have a configuration, which they briefly lack after each start, or Raft has stopped.
     pub async fn wait_until_members_are_known(&self) {
         let has_members = |metrics: &RaftMetrics| metrics.membership_config.membership().nodes().next().is_some();
         _ = self.raft.wait(None).metrics(has_members, "the members are known").await;
@@ -222,7 +218,7 @@ impl RaftHandle {
         }
     }
 
-    /// When a node last responded to this leader. Use [`Self::last_responses`] to decide that a node is silent.
+    /// When a node last responded to this leader. `None` is no proof of silence: see [`Self::last_responses`].
     pub fn last_response_of(&self, node: NodeId) -> Option<Instant> {
         let responses = self.metrics().heartbeat?;
         let at = responses.get(&node).copied().flatten()?;
@@ -256,9 +252,8 @@ impl RaftHandle {
 
     /// Returns this leader's commit index, once a quorum has confirmed that it still leads.
     ///
-    /// `ReadPolicy::LeaseRead` would be unsafe. moim marks its vote requests as a leadership transfer, which skips the
-    /// voters' lease check. A new leader can therefore commit while the old one's lease is still valid, and a lease
-    /// read would be stale.
+    /// `ReadPolicy::LeaseRead` would be unsafe. moim has its own lease and makes voters skip openraft's, so a new
+    /// leader can commit while the old one still trusts its lease.
     pub async fn read_index(&self) -> Result<u64> {
         self.check_not_paused()?;
         match timeout(READY_WITHOUT_LEADER_TIMEOUT, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
@@ -305,8 +300,7 @@ impl RaftHandle {
     }
 }
 
-/// Translates openraft's error for a failed write. Operators may see the text, and openraft's talks about forwarding
-/// requests.
+/// Translates openraft's error for a failed write, whose talk of forwarding requests would confuse operators.
 pub(crate) fn map_write_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
     match error {
         RaftError::Fatal(e) => Error::fatal(e),
@@ -364,15 +358,14 @@ impl LeaderWatch {
 }
 
 /// Builds openraft's settings from the base [election timeout](super::limits::ELECTION_TIMEOUT) and the heartbeat
-/// interval. Snapshots and purges are left to [`crate::cluster::log_retention`], because openraft can only count
-/// entries.
+/// interval. [`crate::cluster::log_retention`] snapshots and purges, because openraft can only count entries.
 pub fn raft_config(election: Duration, heartbeat: Duration) -> Result<openraft::Config> {
     let millis = |time: Duration| time.as_millis() as u64;
     let lease = millis(NO_QUORUM_TIMEOUT.max(election * 2));
     let raft = openraft::Config {
         cluster_name: "moim".to_owned(),
-        // openraft's timers are off, because `election` and `RaftHandle::run_heartbeat_loop` replace them. Only a
-        // leader enables openraft's election timer: see `Leadership::run`.
+        // moim's own election and heartbeat timers replace openraft's. `Leadership::run` re-enables elections on a
+        // leader.
         enable_tick: false,
         enable_elect: false,
         enable_pre_vote: Some(true),

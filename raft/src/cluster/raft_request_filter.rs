@@ -1,5 +1,6 @@
-//! Filters other nodes' Raft requests before they reach openraft. It applies the rules of [`rollback`](super::rollback)
-//! and [`election`](super::election), and responds to heartbeats and probes while openraft is blocked.
+//! Filters other nodes' Raft requests before they reach openraft. Requests wait until the [`rollback`](super::rollback)
+//! check has shown that this node's disk is not an old copy. Pre-votes go to [`election`](super::election), and the
+//! filter itself responds to heartbeats and probes while openraft is blocked.
 
 use std::{sync::Arc, time::Duration};
 
@@ -78,7 +79,8 @@ impl RaftRequestFilter {
             let is_granted = false;
             return Ok(VoteResponse::new(self.consensus.vote(), self.consensus.log.last_log_id(), is_granted));
         }
-        // Workaround: openraft ignores its lease if the request names this node's leader as the source of a transfer.
+        // moim has its own lease. openraft skips its lease check if the request poses as a transfer from the last
+        // leader.
         rpc.leadership_transfer_from = Some(self.consensus.vote());
         self.inner.vote(rpc).await
     }

@@ -8,10 +8,10 @@
 //! | another node remembers that this one had synced more than it holds | this node stops, and refuses later starts |
 //! | another node has committed an entry that a candidate lacks | this node does not support the candidate |
 //! | a leader's log contradicts an entry that this node has committed | this node stops, and keeps its data |
-//! | a majority's history skipped this node's position | the same; the two histories may have equal terms |
+//! | a majority has skipped this node's position | this node stops, and keeps its data |
 //!
 //! A starting node takes no part in Raft until it has [probed](super::probes) the voters. If the whole cluster went
-//! back there is no evidence; see `state::cluster::skipped_positions` for that case.
+//! back there is no evidence, so every cold start *skips* ahead to positions that a lost history cannot have used.
 
 use std::{
     cmp::Ordering,
@@ -130,8 +130,8 @@ impl RollbackCheck {
         Err(Error::refused(why))
     }
 
-    /// Compares this node with what `other` knows it to have synced. Probes carry this in both directions, because a
-    /// restored disk may predate the other node's membership.
+    /// Sets `went_back` if this node holds less than `other` knows it to have synced. Probe requests carry that
+    /// knowledge too, because a restored node may not know `other` as a member, and so never probes it.
     pub fn compare_with(&self, other: NodeId, known: DurablePoint) {
         let index = self.consensus.log.last_index().unwrap_or(0).max(*self.replica.applied().borrow());
         let held = DurablePoint { term: self.consensus.vote().leader_id().term, index };
@@ -177,8 +177,7 @@ impl RollbackCheck {
         )
     }
 
-    /// Records on disk that this node went back, because a supervisor may restart it after the node that knows has
-    /// stopped.
+    /// Records on disk that this node went back, because the node that knows may be gone by the next start.
     async fn store_verdict(&self, why: &str) {
         let path = verdict_path(self.local.dir(), self.local.node());
         let why = why.to_owned();
@@ -206,8 +205,8 @@ fn verdict_path(dir: &Path, node: NodeId) -> PathBuf {
     dir.join(format!("went-back-{node:016x}"))
 }
 
-/// Decides from the other voters' probes whether a starting node has waited long enough. A silent voter may be the only
-/// one that did not go back, so a cold start waits longer for it.
+/// Decides from the other voters' probes (`None` until the first one ends) whether a starting node has waited long
+/// enough. A silent voter may be the only one that did not go back, so a cold start waits longer for it.
 fn decide_start(voters: &[Option<&ProbedNode>], waited: Duration) -> Option<Start> {
     let is_running = |node: &&ProbedNode| node.responds() && node.report().is_none_or(|report| report.has_started);
     let (start, timeout) = if voters.iter().flatten().any(is_running) {

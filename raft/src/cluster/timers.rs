@@ -37,10 +37,9 @@ use crate::{
 const TIMER_TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a leader checks the nodes and the lost sessions.
 const LEADER_TIMERS_INTERVAL: Duration = Duration::from_millis(500);
-/// Shortens the timeout for a node whose connections have closed, because a dead process cannot merely be slow. Its
-/// sessions then expire at most 5 s late, even with an election in between.
+/// Shortens `node_timeout` for a node whose connections have closed, because a dead process cannot merely be slow.
 const GONE_NODE_TIMEOUT_DIVISOR: u32 = 3;
-/// Most lost sessions that one check scans for absent users, in batches that each lock the state once.
+/// Most lost sessions that one check scans for *away* users: online, but without any transport. A batch is one lock.
 const AWAY_USER_SCAN_MAX: usize = 4 * AWAY_USER_SCAN_BATCH;
 const AWAY_USER_SCAN_BATCH: usize = 1000;
 /// Most users that one check declares offline. The rest follow later, so that rooms do not get all the events at once.
@@ -70,7 +69,7 @@ struct LeaderTimers {
     lost_sessions: ConditionTimer<SessionEpoch>,
     away_users: ConditionTimer<AwayUser>,
     last_check: Instant,
-    /// Last session that was scanned for absent users. The next check continues after it.
+    /// Last session that was scanned for away users. The next check continues after it.
     away_cursor: Option<SessionEpoch>,
     expiry: SessionExpiryQueue,
     old_entry_scan: ExpiredRowScan<RoomName>,
@@ -180,7 +179,7 @@ impl ClusterTimers {
             }
         }
         if let Some(shift) = self.clock.due_shift_command() {
-            // The command is idempotent, so it may be proposed repeatedly.
+            // All wall clocks have jumped, and the cluster's time follows. Repeating the command is harmless.
             self.proposals.push(shift, Ticket::fire_and_forget());
         }
         self.expire_sessions(leading);
@@ -248,8 +247,8 @@ impl ClusterTimers {
         }
     }
 
-    /// Releases the drain token of a down learner, and deletes the declarations of forgotten nodes, since they may
-    /// never return to do it themselves.
+    /// Cleans up after nodes that may never return to do it themselves. A down learner loses the drain token, which
+    /// lets one node at a time drain, and a former member loses the settings that it has declared.
     fn clean_up_after_absent_nodes(&self, leading: &LeaderTimers) {
         let commands = self.replica.read(|state| {
             let ended_incarnation = |id| state.node(id).filter(|node| !node.live).map(|node| node.incarnation);
@@ -274,9 +273,8 @@ impl ClusterTimers {
         }
     }
 
-    /// Declares users offline once all their sessions have been lost for long enough. Checking a user costs several
-    /// reads, so each call scans only part of the lost sessions. The grace period starts when a user is first found
-    /// absent, and the user is checked again when it ends.
+    /// Declares users offline once they have been away for `presence_grace`, counted from when a scan first found them.
+    /// Checking a user costs several reads, so each call scans only part of the sorted `lost` sessions.
     fn declare_users_offline(&self, leading: &mut LeaderTimers, lost: &[SessionEpoch], now: Instant) {
         let begin = lost.partition_point(|epoch| leading.away_cursor.as_ref().is_some_and(|checked| epoch <= checked));
         let checked = &lost[begin..lost.len().min(begin + AWAY_USER_SCAN_MAX)];
@@ -330,7 +328,6 @@ impl ClusterTimers {
     }
 }
 
-/// Waits until the leader may propose that more sessions expire.
 async fn wait_for_session_expiry_slot(leading: Option<&LeaderTimers>) {
     match leading {
         Some(leading) => leading.expiry.wait_for_batch().await,

@@ -27,7 +27,6 @@ pub const CHAT_EVENT_TYPES: [&str; 12] = [
 const SESSION_EVENT_TYPES: [&str; 5] = ["opened", "resumed", "lost", "expired", "closed"];
 pub(crate) const NODE_EVENT_TYPES: [&str; 5] = ["up", "down", "draining", "undrained", "leader"];
 
-/// Names of all event types.
 pub fn cluster_event_types() -> Vec<&'static str> {
     [&CHAT_EVENT_TYPES[..], &SESSION_EVENT_TYPES, &NODE_EVENT_TYPES].concat()
 }
@@ -88,7 +87,7 @@ pub enum ClusterEventKind {
     },
     Up(NodeId),
     Down(NodeId),
-    /// A node has begun to drain, or is back in service.
+    /// A node has begun to drain (`true`), or is back in service (`false`).
     Draining(NodeId, bool),
     /// A new leader. `node` is `None` if this node does not know the leader yet.
     Leader {
@@ -128,12 +127,12 @@ impl ClusterEventKind {
                 resumed: attached.holder.generation > 1,
                 gap_ms: attached.gap_ms,
             },
-            // The same command attaches the session again.
+            // A resume is reported once, by the `Seated` effect of the same command.
             Effect::Unseated { why: UnseatReason::Resumed, .. } => return None,
             Effect::Unseated { holder: epoch, ns, user, why } => {
                 Self::Detached { ns: ns.clone(), user: user.clone(), sid: epoch.sid.clone(), why: *why }
             }
-            // Deleting a room makes each of its members leave.
+            // `Effect::RoomDeleted` is one user's leave. The event `RoomDeleted` comes from the command, not an effect.
             Effect::Entry { ns, room, entry } | Effect::RoomDeleted { ns, room, entry } => {
                 Self::Entry { ns: ns.clone(), room: room.clone(), entry: entry.clone() }
             }
@@ -169,7 +168,7 @@ impl ClusterEventKind {
                 Some(Self::Membership { ns, user, room, id, joined: false })
             }
             UserChange::Blocked { user: other, removed } => Some(Self::Blocked { ns, user, other, removed }),
-            // `RoomDeleted` already reports this leave, and the other changes affect no membership.
+            // A leave from a deleted room is reported through `Effect::RoomDeleted`. The rest change no membership.
             UserChange::Left { .. }
             | UserChange::Removed { .. }
             | UserChange::Granted(_)
@@ -177,7 +176,6 @@ impl ClusterEventKind {
         }
     }
 
-    /// Name of the event's type.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Attached { resumed: false, .. } => "opened",
@@ -225,7 +223,6 @@ impl ClusterEventKind {
         }
     }
 
-    /// True if the event is about a node rather than a client.
     pub(crate) fn is_node_event(&self) -> bool {
         matches!(self, Self::Up(_) | Self::Down(_) | Self::Draining(..) | Self::Leader { .. })
     }

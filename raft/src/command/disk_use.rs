@@ -8,7 +8,8 @@ enum DiskUse {
     /// Adds content and deletes its previous version.
     Replaces,
     Deletes,
-    /// Runs the cluster or ends something. Clients cannot repeat it without also issuing a command that adds data.
+    /// Runs the cluster or ends something. It may write a little, but clients cannot repeat it without an `Adds`
+    /// command.
     Neutral,
 }
 

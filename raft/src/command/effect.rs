@@ -27,7 +27,7 @@ pub struct AttachedSession {
     pub granted: Vec<Room>,
     /// Milliseconds between the recorded loss and this resume. `None` for a new session, or if no loss was recorded.
     pub gap_ms: Option<u64>,
-    /// True if the client has kept its connection: see [`super::Command::Keep`].
+    /// True if the client has kept its connection through an upgrade in place.
     pub is_kept: bool,
 }
 
@@ -42,14 +42,13 @@ pub enum Effect {
     Member { ns: Namespace, user: User, room: Room, joined: bool },
     /// A single session entered or exited a room.
     Entered { sid: Sid, ns: Namespace, room: Room, entered: bool },
-    /// The user's sessions need no access right for the room while the user is a member, or while they have entered
-    /// this conversation.
+    /// The user's sessions may use the room without an access right, until the user leaves it.
     Granted { ns: Namespace, user: User, room: Room },
     /// A single session stops or resumes receiving in a room that its user is a member of.
     Silenced { sid: Sid, ns: Namespace, room: Room, silenced: bool },
     /// An entry for every receiver of the room.
     Entry { ns: Namespace, room: Room, entry: RoomEntry },
-    /// The room was deleted while this user's sessions were subscribed. Only they receive the entry, which is a leave.
+    /// The room was deleted. `entry` is the leave of one subscribed user, and only that user's sessions receive it.
     RoomDeleted { ns: Namespace, room: Room, entry: RoomEntry },
     /// The incarnation is no longer live, and none of its sessions has a transport.
     Down { node: NodeId, incarnation: Incarnation },
@@ -67,7 +66,7 @@ pub enum Effect {
         /// When the user was last seen. Set only if a user with a profile goes offline.
         seen: Option<Stamp>,
     },
-    /// A session has joined or left these socket rooms. A resumed session rejoins all of its rooms.
+    /// A session has joined or left rooms that application handlers manage. A resumed session rejoins all of its own.
     SocketRooms { sid: Sid, rooms: Vec<String>, joined: bool },
     /// An application handler's event.
     Broadcast { ns: Namespace, broadcast: Box<Broadcast> },
@@ -90,7 +89,8 @@ pub enum Effect {
     WorkerSequence { worker: WorkerId, sequence: u64 },
     /// The history has dropped its messages up to `floor`, by age or by size.
     Expired { ns: Namespace, room: Room, floor: Position },
-    /// `user`'s join or leave made the room too large for receipts, or small enough again. The others are notified.
+    /// `user`'s join or leave made the room too large for read receipts, or small enough again. The others are
+    /// notified.
     ReceiptsSwitched { ns: Namespace, room: Room, user: User, members: u64 },
 }
 

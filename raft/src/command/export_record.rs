@@ -6,10 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{MessageContent, Namespace, Position, Room, Stamp, User};
 
-/// Highest export position that a cluster accepts. It leaves enough positions above it that are exact as JSON numbers.
+/// Highest export position that a cluster accepts. JSON numbers are exact up to 2^53, so this leaves a quarter of them.
 pub const EXPORT_POSITION_MAX: Position = Position(3 << 51);
 
-/// One line of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExportRecord {
     /// Begins a room. Its items follow directly.
@@ -47,7 +46,7 @@ pub struct ExportedRoom {
     pub floor: Position,
     /// Position of the last edit or deletion that was trimmed. `None` if no message has ever changed.
     pub changes_floor: Option<Position>,
-    /// Newest message that accepts no more reactions.
+    /// Messages up to this position accept no more reactions.
     pub reactions_closed: Position,
     /// Number of messages imported from another chat system.
     pub imported: u64,
@@ -86,7 +85,7 @@ pub enum RoomItem {
         joined: Position,
         at: Option<Stamp>,
     },
-    /// Idempotency keys of the messages imported from another chat system.
+    /// Idempotency keys of the messages imported from another chat system, each a time and a digest.
     ImportKeys(Vec<(u64, u64)>),
 }
 
@@ -100,7 +99,7 @@ pub struct ExportedMessage {
     pub mid: Option<String>,
     /// Time of the last edit.
     pub edited: Option<Stamp>,
-    /// Highest revision among the edits by operators.
+    /// Highest revision among the edits by operators, who number them to fence off late ones.
     pub revision: Option<u64>,
     pub reactions: Vec<ExportedReaction>,
 }
@@ -109,7 +108,7 @@ pub struct ExportedMessage {
 pub struct ExportedReaction {
     pub emoji: String,
     pub count: u64,
-    /// In name order. Empty if the room has dropped the names.
+    /// In name order. Empty if the room keeps only the count.
     pub users: Vec<User>,
 }
 
@@ -169,7 +168,7 @@ pub enum RecordRefusal {
 }
 
 impl ExportedMessage {
-    /// Blanks the content of an edited message, for a single-user export.
+    /// Blanks the content of an edited message, for a single-user export. `text` is JSON, so blank is `null`.
     pub(crate) fn withhold_content(&mut self) {
         self.text = "null".to_owned();
         self.fields = String::new();

@@ -166,6 +166,7 @@ mod tests {
     #[test]
     fn normalized_name_is_nfc_and_trimmed() {
         let normalized = |text: &str| Room::new(text).unwrap().normalized().map(|room| room.as_str().to_owned());
+        // A lone space stays, because trimming would leave no valid name.
         for same in ["lobby", "모임 café", "a  b", " ", "👩‍👩‍👧"] {
             assert_eq!(normalized(same), None, "{same:?}");
         }

@@ -55,7 +55,6 @@ pub struct ImportOutcome {
     pub refusal: Option<ImportRefusal>,
 }
 
-/// Why a message is not imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImportRefusal {
     TooOld,

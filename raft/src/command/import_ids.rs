@@ -34,15 +34,16 @@ pub enum ImportId {
     /// The import file states the id, which alone identifies the message.
     Given {
         id: SourceId,
-        /// The `repeat` argument of the message's [`content_digest`].
+        /// Number of identical messages before this one, as in [`content_digest`].
         repeat: u64,
         /// A second id among the message's fields, which an earlier import may have used. It matches only if the
         /// content does too.
         alias: Option<SourceId>,
     },
-    /// A field such as `original_id` holds the id. It may not be unique, so it is only recorded for later imports.
+    /// A custom field such as `original_id` holds the id. It may not be unique, so it is only recorded for later
+    /// imports.
     InFields(SourceId),
-    /// A field such as `uuid`, which a later import may use as the id. It matches only if the message's time does too.
+    /// A custom field such as `uuid` might be a later import's id. It matches only if the message's time does too.
     Candidate(SourceId),
 }
 

@@ -1,5 +1,4 @@
-//! The cluster's limits, their grace period, and any *fall*: a decrease that takes effect only after that period. Added
-//! in level 19.
+//! The cluster's limits, their grace period, and any *fall*: a decrease that takes effect only after that period.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +57,6 @@ pub struct PendingFall {
 }
 
 impl LimitSchedule {
-    /// Builds a schedule without a pending fall from the value of each key.
     pub fn from_fn(value: impl Fn(LimitKey) -> u64) -> Self {
         let limits = Limits::from_fn(|limit| value(LimitKey::Limit(limit)));
         Self { limits, grace_ms: value(LimitKey::Grace), pending: None }
@@ -81,7 +79,6 @@ impl LimitSchedule {
         Some(self.pending.as_ref()?.since.saturating_add(self.grace_ms))
     }
 
-    /// The schedule after its pending fall.
     pub fn after_fall(&self) -> Self {
         Self::from_fn(|key| self.pending_value(key).unwrap_or(self.get(key)))
     }

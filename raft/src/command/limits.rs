@@ -7,13 +7,11 @@ use serde::{Deserialize, Serialize};
 /// Limits that `apply` needs. They are part of the state, because nodes with different settings must still agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Maximum number of messages that each room keeps.
     pub history_size: u64,
-    /// Maximum age of an entry, in milliseconds.
     pub history_ttl_ms: u64,
     /// Maximum total size of a room's messages, in bytes.
     pub history_bytes: u64,
-    /// Deduplication window: how long a repeated `mid` is recognised, in milliseconds.
+    /// How long a repeated `mid`, the client's idempotency key for a message, is recognised.
     pub mid_window_ms: u64,
     /// Maximum number of `mid`s stored for one user.
     pub mids_per_user: u64,
@@ -79,7 +77,7 @@ impl Limits {
         }
     }
 
-    /// The `history_bytes` derived from a `history_size`: 4 MiB per 1000 messages, rounded up.
+    /// The `history_bytes` derived from a `history_size`: 4 MiB for every started 1000 messages.
     pub fn history_bytes_for(history_size: u64) -> u64 {
         let default = Self::default();
         history_size.div_ceil(default.history_size).saturating_mul(default.history_bytes)

@@ -43,12 +43,11 @@ pub struct MessageEdit {
     pub revision: Option<u64>,
 }
 
-/// Reactions to one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reactions {
     /// Each emoji with its number of users, in the order of their first use.
     pub counts: Vec<(String, u64)>,
-    /// The emojis of the user who is reading. `None` if there is no such user, or the user names are no longer stored.
+    /// The emojis of the user who is reading. `None` if there is no such user, or the room keeps only the counts.
     pub mine: Option<Vec<String>>,
 }
 

@@ -10,6 +10,7 @@ pub enum Reply {
     /// A session was opened or resumed. The details are in the command's [`Effect::Seated`](super::Effect::Seated).
     Seated {
         generation: Generation,
+        /// Where the session was opened. Nothing before it is replayed.
         first: Position,
     },
     /// The user is a member. `count` is the room's number of members; their names can be read from the state.
@@ -36,10 +37,10 @@ pub enum Reply {
     },
     /// The message's emojis, each with its number of users.
     Reacted(Vec<(String, u64)>),
-    /// Number of reactions that were removed.
     ReactionsRemoved(u64),
     Imported(ImportOutcome),
-    /// `changed` holds the command's indexes of the messages that were skipped for their id despite new content.
+    /// `changed` indexes the command's messages that were skipped because their id is known, although their content
+    /// differs.
     ImportedWithIds {
         outcome: ImportOutcome,
         changed: Vec<usize>,
@@ -61,12 +62,12 @@ pub enum Refusal {
     NotMember,
     TooManyRooms,
     TooManySessions,
+    /// The `mid`, a client's idempotency key, belongs to a different message.
     MidReused,
-    /// The given node holds the drain token.
+    /// The given node holds the drain token, which lets only one node drain at a time.
     DrainHeld(NodeId),
     /// Two clients have taken the session from each other too often. The current one keeps it.
     Contested,
-    /// An operator has banned the user.
     Banned,
     /// The room does not exist, or has no such entry.
     NotFound,
@@ -84,6 +85,6 @@ pub enum Refusal {
     RecipientDeleted,
     /// The message was trimmed, and the room cannot prove that this user wrote it.
     AuthorUnknown,
-    /// An earlier edit had this revision, and the new edit's is not higher.
+    /// An operator's edit is late: an earlier edit already had this revision, and the new one's is not higher.
     StaleRevision(u64),
 }

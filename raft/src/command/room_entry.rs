@@ -12,7 +12,6 @@ pub struct RoomEntry {
     pub what: RoomEntryBody,
 }
 
-/// Content of a [`RoomEntry`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RoomEntryBody {
     Message {
@@ -112,7 +111,6 @@ impl RoomEntryBody {
         matches!(self, Self::Joined | Self::Left)
     }
 
-    /// The message; `None` for any other entry.
     pub fn message(&self) -> Option<MessageContent<'_>> {
         match self {
             Self::Message { text, mid } => Some(MessageContent { text, fields: "", mid: mid.as_deref() }),

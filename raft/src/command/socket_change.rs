@@ -49,7 +49,7 @@ impl Broadcast {
     }
 }
 
-/// Size of these names, including the keys of their rows.
+/// Size of these names, each of which is stored in a row with its own key.
 fn names_size_with_row_keys(names: &[String]) -> usize {
     const ROW_KEY_OVERHEAD_BYTES: usize = 32;
     names.iter().map(|name| ROW_KEY_OVERHEAD_BYTES + name.len()).sum()

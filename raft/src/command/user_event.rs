@@ -12,7 +12,6 @@ pub struct UserEvent {
     pub change: UserChange,
 }
 
-/// Content of a [`UserEvent`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserChange {
     Joined(MemberRoom),
@@ -20,16 +19,18 @@ pub enum UserChange {
         room: MemberRoom,
         /// Position where the membership began.
         joined: Position,
-        /// Position of the last message during the membership, or zero if the room keeps the membership's span.
+        /// Tells a replay whether a client missed messages before this leave. Zero if the room's own entries record
+        /// that.
         last_message: Position,
         is_room_deleted: bool,
     },
-    /// An operator removed one session from a room that it had entered, or all sessions from a deleted conversation.
+    /// An operator removed the session `sid` from a room that it had entered, or (`None`) all from a deleted
+    /// conversation.
     Removed {
         room: Room,
         sid: Option<Sid>,
     },
-    /// An operator granted a room that the user was already a member of. It is new to sessions without a right to it.
+    /// An operator granted access to a room that the user is already in. Sessions that lacked the right now receive it.
     Granted(Room),
     /// An operator has deleted the other user of this conversation.
     OtherUserDeleted(Room),

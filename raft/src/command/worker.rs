@@ -15,7 +15,7 @@ pub struct WorkerCommand {
     pub worker: WorkerId,
     /// Counts the worker's operations, starting at 1.
     pub sequence: u64,
-    /// Highest sequence number that the worker knows to be applied. It stands in if the state's record has expired.
+    /// Highest sequence number that the worker knows to be applied. Used if the state no longer remembers the worker.
     pub confirmed: u64,
     pub operation: WorkerOperation,
 }

@@ -10,8 +10,7 @@
 //! state/scratch      written briefly, to probe whether the disk responds
 //! ```
 //!
-//! The log and snapshots are the primary data. The checkpoint only saves memory, and spares a start from reapplying the
-//! whole log.
+//! The checkpoint only saves memory, and spares a start from reapplying the whole log.
 //!
 //! sled rewrites a whole leaf for each change. To keep scattered changes cheap, most checkpoints only append to the
 //! `journal` and are merged into sled later (`merge_policy`), and leaves with long values are kept small
@@ -19,7 +18,8 @@
 //! - Between checkpoints, sled and the journal together hold the state at one point in the log. A single thread writes
 //!   them, one job at a time: it writes a checkpoint, snapshots the current one, or installs a received snapshot.
 //! - A checkpoint is atomic: a start finds all of its changes and its point, or none.
-//! - sled alone holds an older checkpoint, or no point during a merge, so a version without journals never misreads it.
+//! - sled alone holds an older checkpoint, or is marked as having no point during a merge. A version without journals
+//!   therefore never misreads it.
 //! - No guarantee depends on sled. A start uses the checkpoint immediately and verifies it in the background. Any
 //!   damage stops the node with a clear message, and the next start rebuilds the checkpoint.
 //! - An installed snapshot goes into a new directory, which takes effect once `CURRENT` names it. The old one is
@@ -114,8 +114,7 @@ use writer::{CheckpointJob, CheckpointWriter};
 #[doc(hidden)]
 pub use crate::aliases::disk_checkpoint::*;
 
-/// The log position of a checkpoint or snapshot, and the checksum of its pairs. This is stored, so fields may only be
-/// added at the end.
+/// A *point*: how far the log is applied, and the checksum of the pairs. It is stored, so add fields only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedPoint {
     pub applied: Option<WireLogId>,
@@ -185,7 +184,6 @@ impl SledHealth {
         })
     }
 
-    /// True once the pairs loaded at startup have been verified against the checksum.
     pub fn is_verified(&self) -> bool {
         self.progress.borrow().verified
     }
@@ -217,6 +215,7 @@ impl SledHealth {
 pub struct Checkpoints {
     jobs: Option<Sender<CheckpointJob>>,
     thread: Option<JoinHandle<()>>,
+    /// The watchdog's thread, which ends when the sender is dropped.
     watchdog: Option<(Sender<()>, JoinHandle<()>)>,
     health: SledHealth,
     requested: u64,
@@ -240,7 +239,6 @@ impl Checkpoints {
         Self::open_with_timeouts(dir, snapshots, SledTimeouts::default())
     }
 
-    /// Like [`Checkpoints::open`], with custom timeouts for sled.
     pub fn open_with_timeouts(
         dir: &Path,
         snapshots: &Snapshots,
@@ -276,7 +274,6 @@ impl Checkpoints {
         self.requested > self.written()
     }
 
-    /// Queues a checkpoint of these changes.
     pub fn checkpoint(&mut self, changes: Arc<Overlay>, point: AppliedPoint) {
         self.requested += 1;
         self.send_job(CheckpointJob::Checkpoint(changes, point));
@@ -303,7 +300,8 @@ impl Checkpoints {
         self.send_job_with_response(CheckpointJob::Snapshot)
     }
 
-    /// Like [`Checkpoints::snapshot`], for a backup: see [`Snapshots::write_unnamed`].
+    /// Like [`Checkpoints::snapshot`], for a backup. The file has no name, and two readers because a backup reads it
+    /// twice.
     pub(crate) fn export(&self) -> oneshot::Receiver<Result<[SnapshotReader; 2]>> {
         self.send_job_with_response(CheckpointJob::Export)
     }
@@ -347,12 +345,11 @@ impl Checkpoints {
         }
     }
 
-    /// Waits until no checkpoint is queued or being written.
     pub async fn wait_idle(&self) -> Result<()> {
         self.requested_are_written().await
     }
 
-    /// Waits for the checkpoints requested so far.
+    /// Waits for the checkpoints requested so far. The future does not borrow `self`.
     pub(crate) fn requested_are_written(&self) -> impl Future<Output = Result<()>> + use<> {
         let requested = self.requested;
         let mut progress = self.health.progress.subscribe();

@@ -1,4 +1,5 @@
-//! A model test of moving votes to spares: runs the real membership decisions on a toy Raft with seeded faults.
+//! A model test of moving votes to *spares*, the learners that stand by to replace a voter. It runs the real membership
+//! decisions on a toy Raft with seeded faults.
 //!
 //! Each node has its own log and commit index, and therefore its own configuration. Entries travel one at a time to
 //! randomly chosen nodes, and failures are noticed late. The model omits clients, snapshots and `drain.deadline`, and
@@ -26,6 +27,7 @@ const TIMEOUT_STEPS: u64 = 300;
 /// The nodes below this id begin as voters.
 const FIRST_SPARE: NodeId = 4;
 
+/// One set, or the old and the new one while the configuration is joint.
 type VoterSets = Vec<BTreeSet<NodeId>>;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -116,7 +118,7 @@ impl Node {
         })
     }
 
-    /// True if a node has not been declared down since its last declaration, which stands for its start.
+    /// False if the leader has declared a node down. The model has no restarts, so an announcement revives the node.
     fn counts_as_started(&self, id: NodeId) -> bool {
         let last = self
             .applied()
@@ -136,7 +138,6 @@ impl Node {
 }
 
 impl Model {
-    /// Voters 1 to 3, and ready spares from 4 on.
     fn new(seed: u64, spares: u64, exit_rule: ExitRule) -> Self {
         let announcements = (FIRST_SPARE..FIRST_SPARE + spares).map(|id| Payload::Announce(id, Availability::Spare));
         let payloads = [Payload::Voters(vec![[1, 2, 3].into()])].into_iter().chain(announcements);
@@ -414,7 +415,7 @@ fn stops(ids: impl IntoIterator<Item = NodeId>) -> Vec<Event> {
     ids.into_iter().map(Event::Stop).collect()
 }
 
-/// Runs each seed, and returns the first one whose final state fails `is_right`.
+/// Runs three voters and `spares` spares with each seed, and returns the first seed whose final state fails `is_right`.
 fn failing_seed(
     spares: u64,
     exit_rule: ExitRule,
@@ -434,7 +435,7 @@ fn keeps_quorum(model: &Model) -> bool {
     model.settled_voters().is_some_and(|voters| voters.len() == 3) && model.has_finished_stops()
 }
 
-/// Stops all voters, and crashes any one of `nodes`, or the leader.
+/// A blue-green deploy: stops all three voters. One node with an id up to `nodes`, or the leader, also crashes.
 fn blue_green_with_crash(nodes: u64) -> impl Fn(&mut FaultRng) -> Vec<Event> {
     move |random| {
         let victim = random.between(1, nodes);

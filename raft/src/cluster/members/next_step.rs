@@ -28,17 +28,16 @@ use crate::{
 /// The cluster's nodes as its leader sees them.
 #[derive(Clone, Debug)]
 pub(super) struct MembershipView {
-    /// Id of the leader.
+    /// The leader.
     pub me: NodeId,
     /// Sets of voters. A joint configuration has two: the old one and the new one.
     pub voter_sets: Vec<BTreeSet<NodeId>>,
-    /// All members, voters and learners.
     pub members: BTreeMap<NodeId, MemberStatus>,
     /// Ids that may never be used again. Any that are still members have to leave.
     pub removed: BTreeSet<NodeId>,
     /// Former members that may join again.
     pub forgotten: BTreeSet<NodeId>,
-    /// False if forgetting a learner could raise the cluster's level against the operator's will.
+    /// False if forgetting an outdated learner would let the cluster's level rise, and so prevent a rollback.
     pub may_forget: bool,
     /// Learners are promoted automatically until there are this many voters.
     pub expected_voters: Option<u64>,
@@ -65,6 +64,7 @@ pub(super) struct MemberStatus {
     pub unreachable_for: Duration,
     /// True if an incarnation of the node is live.
     pub started: bool,
+    /// `None` unless the node is leaving, or *takes votes*: it offers itself as a *spare* for a voter that goes.
     pub availability: Option<Availability>,
 }
 
@@ -93,7 +93,6 @@ pub(super) enum MembershipStep {
     TransferLeadership,
 }
 
-/// The next automatic step.
 pub(super) fn next_membership_step(view: &MembershipView) -> Option<MembershipStep> {
     if view.is_joint() {
         return Some(MembershipStep::LeaveJoint);
@@ -193,7 +192,6 @@ pub(super) fn check_node_name_free(view: &MembershipView, id: NodeId, name: &str
     }
 }
 
-/// Advice about a node that has lost an entry that it had acknowledged.
 pub(super) fn lost_log_entry_remark(index: u64) -> String {
     format!(
         "its log was rolled back: it no longer has entry {index}, which it had acknowledged. Was an old copy of its \
@@ -350,9 +348,8 @@ impl MembershipView {
         self.learners().find(is_obsolete).map(MembershipStep::Remove)
     }
 
-    /// True for a learner left behind by a voter that was once started before its disk was mounted, and so joined from
-    /// the empty mount point. Now that the voter is back on its disk, that learner will never return. This does not
-    /// apply where votes move, because there the learner may be the former voter.
+    /// True for a learner that will never return: a voter was started before its disk was mounted, joined as this
+    /// learner, and is now back on its disk. If either takes votes, the two may instead have swapped roles.
     fn is_orphaned_learner(&self, learner: NodeId) -> bool {
         let Some(voter) = self.voter_with_same_name(learner) else { return false };
         let is_silent = !self.is_up(learner) && self.members[&learner].silent_for >= DEAD_NODE_TIMEOUT;

@@ -1,5 +1,5 @@
-//! This node's part in moving votes to spares: it declares its availability, and delays its exit until its vote is no
-//! longer needed. The decisions are made in `local_view`.
+//! This node's part in moving votes to *spares*, the learners that stand by to replace a voter. It declares its
+//! availability in the log, and delays its exit until its vote is no longer needed. `local_view` makes the decisions.
 
 use std::{
     sync::{
@@ -34,7 +34,7 @@ const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct OwnVote {
     leadership: Arc<Leadership>,
     proposals: Arc<Proposals>,
-    /// The `node.take-votes` setting.
+    /// The `node.take-votes` setting: this node offers itself as a spare.
     takes_votes: bool,
     is_leaving: AtomicBool,
 }
@@ -72,8 +72,7 @@ impl OwnVote {
         let mut has_caught_up = false;
         loop {
             next_tick(DECLARATION_INTERVAL).await;
-            // Once caught up, ignore later lag: the leader sees it anyway, and a deploy's load must not leave it
-            // without spares.
+            // Later lag is ignored: the leader checks it anyway, and a deploy's load must not disqualify all spares.
             if self.takes_votes && !has_caught_up {
                 if self.keeps_up() {
                     let since = keeps_up_since.get_or_insert_with(Instant::now);
@@ -116,10 +115,10 @@ impl OwnVote {
         }
     }
 
-    /// Waits until this node can exit without taking along a vote that could have moved, or the quorum is lost.
+    /// Delays the exit while this node's vote could still move to a spare. Gives up if the cluster has lost its quorum.
     pub async fn hold(&self) {
-        // The leader may have chosen this spare just before it saw the first declaration. A second declaration comes
-        // after any such swap in the log.
+        // A spare declares again, even if it already has. The leader may have given it a vote just before it saw the
+        // first declaration, and the second one follows any such swap in the log.
         if self.takes_votes || self.declared() != Some(Availability::Leaving) {
             tokio::select! {
                 () = self.declare_leaving() => {}
@@ -156,12 +155,12 @@ impl OwnVote {
         self.view().hold().is_some()
     }
 
-    /// See [`LocalView::unready_reason`].
+    /// Why the cluster cannot yet afford to lose a voter, even with this node running; `None` if it can.
     pub fn unready_reason(&self) -> Option<String> {
         self.view().unready_reason(self.takes_votes)
     }
 
-    /// See [`LocalView::voters_missing_for_stop`].
+    /// If this node's exit would break the quorum, names the voters that are down, stalled or leaving.
     pub fn voters_missing_for_stop(&self) -> Vec<String> {
         self.view().voters_missing_for_stop()
     }

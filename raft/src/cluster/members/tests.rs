@@ -67,7 +67,6 @@ fn waiting_for_a_removed_leader_does_not_block_the_runtime() {
     finished.recv_timeout(Duration::from_secs(90)).expect("the runtime is not blocked");
 }
 
-/// The joint and final configurations for replacing `old` with `new`.
 fn joint_and_final_configs(store: &Store, new: NodeId, old: NodeId) -> [Membership<NodeId, Peer>; 2] {
     let membership = store.membership_manager().consensus.metrics().membership_config.membership().clone();
     let before: BTreeSet<NodeId> = membership.voter_ids().collect();
@@ -156,8 +155,7 @@ async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_
         assert!(store.status().voters.contains(&old_id));
         cluster.stop_node(leader).await;
     }
-    // The removed voter keeps voting until it is out. Otherwise only one voter of three would be left to make the
-    // change.
+    // The change needs the removed voter's vote, because only one other voter of three is left.
     wait_until(|| cluster.store(learner).status().voters.contains(&new_id)).await;
     wait_until(|| !cluster.store(learner).status().voters.contains(&old_id)).await;
     wait_until(|| cluster.store(old).is_removed()).await;
@@ -177,6 +175,8 @@ async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
     append_membership_config(&store, joint).await;
     wait_until(|| cluster.running_nodes().all(|node| voter_sets(&node.store).len() == 2)).await;
     wait_until(|| cluster.store(old).read(|state| state.is_removed(old_id))).await;
+
+    // Keep the final configuration from being committed. The read in between renews the lease while a quorum is left.
     let other_halted = halt_raft(&cluster.store(other)).await;
     store.linearizable().await.unwrap();
     let learner_halted = halt_raft(&cluster.store(learner)).await;
@@ -186,6 +186,8 @@ async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
     // The removed node probes the others five times during this second.
     let expelled = tokio::time::timeout(Duration::from_secs(1), cluster.store(old).wait_for_fatal_error()).await;
     assert!(expelled.is_err(), "no other node has the entry yet: {expelled:?}");
+
+    // With the learner back, the removal is committed and the node is expelled.
     drop((held, learner_halted));
     final_append.await.unwrap().unwrap();
     drop(other_halted);

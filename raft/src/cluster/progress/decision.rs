@@ -1,5 +1,4 @@
-//! Decides whether a node has stalled, and whether it gives up its leadership and clients. Does no I/O and reads no
-//! clock.
+//! Decides, without I/O or a clock, whether a node has stalled, and whether it gives up its leadership and clients.
 //!
 //! ```text
 //!           stalled while a majority of the others is well
@@ -34,6 +33,7 @@ const RELAPSE_WINDOW: Duration = Duration::from_secs(120);
 /// Everything that the decision depends on, at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
+    /// How long the oldest entry has waited for the disk (`sync`), for other nodes (`link`) and for `apply`.
     pub ages: PendingAges,
     pub leads: bool,
     /// True if the node has recent contact with a leader that has a quorum.
@@ -55,7 +55,6 @@ pub struct OtherVoter {
     pub is_degraded: bool,
 }
 
-/// What a node remembers between decisions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct History {
     episode: Episode,
@@ -72,12 +71,13 @@ struct Episode {
     since_first_cut: Duration,
     /// Total time stalled while a majority of the others was well.
     outlier_for: Duration,
-    /// How often the node was cut off.
+    /// How often the node was *cut off*: its link stalled, and a slow cluster did not explain that.
     cuts: u32,
     is_cut_off: bool,
 }
 
 impl History {
+    /// True if the node should withdraw, provided that the others are well.
     pub fn is_degraded(&self) -> bool {
         self.episode.outlier_for >= DEGRADED_AFTER || self.episode.cuts > 1
     }
@@ -166,6 +166,7 @@ impl Sample {
         (self.leads && peers.len() >= majority(self.voters)).then_some(Stall { cause: StallCause::Link, age, peers })
     }
 
+    /// The age at which the link counts as stalled. It grows with the round trip and the slowest relevant sync.
     fn link_stall_age(&self) -> Duration {
         Latency { sync: self.latency.sync.max(self.ages.sync), ..self.latency }.link_stall_age()
     }
@@ -187,7 +188,7 @@ impl Sample {
         self.others.iter().filter(is_well).count() >= majority(self.voters)
     }
 
-    /// True if commits are slow on every node.
+    /// True if the leader or a quorum's disks are slow, which delays commits on every node.
     fn are_commits_slow(&self) -> bool {
         let leader_ages = if self.leads {
             Some(self.ages)

@@ -12,8 +12,7 @@ const SAMPLES_MAX: usize = 1024;
 pub struct EntryAges(VecDeque<(u64, Instant)>);
 
 impl EntryAges {
-    /// Records that the entries in `(done, arrived]` are waiting. Returns the age of the oldest, or zero if there is
-    /// none.
+    /// Records that the entries in `(done, arrived]` are waiting. Returns the oldest one's age, or zero without any.
     pub fn sample(&mut self, done: u64, arrived: u64, now: Instant) -> Duration {
         let is_full = self.0.len() == SAMPLES_MAX;
         match self.0.back_mut() {

@@ -42,6 +42,7 @@ impl LargePacketCheck {
             if let Some((id, peer)) = leader
                 && consensus.probes.all().values().any(reports_slow_link)
             {
+                // The request counts as failing until it gets a response.
                 let since = self.failing_since(id).unwrap_or_else(Instant::now);
                 *self.0.lock() = Some((id, since));
                 // Even an older version's refusal shows that the request has arrived.

@@ -88,7 +88,7 @@ impl Sampler {
         }
     }
 
-    /// How long the next entry has waited for a quorum. A leader that commits slowly is busy, not stalled.
+    /// How long the next entry has waited for a quorum. Later ones do not count: a backlog that moves is no stall.
     fn commit_age(&mut self, consensus: &RaftHandle, committed: u64, now: Instant) -> Duration {
         let last = consensus.log.last_index().unwrap_or(0);
         self.in_transit.sample(committed, last.min(committed + 1), now)
@@ -98,8 +98,7 @@ impl Sampler {
     fn follower_age(&mut self, monitor: &ProgressMonitor, committed: u64, apply: Duration, now: Instant) -> Duration {
         let consensus = &monitor.consensus;
         let inbound = self.in_transit.sample(committed, consensus.leader_commit_index(), now);
-        // A batch's age includes apply. It is ignored on a full disk, where the leader may refuse it; that is reported
-        // elsewhere.
+        // On a full disk, a waiting batch says nothing about the link, because the leader may be refusing it.
         let batch = if consensus.space.full_reason().is_none() { monitor.proposals.uncommitted_for() } else { None };
         let batch_before_apply = batch.map(|age| age.saturating_sub(apply));
         let probe = self.leader.and_then(|leader| consensus.probes.of(leader)?.failing_since).map(|since| now - since);

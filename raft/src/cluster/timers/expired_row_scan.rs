@@ -63,6 +63,7 @@ mod tests {
     fn a_scan_waits_for_its_proposals_and_restarts_after_the_last_row() {
         let mut scan = ExpiredRowScan::default();
         let proposed = RefCell::new(Vec::new());
+        // Returns the first row of each proposal in flight. Dropping a proposal's ticket resolves it.
         let mut step = || {
             scan.advance(fake_expired_row_page, |old, ticket| proposed.borrow_mut().push((old, ticket)));
             proposed.borrow().iter().map(|(old, _)| old[0]).collect::<Vec<_>>()

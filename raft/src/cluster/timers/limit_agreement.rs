@@ -17,16 +17,14 @@ use crate::{
     state::State,
 };
 
-/// How often per grace period an idle leader stores the state's clock. A crash of all nodes loses the time since the
-/// last command.
+/// An idle leader stores the state's clock this often per grace period, since a crash loses the time not yet stored.
 const CLOCK_WRITES_PER_GRACE: u64 = 1000;
 
-/// One node's part in the agreement.
 pub(crate) struct LimitAgreement {
     node: NodeId,
     /// The limits that this node gives a new cluster.
     initial: Limits,
-    /// `None` for a store without an agreement, which enforces `initial` whenever it leads.
+    /// This node's configured values. With `None`, it ignores other voters and enforces `initial` whenever it leads.
     explicit: Option<LimitSettings>,
     /// True if this node stored the first limits, and has not yet compared them with all voters' settings.
     is_new_cluster: bool,
@@ -110,8 +108,7 @@ impl LimitAgreement {
 }
 
 impl LimitSchedule {
-    /// The schedule that a leader derives from these voters' settings when the state's clock is `now`. `None` stands
-    /// for a voter whose settings are unknown.
+    /// The schedule that a leader derives from these voters' settings (`None` if unknown) at the state's time `now`.
     pub fn with_voters(&self, voters: &[Option<LimitSettings>], now: Stamp) -> Self {
         let is_new_cluster = false;
         next_schedule(self, voters, is_new_cluster, now)
@@ -129,6 +126,7 @@ fn next_schedule(
     now: Stamp,
 ) -> LimitSchedule {
     let agreed = agreed_values(current, voters, is_new_cluster);
+    // A rise takes effect at once, and so does any change of a limit that is not `DELAYED`.
     let mut next = LimitSchedule::from_fn(|key| {
         if LimitKey::DELAYED.contains(&key) { agreed.get(key).max(current.get(key)) } else { agreed.get(key) }
     });
@@ -195,9 +193,9 @@ fn agreed_limits(current: &Limits, voters: &[Option<ExplicitLimits>], is_new_clu
     agreed
 }
 
-/// The `history_bytes` to use if no voter sets it. A value that was once set stays until a larger size needs more.
+/// The `history_bytes` if no voter sets it. A derived value follows the size, and a once configured one only grows.
 fn unset_history_bytes(current: &Limits, history_size: u64) -> u64 {
-    // Older versions stored the default regardless of the size.
+    // Older versions stored the default regardless of the size, so that counts as derived too.
     let derived = [Limits::history_bytes_for(current.history_size), Limits::default().history_bytes];
     if derived.contains(&current.history_bytes) {
         Limits::history_bytes_for(history_size)
@@ -256,7 +254,8 @@ mod tests {
         voter([(HistoryTtl, value)], None)
     }
 
-    /// All values are 50, and `HistoryTtl` falls to 10 at time 150.
+    /// All values are 50, including the grace period. At time 100 a `HistoryTtl` of 10 is requested, so it falls at
+    /// 150.
     fn falling() -> LimitSchedule {
         LimitSchedule::from_fn(|_| 50).with_voters(&[ttl(10)], 100)
     }

@@ -9,7 +9,6 @@ use crate::{
     propose::{PendingTicketCounter, Ticket},
 };
 
-/// Number of sessions in one `Expire`.
 pub const SESSION_EXPIRY_BATCH: usize = 1000;
 
 #[derive(Default)]
@@ -27,8 +26,7 @@ impl SessionExpiryQueue {
         self.due = due;
     }
 
-    /// The next batch, unless one is in flight. A failed batch's sessions are picked up again after all others are
-    /// done.
+    /// The next batch, unless one is in flight. The sessions of a failed batch return with the next `set_due`.
     pub fn next_batch(&mut self) -> Option<(Command, Ticket)> {
         if self.due.is_empty() || !self.pending.is_empty() {
             return None;

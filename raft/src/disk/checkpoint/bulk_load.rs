@@ -91,6 +91,7 @@ impl SledBulkLoader {
     }
 
     pub fn remove(&mut self, key: &[u8]) -> Result<()> {
+        // The key may still be in the batch.
         if self.batch.keys() > 0 {
             self.apply_batch()?;
         }
@@ -146,7 +147,8 @@ impl SledBulkLoader {
 }
 
 impl Drop for SledBulkLoader {
-    /// Closes an unfinished directory only if its pairs could be flushed, and leaks the handle otherwise.
+    /// Closing sled flushes, which can hang or abort after a failure. In that case the handle is leaked instead, and
+    /// the files are truncated to free their space.
     fn drop(&mut self) {
         let Some(db) = self.db.take().map(LeakGuard::new) else { return };
         if !self.has_sled_failed.get() && !std::thread::panicking() && db.flush().is_ok() {
@@ -157,7 +159,7 @@ impl Drop for SledBulkLoader {
     }
 }
 
-/// Opens sled without a timeout, because [`open_sled_db`] may wait for every disk on the machine.
+/// Opens sled with the watchdog's timeout suspended, because [`open_sled_db`] may wait for every disk on the machine.
 fn open_sled_without_watchdog(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDb> {
     heartbeat.run_unwatched(|| open_sled_db(path))
 }

@@ -18,6 +18,7 @@ pub struct CheckpointVerifier {
     sum: KvChecksum,
     /// The sum covers all keys up to this one.
     cursor: Vec<u8>,
+    /// How long to pause before the next batch.
     pub delay: Duration,
     /// Size of the pairs in the sum.
     pub bytes: u64,

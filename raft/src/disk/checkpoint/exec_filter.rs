@@ -5,7 +5,7 @@
 //! would affect all of an application's threads.
 //!
 //! sled does not need `sync`: it syncs each leaf before its metadata refers to it, and rewrites and syncs all metadata
-//! on opening. The exception is its cookie, which `open_sled_files` syncs.
+//! on opening. The exception is its `durability_cookie` file, which moim syncs itself.
 
 use std::{io, panic::resume_unwind, thread};
 
@@ -37,6 +37,7 @@ fn deny_exec_on_this_thread() -> io::Result<()> {
 
     let instruction =
         |code: u32, k, skip_if_false| libc::sock_filter { code: code as u16, jt: 0, jf: skip_if_false, k };
+    // Load the syscall's number. If it is `execve`, fail with `EPERM`; otherwise skip that instruction, and allow it.
     let mut filter = [
         instruction(BPF_LD | BPF_W | BPF_ABS, std::mem::offset_of!(libc::seccomp_data, nr) as u32, 0),
         instruction(BPF_JMP | BPF_JEQ | BPF_K, libc::SYS_execve as u32, 1),

@@ -1,7 +1,7 @@
 //! The journal: an append-only file of the checkpoints that are not yet merged into sled.
 //!
 //! ```text
-//! [base] [rows] … [commit] [rows] … [commit] …        each a part of `disk::file_parts`
+//! [base] [rows] … [commit] [rows] … [commit] …        each is a checksummed `JournalPart`
 //! ```
 //!
 //! Invariants:
@@ -80,14 +80,12 @@ impl Journal {
         self.memtable = Arc::new(self.memtable.with_blocks(blocks));
     }
 
-    /// Deletes the file and the memtable.
     pub fn clear(&mut self, dir: &Path) -> Result<()> {
         *self = Self::default();
         disk::remove_file_if_exists(&dir.join(JOURNAL_FILE))
     }
 }
 
-/// A journal read from disk, not yet checked against sled.
 pub struct StoredJournal {
     journal: Journal,
     base: Option<AppliedPoint>,

@@ -70,8 +70,8 @@ pub fn flush_and_repair(
     Err(io::Error::other(format!("sled has damaged a leaf in each of {REPAIR_FLUSHES_MAX} flushes")))
 }
 
-/// Resizes the leaf that begins at `low_key` by moving its first pair to the previous leaf. No data changes, so a wrong
-/// `low_key` is harmless.
+/// Resizes the leaf that begins at `low_key`, its lower bound, by moving its first pair to the previous leaf. No data
+/// changes, so a wrong `low_key` is harmless.
 fn resize_leaf(db: &SledDb, low_key: &[u8], reader: Option<&CheckpointReader>) -> io::Result<()> {
     let Some((key, value)) = db.range(low_key..).next().transpose()? else { return Ok(()) };
     // Load the previous leaf first, so that reading it cannot fail while the pair is missing.
@@ -127,8 +127,8 @@ impl SlotFile {
         self.0.read_exact_at(&mut part, slot * SLOT_BYTES).map(|()| part)
     }
 
-    /// Clears a slot's length so that the next search skips it. This breaks the checksum, so sled can never misread the
-    /// slot.
+    /// Clears a slot's length so that the next search skips it. That also breaks its checksum, so sled cannot misread
+    /// it.
     fn invalidate(&self, slot: u64) -> io::Result<()> {
         self.0.write_all_at(&[0; 4], slot * SLOT_BYTES + SLOT_LENGTH_OFFSET)
     }

@@ -44,12 +44,11 @@ impl SplittingBatch {
     /// Applies the inserts, and leaves this batch empty.
     pub fn apply(&mut self, db: &SledDb) -> io::Result<()> {
         let Self { mut inserts, fillers, .. } = mem::take(self);
-        // Batched removals are faster, but only an individual removal frees an emptied leaf. The individual ones are
-        // spaced so that every leaf made only of fillers gets one.
+        // Batched removals are faster, but only an individual removal frees an emptied leaf. Each split has its own run
+        // of fillers, whose individual removals are spaced so that every leaf made only of fillers gets one.
         let mut removals = sled::Batch::default();
         let mut single_removals = Vec::new();
-        // Descending order needs the fewest comparisons, because a batch is a `BTreeMap`, which searches each node from
-        // its lowest key.
+        // A batch is a `BTreeMap`, where descending inserts need the fewest comparisons.
         for (nth, filler) in fillers.into_iter().enumerate().rev() {
             inserts.insert(filler.clone(), [].as_slice());
             let nth_in_run = nth % SLED_LEAF_FANOUT;
@@ -67,6 +66,7 @@ impl SplittingBatch {
 
 /// Splits the leaf that contains `key` just after that key.
 pub fn split_leaf_after(db: &SledDb, key: &[u8]) -> io::Result<()> {
+    // The fillers before this key sort after `key`, and before any real key that extends it.
     let just_above = [key, &[0; 8], &[1]].concat();
     SplittingBatch { fillers: fillers_before(&just_above).collect(), ..SplittingBatch::default() }.apply(db)
 }
@@ -81,7 +81,8 @@ fn begins_leaf(key: &[u8], value_bytes: usize) -> bool {
     value_bytes > SHORT_VALUE_BYTES_MAX && xxh3_64(key) % (LEAF_TARGET_BYTES as u64) < value_bytes as u64
 }
 
-/// Returns more keys than fit in one leaf, ascending and just below `key`.
+/// Returns more keys than fit in one leaf, ascending and just below `key`. Like borrowing in a subtraction, this lowers
+/// the last nonzero byte and pads with `0xff`. A counter and the suffix follow.
 fn fillers_before(key: &[u8]) -> impl Iterator<Item = sled::InlineArray> {
     let last_nonzero = key.iter().rposition(|byte| *byte != 0).unwrap_or_default();
     let lower_byte = key.get(last_nonzero).map_or(0, |byte| byte.saturating_sub(1));

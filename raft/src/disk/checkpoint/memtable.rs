@@ -31,7 +31,7 @@ pub struct Memtable {
     /// The newest row of each key, in key order.
     index: Vec<RowAddress>,
     filter: KeyFilter,
-    /// How often scans have stepped over a deleted key.
+    /// How often scans have stepped over a deleted key. A high count makes a merge into sled due.
     skipped_tombstones: AtomicU64,
 }
 
@@ -54,7 +54,8 @@ impl Memtable {
                 offset += row_bytes((key, value));
             }
         }
-        // The sort is stable, and cheap because each checkpoint's rows are already in order.
+
+        // The sort is stable, so a key's newest row comes last. It is cheap because each checkpoint is already in order.
         rows.sort_by_key(|(key, _)| *key);
         let mut index = Vec::with_capacity(self.index.len() + rows.len());
         let mut unmerged_index = self.index.as_slice();
@@ -137,7 +138,6 @@ impl fmt::Debug for Memtable {
     }
 }
 
-/// Encoded size of a change.
 pub fn row_bytes((key, value): Change<'_>) -> usize {
     ROW_HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len)
 }

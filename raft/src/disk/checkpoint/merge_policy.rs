@@ -19,8 +19,7 @@ const FIRST_MERGE_BYTES_PER_PAIR: u64 = 32;
 pub struct MergeBacklog {
     /// Size of the journal, including the new checkpoint.
     pub journal_bytes: u64,
-    /// How often scans stepped over deleted keys, which only a merge removes. A step takes about as long as merging a
-    /// byte.
+    /// How often scans stepped over deleted keys, which only a merge removes. Each step costs about one merged byte.
     pub skipped_tombstones: u64,
     /// True if sled holds only some of the changes. An older version cannot use it until the merge completes.
     pub was_interrupted: bool,
@@ -41,7 +40,6 @@ pub struct MergePolicy {
 }
 
 impl MergePolicy {
-    /// The initial policy for a state with this many pairs.
     pub fn for_pairs(pairs: u64) -> Self {
         Self { merge_bytes: pairs.saturating_mul(FIRST_MERGE_BYTES_PER_PAIR).min(JOURNAL_FULL_BYTES) }
     }

@@ -35,8 +35,7 @@ impl CheckpointReader {
         Self { source: Arc::new(ReentrantMutex::new(RefCell::new(directory))), health: health.clone() }
     }
 
-    /// Switches this reader and its clones to another directory with the same pairs, and drops their handle to the old
-    /// one.
+    /// Switches this reader and its clones to another directory with the same pairs, and drops the old handle.
     pub(super) fn switch_to(&self, directory: &SledDirectory) {
         let _previous = self.source.lock().replace(directory.clone());
     }
@@ -66,13 +65,15 @@ impl CheckpointReader {
     /// Pairs in ascending key order, or in descending order if `back` is true.
     pub fn rows(&self, range: KeyRange<'_>, back: bool) -> impl Iterator<Item = (SledBytes, SledBytes)> + use<'_> {
         let (from, to) = range;
+        // The first row holds the applied point, and is not one of the pairs.
         let from = match from {
             Bound::Included(key) | Bound::Excluded(key) if key > APPLIED_POINT_KEY => from,
             _ => Bound::Excluded(APPLIED_POINT_KEY),
         };
-        // A forward scan checks its end here, because sled would search the rest of the tree for keys below that end.
+        // A forward scan checks its end here, because sled would keep searching the rest of the tree after passing it.
         let sled_end = if back { to } else { Bound::Unbounded };
         let end = if back { Bound::Unbounded } else { to.map(SledBytes::from) };
+        // `look_up` owns the lock for the whole scan, which uses it to make sled's cache track the scanned leaves.
         let lock = self.source.lock();
         let look_up = move |key: &[u8]| _ = lock.borrow().db.get(key);
         let mut scan = SledScan::new(&self.source.lock().borrow(), (from, sled_end), back, look_up);

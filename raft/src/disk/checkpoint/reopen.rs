@@ -22,8 +22,7 @@ use crate::{
     error::{Error, Result},
 };
 
-/// sled is reopened after writing this many bytes of leaves. That is their compressed size, so prose takes up to twice
-/// as much memory.
+/// sled is reopened after writing this many compressed bytes of leaves, which take up to twice as much memory.
 const WRITTEN_LEAVES_BYTES_MAX: u64 = 96 << 20;
 /// sled is reopened after this many bytes of large rows were read.
 pub const LARGE_ROWS_BYTES_MAX: u64 = 96 << 20;
@@ -32,9 +31,7 @@ const TYPICAL_LEAF_BYTES: u64 = 16 << 10;
 /// With leaves this large, even a few unused slots waste disk space. sled reuses slots only in groups, or on opening.
 const LARGE_LEAF_BYTES: u64 = 128 << 10;
 
-/// True if the leaves that sled has written take too much memory, or may be wasting disk space. `changed_bytes` is the
-/// size of all changes since opening. A change also keeps its neighbours in memory, but only if its leaf was read from
-/// disk.
+/// True if the written leaves take too much memory or disk space. `changed_bytes` sums all changes since opening.
 pub fn is_reopen_due(db: &SledDb, changed_bytes: u64, state_bytes: u64) -> bool {
     let stats = db.stats().cache;
     let leaves_written = stats.flush_sum.objects_flushed;

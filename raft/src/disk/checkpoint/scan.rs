@@ -14,7 +14,7 @@ use super::{
 };
 use crate::disk::kv::KeyRange;
 
-/// Rows between lookups. Only a nearly empty leaf has fewer rows and can be missed.
+/// Rows between lookups: few enough that only a nearly empty leaf can be missed.
 const LOOKUP_INTERVAL_ROWS: usize = LEAF_PAIRS / 4;
 
 pub type SledPair = (SledBytes, SledBytes);

@@ -44,7 +44,6 @@ const SLED_FLUSH_INTERVAL_MS: usize = 1 << 50;
 pub const SLED_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Higher levels save little on such small pairs.
 const ZSTD_LEVEL: i32 = 1;
-/// The subdirectory that holds sled's leaves.
 pub const SLED_LEAF_DIRECTORY: &str = "slabs";
 
 /// Pairs in one batch of a bulk load.
@@ -63,6 +62,7 @@ pub struct SledDirectory {
     pub path: PathBuf,
     /// Point of the newest checkpoint, which may be in the journal.
     pub point: Option<AppliedPoint>,
+    /// Point of the pairs in sled alone.
     pub sled_point: SledPoint,
     pub journal: Journal,
     pub large_rows: LargeRowMeter,
@@ -82,7 +82,6 @@ impl SledDirectory {
         CheckpointReader::new(self.clone(), health)
     }
 
-    /// The directory that contains all sled directories.
     pub fn parent(&self) -> &Path {
         self.path.parent().expect("made below a directory")
     }
@@ -115,6 +114,8 @@ impl SledDirectory {
         };
         let stored = iter::from_fn(next_until_failure).fuse();
         let changes = self.journal.memtable.range(range).map(|(key, value)| (key.into(), value.map(SledBytes::from)));
+
+        // A change overrides the stored value of its key, and `None` marks a deletion.
         let mut batch = Vec::new();
         let mut bytes = 0;
         let mut last_key = None;
@@ -169,20 +170,17 @@ impl SledDirectory {
     }
 }
 
-/// Converts a sled error into a fatal error.
 pub fn sled_error(what: &str, path: &Path, error: &io::Error) -> Error {
     disk::fatal_io_error(&format!("{what} the checkpoint"), path, &io::Error::new(error.kind(), sled_error_text(error)))
 }
 
-/// Strips the source locations that sled puts before an error. They are paths on the build machine, and useless to an
-/// operator.
+/// Strips the source locations that sled puts before an error, which are useless to an operator.
 pub fn sled_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     text.rsplit(" -> ").next().unwrap_or_default().to_owned()
 }
 
-/// Opens sled, waiting for its lock. A process that is being spawned can briefly hold the lock of a directory that was
-/// just closed.
+/// Opens sled, waiting for its lock: a child process that is being spawned can briefly hold that of a closed directory.
 pub fn open_sled_db(path: &Path) -> Result<SledDb> {
     open_sled_files(path).map_err(|e| sled_error("open", path, &e))
 }
@@ -216,6 +214,7 @@ pub fn load_sled_dir_with_journal(path: &Path, heartbeat: &SledCallHeartbeat) ->
     match stored.and_then(|stored| stored.continuing(&directory.sled_point)) {
         Some((journal, point)) => Ok(SledDirectory { journal, point: Some(point), ..directory }),
         None if matches!(directory.sled_point, SledPoint::MergingTo(_)) => {
+            // Closing would flush, which is unsafe in a damaged directory.
             LeakGuard::leak(directory.db);
             Err(Error::refused(format!("{} lacks the journal of an unfinished merge", path.display())))
         }
@@ -231,6 +230,7 @@ pub fn load_sled_dir_with_journal(path: &Path, heartbeat: &SledCallHeartbeat) ->
 pub fn load_sled_dir(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     let io = |e| classify_sled_open_error(path, &e);
     let db = LeakGuard::new(open_sled_files(path).map_err(io)?);
+    // A panic is held back until the call has ended, or the watchdog would mistake it for a hang.
     let read = heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(|| SledPoint::read(&db, io))));
     match read.unwrap_or_else(|panic| resume_unwind(panic))? {
         Some(point) => Ok(SledDirectory::new(db.disarm(), path.to_path_buf(), point)),
@@ -238,8 +238,7 @@ pub fn load_sled_dir(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledD
     }
 }
 
-/// sled writes on opening, so a full disk or a missing permission is fatal but does not mean that the files are
-/// damaged.
+/// sled writes on opening, so a full disk or a missing permission is `Fatal`. Other errors mean damage (`Refused`).
 fn classify_sled_open_error(path: &Path, error: &io::Error) -> Error {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     let failed = sled_error("open", path, error);

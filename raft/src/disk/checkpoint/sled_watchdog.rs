@@ -22,7 +22,6 @@ use std::{
 
 use super::{SledHealth, state_directory};
 
-/// Timeouts for calls into sled.
 #[derive(Clone, Copy, Debug)]
 pub struct SledTimeouts {
     /// For reading one pair. That touches at most one page, so only a broken disk takes this long.
@@ -57,13 +56,12 @@ impl SledCallHeartbeat {
         result
     }
 
-    /// Runs a part of a watched call that may take arbitrarily long. The counter is even meanwhile, as it is between
-    /// calls.
+    /// Suspends the watch inside a watched call. The nested increment makes the counter even, as it is between calls.
     pub fn run_unwatched<T>(&self, part: impl FnOnce() -> T) -> T {
         self.watch_call(part)
     }
 
-    /// Reports that a long call is making progress.
+    /// Reports that a long call is making progress. Adding two changes the counter but keeps it odd.
     pub fn report_progress(&self) {
         self.0.fetch_add(2, Ordering::Relaxed);
     }
@@ -106,8 +104,7 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
 }
 
 /// Adds `elapsed` to each call, and returns the duration of one that has timed out. Once a call is halfway to its
-/// timeout, the disk is probed. A stall resets all durations, so that waiting for the disk does not count as being
-/// stuck.
+/// timeout, the disk is probed. A stall resets all durations, because waiting for the disk is not being stuck.
 fn find_stuck_sled_call(
     calls: &mut [WatchedSledCall],
     elapsed: Duration,
@@ -117,7 +114,7 @@ fn find_stuck_sled_call(
     if calls.iter().any(|call| call.stuck_for >= call.timeout / 2) && !disk_responds() {
         calls.iter_mut().for_each(|call| call.stuck_for = Duration::ZERO);
     }
-    // A call may have returned during the probe.
+    // Reset any call that has returned or made progress during the probe.
     calls.iter_mut().for_each(|call| call.add_elapsed(Duration::ZERO));
     calls.iter().find(|call| call.stuck_for >= call.timeout).map(|call| call.stuck_for)
 }

@@ -80,6 +80,8 @@ fn a_healthy_cluster_needs_no_membership_step() {
     assert_eq!(next_membership_step(&view), None, "only an operator may remove a dead voter");
     view.add_member(4, "n4");
     assert_eq!(next_membership_step(&view), None, "the cluster has the expected number of voters");
+
+    // Right after a voter's failure, the advice is still to promote the learner rather than to replace the voter.
     view.set_down(3, Duration::ZERO);
     assert!(
         learner_no_vote_reason(&view, 4).unwrap().contains("moim node promote n4"),
@@ -111,6 +113,8 @@ fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
     view.add_member(4, "n4");
     view.add_member(5, "n5");
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(4)));
+
+    // Each case makes node 4 unfit, so that node 5 is promoted instead, and gives the reason that the operator sees.
     type NotPromotableCase = (fn(MemberStatus) -> MemberStatus, &'static str);
     let cases: [NotPromotableCase; 4] = [
         (|member| MemberStatus { lag: Some(5000), caught_up: false, ..member }, "5000 entries are missing"),
@@ -174,7 +178,6 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
     assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("kept up for 3 s"));
 }
 
-/// If a voter is missing, a learner with another name is promoted. One with the dead voter's name waits to replace it.
 #[test]
 fn a_learner_with_a_voters_name_is_not_promoted_alongside_it() {
     let mut view = MembershipView { expected_voters: Some(4), ..view_with_three_voters() };
@@ -368,6 +371,7 @@ fn only_an_unreachable_learner_is_forgotten() {
     assert_eq!(plan_removal(&view, 4), Ok(Some(MembershipStep::Remove(4))), "an operator can still bar its return");
 }
 
+/// Node 3 is the spare that now votes, and node 4 the former voter. A forgotten node may return, unlike a removed one.
 #[test]
 fn former_voter_whose_name_a_spare_has_taken_is_forgotten_and_not_removed() {
     let mut view = view_with_three_voters();

@@ -1,4 +1,5 @@
-//! The leader's steps that let machines come and go: swapping a voter with a spare, and forgetting a silent learner.
+//! The leader's steps that let machines come and go: swapping a voter with a *spare* (a learner that offers to take a
+//! vote), and *forgetting* a silent learner, which drops it from the configuration but lets it join again.
 //!
 //! Invariants:
 //! - A swap changes neither the number of voters nor the set of members, and nothing swaps back.
@@ -34,15 +35,15 @@ impl MembershipView {
         Some(if old == self.me { MembershipStep::TransferLeadership } else { MembershipStep::Swap { old, new } })
     }
 
-    /// A spare that can take this vote, preferably one with the voter's name. It must not share a name with another
-    /// voter.
+    /// A spare that can take this vote: one with the name of `old`, or else one with a name that no voter has.
     fn spare_for(&self, old: NodeId) -> Option<NodeId> {
         let spares = || self.learners().filter(|id| self.is_spare(*id));
         let namesake = spares().find(|id| self.voter_with_same_name(*id) == Some(old));
         namesake.or_else(|| spares().find(|id| self.voter_with_same_name(*id).is_none()))
     }
 
-    /// True if a learner can take a vote now. It has already kept up for long enough, so a new leader need not wait.
+    /// True if a learner can take a vote now. It declares `Spare` only after keeping up for a while, so no wait is
+    /// needed.
     pub(super) fn is_spare(&self, id: NodeId) -> bool {
         let member = &self.members[&id];
         member.availability == Some(Availability::Spare)

@@ -17,8 +17,8 @@ use crate::{
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Returns pairs that form leaves of nearly equal size, so that sled damages several. Each leaf has one long value of
-/// random bytes below `alphabet`, plus `short_pairs` short ones.
+/// Returns pairs whose leaves vary slightly around the bad size, so that sled damages several. Each leaf has one long
+/// value of random bytes below `alphabet`, plus `short_pairs` short ones.
 pub fn pairs_for_damaged_leaves(alphabet: u64, short_pairs: u8) -> Pairs {
     const LEAVES: u8 = 120;
     let mut rng = FaultRng::new(1);
@@ -32,7 +32,7 @@ pub fn pairs_for_damaged_leaves(alphabet: u64, short_pairs: u8) -> Pairs {
         }
         pairs
     };
-    // Converge on the bad size by scaling the length by the average leaf size that sled wrote.
+    // Converge on the value length that compresses to the bad size.
     let mut length = DAMAGED_LEAF_BYTES;
     for _ in 0..3 {
         let (_dir, db) = unflushed_sled_with(&pairs_with(length));
@@ -92,6 +92,7 @@ fn a_free_slot_with_a_damaged_leaf_changes_no_pair() {
     let mut pairs = pairs_for_damaged_leaves(64, 0);
     let (dir, db) = unflushed_sled_with(&pairs);
     db.flush().unwrap();
+    // Shrinking the leaves moves them to smaller slots, and leaves the damaged ones behind.
     for (key, value) in &mut pairs {
         value.truncate(1000);
         db.insert(key, value.as_slice()).unwrap();
