@@ -70,7 +70,8 @@ fn check_golden_body<T: Serialize + DeserializeOwned + Debug>(name: &'static str
 
 /// Like [`check_golden_body`], for an enum. Every variant must have a sample.
 fn check_golden_variants<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
-    let seen: Vec<u8> = samples.iter().map(|sample| encode_body(sample)[0]).collect();
+    let variant_index = |sample: &T| encode_body(sample)[0];
+    let seen: Vec<u8> = samples.iter().map(variant_index).collect();
     let missing: Vec<u8> = (0..variant_count::<T>()).filter(|variant| !seen.contains(variant)).collect();
     assert!(
         missing.is_empty(),
@@ -165,7 +166,8 @@ fn parse_hex(hex: &str) -> Vec<u8> {
 
 /// Counts an enum's variants by parsing serde's error for a variant that does not exist.
 fn variant_count<T: DeserializeOwned + Debug>() -> u8 {
-    let why = codec::from_body::<T>(&[250]).expect_err("no enum here has 251 variants").to_string();
+    const HIGHEST_ONE_BYTE_INDEX: u8 = 250;
+    let why = codec::from_body::<T>(&[HIGHEST_ONE_BYTE_INDEX]).expect_err("no enum here has 251 variants").to_string();
     let digits = |text: &str| text.chars().take_while(char::is_ascii_digit).collect::<String>();
     let count = why.rsplit("i < ").next().and_then(|rest| digits(rest).parse().ok());
     count.unwrap_or_else(|| panic!("not an enum: {why}"))
@@ -199,6 +201,7 @@ fn a_forgotten_variant_is_noticed() {
     };
     let why = panic.downcast::<String>().expect("a text");
     assert!(why.contains("grown: variants [1] have no sample") && why.contains("MOIM_GOLDEN=write"), "{why}");
+
     let missing = std::panic::catch_unwind(|| read_golden_file("grown", Path::new("no such file")));
     let why = missing.expect_err("there is no such file").downcast::<String>().expect("a text");
     assert!(why.contains("grown has no golden file: write it with"), "{why}");
@@ -215,7 +218,7 @@ fn only_changed_files_of_an_unreleased_level_are_written() {
 
     assert!(std::panic::catch_unwind(|| write_golden_file(dir, "command", RELEASED_LEVEL, "new")).is_err());
     write_golden_file(dir, "command", next, "old");
-    assert_eq!(newest_golden_path(dir, "command", next), released);
+    assert_eq!(newest_golden_path(dir, "command", next), released, "unchanged text gets no new file");
     write_golden_file(dir, "command", next, "new");
     assert_eq!(read_golden_file("command", &newest_golden_path(dir, "command", next)), "new");
     assert_eq!(read_golden_file("command", &released), "old");

@@ -13,7 +13,7 @@
 //! - Everything happens inside the directory, which may be a mount point.
 
 use std::{
-    fs, io,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -22,7 +22,7 @@ use super::{
     identity::{self, ClusterBinding, StoredIdentity, data_directory::DataDirectory},
 };
 use crate::{
-    disk,
+    disk::{self, remove_dir_if_exists},
     error::{Error, Result},
 };
 
@@ -80,11 +80,13 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
             return Err(Error::refused(format!("{} belongs to no cluster: delete it", ready.display())));
         };
         // Update the marker first, or a copy of the old directory could start again.
-        marker.fence_old_nodes(StoredIdentity::read_from(dir).ok().flatten().map(|old| old.node), cluster)?;
-        // Remove the identity next, because versions that predate successors refuse a directory without one.
-        ignore_not_found(fs::remove_file(&identity_file))
-            .map_err(|e| disk::fatal_io_error("remove", &identity_file, &e))?;
+        let old_identity = StoredIdentity::read_from(dir).ok().flatten();
+        marker.fence_old_nodes(old_identity.map(|old| old.node), cluster)?;
+
+        // Remove the old identity next, because versions that predate successors refuse a directory without one.
+        disk::remove_file_if_exists(&identity_file)?;
         disk::sync_parent_dir(&identity_file)?;
+
         for part in SUCCESSOR_SUBDIRECTORIES.iter().filter(|part| ready.join(part).exists()) {
             remove_dir_if_exists(&dir.join(part))?;
             rename_or_fatal_error(&ready.join(part), &dir.join(part))?;
@@ -99,15 +101,4 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
 
 fn rename_or_fatal_error(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).map_err(|e| disk::fatal_io_error("rename", from, &e))
-}
-
-fn remove_dir_if_exists(path: &Path) -> Result<()> {
-    ignore_not_found(fs::remove_dir_all(path)).map_err(|e| disk::fatal_io_error("remove", path, &e))
-}
-
-fn ignore_not_found(deleted: io::Result<()>) -> io::Result<()> {
-    match deleted {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        deleted => deleted,
-    }
 }

@@ -89,25 +89,25 @@ impl FolderMarker {
 
     /// Durably records that the directory belongs to `cluster`.
     pub fn set_cluster(&self, cluster: &str) -> Result<()> {
-        let mut held = self.contents.lock();
-        if held.as_ref().is_some_and(|contents| contents.cluster == cluster) {
+        let mut current = self.contents.lock();
+        if current.as_ref().is_some_and(|contents| contents.cluster == cluster) {
             return Ok(());
         }
-        self.write(&mut held, FolderMarkerContents { cluster: cluster.to_owned(), nodes: Vec::new() })
+        self.write(&mut current, FolderMarkerContents { cluster: cluster.to_owned(), nodes: Vec::new() })
     }
 
     /// Records that the directory now holds a new node in another cluster, and fences all earlier nodes.
     pub(crate) fn fence_old_nodes(&self, old: Option<NodeId>, cluster: &str) -> Result<()> {
-        let mut held = self.contents.lock();
-        if held.as_ref().is_some_and(|contents| contents.cluster == cluster) {
+        let mut current = self.contents.lock();
+        if current.as_ref().is_some_and(|contents| contents.cluster == cluster) {
             return Ok(());
         }
-        let recorded = held.as_ref().map(|contents| contents.nodes.clone()).unwrap_or_default();
+        let recorded = current.as_ref().map(|contents| contents.nodes.clone()).unwrap_or_default();
         let fenced = |node| MarkerNodeProgress { node, incarnation: FENCED_INCARNATION, applied: 0 };
         let mut nodes: Vec<MarkerNodeProgress> =
             recorded.iter().map(|progress| progress.node).filter(|node| Some(*node) != old).map(fenced).collect();
         nodes.extend(old.map(fenced));
-        self.write(&mut held, FolderMarkerContents { cluster: cluster.to_owned(), nodes })
+        self.write(&mut current, FolderMarkerContents { cluster: cluster.to_owned(), nodes })
     }
 
     /// Records the start of an incarnation. The directory must have synced it.
@@ -127,7 +127,7 @@ impl FolderMarker {
         applied: watch::Receiver<u64>,
         log: Log,
     ) {
-        let mut failed = false;
+        let mut has_warned = false;
         loop {
             sleep(MARKER_UPDATE_INTERVAL).await;
             let applied = *applied.borrow();
@@ -139,11 +139,11 @@ impl FolderMarker {
             let recorded = tokio::task::spawn_blocking(move || marker.record_applied(node, applied)).await;
             let recorded = recorded.unwrap_or_else(|e| Err(Error::fatal(e)));
             if let Err(e) = &recorded
-                && !failed
+                && !has_warned
             {
                 warn_marker_not_updated(e);
             }
-            failed = recorded.is_err();
+            has_warned = recorded.is_err();
         }
     }
 
@@ -168,14 +168,11 @@ impl FolderMarker {
         }
     }
 
-    /// Checks that the directory's log reaches the last index that the node is known to have applied.
-    ///
-    /// # Errors
-    /// `Refused` if not, which means that it is an older copy.
-    pub fn check_applied(&self, dir: &Path, node: NodeId, reaches: u64) -> Result<()> {
+    /// Refuses the directory as an older copy if its log ends before the index that the marker records as applied.
+    pub fn check_applied(&self, dir: &Path, node: NodeId, log_end: u64) -> Result<()> {
         match self.progress_of(node).applied {
-            last if reaches < last => {
-                Err(self.older_copy_error(dir, format_args!("its log ends at {reaches}, the node had applied {last}")))
+            last if log_end < last => {
+                Err(self.older_copy_error(dir, format_args!("its log ends at {log_end}, the node had applied {last}")))
             }
             _ => Ok(()),
         }
@@ -198,8 +195,8 @@ impl FolderMarker {
 
     /// Updates a node's line. Does nothing before there is a cluster, because nothing relies on the directory yet.
     fn update_node(&self, node: NodeId, change: impl FnOnce(&mut MarkerNodeProgress)) -> Result<()> {
-        let mut held = self.contents.lock();
-        let Some(mut contents) = held.clone() else { return Ok(()) };
+        let mut current = self.contents.lock();
+        let Some(mut contents) = current.clone() else { return Ok(()) };
         let before = contents.progress_of(node);
         let mut progress = before;
         change(&mut progress);
@@ -208,13 +205,14 @@ impl FolderMarker {
         }
         contents.nodes.retain(|other| other.node != node);
         contents.nodes.push(progress);
-        contents.nodes.drain(..contents.nodes.len().saturating_sub(FOLDER_MARKER_NODES_MAX));
-        self.write(&mut held, contents)
+        let excess = contents.nodes.len().saturating_sub(FOLDER_MARKER_NODES_MAX);
+        contents.nodes.drain(..excess);
+        self.write(&mut current, contents)
     }
 
-    fn write(&self, held: &mut Option<FolderMarkerContents>, contents: FolderMarkerContents) -> Result<()> {
+    fn write(&self, current: &mut Option<FolderMarkerContents>, contents: FolderMarkerContents) -> Result<()> {
         disk::write_atomically(&self.path, contents.to_string().as_bytes())?;
-        *held = Some(contents);
+        *current = Some(contents);
         Ok(())
     }
 }
@@ -307,18 +305,21 @@ mod tests {
         let marker = FolderMarker::open(&dir).unwrap();
         marker.record_incarnation_start(7, 1).unwrap();
         assert_eq!((marker.cluster(), marker.path().exists()), (None, false), "nothing relies on it yet");
+
         marker.set_cluster("abc").unwrap();
         marker.record_incarnation_start(7, 3).unwrap();
         marker.record_incarnation_start(7, 2).unwrap();
         marker.record_applied(7, 40).unwrap();
         marker.record_applied(7, 30).unwrap();
         marker.record_incarnation_start(8, 1).unwrap();
+
         let marker = FolderMarker::open(&dir).unwrap();
         marker.set_cluster("abc").unwrap();
         assert_eq!(marker.progress_of(7), MarkerNodeProgress { node: 7, incarnation: 3, applied: 40 });
         assert_eq!(marker.progress_of(8), MarkerNodeProgress { node: 8, incarnation: 1, applied: 0 });
-        assert!(marker.check_incarnation(&dir, 7, 3).is_ok() && marker.check_incarnation(&dir, 7, 4).is_ok());
-        assert!(marker.check_applied(&dir, 7, 40).is_ok() && marker.check_applied(&dir, 9, 0).is_ok());
+        assert!(marker.check_incarnation(&dir, 7, 3).is_ok() && marker.check_applied(&dir, 7, 40).is_ok());
+        assert!(marker.check_incarnation(&dir, 7, 4).is_ok(), "the marker may lag behind");
+        assert!(marker.check_applied(&dir, 9, 0).is_ok(), "node 9 is not recorded");
         let why = marker.check_incarnation(&dir, 7, 2).unwrap_err().to_string();
         assert!(why.contains("it was started 2 times, the node 3 times") && why.contains("n1.cluster"), "{why}");
         let why = marker.check_applied(&dir, 7, 39).unwrap_err().to_string();

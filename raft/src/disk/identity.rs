@@ -37,7 +37,7 @@ pub use crate::aliases::disk_identity::*;
 pub const IDENTITY_FILE: &str = "identity";
 
 /// An empty file that records [`Identity::has_served_clients`]. Versions before 0.2 ignore it.
-const SERVED_CLIENTS_MARKER_FILE: &str = "identity.served";
+const SERVED_CLIENTS_FILE: &str = "identity.served";
 
 /// 16 random lower-case base-32 characters.
 pub type ClusterId = String;
@@ -104,21 +104,24 @@ impl Identity {
             io_error => io_error,
         })?;
         let is_new = existing.is_none();
-        discard_unfinished_successor(dir, !is_new)?;
+        // An interrupted restore or recovery may have left a half-prepared node.
+        discard_unfinished_successor(dir, existing.is_some())?;
         let stored = match existing {
             Some(stored) => stored,
             None => StoredIdentity { node: random_node_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
+
         // This depends on the binding rather than on `is_new`, so that a second start still knows of the loss.
         let lost = if stored.belongs == ClusterBinding::Nowhere { marker.cluster() } else { None };
         marker.check_incarnation(dir, stored.node, stored.incarnation)?;
+
         let mut process = ProcessToken::default();
         getrandom::fill(&mut process).map_err(Error::fatal)?;
         let mut identity = Self { directory, stored: stored.clone(), process, lost };
-        match &stored.belongs {
-            ClusterBinding::Settled { cluster, .. } => identity.directory.marker.set_cluster(cluster)?,
-            _ if is_new => identity.write_to_disk(stored)?,
-            _ => {}
+        if let ClusterBinding::Settled { cluster, .. } = &stored.belongs {
+            identity.directory.marker.set_cluster(cluster)?; // Recreates a missing marker.
+        } else if is_new {
+            identity.write_to_disk(stored)?;
         }
         Ok(identity)
     }
@@ -153,12 +156,12 @@ impl Identity {
 
     /// True if this node has served clients while `--join` named other nodes and none of them refused it.
     pub(crate) fn has_served_clients(&self) -> bool {
-        self.dir().join(SERVED_CLIENTS_MARKER_FILE).exists()
+        self.dir().join(SERVED_CLIENTS_FILE).exists()
     }
 
     /// Makes [`Identity::has_served_clients`] true for later starts.
     pub(crate) fn mark_served_clients(&self) -> Result<()> {
-        disk::write_atomically(&self.dir().join(SERVED_CLIENTS_MARKER_FILE), b"")
+        disk::write_atomically(&self.dir().join(SERVED_CLIENTS_FILE), b"")
     }
 
     pub fn is_settled(&self) -> bool {
@@ -183,7 +186,8 @@ impl Identity {
     /// Increments and returns the node's incarnation, syncing it to the identity file and then to the marker. `known`
     /// is the last incarnation that the cluster has seen, which is higher if an older identity file was put back.
     pub fn next_incarnation(&mut self, known: u64) -> Result<u64> {
-        let incarnation = self.incarnation_writer(known)()?;
+        let write = self.incarnation_writer(known);
+        let incarnation = write()?;
         self.set_stored_incarnation(incarnation);
         Ok(incarnation)
     }
@@ -196,7 +200,9 @@ impl Identity {
         let marker = self.is_settled().then(|| self.marker());
         move || {
             next.write_to(&dir)?;
-            if let Some(Err(e)) = marker.map(|marker| marker.record_incarnation_start(next.node, next.incarnation)) {
+            if let Some(marker) = marker
+                && let Err(e) = marker.record_incarnation_start(next.node, next.incarnation)
+            {
                 folder_marker::warn_marker_not_updated(&e);
             }
             Ok(next.incarnation)
@@ -217,8 +223,8 @@ impl Identity {
     /// # Errors
     /// `Refused` if the directory has settled in another cluster, which is permanent.
     pub fn set_cluster_binding(&mut self, belongs: ClusterBinding) -> Result<()> {
-        if let (ClusterBinding::Settled { cluster: old, .. }, new) = (&self.stored.belongs, &belongs)
-            && !matches!(new, ClusterBinding::Settled { cluster, .. } if cluster == old)
+        if let ClusterBinding::Settled { cluster: old, .. } = &self.stored.belongs
+            && !matches!(&belongs, ClusterBinding::Settled { cluster, .. } if cluster == old)
         {
             return Err(Error::refused(format!("the data directory belongs to cluster {old} permanently")));
         }

@@ -46,6 +46,10 @@ pub use crate::aliases::disk_kv::*;
 /// Approximate memory overhead of one change, in addition to its bytes.
 const KV_CHANGE_OVERHEAD_BYTES: usize = 128;
 
+/// Values for the `back` parameter of scans.
+const ASCENDING: bool = false;
+const DESCENDING: bool = true;
+
 /// Most keys fit inline. That speeds up searches, whose cost is mostly memory access.
 pub type KeyBytes = SmallVec<[u8; 56]>;
 
@@ -93,8 +97,9 @@ impl Overlay {
         earlier
     }
 
-    /// Turns a key's change into a deletion, and returns that earlier change. Does nothing if the key has none.
-    fn take(&mut self, key: &[u8]) -> Option<Option<ValueBytes>> {
+    /// Turns the key's change into a deletion. Like `set`, returns the earlier change, but does nothing if there is
+    /// none.
+    fn turn_into_deletion(&mut self, key: &[u8]) -> Option<Option<ValueBytes>> {
         let earlier = self.map.get_mut(key)?.take();
         self.bytes -= earlier.as_ref().map_or(0, |value| value.len());
         Some(earlier)
@@ -204,16 +209,25 @@ impl Kv {
 
     /// False if the table of this key or prefix is known to be empty.
     fn may_have_rows(&self, key: &[u8]) -> bool {
-        self.tables.may_have_rows(key, |table| {
-            let range = (Bound::Included(&[table][..]), Bound::Unbounded);
-            let first_in_sled = || self.checkpoint.as_ref()?.rows(range, false).next();
-            self.memtable.range(range).next().is_some_and(|(key, _)| key.starts_with(&[table]))
-                || first_in_sled().is_some_and(|(key, _)| key.starts_with(&[table]))
-        })
+        self.tables.may_have_rows(key, |table| self.checkpoint_has_table(table))
+    }
+
+    fn checkpoint_has_table(&self, table: u8) -> bool {
+        let prefix = [table];
+        let range = (Bound::Included(&prefix[..]), Bound::Unbounded);
+        if self.memtable.range(range).next().is_some_and(|(key, _)| key.starts_with(&prefix)) {
+            return true;
+        }
+        let Some(checkpoint) = &self.checkpoint else { return false };
+        let first_in_sled = checkpoint.rows(range, ASCENDING).next();
+        first_in_sled.is_some_and(|(key, _)| key.starts_with(&prefix))
     }
 
     fn read_checkpoint(&self, key: &[u8]) -> Option<SledBytes> {
-        self.memtable.get(key).unwrap_or_else(|| self.checkpoint.as_ref()?.get(key))
+        match self.memtable.get(key) {
+            Some(value_or_deletion) => value_or_deletion,
+            None => self.checkpoint.as_ref()?.get(key),
+        }
     }
 
     /// Runs `read` without filling the cache, so that one-off reads do not evict other rows.
@@ -234,9 +248,9 @@ impl Kv {
         self.tables.record_write(&key);
         self.sum.add(&key, &value);
         let earlier = self.overlay.set(key.clone(), Some(value));
-        let before = self.subtract_former_pair(&key, earlier.as_ref());
-        self.meter.count_write(&key, before, Some(length));
-        if before.is_none() {
+        let old_length = self.subtract_former_pair(&key, earlier.as_ref());
+        self.meter.count_write(&key, old_length, Some(length));
+        if old_length.is_none() {
             self.watch.record(&key);
         }
     }
@@ -263,7 +277,8 @@ impl Kv {
     /// Removes a key's old pair from the checksum and the cache, and returns its value's length if it existed.
     /// `earlier` is the key's previous change in the overlay.
     fn subtract_former_pair(&mut self, key: &[u8], earlier: Option<&Option<ValueBytes>>) -> Option<usize> {
-        let former = match earlier.or_else(|| self.frozen.iter().rev().find_map(|layer| layer.map.get(key))) {
+        let newest_change = earlier.or_else(|| self.frozen.iter().rev().find_map(|layer| layer.map.get(key)));
+        let former = match newest_change {
             Some(change) => change.as_deref().map(KvBytes::Memory),
             None => self.cache.get_mut().take(key).or_else(|| self.read_checkpoint(key)).map(KvBytes::Checkpoint),
         };
@@ -279,13 +294,15 @@ impl Kv {
             self.meter.count_read(key, &[]);
             return false;
         }
-        let earlier = self.overlay.take(key);
-        let Some(before) = self.subtract_former_pair(key, earlier.as_ref()) else { return false };
-        self.meter.count_write(key, Some(before), None);
+        let earlier = self.overlay.turn_into_deletion(key);
+        let Some(old_length) = self.subtract_former_pair(key, earlier.as_ref()) else { return false };
+        self.meter.count_write(key, Some(old_length), None);
         self.watch.record(key);
-        if self.checkpoint.is_none() && self.frozen.is_empty() {
+        let is_only_layer = self.checkpoint.is_none() && self.frozen.is_empty();
+        let has_tombstone = earlier.is_some();
+        if is_only_layer {
             self.overlay.remove(key);
-        } else if earlier.is_none() {
+        } else if !has_tombstone {
             self.overlay.set(key.into(), None);
         }
         true
@@ -309,16 +326,16 @@ impl Kv {
     /// Like [`Kv::scan`], starting at `from`, which must not sort before the prefix.
     pub fn scan_from(&self, prefix: &[u8], from: Bound<&[u8]>) -> Scan<'_> {
         if !self.may_have_rows(prefix) {
-            return Scan::new(false, &self.meter);
+            return Scan::new(ASCENDING, &self.meter); // Without layers, it is empty.
         }
         let end = merged_scan::prefix_upper_bound(prefix);
-        self.scan_layers((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
+        self.scan_layers((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), ASCENDING)
     }
 
     /// Like [`Kv::scan_from`], but only over the pairs changed since the last merge into sled, so it reads no leaves.
     pub(crate) fn scan_unmerged_from(&self, prefix: &[u8], from: Bound<&[u8]>) -> Scan<'_> {
         let end = merged_scan::prefix_upper_bound(prefix);
-        self.scan_memory((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
+        self.scan_memory((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), ASCENDING)
     }
 
     /// The state's encoded position at the last merge into sled, or later. It is read once per checkpoint.
@@ -329,7 +346,7 @@ impl Kv {
 
     /// Like [`Kv::scan`] in descending key order, beginning below `before`.
     pub fn scan_back(&self, prefix: &[u8], before: &[u8]) -> Scan<'_> {
-        self.scan_layers((Bound::Included(prefix), Bound::Excluded(before)), true)
+        self.scan_layers((Bound::Included(prefix), Bound::Excluded(before)), DESCENDING)
     }
 
     pub fn iter(&self) -> Scan<'_> {
@@ -419,10 +436,10 @@ impl Kv {
         let (from, to) = range;
         let layer_row = |(key, value)| (KvBytes::Checkpoint(key), Some(KvBytes::Checkpoint(value)));
         if back {
-            return scan.add_layer(checkpoint.rows(range, true).map(layer_row));
+            return scan.add_layer(checkpoint.rows(range, DESCENDING).map(layer_row));
         }
-        // Read the first row even if it is past the range, because it marks the end of the gap.
-        let mut rows = checkpoint.rows((from, Bound::Unbounded), false).peekable();
+        // Read the first row even if it is past the range: the gap cache records that sled has nothing before it.
+        let mut rows = checkpoint.rows((from, Bound::Unbounded), ASCENDING).peekable();
         self.gaps.borrow_mut().record(range, rows.peek().map(|(key, _)| &**key));
         let end = to.map(KeyBytes::from);
         let rows = rows.take_while(move |(key, _)| !is_past_end(Some(key), end.as_ref().map(KeyBytes::as_slice)));
@@ -513,7 +530,7 @@ mod tests {
             assert_eq!(scan_to_text_pairs(kv.iter()), [("a".to_owned(), value.to_owned())]);
             assert_eq!(kv.sum(), Kv::load([(b"a".to_vec(), value.as_bytes().to_vec())]).sum());
         }
-        assert_eq!(kv.overlay.bytes, 2 * (1 + KV_CHANGE_OVERHEAD_BYTES));
+        assert_eq!(kv.overlay.bytes, 2 * (1 + KV_CHANGE_OVERHEAD_BYTES), "two one-byte keys, and no value bytes");
     }
 
     #[test]
@@ -521,9 +538,9 @@ mod tests {
         let mut kv = Kv::default();
         put_text_pair(&mut kv, "key", "value");
         let bytes = kv.changed_bytes();
-        assert_eq!((bytes, kv.changed_keys()), (3 + 5 + KV_CHANGE_OVERHEAD_BYTES, 1));
+        assert_eq!((bytes, kv.changed_keys()), ("key".len() + "value".len() + KV_CHANGE_OVERHEAD_BYTES, 1));
         put_text_pair(&mut kv, "key", "v");
-        assert_eq!(kv.changed_bytes(), bytes - 4);
+        assert_eq!(kv.changed_bytes(), bytes - 4, "the value is four bytes shorter");
         kv.freeze();
         assert_eq!((kv.changed_bytes(), kv.changed_keys()), (bytes - 4, 0));
         assert_eq!(kv.pop_frozen_overlay().unwrap().map.len(), 1);

@@ -11,7 +11,7 @@ pub(super) const LAST_BACKUP_FILE: &str = "last-backup";
 
 /// Reads the time from the `data` directory. Blocks.
 pub fn read(data: &Path) -> Option<Stamp> {
-    let bytes = read_if_exists(&data.join(LAST_BACKUP_FILE)).ok()??;
+    let bytes = read_if_exists(&data.join(LAST_BACKUP_FILE)).ok().flatten()?;
     str::from_utf8(&bytes).ok()?.trim().parse().ok()
 }
 

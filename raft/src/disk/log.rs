@@ -81,7 +81,7 @@ fn replay_wal_record(tail: &mut LogTail, record: WalRecord<'_>, position: WalPos
             tail.add_recovered(index, position, record.bytes()).map_err(too_many)?;
         }
         WalRecord::Vote(body) => tail.vote = Some(codec::from_body::<WireVote>(&body)?.into()),
-        WalRecord::Truncate { next } => tail.truncate(next, None),
+        WalRecord::Truncate { next } => tail.truncate(next, None), // `open` sets the last id after the replay.
         WalRecord::Purge { body, .. } => drop(tail.purge(decode_log_id(&body)?)),
         WalRecord::Committed(body) => tail.committed = Some(decode_log_id(&body)?),
     }
@@ -95,11 +95,11 @@ impl Log {
     pub fn open(dir: &Path, options: WalOptions) -> Result<Self> {
         let mut tail = LogTail::new(options.cache_bytes);
         let wal = Wal::open(dir, options, |record, position| replay_wal_record(&mut tail, record, position))?;
-        let last = tail
-            .last_extent()
-            .map(|extent| wal::read_wal_records(dir, &[extent], |record| decode_log_entry(&record)))
-            .transpose()?;
-        tail.set_last_log_id(last.iter().flatten().map(|entry| entry.log_id).next());
+        let last_entry = match tail.last_extent() {
+            Some(extent) => wal::read_wal_records(dir, &[extent], |record| decode_log_entry(&record))?.pop(),
+            None => None,
+        };
+        tail.set_last_log_id(last_entry.map(|entry| entry.log_id));
         let tail = Arc::new(Mutex::new(tail));
         Ok(Self(Arc::new(LogInner { dir: dir.to_path_buf(), wal, tail, defers_payloads: AtomicBool::new(false) })))
     }
@@ -185,7 +185,8 @@ impl Log {
     pub(crate) fn confirms_heartbeat(&self, leader: Vote, prev: Option<LogId>) -> bool {
         let tail = self.lock_tail();
         let is_prefix = tail.last_log_id().is_some_and(|last| last.leader_id.term == leader.leader_id().term);
-        Some(leader) >= tail.vote && prev.is_none_or(|prev| is_prefix && tail.is_entry_durable(prev.index))
+        let has_prev = prev.is_none_or(|prev| is_prefix && tail.is_entry_durable(prev.index));
+        Some(leader) >= tail.vote && has_prev
     }
 
     pub(crate) fn sync_timer(&self) -> &SyncTimer {
@@ -280,8 +281,9 @@ impl RaftLogReader<TypeConfig> for Log {
                 if log.0.defers_payloads.load(Ordering::Relaxed) {
                     part.iter_mut().for_each(deferred_payloads::remove_payload);
                 }
-                let next = part.last().map(|entry| entry.log_id.index + 1);
-                Ok::<_, io::Error>(next.map(|next| (stream::iter(part.into_iter().map(Ok)), next)))
+                let Some(last) = part.last() else { return Ok::<_, io::Error>(None) };
+                let next_start = last.log_id.index + 1;
+                Ok(Some((stream::iter(part.into_iter().map(Ok)), next_start)))
             }
         });
         Box::pin(parts.try_flatten())
@@ -357,6 +359,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             }
             next_index = Some(entry.log_id.index + 1);
         }
+
         let queued = tail.append(entries, records.iter().map(WalRecord::bytes));
         let shared_tail = Arc::clone(&self.0.tail);
         let done = WalJobCallback::new(move |outcome| {
@@ -375,17 +378,19 @@ impl RaftLogStorage<TypeConfig> for Log {
         if tail.purged.as_ref().is_some_and(|purged| next <= purged.index) {
             return Err(io::Error::other(format!("cannot truncate from {next} on, it is purged to {:?}", tail.purged)));
         }
-        if tail.next_index().is_some_and(|end| next < end) {
-            if tail.protects_committed
-                && let Some(committed) = tail.committed
-                && next <= committed.index
-            {
-                let why = format!("cannot truncate the log from {next} on, because {} is committed", committed.index);
-                return Err(io::Error::other(why));
-            }
-            tail.truncate(next, last);
-            self.0.wal.submit(records, permit, WalJobCallback::none());
+        let removes_entries = tail.next_index().is_some_and(|end| next < end);
+        if !removes_entries {
+            return Ok(());
         }
+        if tail.protects_committed
+            && let Some(committed) = tail.committed
+            && next <= committed.index
+        {
+            let why = format!("cannot truncate the log from {next} on, because {} is committed", committed.index);
+            return Err(io::Error::other(why));
+        }
+        tail.truncate(next, last);
+        self.0.wal.submit(records, permit, WalJobCallback::none());
         Ok(())
     }
 

@@ -55,8 +55,7 @@ mod tests {
         test_file_systems::Mount,
     };
 
-    /// Runs `test` with a data directory on a disk of 100 MiB.
-    fn with_small_disk(test: impl FnOnce(&Path)) {
+    fn with_100_mib_disk(test: impl FnOnce(&Path)) {
         let temp = tempfile::tempdir().unwrap();
         test(&Mount::tmpfs(temp.path().join("disk"), "100m").unwrap().path);
     }
@@ -69,7 +68,7 @@ mod tests {
     #[test]
     #[ignore = "needs mount"]
     fn damaged_copies_are_kept_until_the_disk_is_short_of_space() {
-        with_small_disk(|data| {
+        with_100_mib_disk(|data| {
             let copies = [data.join("state/aside/slabs/64"), data.join("snapshots/damaged")];
             copies.iter().for_each(|copy| write_mib(copy, 15));
             let _leaked_by_sled = File::open(&copies[0]).unwrap();
@@ -78,7 +77,7 @@ mod tests {
             assert!(copies.iter().all(|copy| copy.exists()));
             write_mib(&data.join("other"), 65);
             space.poll_usage();
-            assert_eq!(space.level(), DiskSpaceLevel::Enough);
+            assert_eq!(space.level(), DiskSpaceLevel::Enough, "deleting the copies has freed 30 of 95 MiB");
         });
     }
 
@@ -110,9 +109,9 @@ mod tests {
     #[test]
     #[ignore = "needs mount"]
     fn a_start_deletes_a_damaged_checkpoint_only_if_that_helps_the_rebuild() {
-        with_small_disk(|data| {
+        with_100_mib_disk(|data| {
             assert!(start_keeps_checkpoint(data, 10), "the disk has space");
-            assert!(!start_keeps_checkpoint(data, 98), "the log has all data");
+            assert!(!start_keeps_checkpoint(data, 98), "without snapshots, the log has all data");
 
             let point =
                 AppliedPoint { applied: None, membership: (&StoredMembership::default()).into(), hash: 0, pairs: 0 };

@@ -202,7 +202,8 @@ fn push_pairs<B: AsRef<[u8]>>(
 }
 
 fn list_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path())
+    let entries_if_readable = fs::read_dir(dir).into_iter().flatten();
+    entries_if_readable.filter_map(|entry| Some(entry.ok()?.path()))
 }
 
 #[cfg(test)]
@@ -228,7 +229,7 @@ mod tests {
     }
 
     fn write_test_snapshot(dir: &Path, pairs: &KeyValuePairs, point: &AppliedPoint) -> Result<PathBuf> {
-        Snapshots::open(dir)?.write(pairs.iter().map(Ok::<_, Error>).map(|pair| pair.map(|(k, v)| (k, v))), point)
+        Snapshots::open(dir)?.write(pairs.iter().map(|(key, value)| Ok((key, value))), point)
     }
 
     fn read_test_snapshot(path: &Path) -> Result<(KeyValuePairs, AppliedPoint)> {

@@ -42,7 +42,7 @@ pub use crate::aliases::disk_space::*;
 /// Size of the file that is deleted when a node starts on a full disk.
 pub const RESERVE_BYTES: u64 = 4 << 20;
 
-const SPACE_RESERVE_FILE: &str = "reserve";
+const START_RESERVE_FILE: &str = "reserve";
 /// With less free space, a leader appends nothing at all. The log preallocates this much at a time.
 const EXHAUSTED_FREE_BYTES: u64 = 1 << 20;
 const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -97,7 +97,7 @@ pub(crate) struct SpaceMonitor(Arc<SpaceMonitorInner>);
 struct SpaceMonitorInner {
     dir: PathBuf,
     thresholds: DiskThresholds,
-    free_space: watch::Sender<DiskSpaceLevel>,
+    level: watch::Sender<DiskSpaceLevel>,
     scarcest: Mutex<DiskResource>,
     /// When `free_space` last changed.
     changed_at: Mutex<Instant>,
@@ -118,7 +118,7 @@ impl SpaceMonitor {
         let usage = DiskUsage::of(dir, 0).map_err(|e| disk::fatal_io_error("read the free space in", dir, &e))?;
         // A start may have to rebuild the checkpoint.
         CompactionReserve::remove_file(dir);
-        if usage.effective_percent() > thresholds.stop && fs::remove_file(dir.join(SPACE_RESERVE_FILE)).is_ok() {
+        if usage.effective_percent() > thresholds.stop && fs::remove_file(dir.join(START_RESERVE_FILE)).is_ok() {
             tracing::warn!("the disk is full. The reserve file was deleted so that the node can start");
         }
         Ok(())
@@ -128,7 +128,7 @@ impl SpaceMonitor {
         Self(Arc::new(SpaceMonitorInner {
             dir: dir.to_path_buf(),
             thresholds,
-            free_space: watch::Sender::default(),
+            level: watch::Sender::default(),
             scarcest: Mutex::new(DiskResource::Bytes),
             changed_at: Mutex::new(Instant::now()),
             is_exhausted: AtomicBool::new(false),
@@ -141,7 +141,7 @@ impl SpaceMonitor {
     /// The level as compaction sees it: a disk too full for a snapshot is `Low`, even below the warning threshold.
     pub fn level(&self) -> DiskSpaceLevel {
         let least = if self.would_snapshot_fill_disk() { DiskSpaceLevel::Low } else { DiskSpaceLevel::Enough };
-        least.max(*self.0.free_space.borrow())
+        least.max(*self.0.level.borrow())
     }
 
     /// How long the disk has been full, if it is.
@@ -189,7 +189,7 @@ impl SpaceMonitor {
     pub fn full_reason(&self) -> Option<String> {
         let DiskThresholds { stop, .. } = self.0.thresholds;
         let scarcest = *self.0.scarcest.lock();
-        (*self.0.free_space.borrow() == DiskSpaceLevel::None).then(|| {
+        (*self.0.level.borrow() == DiskSpaceLevel::None).then(|| {
             format!(
                 "the disk holding this node's data directory {} {} (disk.stop): free up space until it is below {} %, \
                  or {}; then the node resumes automatically. {} MiB are reserved for compaction and count as used, so \
@@ -207,7 +207,7 @@ impl SpaceMonitor {
     pub fn low_warning(&self) -> Option<String> {
         let DiskThresholds { warn, stop } = self.0.thresholds;
         let scarcest = *self.0.scarcest.lock();
-        (*self.0.free_space.borrow() == DiskSpaceLevel::Low).then(|| {
+        (*self.0.level.borrow() == DiskSpaceLevel::Low).then(|| {
             format!(
                 "the disk holding this node's data directory {} {} (disk.warn): free up space, because the node \
                  refuses clients above {stop} %",
@@ -246,19 +246,20 @@ impl SpaceMonitor {
             quarantine::reclaim_checkpoint_space(&self.0.dir.join("state"));
             quarantine::reclaim_snapshot_space(&self.0.dir.join("snapshots"));
         }
+
         let usage = match DiskUsage::of(&self.0.dir, unallocated) {
             Ok(usage) => usage,
             Err(e) => return tracing::warn!("the free space in {} cannot be read: {e}", self.0.dir.display()),
         };
-        let before = *self.0.free_space.borrow();
+        let before = *self.0.level.borrow();
         let (used, scarcest) = usage.scarcest();
-        let free_space = self.0.thresholds.classify(before, used);
+        let level = self.0.thresholds.classify(before, used);
         let would_fill = would_snapshot_exceed(self.0.thresholds.stop);
-        self.0.would_snapshot_fill.store(would_fill || free_space == DiskSpaceLevel::None, Ordering::Relaxed);
-        if free_space != before {
+        self.0.would_snapshot_fill.store(would_fill || level == DiskSpaceLevel::None, Ordering::Relaxed);
+        if level != before {
             *self.0.changed_at.lock() = Instant::now();
             *self.0.scarcest.lock() = scarcest;
-            self.0.free_space.send_replace(free_space);
+            self.0.level.send_replace(level);
             match (self.full_reason(), self.low_warning()) {
                 (Some(why), _) => tracing::error!("{why}"),
                 (None, Some(why)) => tracing::warn!("{why}"),
@@ -268,27 +269,26 @@ impl SpaceMonitor {
         reserve.resize_file(self.full_for());
         let is_exhausted = DiskCapacity::of(&self.0.dir).is_some_and(|disk| disk.free_bytes < EXHAUSTED_FREE_BYTES);
         self.0.is_exhausted.store(is_exhausted, Ordering::Relaxed);
-        // Recreate the start reserve, unless that would fill the disk again.
-        let reserve_fits = || {
-            DiskUsage::of(&self.0.dir, unallocated + RESERVE_BYTES)
-                .is_ok_and(|usage| usage.effective_percent() + DISK_HYSTERESIS_PERCENT < self.0.thresholds.stop)
-        };
-        if free_space != DiskSpaceLevel::None
-            && !has_reserve_file(&self.0.dir)
-            && reserve_fits()
-            && let Err(e) = create_reserve_file(&self.0.dir.join(SPACE_RESERVE_FILE))
-        {
+        if level != DiskSpaceLevel::None && !has_start_reserve(&self.0.dir) {
+            self.restore_start_reserve_if_it_fits(unallocated);
+        }
+    }
+
+    fn restore_start_reserve_if_it_fits(&self, unallocated: u64) {
+        let fits = DiskUsage::of(&self.0.dir, unallocated + RESERVE_BYTES)
+            .is_ok_and(|usage| usage.effective_percent() + DISK_HYSTERESIS_PERCENT < self.0.thresholds.stop);
+        if fits && let Err(e) = create_start_reserve(&self.0.dir.join(START_RESERVE_FILE)) {
             tracing::warn!("the reserve file, which lets a node start on a full disk, could not be written: {e}");
         }
     }
 }
 
-fn has_reserve_file(dir: &Path) -> bool {
-    fs::metadata(dir.join(SPACE_RESERVE_FILE)).is_ok_and(|file| file.len() == RESERVE_BYTES)
+fn has_start_reserve(dir: &Path) -> bool {
+    fs::metadata(dir.join(START_RESERVE_FILE)).is_ok_and(|file| file.len() == RESERVE_BYTES)
 }
 
 /// Writes real zeros, because a sparse file reserves nothing.
-fn create_reserve_file(path: &Path) -> io::Result<()> {
+fn create_start_reserve(path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
     let written = file.write_all(&vec![0; RESERVE_BYTES as usize]).and_then(|()| file.sync_data());
     if written.is_err() {
@@ -303,15 +303,16 @@ mod tests {
 
     #[test]
     fn disk_usage_thresholds_have_hysteresis() {
-        let mut free_space = DiskSpaceLevel::Enough;
-        let seen = [50, 76, 80, 81, 86, 90, 91, 99, 90, 86, 85, 84, 90, 75, 74, 80].map(|used| {
-            free_space = DiskThresholds::default().classify(free_space, used);
-            free_space
-        });
         use DiskSpaceLevel::{Enough, Low, None};
-        let (rises, falls) = seen.split_at(8);
-        assert_eq!(rises, [Enough, Enough, Enough, Low, Low, Low, None, None]);
-        assert_eq!(falls, [None, None, None, Low, Low, Low, Enough, Enough]);
+        let thresholds = DiskThresholds::default();
+        let rising =
+            [(50, Enough), (76, Enough), (80, Enough), (81, Low), (86, Low), (90, Low), (91, None), (99, None)];
+        let falling = [(90, None), (86, None), (85, None), (84, Low), (90, Low), (75, Low), (74, Enough), (80, Enough)];
+        let mut level = Enough;
+        for (used_percent, expected) in rising.into_iter().chain(falling) {
+            level = thresholds.classify(level, used_percent);
+            assert_eq!(level, expected, "at {used_percent} %");
+        }
     }
 
     #[test]
@@ -320,7 +321,7 @@ mod tests {
         let state = StateSize::default();
         let space = SpaceMonitor::new(dir.path(), DiskThresholds::default(), state.clone());
         let fits = |level, growth| {
-            space.0.free_space.send_replace(level);
+            space.0.level.send_replace(level);
             state.record_applied(growth);
             space.check_space_for_checkpoint().is_ok()
         };
@@ -334,22 +335,27 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateSize::default();
         let space = SpaceMonitor::new(dir.path(), DiskThresholds::default(), state.clone());
-        state.record_scan(100 << 20);
-        state.record_journal(20 << 20, 30 << 20);
-        assert_eq!((space.snapshot_bytes(), state.checkpoint_margin_bytes()), (100 << 20, 80 << 20));
-        state.record_applied(-100 << 20);
-        assert_eq!((space.snapshot_bytes(), state.checkpoint_margin_bytes()), (0, 0));
+        let state_bytes = 100 << 20;
+        let journal_bytes = 20 << 20;
+        let merge_bytes = 30 << 20;
+        state.record_scan(state_bytes);
+        state.record_journal(journal_bytes, merge_bytes);
+        assert_eq!(space.snapshot_bytes(), state_bytes);
+        assert_eq!(state.checkpoint_margin_bytes(), journal_bytes + 2 * merge_bytes);
+
+        state.record_applied(-(state_bytes as i64));
+        assert_eq!((space.snapshot_bytes(), state.checkpoint_margin_bytes()), (0, 0), "everything is deleted");
     }
 
     #[test]
     fn a_truncated_space_reserve_file_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(SPACE_RESERVE_FILE);
+        let path = dir.path().join(START_RESERVE_FILE);
         fs::write(&path, b"cut short").unwrap();
-        assert!(!has_reserve_file(dir.path()));
-        create_reserve_file(&path).unwrap();
-        assert!(has_reserve_file(dir.path()));
-        let percent = |more| DiskUsage::of(dir.path(), more).unwrap().bytes_percent;
-        assert!(percent(0) <= 100 && percent(1 << 50) > 100);
+        assert!(!has_start_reserve(dir.path()));
+        create_start_reserve(&path).unwrap();
+        assert!(has_start_reserve(dir.path()));
+        let percent_after_writing = |bytes| DiskUsage::of(dir.path(), bytes).unwrap().bytes_percent;
+        assert!(percent_after_writing(0) <= 100 && percent_after_writing(1 << 50) > 100);
     }
 }

@@ -50,8 +50,9 @@ impl StateSize {
     /// slot, so even deletions take space. The estimate is based on the largest merge so far, and capped because no
     /// merge writes more than the state.
     pub fn checkpoint_margin_bytes(&self) -> u64 {
-        let merge = self.0.journal.load(Relaxed) + 2 * self.0.largest_merge.load(Relaxed);
-        self.pending_disk_bytes() + (self.bytes() * 3 / 2).min(merge)
+        let next_merge = self.0.journal.load(Relaxed) + 2 * self.0.largest_merge.load(Relaxed);
+        let padded_state = self.bytes() * 3 / 2;
+        self.pending_disk_bytes() + next_merge.min(padded_state)
     }
 
     /// Records the journal's size, and how much merging it is expected to write.

@@ -183,7 +183,11 @@ impl WalJob {
     }
 
     fn complete(self, failure: Option<&LogFailure>) {
-        self.callback.complete(failure.map_or(Ok(self.position), |why| Err(io::Error::other(why.to_string()))));
+        let outcome = match failure {
+            None => Ok(self.position),
+            Some(why) => Err(io::Error::other(why.to_string())),
+        };
+        self.callback.complete(outcome);
     }
 }
 
@@ -214,20 +218,21 @@ struct PendingCommitPoint {
 }
 
 impl PendingCommitPoint {
-    /// The commit point, if it may be written now.
-    fn writable_record(&self, file: WalWriteProgress) -> Option<&WalRecord<'static>> {
-        self.committed.as_ref().filter(|(from, _)| file.has_reached(*from)).map(|(_, record)| record)
+    fn writable_record(&self, progress: WalWriteProgress) -> Option<&WalRecord<'static>> {
+        let (required, record) = self.committed.as_ref()?;
+        progress.has_reached(*required).then_some(record)
     }
 
-    fn take_writable(&mut self, file: WalWriteProgress) -> Option<WalRecord<'static>> {
-        self.committed.take_if(|(from, _)| file.has_reached(*from)).map(|(_, record)| record)
+    fn take_writable(&mut self, progress: WalWriteProgress) -> Option<WalRecord<'static>> {
+        let (_, record) = self.committed.take_if(|(required, _)| progress.has_reached(*required))?;
+        Some(record)
     }
 }
 
 /// An open write-ahead log.
 pub struct Wal {
     queue: Mutex<Option<Sender<WalJob>>>,
-    hint: Arc<Mutex<PendingCommitPoint>>,
+    commit_point: Arc<Mutex<PendingCommitPoint>>,
     /// Number of jobs since the log was opened. Only changed under the queue's lock.
     jobs: AtomicU64,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -257,12 +262,12 @@ impl Wal {
         let recovered = recovery::recover_log(dir, visit)?;
         let failure = Arc::new(watch::channel(None).0);
         let bytes = Arc::new(AtomicU64::new(0));
-        let hint = Arc::<Mutex<PendingCommitPoint>>::default();
+        let commit_point = Arc::<Mutex<PendingCommitPoint>>::default();
         let flusher = WalFlusher::new(
             dir.to_path_buf(),
             options,
             recovered,
-            Arc::clone(&hint),
+            Arc::clone(&commit_point),
             Arc::clone(&bytes),
             Arc::clone(&failure),
         )
@@ -273,7 +278,7 @@ impl Wal {
         let thread = thread::Builder::new().name("log".into()).spawn(run).map_err(fatal)?;
         Ok(Self {
             queue: Mutex::new(Some(queue)),
-            hint,
+            commit_point,
             jobs: AtomicU64::new(0),
             thread: Mutex::new(Some(thread)),
             #[expect(clippy::disallowed_methods, reason = "the node alone writes its log")]
@@ -311,15 +316,21 @@ impl Wal {
     /// Starts a new segment, so that purging all current entries removes every file that holds any.
     pub(super) async fn start_segment(&self) -> io::Result<()> {
         // Flush the queued entries first, or they could share this job's group and land in the new segment.
-        self.run_empty_job(false).await?;
-        self.run_empty_job(true).await
+        self.wait_for_queued_jobs().await?;
+        let starts_segment = true;
+        self.run_empty_job(starts_segment).await
     }
 
     /// Waits until the files that earlier purges made obsolete are removed. That happens after their group completes,
     /// hence the second job.
     pub(super) async fn wait_for_removals(&self) -> io::Result<()> {
-        self.run_empty_job(false).await?;
-        self.run_empty_job(false).await
+        self.wait_for_queued_jobs().await?;
+        self.wait_for_queued_jobs().await
+    }
+
+    async fn wait_for_queued_jobs(&self) -> io::Result<()> {
+        let starts_segment = false;
+        self.run_empty_job(starts_segment).await
     }
 
     async fn run_empty_job(&self, starts_segment: bool) -> io::Result<()> {
@@ -341,10 +352,10 @@ impl Wal {
     /// is only must_wake if it would otherwise sleep forever, because a wake-up costs as much as a message to a peer.
     pub async fn queue_commit_point(&self, index: u64, committed: WalRecord<'static>) {
         let must_wake = {
-            let mut hint = self.hint.lock();
-            let from = WalWriteProgress { next_index: index + 1, jobs: self.jobs.load(Ordering::Relaxed) };
-            hint.committed = Some((from, committed));
-            std::mem::take(&mut hint.flusher_idle)
+            let mut commit_point = self.commit_point.lock();
+            let required = WalWriteProgress { next_index: index + 1, jobs: self.jobs.load(Ordering::Relaxed) };
+            commit_point.committed = Some((required, committed));
+            std::mem::take(&mut commit_point.flusher_idle)
         };
         if must_wake {
             self.submit(Vec::new(), self.reserve_queue(0).await, WalJobCallback::none());
@@ -363,12 +374,14 @@ impl Wal {
 
     /// Stops the log because records could not be read back. That is fatal, like a failed write.
     pub fn fail(&self, why: &Error) {
-        let (Error::Unavailable(why) | Error::Refused(why) | Error::Fatal(why)) = why;
+        let why = why.why();
         tracing::error!("{why}");
         self.failure.send_if_modified(|failure| {
-            let first = failure.is_none();
-            failure.get_or_insert_with(|| LogFailure::from(why.as_str()));
-            first
+            let is_first = failure.is_none();
+            if is_first {
+                *failure = Some(LogFailure::from(why));
+            }
+            is_first
         });
     }
 
@@ -419,16 +432,18 @@ mod tests {
 
     #[test]
     fn commit_point_waits_for_its_entries_and_for_queued_truncations() {
-        let progress = |next, jobs| WalWriteProgress { next_index: next, jobs };
-        let mut hint = PendingCommitPoint {
-            committed: Some((progress(5, 3), WalRecord::Committed(b"4".into()))),
-            flusher_idle: false,
-        };
-        // In the second case, the file still has entries of an earlier term that a queued job will truncate.
-        for early in [progress(4, 3), progress(9, 2)] {
-            assert!(hint.writable_record(early).is_none() && hint.take_writable(early).is_none());
+        let required = WalWriteProgress { next_index: 5, jobs: 3 };
+        let mut commit_point =
+            PendingCommitPoint { committed: Some((required, WalRecord::Committed(b"4".into()))), flusher_idle: false };
+        let entry_is_missing = WalWriteProgress { next_index: 4, jobs: 3 };
+        let truncation_is_queued = WalWriteProgress { next_index: 9, jobs: 2 };
+        for early in [entry_is_missing, truncation_is_queued] {
+            assert!(commit_point.writable_record(early).is_none() && commit_point.take_writable(early).is_none());
         }
-        assert!(hint.writable_record(progress(5, 3)).is_some() && hint.take_writable(progress(5, 3)).is_some());
-        assert!(hint.writable_record(progress(5, 3)).is_none() && hint.take_writable(progress(5, 3)).is_none());
+        assert!(commit_point.writable_record(required).is_some() && commit_point.take_writable(required).is_some());
+        assert!(
+            commit_point.writable_record(required).is_none() && commit_point.take_writable(required).is_none(),
+            "it was taken"
+        );
     }
 }

@@ -137,7 +137,8 @@ impl EventBuffer {
     /// Events up to this position are missing. `None` if there are none, or the ring has no capacity for them.
     pub fn missing_up_to(&self, scope: EventScope) -> Option<Position> {
         let ring = &self.rings.lock().by_scope[scope as usize];
-        (ring.since > Position(0) && !ring.is_full).then_some(ring.since)
+        let is_complete = ring.since == Position(0);
+        if is_complete || ring.is_full { None } else { Some(ring.since) }
     }
 
     /// The newest events up to a position. `None` if this node has not applied that position yet.
@@ -159,7 +160,13 @@ impl EventBuffer {
 
     /// Records that no other node has older events.
     pub fn complete_backfill(&self, due: Position) {
-        self.backfill.send_if_modified(|pending| pending.take_if(|position| *position == due).is_some());
+        self.backfill.send_if_modified(|pending| {
+            let is_current = *pending == Some(due);
+            if is_current {
+                *pending = None;
+            }
+            is_current
+        });
     }
 }
 
@@ -179,8 +186,8 @@ impl EventBuffer {
     pub(crate) fn erase(&self, position: Position, erasures: Vec<(&Arc<ClusterEvent>, Erasure)>) {
         let mut erasures: HashMap<_, _> =
             erasures.into_iter().map(|(event, erasure)| (Arc::as_ptr(event), erasure)).collect();
-        let EventRings { by_scope: [ring, _], erased } = &mut *self.rings.lock();
-        let mut gap = ring.gap;
+        let EventRings { by_scope: [ring, _nodes_have_no_texts], erased } = &mut *self.rings.lock();
+        let mut gap = ring.gap; // Readers that have not passed this position are told that they missed events.
         ring.retain(|event| match erasures.remove(&Arc::as_ptr(event)) {
             None => true,
             Some(Erasure::Replace(kind)) => {
@@ -214,9 +221,10 @@ impl EventBuffer {
 
     /// Adopts the saved events if they match this state. Removes the file, so that it cannot outlive a compaction.
     pub(crate) fn load(&self, saved: SavedEvents, data: &Path, state_hash: u128) -> Result<()> {
+        let state_position = self.cursor_at_end(EventScope::All).after;
         if let Some((hash, rings)) = saved.0
             && hash == state_hash
-            && rings.by_scope[EventScope::All as usize].upto == self.cursor_at_end(EventScope::All).after
+            && rings.by_scope[EventScope::All as usize].upto == state_position
         {
             *self.rings.lock() = rings;
         }

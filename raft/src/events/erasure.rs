@@ -16,7 +16,7 @@ pub(crate) enum Erasure {
 impl ClusterEventKind {
     /// `None` if the event can stay. One with outdated text or a removed emoji is given the current text and reactions.
     pub(crate) fn erasure(&self, state: &State) -> Option<Erasure> {
-        let (ns, room, id, change) = match self {
+        let (ns, room, message_id, change) = match self {
             Self::Entry { ns, room, entry } if entry.what.message().is_some() => (ns, room, entry.position, None),
             Self::Changed { ns, room, change } => match &**change {
                 MessageChange::Edited { message, .. } => (ns, room, message.position, Some(&**change)),
@@ -32,15 +32,22 @@ impl ClusterEventKind {
             }
             _ => return None,
         };
-        let Some(stored) = state.message(ns, room, id) else {
-            let is_gap = state.room(ns, room).is_none_or(|record| id <= record.floor);
-            return Some(if is_gap { Erasure::RemoveWithGap } else { Erasure::Remove });
+
+        let Some(stored) = state.message(ns, room, message_id) else {
+            let is_trimmed_or_room_deleted = state.room(ns, room).is_none_or(|record| message_id <= record.floor);
+            return Some(if is_trimmed_or_room_deleted { Erasure::RemoveWithGap } else { Erasure::Remove });
         };
-        let replacement = match (self, change) {
-            (Self::Entry { entry, .. }, _) if entry.what.message() == stored.what.message() => return None,
-            (_, None) => Self::Entry { ns: ns.clone(), room: room.clone(), entry: stored },
-            (_, Some(change)) => {
-                let change = updated_change(change, state.reactions(ns, room, &stored, None), stored)?;
+        if let Self::Entry { entry, .. } = self
+            && entry.what.message() == stored.what.message()
+        {
+            return None;
+        }
+        let replacement = match change {
+            None => Self::Entry { ns: ns.clone(), room: room.clone(), entry: stored },
+            Some(change) => {
+                let reader = None;
+                let reactions = state.reactions(ns, room, &stored, reader);
+                let change = updated_change(change, reactions, stored)?;
                 Self::Changed { ns: ns.clone(), room: room.clone(), change: Box::new(change) }
             }
         };
@@ -58,14 +65,14 @@ impl ClusterEventKind {
 /// The change with the current text and reactions; `None` if it contains nothing that was deleted.
 fn updated_change(change: &MessageChange, reactions: Reactions, stored: RoomEntry) -> Option<MessageChange> {
     let is_gone = |emoji: &String| reactions.counts.iter().all(|(present, _)| present != emoji);
-    let has_lost_emoji = |kept: &Reactions| kept.counts.iter().any(|(emoji, _)| is_gone(emoji));
+    let has_lost_emoji = |in_event: &Reactions| in_event.counts.iter().any(|(emoji, _)| is_gone(emoji));
     match change {
-        MessageChange::Edited { message, reactions: kept } => {
-            let is_outdated = message.what.message() != stored.what.message() || has_lost_emoji(kept);
+        MessageChange::Edited { message, reactions: in_event } => {
+            let is_outdated = message.what.message() != stored.what.message() || has_lost_emoji(in_event);
             is_outdated.then_some(MessageChange::Edited { message: stored, reactions })
         }
-        MessageChange::Reacted { message, reactions: kept, cause } => {
-            let is_outdated = has_lost_emoji(kept) || cause.as_ref().is_some_and(|cause| is_gone(&cause.emoji));
+        MessageChange::Reacted { message, reactions: in_event, cause } => {
+            let is_outdated = has_lost_emoji(in_event) || cause.as_ref().is_some_and(|cause| is_gone(&cause.emoji));
             is_outdated.then_some(MessageChange::Reacted { message: *message, reactions, cause: None })
         }
     }

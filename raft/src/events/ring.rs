@@ -13,6 +13,8 @@ const RING_BYTES_MAX: usize = 16 << 20;
 const PAGE_EVENTS_MAX: usize = 2000;
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
+const NO_LEADER_CHANGE: u64 = 0;
+
 /// All events of the commands in `(since, upto]`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct EventRing {
@@ -40,7 +42,7 @@ pub struct EventCursor {
 impl EventCursor {
     /// The cursor after a command. A leader change right after it is repeated, in case the reader missed it.
     pub fn after(position: Position) -> Self {
-        Self { after: position, term: 0, gap: position }
+        Self { after: position, term: NO_LEADER_CHANGE, gap: position }
     }
 
     /// Adapts the cursor to a reader of these event types. Erasures are gaps only if one of the types carries text.
@@ -61,7 +63,12 @@ pub struct EventBatch {
 
 /// Sort key of an event. A leader change shares the position of the command before it, and sorts after it by term.
 fn sort_key(event: &ClusterEvent) -> (Position, u64) {
-    (event.position, if let ClusterEventKind::Leader { term, .. } = event.kind { term } else { 0 })
+    (event.position, if let ClusterEventKind::Leader { term, .. } = event.kind { term } else { NO_LEADER_CHANGE })
+}
+
+/// The sort key of the events of the command at `position`.
+fn command_key(position: Position) -> (Position, u64) {
+    (position, NO_LEADER_CHANGE)
 }
 
 impl EventRing {
@@ -100,38 +107,47 @@ impl EventRing {
 
     pub fn cursor_at_end(&self) -> EventCursor {
         let last_key = self.events.back().map(|last| sort_key(last)).unwrap_or_default();
-        let (after, term) = last_key.max((self.upto, 0));
+        let (after, term) = last_key.max(command_key(self.upto));
         EventCursor { after, term, gap: self.gap }
     }
 
     /// Reads about `count` events, and advances the cursor. The events of one command are never split.
     pub fn read(&self, cursor: &mut EventCursor, count: usize) -> EventBatch {
         let missed_evicted = cursor.after < self.since;
-        let missed_erased = cursor.after.max(cursor.gap) < self.gap;
-        let from = (cursor.after, cursor.term).max((self.since, 0));
+        let missed_erased = cursor.after < self.gap && cursor.gap < self.gap;
+
+        let from = (cursor.after, cursor.term).max(command_key(self.since));
         let begin = self.events.partition_point(|event| sort_key(event) <= from);
-        let upto = self.events.get(begin + count - 1).map_or(self.upto, |last| last.position);
+        let last_wanted = self.events.get(begin + count - 1);
+        let upto = last_wanted.map_or(self.upto, |last| last.position);
         let events: Vec<_> = self.events.range(begin..).take_while(|event| event.position <= upto).cloned().collect();
+
         // The reader may come from a node that is ahead of this one, so never move its cursor back.
-        let (after, term) = events.last().map_or(from, |last| sort_key(last)).max((upto, 0));
+        let last_read = events.last().map_or(from, |last| sort_key(last));
+        let (after, term) = last_read.max(command_key(upto));
         *cursor = EventCursor { after, term, gap: self.gap.max(cursor.gap) };
         EventBatch { events, missed: missed_evicted || missed_erased }
     }
 
     /// The newest events up to a position, for another node. `None` if this ring has not reached that position.
     pub fn page_up_to(&self, upto: Position) -> Option<Self> {
+        if upto > self.upto {
+            return None;
+        }
         let mut page = Self { since: self.since.min(upto), gap: self.gap.min(upto), ..Self::empty_at(upto) };
         let end = self.events.partition_point(|event| event.position <= upto);
-        for event in self.events.range(..end).rev().take_while(|event| sort_key(event) > (self.since, 0)) {
+        // Eviction may have left some events of the command at `since`, which are not sent.
+        for event in self.events.range(..end).rev().take_while(|event| sort_key(event) > command_key(self.since)) {
             let is_page_full = page.events.len() >= PAGE_EVENTS_MAX || page.bytes >= PAGE_BYTES_MAX;
-            if is_page_full && page.events.front().is_some_and(|next| event.position < next.position) {
+            let is_between_commands = page.events.front().is_some_and(|next| event.position < next.position);
+            if is_page_full && is_between_commands {
                 page.since = event.position;
                 break;
             }
             page.bytes += event.kind.text_bytes();
             page.events.push_front(event.clone());
         }
-        (upto <= self.upto).then_some(page)
+        Some(page)
     }
 
     /// Adds older events. Returns false if the page has no older command, or does not end where this ring begins.
@@ -141,7 +157,8 @@ impl EventRing {
         }
         // Both rings may contain a leader change at the position where they meet.
         let first = self.events.front().map(|event| sort_key(event));
-        for event in page.events.into_iter().rev().filter(|event| first.is_none_or(|first| sort_key(event) < first)) {
+        let is_older = |event: &Arc<ClusterEvent>| first.is_none_or(|first| sort_key(event) < first);
+        for event in page.events.into_iter().rev().filter(is_older) {
             self.bytes += event.kind.text_bytes();
             self.events.push_front(event);
         }

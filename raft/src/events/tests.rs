@@ -3,7 +3,9 @@
 use super::{EventScope::*, ring::RING_EVENTS_MAX, *};
 use crate::command::{ClusterEvent, ClusterEventKind, Position, User};
 
-const OVER_CAPACITY: u64 = RING_EVENTS_MAX as u64 + 2;
+const TWO_OVER_CAPACITY: u64 = RING_EVENTS_MAX as u64 + 2;
+const GAP: u64 = 0;
+const PLENTY: usize = 9;
 
 fn append(buffer: &EventBuffer, position: u64, kinds: Vec<ClusterEventKind>) {
     let event = |kind| ClusterEvent { position: Position(position), at: position, kind, direct: None };
@@ -33,7 +35,7 @@ fn after(position: u64) -> EventCursor {
 /// The positions that one read returns, preceded by 0 if it reports a gap.
 fn read(buffer: &EventBuffer, cursor: &mut EventCursor, count: usize) -> Vec<u64> {
     let batch = buffer.read(All, cursor, count).unwrap();
-    let mut positions = if batch.missed { vec![0] } else { Vec::new() };
+    let mut positions = if batch.missed { vec![GAP] } else { Vec::new() };
     positions.extend(batch.events.iter().map(|event| event.position.0));
     positions
 }
@@ -53,8 +55,8 @@ fn reader_resumes_after_a_command_and_gets_all_events_of_the_next() {
     let mut cursor = after(7);
     append_commands(&buffer, [7, 8, 10], 2);
     append_commands(&buffer, [11], 0);
-    assert_eq!(read(&buffer, &mut cursor, 1), [8, 8]);
-    assert_eq!(read(&buffer, &mut cursor, 9), [10, 10]);
+    assert_eq!(read(&buffer, &mut cursor, 1), [8, 8], "the events of one command are not split");
+    assert_eq!(read(&buffer, &mut cursor, PLENTY), [10, 10]);
     assert_eq!([cursor.after, buffer.cursor_at_end(All).after], [Position(11); 2]);
 }
 
@@ -64,10 +66,10 @@ fn leader_event_comes_once_and_is_repeated_for_a_reader_that_returns() {
     append_commands(&buffer, [7], 1);
     let mut live = buffer.cursor_at_end(All);
     new_leader(&buffer, 7);
-    assert_eq!(read(&buffer, &mut live, 9), [7]);
+    assert_eq!(read(&buffer, &mut live, PLENTY), [7]);
     append_commands(&buffer, [8], 1);
-    assert_eq!(read(&buffer, &mut live, 9), [8]);
-    assert_eq!(read(&buffer, &mut after(7), 9), [7, 8]);
+    assert_eq!(read(&buffer, &mut live, PLENTY), [8]);
+    assert_eq!(read(&buffer, &mut after(7), PLENTY), [7, 8]);
 }
 
 #[test]
@@ -75,11 +77,12 @@ fn slow_reader_gets_one_gap_and_node_events_are_not_evicted() {
     let buffer = buffer_at(0);
     let mut cursor = after(0);
     append(&buffer, 1, vec![ClusterEventKind::Up(7)]);
-    append_commands(&buffer, 2..=OVER_CAPACITY, 1);
-    assert_eq!(read(&buffer, &mut cursor, 1), [0, 3]);
+    append_commands(&buffer, 2..=TWO_OVER_CAPACITY, 1);
+    assert_eq!(read(&buffer, &mut cursor, 1), [GAP, 3], "1 and 2 are evicted");
     assert_eq!(read(&buffer, &mut cursor, 2), [4, 5]);
-    assert_eq!(buffer.read(Nodes, &mut after(0), 9).unwrap().events.len(), 1);
-    assert_eq!([buffer.node_starts_since(1), buffer.node_starts_since(2)], [[(7, 1)].into(), [].into()]);
+    assert_eq!(buffer.read(Nodes, &mut after(0), PLENTY).unwrap().events.len(), 1);
+    assert_eq!(buffer.node_starts_since(1), [(7, 1)].into(), "node 7 has started once, at time 1");
+    assert!(buffer.node_starts_since(2).is_empty());
 }
 
 #[test]
@@ -87,24 +90,28 @@ fn lagging_node_returns_no_event_twice() {
     let buffer = buffer_at(0);
     let mut cursor = after(3);
     append_commands(&buffer, [1], 1);
-    assert!(read(&buffer, &mut cursor, 9).is_empty() && buffer.backfill_page(All, Position(2)).is_none());
+    assert!(read(&buffer, &mut cursor, PLENTY).is_empty() && buffer.backfill_page(All, Position(2)).is_none());
     append_commands(&buffer, 2..=4, 1);
-    assert_eq!(read(&buffer, &mut cursor, 9), [4]);
+    assert_eq!(read(&buffer, &mut cursor, PLENTY), [4]);
 }
 
 #[test]
 fn gap_is_reported_only_after_the_backfill_of_the_last_snapshot() {
     let buffer = buffer_at(5);
-    buffer.reset(Position(9));
+    let snapshot = Position(9);
+    buffer.reset(snapshot);
     buffer.complete_backfill(Position(5));
-    assert!(buffer.read(All, &mut after(8), 9).is_none());
-    buffer.complete_backfill(Position(9));
-    assert_eq!(read(&buffer, &mut after(8), 9), [0]);
+    assert!(
+        buffer.read(All, &mut after(8), PLENTY).is_none(),
+        "only the backfill from before the snapshot is complete"
+    );
+    buffer.complete_backfill(snapshot);
+    assert_eq!(read(&buffer, &mut after(8), PLENTY), [GAP]);
 }
 
 #[test]
 fn backfill_in_pages_gives_the_same_events_as_the_peer_has() {
-    for restart_position in [3, 5000, OVER_CAPACITY] {
+    for restart_position in [3, 5000, TWO_OVER_CAPACITY] {
         let peer = buffer_at(0);
         let buffer = buffer_at(restart_position);
         append_commands(&peer, 1..=restart_position, 3);
@@ -126,23 +133,26 @@ fn saved_events_are_loaded_once_and_only_for_the_same_state() {
     let directory = tempfile::tempdir().unwrap();
     let stopped = buffer_at(0);
     append_commands(&stopped, 1..=2, 1);
+    let state_hash = 77;
     let start = |hash| {
         let buffer = buffer_at(2);
         buffer.load(super::SavedEvents::read(directory.path()), directory.path(), hash).unwrap();
-        read(&buffer, &mut buffer.cursor_at_start(All), 9)
+        read(&buffer, &mut buffer.cursor_at_start(All), PLENTY)
     };
-    stopped.save(directory.path(), 77);
-    assert_eq!([start(77), start(77)], [vec![1, 2], vec![]]);
-    stopped.save(directory.path(), 77);
-    assert!(start(78).is_empty());
+    stopped.save(directory.path(), state_hash);
+    assert_eq!(start(state_hash), [1, 2]);
+    assert!(start(state_hash).is_empty(), "the first start has removed the file");
+    stopped.save(directory.path(), state_hash);
+    assert!(start(state_hash + 1).is_empty(), "another state");
 }
 
 #[test]
 fn erasure_is_a_gap_only_for_readers_of_texts() {
     let buffer = buffer_at(0);
     append_commands(&buffer, 1..=2, 1);
-    buffer.erase(Position(2), vec![(&buffer.events_up_to(Position(1))[0], erasure::Erasure::RemoveWithGap)]);
-    let read_type = |name: &str| read(&buffer, &mut after(0).for_types(&[name.to_owned()]), 9);
-    assert_eq!(read_type("edited"), [0, 2]);
+    let first_event = buffer.events_up_to(Position(1)).remove(0);
+    buffer.erase(Position(2), vec![(&first_event, erasure::Erasure::RemoveWithGap)]);
+    let read_type = |name: &str| read(&buffer, &mut after(0).for_types(&[name.to_owned()]), PLENTY);
+    assert_eq!(read_type("edited"), [GAP, 2]);
     assert_eq!(read_type("left"), [2]);
 }

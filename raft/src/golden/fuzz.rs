@@ -12,8 +12,8 @@ use std::{
 use super::GoldenCase;
 use crate::{error::Result, seeded_rng::FaultRng};
 
-/// Time limit and attempt limit for each type in an ordinary run.
-const DEFAULT_FUZZ_BUDGET: (Duration, u64) = (Duration::from_millis(100), 3_000);
+const DEFAULT_TIME_PER_TYPE: Duration = Duration::from_millis(100);
+const DEFAULT_TRIES_PER_TYPE: u64 = 3_000;
 
 /// Bytes that start a multi-byte varint, and boundary values.
 const BOUNDARY_BYTE_VALUES: [u8; 8] = [0, 1, 0x7f, 0x80, 251, 252, 253, 255];
@@ -44,7 +44,10 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
     /// Decodes randomly mutated samples. A value that still decodes must survive a round trip.
     pub(super) fn fuzz_decoder(&self) {
         let seconds = env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
-        let (time, tries) = seconds.map_or(DEFAULT_FUZZ_BUDGET, |seconds| (Duration::from_secs(seconds), u64::MAX));
+        let (time, tries) = match seconds {
+            Some(seconds) => (Duration::from_secs(seconds), u64::MAX),
+            None => (DEFAULT_TIME_PER_TYPE, DEFAULT_TRIES_PER_TYPE),
+        };
         let samples: Vec<Vec<u8>> = self.samples.iter().map(&self.encode).collect();
         let begun = Instant::now();
         for seed in (1..=tries).take_while(|_| begun.elapsed() < time) {

@@ -36,22 +36,23 @@ const REBUILD_SPACE_FACTOR: u64 = 2;
 /// Opens the current checkpoint, rebuilds it if a snapshot is newer, or creates an empty one if neither exists.
 pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     fs::create_dir_all(dir).map_err(|e| disk::fatal_io_error("create", dir, &e))?;
-    let current_path = current_sled_dir_path(dir)?;
-    let current = match &current_path {
+    let named_path = current_sled_dir_path(dir)?;
+    let current = match &named_path {
         Some(path) => open_sled_dir_if_usable(dir, path, heartbeat)?,
         None => None,
     };
     if current.is_none() {
-        quarantine_sled_dir(dir, current_path.as_deref())?;
+        quarantine_sled_dir(dir, named_path.as_deref())?;
     }
     remove_other_sled_dirs(dir, current.as_ref().map(|current| current.path.as_path()))?;
     make_space_for_rebuild(dir, snapshots);
-    if current.is_none() && dir.join(SLED_QUARANTINE_DIR).exists() {
+    let replaces_quarantined = current.is_none() && dir.join(SLED_QUARANTINE_DIR).exists();
+    if replaces_quarantined {
         disk::write_atomically(&dir.join(CURRENT_SLED_POINTER_FILE), REBUILDING_POINTER.as_bytes())?;
     }
 
     let applied_index = current.as_ref().and_then(|current| current.point.as_ref()?.index());
-    if let Some(rebuilt) = build_from_newer_snapshot(dir, current_path.as_deref(), applied_index, snapshots)? {
+    if let Some(rebuilt) = build_from_newer_snapshot(dir, named_path.as_deref(), applied_index, snapshots)? {
         set_current_sled_dir(dir, &rebuilt)?;
         drop(current);
         remove_other_sled_dirs(dir, Some(&rebuilt.path))?;
@@ -60,7 +61,7 @@ pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledC
     if let Some(current) = current {
         return Ok(current);
     }
-    let empty = SledDirectory::create(next_sled_dir_path(dir, current_path.as_deref()))?;
+    let empty = SledDirectory::create(next_sled_dir_path(dir, named_path.as_deref()))?;
     set_current_sled_dir(dir, &empty)?;
     Ok(empty)
 }
@@ -80,7 +81,8 @@ fn build_from_newer_snapshot(
                 continue;
             }
         };
-        if applied_index.is_some() && index <= applied_index {
+        let is_checkpoint_as_new = applied_index.is_some() && applied_index >= index;
+        if is_checkpoint_as_new {
             break;
         }
         match build_sled_from_snapshot(dir, previous, &file, &SledCallHeartbeat::default()) {
@@ -120,7 +122,11 @@ pub fn build_sled_from_snapshot(
 ) -> Result<SledDirectory> {
     let reader = SnapshotReader::open(file)?;
     let path = next_sled_dir_path(dir, previous);
-    load_snapshot_into_sled(&path, reader, heartbeat).or_else(|e| remove_dir_if_exists(&path).and(Err(e)))
+    let built = load_snapshot_into_sled(&path, reader, heartbeat);
+    if built.is_err() {
+        remove_dir_if_exists(&path)?;
+    }
+    built
 }
 
 pub fn set_current_sled_dir(dir: &Path, directory: &SledDirectory) -> Result<()> {
@@ -182,7 +188,8 @@ fn quarantine_sled_dir(dir: &Path, current: Option<&Path>) -> Result<()> {
         None => list_sled_dirs(dir)?.min_by_key(|path| sled_dir_number(path)),
     };
     if let Some(path) = unusable {
-        if current != Some(&path) {
+        let is_guess = current != Some(&path);
+        if is_guess {
             tracing::warn!("{} is missing or damaged, so the checkpoint will be rebuilt", pointer.display());
         }
         remove_dir_if_exists(&aside)?;
@@ -242,10 +249,10 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_is_kept_if_its_pointer_is_damaged() {
-        for current in [None, Some(""), Some("?"), Some("8")] {
-            assert_eq!(quarantined_by_start(current, &["9", "10"]), "9");
-            assert_eq!(quarantined_by_start(current, &["aside", "9"]), "9");
+    fn a_checkpoint_is_quarantined_if_its_pointer_is_damaged() {
+        for damaged_pointer in [None, Some(""), Some("?"), Some("8")] {
+            assert_eq!(quarantined_by_start(damaged_pointer, &["9", "10"]), "9", "the oldest is chosen");
+            assert_eq!(quarantined_by_start(damaged_pointer, &["aside", "9"]), "9", "it replaces the earlier one");
         }
     }
 
@@ -273,8 +280,8 @@ mod tests {
         let snapshots = Snapshots::open(&snapshots).expect("a directory");
         let path = open_or_rebuild_sled(&dir, &snapshots, &Default::default()).expect("an empty one").path;
         let lock = fs::File::open(&path).expect("it is there");
-        let take = || flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from);
-        disk::retry_while_locked(SLED_LOCK_TIMEOUT, take).expect("the lock was released");
+        let try_lock = || flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from);
+        disk::retry_while_locked(SLED_LOCK_TIMEOUT, try_lock).expect("the first opening has released its lock");
         let lock_holder = thread::spawn(move || {
             thread::sleep(Duration::from_millis(100));
             drop(lock);

@@ -52,7 +52,12 @@ pub enum CheckpointJob {
     Merge,
     Discard(Arc<Overlay>),
     Snapshot(oneshot::Sender<Result<(PathBuf, AppliedPoint)>>),
-    Install { file: PathBuf, expected: Option<WireLogId>, respond: oneshot::Sender<Result<LoadedCheckpoint>> },
+    Install {
+        file: PathBuf,
+        expected: Option<WireLogId>,
+        respond: oneshot::Sender<Result<LoadedCheckpoint>>,
+    },
+    /// Drops the state that `Install` has replaced, and deletes its directory.
     Retire(Box<Kv>),
     Export(oneshot::Sender<Result<[SnapshotReader; 2]>>),
     Rewrite(oneshot::Sender<Result<()>>),
@@ -117,7 +122,7 @@ impl CheckpointWriter {
                     Err(RecvTimeoutError::Timeout) => self.verify_next_batch()?,
                     Err(RecvTimeoutError::Disconnected) => return Ok(ControlFlow::Break(())),
                 }
-                self.free_large_rows().map(ControlFlow::Continue)
+                self.reopen_if_large_rows_pile_up().map(ControlFlow::Continue)
             };
             match heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(work))) {
                 Ok(Ok(ControlFlow::Continue(()))) => {}
@@ -158,7 +163,7 @@ impl CheckpointWriter {
                 }
             }
             CheckpointJob::Install { file, expected, respond } => {
-                self.with_rewrite::<()>(|_, _| Err(Error::unavailable("a snapshot is being installed")));
+                self.cancel_rewrite(Error::unavailable("a snapshot is being installed"));
                 let result = self.install_snapshot(&file, expected);
                 // `Refused` means that the file was bad and nothing has changed.
                 send_checkpoint_job_result(respond, result, |e| matches!(e, Error::Refused(_)))?;
@@ -228,7 +233,7 @@ impl CheckpointWriter {
 
     /// Reads all pairs. This can take long, so it fails if the node is stopping.
     fn all_rows(&mut self) -> impl Iterator<Item = Result<SledPair>> {
-        let mut cursor = APPLIED_POINT_KEY.to_vec();
+        let mut cursor = APPLIED_POINT_KEY.to_vec(); // It sorts before all pairs.
         let mut batch = Vec::new().into_iter();
         let mut next_row = move || {
             while batch.as_slice().is_empty() {
@@ -236,7 +241,7 @@ impl CheckpointWriter {
                 if self.is_stopping() {
                     return Err(Error::unavailable("the node is stopping"));
                 }
-                self.free_large_rows()?;
+                self.reopen_if_large_rows_pile_up()?;
                 let Some(next) = self.current.read_batch(&mut cursor)? else { return Ok(None) };
                 batch = next.into_iter();
             }
@@ -263,8 +268,7 @@ impl CheckpointWriter {
         self.health.progress.send_modify(|progress| progress.verified = true);
     }
 
-    /// Reopens sled if the large rows read from it take too much memory.
-    fn free_large_rows(&mut self) -> Result<()> {
+    fn reopen_if_large_rows_pile_up(&mut self) -> Result<()> {
         if self.current.large_rows.bytes() >= reopen::LARGE_ROWS_BYTES_MAX { self.reopen() } else { Ok(()) }
     }
 
@@ -286,14 +290,20 @@ impl CheckpointWriter {
     /// yet.
     fn with_rewrite<T>(&mut self, step: impl FnOnce(&mut CheckpointRewrite, &SledDirectory) -> Result<T>) -> Option<T> {
         let (rewrite, _) = self.rewrite.as_mut()?;
-        let error = match step(rewrite, &self.current) {
-            Ok(result) => return Some(result),
-            Err(error) => error,
-        };
-        let (rewrite, respond) = self.rewrite.take()?;
-        drop(rewrite);
-        _ = respond.send(Err(error));
-        None
+        match step(rewrite, &self.current) {
+            Ok(result) => Some(result),
+            Err(error) => {
+                self.cancel_rewrite(error);
+                None
+            }
+        }
+    }
+
+    fn cancel_rewrite(&mut self, why: Error) {
+        if let Some((rewrite, respond)) = self.rewrite.take() {
+            drop(rewrite);
+            _ = respond.send(Err(why));
+        }
     }
 
     fn rewrite_next_batch(&mut self) -> Result<()> {
@@ -345,14 +355,17 @@ impl CheckpointWriter {
         fail::point("install-before-current")?;
         state_directory::set_current_sled_dir(&dir, &built)?;
         fail::point("install-after-current")?;
+
         self.reader = built.reader(&self.health);
         self.current = built;
         self.changed_bytes = 0;
         self.merge_policy = MergePolicy::for_pairs(point.pairs);
         self.publish_journal();
-        self.health.state_size.record_applied(0);
-        self.health.state_size.record_checkpoint(0);
-        self.set_verified(kept.metadata().map_or(0, |file| file.len()));
+        let growth_since_install = 0;
+        self.health.state_size.record_applied(growth_since_install);
+        self.health.state_size.record_checkpoint(growth_since_install);
+        let estimated_bytes = kept.metadata().map_or(0, |file| file.len());
+        self.set_verified(estimated_bytes);
         tracing::info!(file = %kept.display(), "installed a snapshot");
         Ok(LoadedCheckpoint { kv: Kv::backed_by_checkpoint(self.reader.clone(), point.sum()), point: Some(point) })
     }
@@ -374,12 +387,15 @@ fn lower_thread_priority() {
 fn send_checkpoint_job_result<T>(
     respond: oneshot::Sender<Result<T>>,
     result: Result<T>,
-    harmless: impl Fn(&Error) -> bool,
+    is_harmless: impl Fn(&Error) -> bool,
 ) -> Result<()> {
-    let fatal = result.as_ref().err().filter(|e| !harmless(e)).cloned();
+    let outcome = match &result {
+        Err(e) if !is_harmless(e) => Err(e.clone()),
+        _ => Ok(()),
+    };
     // openraft stops listening when it shuts down.
     _ = respond.send(result);
-    fatal.map_or(Ok(()), Err)
+    outcome
 }
 
 #[cfg(test)]

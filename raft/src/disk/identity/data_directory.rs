@@ -126,15 +126,13 @@ pub(crate) fn check_directory_empty(path: &Path) -> Result<()> {
     let names = list_file_names(path)?;
     let never_joined = StoredIdentity::read_from(path)
         .is_ok_and(|stored| stored.is_some_and(|identity| identity.belongs == ClusterBinding::Nowhere));
-    let is_ignored = |name: &str| EMPTY_DIRECTORY_IGNORED_NAMES.contains(&name) || (never_joined && is_own_name(name));
+    let is_ignored =
+        |name: &str| EMPTY_DIRECTORY_IGNORED_NAMES.contains(&name) || (never_joined && is_allowed_name(name));
     let Some(unexpected) = names.iter().find(|name| !is_ignored(name)) else {
         return folder_marker::check_folder_marker_writable(path);
     };
-    let what = if !never_joined && names.iter().any(|name| name == IDENTITY_FILE) {
-        "the data of a node".to_owned()
-    } else {
-        unexpected.clone()
-    };
+    let has_identity = names.iter().any(|name| name == IDENTITY_FILE);
+    let what = if has_identity && !never_joined { "the data of a node".to_owned() } else { unexpected.clone() };
     Err(Error::refused(format!(
         "{} is not empty: it contains {what}. Choose a directory that is empty or does not exist yet, or move this one \
          aside, to another disk if space is short",
@@ -176,10 +174,11 @@ fn list_file_names(path: &Path) -> Result<Vec<String>> {
 /// its identity file, because its log needs the old id.
 fn refuse_foreign_directory(dir: &Path) -> Result<()> {
     let names = list_file_names(dir)?;
-    if names.iter().any(|name| name == IDENTITY_FILE || name == SUCCESSOR_READY_DIR) {
+    let holds_node = names.iter().any(|name| name == IDENTITY_FILE || name == SUCCESSOR_READY_DIR);
+    if holds_node {
         return Ok(());
     }
-    if let Some(other) = names.iter().find(|name| !is_own_name(name)) {
+    if let Some(other) = names.iter().find(|name| !is_allowed_name(name)) {
         return Err(Error::refused(format!(
             "{} is not a data directory: it contains {other}. Choose one that is empty or does not exist yet",
             dir.display()
@@ -192,8 +191,9 @@ fn refuse_foreign_directory(dir: &Path) -> Result<()> {
     }
 }
 
-fn is_own_name(name: &str) -> bool {
-    name.starts_with(IDENTITY_FILE) || name.starts_with('.') || DATA_DIRECTORY_ALLOWED_NAMES.contains(&name)
+fn is_allowed_name(name: &str) -> bool {
+    let is_hidden = name.starts_with('.');
+    is_hidden || name.starts_with(IDENTITY_FILE) || DATA_DIRECTORY_ALLOWED_NAMES.contains(&name)
 }
 
 fn directory_has_files(dir: &Path) -> bool {

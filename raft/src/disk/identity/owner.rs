@@ -26,8 +26,8 @@ pub struct Owner {
 /// missing or belongs to root. `None` if root owns both.
 pub fn intended_owner(dir: &Path) -> Option<Owner> {
     let dir = dir.canonicalize().or_else(|_| path::absolute(dir)).ok()?;
-    let metadata =
-        dir.ancestors().take(2).filter_map(|path| path.metadata().ok()).find(|metadata| metadata.uid() != 0)?;
+    let dir_and_parent = dir.ancestors().take(2);
+    let metadata = dir_and_parent.filter_map(|path| path.metadata().ok()).find(|metadata| metadata.uid() != 0)?;
     Some(Owner { user: metadata.uid(), group: metadata.gid() })
 }
 

@@ -11,18 +11,24 @@ fn settled_binding(cluster: &str) -> ClusterBinding {
     ClusterBinding::Settled { cluster: cluster.to_owned(), founding: Vec::new() }
 }
 
+/// Counts a start of which the cluster knows nothing, and returns the new incarnation.
+fn count_start(identity: &mut Identity) -> u64 {
+    let known_to_cluster = 0;
+    identity.next_incarnation(known_to_cluster).unwrap()
+}
+
 #[test]
 fn an_identity_survives_reopening_and_incarnations_only_grow() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
     let mut identity = Identity::open(&dir).unwrap();
     let node = identity.node();
-    assert_eq!((identity.next_incarnation(0).unwrap(), identity.next_incarnation(0).unwrap()), (1, 2));
+    assert_eq!((count_start(&mut identity), count_start(&mut identity)), (1, 2));
     identity.set_cluster_binding(settled_binding("abc")).unwrap();
     drop(identity);
     let mut identity = Identity::open(&dir).unwrap();
     assert_eq!((identity.node(), identity.cluster().map(String::as_str)), (node, Some("abc")));
-    assert_eq!(identity.next_incarnation(0).unwrap(), 3);
+    assert_eq!(count_start(&mut identity), 3);
 }
 
 #[test]
@@ -41,8 +47,8 @@ fn an_empty_directory_beside_a_marker_may_not_form_but_may_join() {
     let dir = temp.path().join("n1");
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     fs::remove_dir_all(&dir).unwrap();
-    for _ in 0..2 {
-        Identity::open(&dir).unwrap().next_incarnation(0).unwrap();
+    for _restart in 0..2 {
+        count_start(&mut Identity::open(&dir).unwrap());
         let why = Identity::open(&dir).unwrap().check_may_form_cluster().unwrap_err().to_string();
         assert!(why.contains("abc") && why.contains("n1.cluster") && why.contains("delete the marker"), "{why}");
     }
@@ -62,11 +68,12 @@ fn an_old_copy_of_the_directory_is_refused_unless_the_marker_is_deleted() {
     let dir = temp.path().join("n1");
     let mut identity = Identity::open(&dir).unwrap();
     identity.set_cluster_binding(settled_binding("abc")).unwrap();
-    identity.next_incarnation(0).unwrap();
+    count_start(&mut identity);
     let old = read_identity_file(&dir);
-    identity.next_incarnation(0).unwrap();
+    count_start(&mut identity);
     drop(identity);
     let new = read_identity_file(&dir);
+
     fs::write(dir.join(IDENTITY_FILE), &old).unwrap();
     let why = Identity::open(&dir).unwrap_err().to_string();
     assert!(
@@ -76,15 +83,17 @@ fn an_old_copy_of_the_directory_is_refused_unless_the_marker_is_deleted() {
     assert!(why.contains("moim node replace") && why.contains("n1.cluster"), "{why}");
     assert_eq!(read_identity_file(&dir), old, "it is left as it was");
     fs::write(dir.join(IDENTITY_FILE), &new).unwrap();
-    drop(Identity::open(&dir).unwrap());
+    drop(Identity::open(&dir).expect("the current file is accepted"));
+
     // A copy at another path has no marker, so it starts: the operator may have a reason.
     let elsewhere = temp.path().join("n2");
     fs::create_dir(&elsewhere).unwrap();
     fs::write(elsewhere.join(IDENTITY_FILE), &old).unwrap();
-    assert_eq!(Identity::open(&elsewhere).unwrap().next_incarnation(0).unwrap(), 2);
+    assert_eq!(count_start(&mut Identity::open(&elsewhere).unwrap()), 2);
+
     fs::write(dir.join(IDENTITY_FILE), &old).unwrap();
     fs::remove_file(temp.path().join("n1.cluster")).unwrap();
-    assert_eq!(Identity::open(&dir).unwrap().next_incarnation(0).unwrap(), 2);
+    assert_eq!(count_start(&mut Identity::open(&dir).unwrap()), 2);
 }
 
 #[test]
@@ -95,10 +104,10 @@ fn lagging_marker_does_not_refuse_the_directory() {
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     assert_eq!(fs::read_to_string(&marker).unwrap(), "abc\n");
     let before = fs::read(&marker).unwrap();
-    Identity::open(&dir).unwrap().next_incarnation(0).unwrap();
+    count_start(&mut Identity::open(&dir).unwrap());
     assert!(fs::read_to_string(&marker).unwrap().ends_with("incarnation 1 applied 0\n"));
     fs::write(&marker, before).unwrap();
-    assert_eq!(Identity::open(&dir).unwrap().next_incarnation(0).unwrap(), 2);
+    assert_eq!(count_start(&mut Identity::open(&dir).unwrap()), 2);
 }
 
 #[test]
@@ -154,7 +163,7 @@ fn foreign_directory_is_refused_and_left_unchanged() {
     }
     drop(Identity::open(temp.path()).unwrap());
     fs::write(temp.path().join("letter"), "it came later").unwrap();
-    Identity::open(temp.path()).unwrap();
+    Identity::open(temp.path()).expect("a directory with an identity file may hold other files");
 }
 
 #[test]
@@ -164,15 +173,16 @@ fn directory_with_data_but_no_identity_file_is_refused() {
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
     for name in DATA_SUBDIRECTORIES {
-        let inside = dir.join(name).join("1");
+        let data_file = dir.join(name).join("1");
         fs::create_dir_all(dir.join(name).join(LOST_AND_FOUND)).unwrap();
-        Identity::open(&dir).unwrap();
+        Identity::open(&dir).expect("a subdirectory with only lost+found holds no data");
+
         fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
-        fs::write(&inside, "").unwrap();
+        fs::write(&data_file, "").unwrap();
         let why = Identity::open(&dir).unwrap_err().to_string();
         assert!(why.starts_with("refused") && why.contains("lost its identity file") && why.contains(name), "{why}");
         assert!(why.contains("Put the file back") && !dir.join(IDENTITY_FILE).exists(), "{why}");
-        fs::remove_file(inside).unwrap();
+        fs::remove_file(data_file).unwrap();
     }
 }
 

@@ -34,14 +34,14 @@ impl Sub for Cost {
 pub(super) struct CostMeter {
     /// Net change in the size of keys and values, and in the number of rows.
     bytes: i64,
-    rows: i64,
+    added_rows: i64,
     /// Atomic only to make the meter `Sync`. All readers hold the state's lock.
     read: AtomicU64,
 }
 
 impl CostMeter {
     pub fn total(&self) -> Cost {
-        Cost { stored: self.growth() + self.rows * STORED_ROW_OVERHEAD_BYTES, read: self.read.load(Relaxed) }
+        Cost { stored: self.growth() + self.added_rows * STORED_ROW_OVERHEAD_BYTES, read: self.read.load(Relaxed) }
     }
 
     pub fn growth(&self) -> i64 {
@@ -53,8 +53,8 @@ impl CostMeter {
         let size = |value: Option<usize>| value.map_or(0, |value| key.len() + value) as i64;
         self.bytes += size(after) - size(before);
         match (before, after) {
-            (None, Some(_)) => self.rows += 1,
-            (Some(_), None) => self.rows -= 1,
+            (None, Some(_)) => self.added_rows += 1,
+            (Some(_), None) => self.added_rows -= 1,
             _ => {}
         }
     }

@@ -49,7 +49,7 @@ pub fn is_past_end(key: Option<&[u8]>, end: Bound<&[u8]>) -> bool {
 fn lowest_key(from: Bound<&[u8]>) -> KeyBytes {
     match from {
         Bound::Included(key) => key.into(),
-        Bound::Excluded(key) => key.iter().copied().chain([0]).collect(),
+        Bound::Excluded(key) => key.iter().copied().chain([0]).collect(), // The very next key.
         Bound::Unbounded => KeyBytes::new(),
     }
 }
@@ -87,7 +87,8 @@ mod tests {
         kv.put(b"ab"[..].into(), b"1"[..].into());
         let changes = kv.freeze();
         assert_eq!(kv.scan(b"a").count(), 1);
-        assert!(kv.gaps.borrow().covers((Included(b"a"), Excluded(b"b"))));
+        assert!(kv.gaps.borrow().covers((Included(b"a"), Excluded(b"b"))), "the row is not in sled yet");
+
         let membership = (&crate::raft::StoredMembership::default()).into();
         checkpoints.checkpoint(changes, AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: 1 });
         checkpoints.wait_idle().await.unwrap();

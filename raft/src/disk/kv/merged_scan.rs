@@ -13,19 +13,19 @@ pub type KvLayerRow<'a> = (KvBytes<'a>, Option<KvBytes<'a>>);
 pub struct Scan<'a> {
     /// The merged rows of all layers. `None` before the first layer.
     rows: Option<Box<dyn Iterator<Item = KvLayerRow<'a>> + 'a>>,
-    reverse: bool,
+    back: bool,
     meter: &'a CostMeter,
 }
 
 impl<'a> Scan<'a> {
     pub(super) fn new(back: bool, meter: &'a CostMeter) -> Self {
-        Self { rows: None, reverse: back, meter }
+        Self { rows: None, back, meter }
     }
 
     /// Adds the next older layer, whose rows must already be in scan order.
     pub(super) fn add_layer(&mut self, rows: impl Iterator<Item = KvLayerRow<'a>> + 'a) {
-        let reverse = self.reverse;
-        let order = move |a: &KvBytes<'a>, b: &KvBytes<'a>| if reverse { b[..].cmp(a) } else { a[..].cmp(b) };
+        let back = self.back;
+        let order = move |a: &KvBytes<'a>, b: &KvBytes<'a>| if back { b[..].cmp(a) } else { a[..].cmp(b) };
         self.rows = Some(match self.rows.take() {
             Some(newer) => Box::new(merge_sorted(rows, newer, order)),
             None => Box::new(rows),
@@ -35,7 +35,7 @@ impl<'a> Scan<'a> {
     /// Adds the next older layer, whose changes are in memory and in ascending order.
     pub(super) fn add_changes(&mut self, changes: impl DoubleEndedIterator<Item = Change<'a>> + 'a) {
         let rows = changes.map(|(key, value)| (KvBytes::Memory(key), value.map(KvBytes::Memory)));
-        if self.reverse { self.add_layer(rows.rev()) } else { self.add_layer(rows) }
+        if self.back { self.add_layer(rows.rev()) } else { self.add_layer(rows) }
     }
 }
 

@@ -38,7 +38,8 @@ pub(crate) struct PayloadLoader {
 impl PayloadLoader {
     /// Returns the entry with its batch. Entries must be loaded in log order.
     pub async fn load(&mut self, entry: LogEntry) -> io::Result<LogEntry> {
-        if !matches!(&entry.payload, EntryPayload::Normal(EncodedBatch(batch)) if batch.is_empty()) {
+        let is_deferred = matches!(&entry.payload, EntryPayload::Normal(EncodedBatch(batch)) if batch.is_empty());
+        if !is_deferred {
             return Ok(entry);
         }
         let id = entry.log_id;
@@ -67,10 +68,11 @@ mod tests {
     use crate::{disk::log::WalOptions, wire::WireLogId};
 
     const BATCH_BYTES: usize = 1 << 20;
+    const INDEX_WITHOUT_BATCH: u64 = 2;
 
     fn entry(term: u64, index: u64) -> LogEntry {
         let batch = EncodedBatch(vec![index as u8; BATCH_BYTES].into());
-        let payload = if index == 2 { EntryPayload::Blank } else { EntryPayload::Normal(batch) };
+        let payload = if index == INDEX_WITHOUT_BATCH { EntryPayload::Blank } else { EntryPayload::Normal(batch) };
         LogEntry::new(WireLogId { term, node: 0, index }.into(), payload)
     }
 

@@ -17,6 +17,8 @@ use crate::{
 /// Memory overhead of an entry, in addition to its bytes.
 const LOG_ENTRY_OVERHEAD_BYTES: u64 = size_of::<LogEntry>() as u64;
 
+const QUEUED: u32 = 0;
+
 /// Where an entry is in the files. Its length is its `end` minus the previous entry's.
 #[derive(Clone, Copy, Debug)]
 struct LogEntryLocation {
@@ -69,7 +71,7 @@ pub struct LogTail {
     bytes_before_first: u64,
     locations: VecDeque<LogEntryLocation>,
     cached: VecDeque<LogEntry>,
-    cache_bytes: u64,
+    cache_bytes_max: u64,
     last_append_id: u32,
 }
 
@@ -87,7 +89,7 @@ impl LogTail {
             bytes_before_first: 0,
             locations: VecDeque::new(),
             cached: VecDeque::new(),
-            cache_bytes: cache_bytes as u64,
+            cache_bytes_max: cache_bytes as u64,
             last_append_id: 0,
         }
     }
@@ -115,7 +117,7 @@ impl LogTail {
         let mut end = start;
         for bytes in bytes {
             end += bytes as u64;
-            self.locations.push_back(LogEntryLocation { segment: 0, offset: self.last_append_id, end });
+            self.locations.push_back(LogEntryLocation { segment: QUEUED, offset: self.last_append_id, end });
         }
         self.last = entries.last().map(|entry| entry.log_id).or(self.last);
         self.cached.extend(entries);
@@ -127,12 +129,12 @@ impl LogTail {
     pub fn mark_written(&mut self, queued: QueuedAppend, position: WalPosition) {
         for index in queued.first.max(self.first)..queued.first + queued.count as u64 {
             let at = (index - self.first) as usize;
-            let start = self.cumulative_bytes_before(at);
+            let entry_start_bytes = self.cumulative_bytes_before(at);
             let Some(location) = self.locations.get_mut(at) else { break };
-            let is_from_this_append = location.segment == 0 && location.offset == queued.append_id;
+            let is_from_this_append = location.segment == QUEUED && location.offset == queued.append_id;
             if is_from_this_append
                 && let Ok(segment) = position.segment.try_into()
-                && let Ok(offset) = (position.offset + start - queued.start_bytes).try_into()
+                && let Ok(offset) = (position.offset + entry_start_bytes - queued.start_bytes).try_into()
             {
                 *location = LogEntryLocation { segment, offset, ..*location };
             }
@@ -141,11 +143,11 @@ impl LogTail {
     }
 
     fn evict_cached_entries(&mut self) {
-        while let Some(at) = self.first_cached_offset() {
-            let is_queued = self.locations[at].segment == 0;
+        while let Some(at) = self.first_cached_at() {
+            let is_queued = self.locations[at].segment == QUEUED;
             let cached_bytes = self.cumulative_bytes_at_end() - self.cumulative_bytes_before(at)
                 + LOG_ENTRY_OVERHEAD_BYTES * self.cached.len() as u64;
-            if is_queued || cached_bytes <= self.cache_bytes {
+            if is_queued || cached_bytes <= self.cache_bytes_max {
                 break;
             }
             self.cached.pop_front();
@@ -193,17 +195,17 @@ impl LogTail {
     /// Removes the entries up to `upto`. Returns the cached ones, so that the caller can free them outside the lock.
     pub fn purge(&mut self, upto: LogId) -> VecDeque<LogEntry> {
         let removed = ((upto.index + 1).saturating_sub(self.first) as usize).min(self.locations.len());
-        let removed_from_cache = removed.saturating_sub(self.locations.len() - self.cached.len());
+        let uncached = self.locations.len() - self.cached.len();
+        let removed_from_cache = removed.saturating_sub(uncached);
         let kept = self.cached.split_off(removed_from_cache);
         let freed = std::mem::replace(&mut self.cached, kept);
-        if let Some(at) = removed.checked_sub(1) {
-            self.bytes_before_first = self.locations[at].end;
-        }
+        self.bytes_before_first = self.cumulative_bytes_before(removed);
         self.locations.drain(..removed);
         self.locations.shrink_to(self.locations.len() * 2);
         self.first = self.first.max(upto.index + 1);
         self.purged = Some(upto);
-        if self.locations.is_empty() && self.last.is_none_or(|last| last.index <= upto.index) {
+        let is_purged_to_end = self.locations.is_empty() && self.last.is_none_or(|last| last.index <= upto.index);
+        if is_purged_to_end {
             self.last = Some(upto);
         }
         freed
@@ -219,9 +221,11 @@ impl LogTail {
         // The `_at` variables are indexes into `locations`.
         let first_at = (first - self.first) as usize;
         let start_bytes = self.cumulative_bytes_before(first_at);
-        let limit_at = self.locations.partition_point(|location| location.end.saturating_sub(start_bytes) <= limit);
-        let end_at = ((end - self.first) as usize).min(limit_at.max(first_at + 1));
-        let cached_at = self.first_cached_offset().unwrap_or(usize::MAX);
+        let over_limit_at =
+            self.locations.partition_point(|location| location.end.saturating_sub(start_bytes) <= limit);
+        let allowed_end_at = over_limit_at.max(first_at + 1);
+        let end_at = ((end - self.first) as usize).min(allowed_end_at);
+        let cached_at = self.first_cached_at().unwrap_or(usize::MAX);
         let stored = (first_at..end_at.min(cached_at)).map(|at| self.record_extent_at(at)).collect();
         let cached = (first_at.max(cached_at)..end_at).map(|at| self.cached[at - cached_at].clone()).collect();
         LogReadPlan { first, stored, cached }
@@ -261,7 +265,7 @@ impl LogTail {
     pub fn is_entry_durable(&self, index: u64) -> bool {
         let Some(at) = index.checked_sub(self.first) else { return true };
         match usize::try_from(at).ok().and_then(|at| self.locations.get(at)) {
-            Some(location) => location.segment != 0,
+            Some(location) => location.segment != QUEUED,
             None => self.purged.is_some_and(|purged| index <= purged.index),
         }
     }
@@ -285,8 +289,7 @@ impl LogTail {
             .map_or(self.bytes_before_first, |location| location.end)
     }
 
-    /// Index into `locations` of the first cached entry.
-    fn first_cached_offset(&self) -> Option<usize> {
+    fn first_cached_at(&self) -> Option<usize> {
         (!self.cached.is_empty()).then(|| self.locations.len() - self.cached.len())
     }
 
@@ -304,6 +307,8 @@ mod tests {
     use super::*;
     use crate::wire::{WireEntry, WireLogId, WirePayload};
 
+    const NO_CACHE: usize = 0;
+
     fn blank_entries(term: u64, indexes: std::ops::Range<u64>) -> Vec<LogEntry> {
         let id = |index| WireLogId { term, node: 1, index };
         indexes.map(|index| WireEntry { id: id(index), payload: WirePayload::Blank }.try_into().unwrap()).collect()
@@ -313,6 +318,10 @@ mod tests {
     fn append_blank_entries(tail: &mut LogTail, term: u64, indexes: std::ops::Range<u64>) -> QueuedAppend {
         let count = indexes.clone().count();
         tail.append(blank_entries(term, indexes), std::iter::repeat_n(10, count))
+    }
+
+    fn log_id(term: u64, index: u64) -> LogId {
+        WireLogId { term, node: 1, index }.into()
     }
 
     fn wal_position(segment: u64, offset: u64) -> WalPosition {
@@ -325,34 +334,41 @@ mod tests {
 
     #[test]
     fn written_entries_are_evicted_and_queued_entries_stay() {
-        let mut tail = LogTail::new(0);
+        let mut tail = LogTail::new(NO_CACHE);
         let first = append_blank_entries(&mut tail, 1, 5..8);
         append_blank_entries(&mut tail, 1, 8..9);
-        assert!(tail.is_entry_durable(4) && !tail.is_entry_durable(5));
+        assert!(tail.is_entry_durable(4), "an index before the log counts as purged");
+        assert!(!tail.is_entry_durable(5));
         tail.mark_written(first, wal_position(3, 100));
         assert_eq!([7, 8, 9].map(|index| tail.is_entry_durable(index)), [true, false, false]);
         assert_eq!(tail.cached_and_total_entries(), (1, 4));
-        let plan = tail.plan_read(0, 99, u64::MAX);
+
+        let read_from = |start, byte_limit| tail.plan_read(start, 99, byte_limit);
+        let plan = read_from(0, u64::MAX);
         assert_eq!((plan.first, planned_wal_positions(&plan)), (5, vec![(3, 100), (3, 110), (3, 120)]));
         assert_eq!(plan.cached, blank_entries(1, 8..9));
-        assert_eq!(planned_wal_positions(&tail.plan_read(6, 99, 15)), [(3, 110)]);
-        assert_eq!(planned_wal_positions(&tail.plan_read(6, 99, 1)), [(3, 110)], "one is always given");
-        assert_eq!(tail.plan_read(9, 99, 1).stored, []);
+        assert_eq!(planned_wal_positions(&read_from(6, 15)), [(3, 110)], "only one entry fits in 15 bytes");
+        assert_eq!(planned_wal_positions(&read_from(6, 1)), [(3, 110)], "one is always given");
+        assert_eq!(read_from(9, 1).stored, []);
     }
 
     #[test]
     fn late_write_completion_skips_truncated_entries() {
-        let mut tail = LogTail::new(0);
+        let read_all = |tail: &LogTail| tail.plan_read(0, 9, u64::MAX);
+        let mut tail = LogTail::new(NO_CACHE);
+        // Entries from index 2 on are replaced while the first append is still queued.
         let old = append_blank_entries(&mut tail, 3, 0..6);
-        tail.truncate(2, Some(blank_entries(3, 1..2)[0].log_id));
+        tail.truncate(2, Some(log_id(3, 1)));
         let new = append_blank_entries(&mut tail, 2, 2..4);
+
         tail.mark_written(old, wal_position(1, 100));
-        assert_eq!(planned_wal_positions(&tail.plan_read(0, 9, u64::MAX)), [(1, 100), (1, 110)]);
-        assert_eq!(tail.plan_read(0, 9, u64::MAX).cached, blank_entries(2, 2..4));
+        assert_eq!(planned_wal_positions(&read_all(&tail)), [(1, 100), (1, 110)]);
+        assert_eq!(read_all(&tail).cached, blank_entries(2, 2..4));
         tail.mark_written(new, wal_position(2, 500));
-        assert_eq!(planned_wal_positions(&tail.plan_read(0, 9, u64::MAX)), [(1, 100), (1, 110), (2, 500), (2, 510)]);
-        tail.purge(blank_entries(3, 1..2)[0].log_id);
-        assert_eq!(planned_wal_positions(&tail.plan_read(0, 9, u64::MAX)), [(2, 500), (2, 510)]);
+        assert_eq!(planned_wal_positions(&read_all(&tail)), [(1, 100), (1, 110), (2, 500), (2, 510)]);
+
+        tail.purge(log_id(3, 1));
+        assert_eq!(planned_wal_positions(&read_all(&tail)), [(2, 500), (2, 510)]);
         assert_eq!(tail.last_log_id().unwrap().index, 3);
     }
 
@@ -368,15 +384,14 @@ mod tests {
         assert_eq!(tail.first_index_within_bytes(7, 30), 5);
         assert_eq!(tail.first_index_within_bytes(9, 0), 10);
         assert_eq!(tail.first_index_within_bytes(9, 1000), 0);
-        tail.purge(blank_entries(1, 3..4)[0].log_id);
-        assert_eq!(
-            (tail.first_index_within_bytes(9, 1000), tail.first_index_within_bytes(9, 35), tail.bytes_after(0)),
-            (4, 7, 60)
-        );
-        tail.purge(blank_entries(1, 20..21)[0].log_id);
-        assert_eq!(
-            (tail.first_index_within_bytes(9, 1000), tail.bytes_after(20), tail.next_index()),
-            (21, 0, Some(21))
-        );
+        tail.purge(log_id(1, 3));
+        assert_eq!(tail.first_index_within_bytes(9, 1000), 4);
+        assert_eq!(tail.first_index_within_bytes(9, 35), 7);
+        assert_eq!(tail.bytes_after(0), 60, "six entries are left");
+
+        tail.purge(log_id(1, 20));
+        assert_eq!(tail.first_index_within_bytes(9, 1000), 21, "the log is purged beyond its end");
+        assert_eq!(tail.bytes_after(20), 0);
+        assert_eq!(tail.next_index(), Some(21));
     }
 }

@@ -64,7 +64,8 @@ struct SyncingSnapshotWriter<'a> {
 
 impl KeyValueSink for SyncingSnapshotWriter<'_> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        if self.writer.add(key, value)? {
+        let has_written_part = self.writer.add(key, value)?;
+        if has_written_part {
             self.parts += 1;
             if self.parts.is_multiple_of(SNAPSHOT_PARTS_PER_SYNC) {
                 self.writer.out.sync_data().map_err(|e| snapshot_write_error("write", self.writer.path, &e))?;
@@ -182,7 +183,7 @@ impl SnapshotReader {
         let damaged = |what: &str| Error::refused(format!("{} is damaged: {what}", path.display()));
         let mut sum = KvChecksum::default();
         let mut previous_key = None::<Vec<u8>>;
-        let end = loop {
+        let written_sum = loop {
             let offset = self.input.stream_position().map_err(|e| damaged(&e.to_string()))?;
             match read_snapshot_part(&mut self.input, &self.path)? {
                 SnapshotPart::Rows(rows) => {
@@ -191,9 +192,7 @@ impl SnapshotReader {
                         if previous_key.as_deref().is_some_and(|previous| previous >= key) {
                             return Err(damaged("keys are out of order"));
                         }
-                        let previous = previous_key.get_or_insert_default();
-                        previous.clear();
-                        previous.extend_from_slice(key);
+                        key.clone_into(previous_key.get_or_insert_default());
                         sum.add(key, value);
                         each(offset, key, value)
                     })?;
@@ -202,7 +201,8 @@ impl SnapshotReader {
                 SnapshotPart::Header(_) => return Err(damaged("two headers")),
             }
         };
-        if sum != end || self.input.by_ref().bytes().next().is_some() {
+        let has_trailing_bytes = self.input.by_ref().bytes().next().is_some();
+        if sum != written_sum || has_trailing_bytes {
             return Err(damaged("its end does not match"));
         }
         if sum == self.point.sum() { Ok(()) } else { Err(damaged("it does not add up to its hash")) }

@@ -17,9 +17,8 @@ pub struct SnapshotRowEncoder {
 impl SnapshotRowEncoder {
     pub fn push(&mut self, key: &[u8], value: &[u8]) {
         let shared = self.last_key.iter().zip(key).take_while(|(a, b)| a == b).count();
-        for number in [shared, key.len() - shared] {
-            put_varint(&mut self.bytes, number);
-        }
+        put_varint(&mut self.bytes, shared);
+        put_varint(&mut self.bytes, key.len() - shared);
         self.bytes.extend_from_slice(&key[shared..]);
         put_varint(&mut self.bytes, value.len());
         self.bytes.extend_from_slice(value);
@@ -34,7 +33,9 @@ impl SnapshotRowEncoder {
     /// Returns the encoded rows. The next key is written in full, because it begins a new part.
     pub fn finish_part(&mut self) -> Bytes {
         self.last_key.clear();
-        std::mem::replace(&mut self.bytes, Vec::with_capacity(SNAPSHOT_PART_BYTES + SNAPSHOT_PART_BYTES / 4)).into()
+        let slack_for_last_row = SNAPSHOT_PART_BYTES / 4;
+        let next_part = Vec::with_capacity(SNAPSHOT_PART_BYTES + slack_for_last_row);
+        std::mem::replace(&mut self.bytes, next_part).into()
     }
 }
 
@@ -71,8 +72,9 @@ fn put_varint(to: &mut Vec<u8>, mut number: usize) {
 }
 
 fn take_varint(from: &mut &[u8]) -> Option<usize> {
+    const VARINT_BYTES_MAX: u32 = 4;
     let mut number = 0;
-    for shift in (0..28).step_by(7) {
+    for shift in (0..VARINT_BYTES_MAX * 7).step_by(7) {
         let (&byte, rest) = from.split_first()?;
         *from = rest;
         number |= usize::from(byte & 0x7f) << shift;
@@ -107,6 +109,7 @@ mod tests {
             damaged[bit / 8] ^= 1 << (bit % 8);
             _ = decode(&damaged);
         }
-        assert!((1..whole.len()).filter(|n| decode(&whole[..*n]).is_ok()).count() < 20);
+        let valid_cuts = (1..whole.len()).filter(|length| decode(&whole[..*length]).is_ok()).count();
+        assert!(valid_cuts < 20, "only a cut between two of the 20 rows decodes");
     }
 }

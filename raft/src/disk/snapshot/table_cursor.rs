@@ -65,7 +65,7 @@ impl TableCursor<'_> {
         read: impl FnOnce(&[u8], &[u8]) -> Result<T>,
     ) -> Result<Option<T>> {
         self.skip_to(prefix)?;
-        if self.next_part.is_none() || !self.key.starts_with(prefix) {
+        if self.is_at_end() || !self.key.starts_with(prefix) {
             return Ok(None);
         }
         let row = read(&self.key, &self.value)?;
@@ -73,8 +73,12 @@ impl TableCursor<'_> {
         Ok(Some(row))
     }
 
+    fn is_at_end(&self) -> bool {
+        self.next_part.is_none()
+    }
+
     fn skip_to(&mut self, key: &[u8]) -> Result<()> {
-        while self.next_part.is_some() && *self.key < *key {
+        while !self.is_at_end() && *self.key < *key {
             self.advance()?;
         }
         Ok(())
@@ -93,7 +97,8 @@ impl TableCursor<'_> {
             .ok_or_else(|| Error::refused(format!("{} changed while it was being read", self.tables.path.display())))?;
         self.value = self.unread_rows.slice_ref(value);
         self.unread_rows.advance(self.unread_rows.len() - rest.len());
-        if self.key.first() > Some(&self.table) {
+        let has_left_table = self.key.first() > Some(&self.table);
+        if has_left_table {
             self.next_part = None;
         }
         Ok(())
@@ -128,9 +133,10 @@ mod tests {
         for group in [0, 1, 4, 5] {
             for (table, cursor) in &mut cursors {
                 let prefix = [*table, group];
-                let read = |key: &[u8], stored: &[u8]| Ok((key.to_vec(), stored == value(key)));
+                let read = |key: &[u8], stored: &[u8]| Ok((key.to_vec(), stored.to_vec()));
                 let rows = iter::from_fn(|| cursor.next_with_prefix(&prefix, read).unwrap());
-                assert!(rows.eq(keys().filter(|key| key.starts_with(&prefix)).map(|key| (key.to_vec(), true))));
+                let expected = keys().filter(|key| key.starts_with(&prefix)).map(|key| (key.to_vec(), value(&key)));
+                assert!(rows.eq(expected));
             }
         }
     }

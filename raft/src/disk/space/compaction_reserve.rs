@@ -36,12 +36,12 @@ struct UsageAtRelease {
 pub(super) struct CompactionReserve {
     dir: PathBuf,
     state: StateSize,
-    in_use: Weak<UsageAtRelease>,
+    released: Weak<UsageAtRelease>,
 }
 
 impl CompactionReserve {
     pub fn new(dir: &Path, state: StateSize) -> Self {
-        Self { dir: dir.to_path_buf(), state, in_use: Weak::new() }
+        Self { dir: dir.to_path_buf(), state, released: Weak::new() }
     }
 
     pub fn remove_file(dir: &Path) {
@@ -52,47 +52,30 @@ impl CompactionReserve {
     /// changes the usage, so that the copy being written does not count twice.
     pub fn unallocated_bytes(&self) -> u64 {
         let state = self.state.bytes();
-        let pending = self.state.pending_disk_bytes();
-        let Some(at_release) = self.in_use.upgrade() else {
+        let next_checkpoint = self.state.pending_disk_bytes();
+        let Some(at_release) = self.released.upgrade() else {
             return (state + self.state.checkpoint_margin_bytes()).saturating_sub(self.file_bytes());
         };
-        let growth = COPIES_OF_NEW_ROW * state.saturating_sub(at_release.state_bytes);
-        let unreserved = at_release.unreserved_bytes.saturating_sub(growth);
-        pending.max(self.free_bytes().saturating_sub(unreserved))
+        // The copy being written must not count twice. So pretend that only the state's growth has used up free space.
+        let used_by_growth = COPIES_OF_NEW_ROW * state.saturating_sub(at_release.state_bytes);
+        let pretended_free = at_release.unreserved_bytes.saturating_sub(used_by_growth);
+        self.free_bytes().saturating_sub(pretended_free).max(next_checkpoint)
     }
 
     pub fn release(&mut self) -> ReserveGuard {
-        let usage = self.in_use.upgrade().unwrap_or_else(|| {
+        let usage = self.released.upgrade().unwrap_or_else(|| {
             let unreserved_bytes = self.free_bytes().saturating_sub(self.unallocated_bytes());
             Arc::new(UsageAtRelease { unreserved_bytes, state_bytes: self.state.bytes() })
         });
-        self.in_use = Arc::downgrade(&usage);
+        self.released = Arc::downgrade(&usage);
         Self::remove_file(&self.dir);
         ReserveGuard(usage)
     }
 
     /// Resizes the file. A disk with ample space needs none, and on a full disk it only shrinks.
     pub fn resize_file(&self, full_for: Option<Duration>) {
-        let state = self.state.bytes();
         let held = self.file_bytes();
-        let (free, headroom) =
-            DiskCapacity::of(&self.dir).map_or((0, 0), |disk| (disk.free_bytes, disk.headroom_bytes()));
-        let is_ample = free.saturating_add(held) >= 2 * (AMPLE_FREE_BYTES + state);
-        let margin = self.state.checkpoint_margin_bytes();
-        let is_short = free < margin + 2 * EXHAUSTED_FREE_BYTES;
-        // A copy also needs the disk's headroom. The margin usually covers that, but not just after a start.
-        let largest = (state + margin).max((state + headroom).next_multiple_of(RESERVE_STEP_BYTES));
-        // Checkpoints and snapshots do not release the reserve, so it exceeds the state's size only as far as they
-        // still fit.
-        let target = (free + held).saturating_sub(margin + state).clamp(state, largest);
-        let target = target - target % RESERVE_STEP_BYTES;
-        let is_needed = !is_ample && state >= RESERVE_STEP_BYTES && self.in_use.strong_count() == 0;
-        let wanted = match full_for {
-            _ if !is_needed => 0,
-            Some(time) if is_short && (time >= RESERVE_RELEASE_DELAY || free < EXHAUSTED_FREE_BYTES) => 0,
-            Some(_) => target.min(held),
-            None => target,
-        };
+        let wanted = self.wanted_file_bytes(held, full_for);
         if wanted == held {
             return;
         }
@@ -104,6 +87,31 @@ impl CompactionReserve {
         if let Err(e) = resized {
             tracing::debug!("the reserve is only counted, because its file cannot be resized: {e}");
         }
+    }
+
+    fn wanted_file_bytes(&self, held: u64, full_for: Option<Duration>) -> u64 {
+        let state = self.state.bytes();
+        let (free, headroom) =
+            DiskCapacity::of(&self.dir).map_or((0, 0), |disk| (disk.free_bytes, disk.headroom_bytes()));
+        let margin = self.state.checkpoint_margin_bytes();
+        let free_without_file = free.saturating_add(held);
+        let has_ample_space = free_without_file >= 2 * (AMPLE_FREE_BYTES + state);
+        let is_released = self.released.strong_count() > 0;
+        if has_ample_space || is_released || state < RESERVE_STEP_BYTES {
+            return 0;
+        }
+
+        // A copy may start only if `headroom` stays free. The margin usually covers that, but not just after a start.
+        let full_size = (state + margin).max((state + headroom).next_multiple_of(RESERVE_STEP_BYTES));
+        // Checkpoints and snapshots do not release the reserve, so leave space for one of each if possible.
+        let spare = free_without_file.saturating_sub(margin + state);
+        let target = spare.clamp(state, full_size);
+        let target = target - target % RESERVE_STEP_BYTES;
+
+        let Some(full_for) = full_for else { return target };
+        let deletions_need_space = free < margin + 2 * EXHAUSTED_FREE_BYTES;
+        let may_release = full_for >= RESERVE_RELEASE_DELAY || free < EXHAUSTED_FREE_BYTES;
+        if deletions_need_space && may_release { 0 } else { target.min(held) }
     }
 
     fn file_bytes(&self) -> u64 {
@@ -131,7 +139,8 @@ mod tests {
         state.record_scan(11_500_000);
         let mut reserve = CompactionReserve::new(&disk.path, state.clone());
         reserve.resize_file(None);
-        io::copy(&mut io::repeat(1), &mut fs::File::create(disk.path.join("other")).unwrap()).unwrap_err();
+        let mut other_file = fs::File::create(disk.path.join("other")).unwrap();
+        io::copy(&mut io::repeat(1), &mut other_file).expect_err("another program fills the disk");
         let _released = reserve.release();
         check_free_space(&disk.path, state.bytes()).unwrap();
     }

@@ -53,13 +53,16 @@ impl DiskUsage {
     /// The usage that `dir`'s file system would have after writing `more` bytes.
     pub fn of(dir: &Path, more: u64) -> io::Result<Self> {
         let stats = rustix::fs::statvfs(dir)?;
-        let used = stats.f_blocks.saturating_sub(stats.f_bfree) + more / stats.f_frsize.max(1);
-        let files = stats.f_files.saturating_sub(stats.f_ffree);
+        let used_blocks = stats.f_blocks.saturating_sub(stats.f_bfree);
+        let more_blocks = more / stats.f_frsize.max(1);
+        let free_bytes = stats.f_bavail.saturating_mul(stats.f_frsize);
+        let used_files = stats.f_files.saturating_sub(stats.f_ffree);
+        let has_unlimited_files = stats.f_files == 0;
         Ok(Self {
-            bytes_percent: percent_rounded_up(used, stats.f_blocks.saturating_sub(stats.f_bfree) + stats.f_bavail),
-            has_ample_bytes: stats.f_bavail.saturating_mul(stats.f_frsize) >= more.saturating_add(AMPLE_FREE_BYTES),
-            files_percent: percent_rounded_up(files, files + stats.f_favail),
-            has_ample_files: stats.f_files == 0 || stats.f_favail >= AMPLE_FREE_INODES,
+            bytes_percent: percent_rounded_up(used_blocks + more_blocks, used_blocks + stats.f_bavail),
+            has_ample_bytes: free_bytes >= more.saturating_add(AMPLE_FREE_BYTES),
+            files_percent: percent_rounded_up(used_files, used_files + stats.f_favail),
+            has_ample_files: has_unlimited_files || stats.f_favail >= AMPLE_FREE_INODES,
         })
     }
 
@@ -87,14 +90,9 @@ mod tests {
 
     #[test]
     fn disk_without_free_inodes_is_full() {
-        let usage = |has_ample_bytes, has_ample_files| DiskUsage {
-            bytes_percent: 50,
-            has_ample_bytes,
-            files_percent: 99,
-            has_ample_files,
-        };
-        assert_eq!(usage(true, false).scarcest(), (99, DiskResource::Files));
-        assert_eq!(usage(false, true).scarcest(), (50, DiskResource::Bytes));
-        assert_eq!(usage(true, true).scarcest(), (0, DiskResource::Bytes));
+        let ample = DiskUsage { bytes_percent: 50, has_ample_bytes: true, files_percent: 99, has_ample_files: true };
+        assert_eq!(DiskUsage { has_ample_files: false, ..ample }.scarcest(), (99, DiskResource::Files));
+        assert_eq!(DiskUsage { has_ample_bytes: false, ..ample }.scarcest(), (50, DiskResource::Bytes));
+        assert_eq!(ample.scarcest(), (0, DiskResource::Bytes));
     }
 }

@@ -50,7 +50,7 @@ pub struct WalFlusher {
     end: WalPosition,
     /// End of the file, which is zeroed after `end`.
     file_end: u64,
-    hint: Arc<Mutex<PendingCommitPoint>>,
+    commit_point: Arc<Mutex<PendingCommitPoint>>,
     /// Number of jobs taken from the queue.
     jobs: u64,
     buffer: Vec<u8>,
@@ -64,7 +64,7 @@ impl WalFlusher {
         dir: PathBuf,
         options: WalOptions,
         recovered: RecoveredLog,
-        hint: Arc<Mutex<PendingCommitPoint>>,
+        commit_point: Arc<Mutex<PendingCommitPoint>>,
         bytes: Arc<AtomicU64>,
         failure: Arc<watch::Sender<Option<LogFailure>>>,
     ) -> io::Result<Self> {
@@ -86,7 +86,7 @@ impl WalFlusher {
             file,
             end,
             file_end: end.offset,
-            hint,
+            commit_point,
             jobs: 0,
             buffer: Vec::new(),
             bytes,
@@ -98,8 +98,8 @@ impl WalFlusher {
     pub fn run(mut self, queue: &Receiver<WalJob>) {
         let timer = Arc::clone(&self.timer);
         while let Some((mut group, mark_is_due)) = self.next_group(queue) {
-            let mut failure =
-                timer.watch(|| self.write_group(&mut group)).err().map(|e| self.record_failure("written", &e));
+            let written = timer.watch(|| self.write_group(&mut group));
+            let mut failure = written.err().map(|e| self.record_failure("written", &e));
             group.into_iter().for_each(|job| job.complete(failure.as_ref()));
             if failure.is_none()
                 && let Err(e) = timer.watch(|| self.run_housekeeping(mark_is_due))
@@ -107,7 +107,10 @@ impl WalFlusher {
                 failure = Some(self.record_failure("kept in order", &e));
             }
             if let Some(failure) = failure {
-                return queue.iter().for_each(|job| job.complete(Some(&failure)));
+                for later_job in queue {
+                    later_job.complete(Some(&failure));
+                }
+                return;
             }
         }
         if let Err(e) = self.trim_preallocated() {
@@ -135,10 +138,13 @@ impl WalFlusher {
         } else {
             match queue.recv_timeout(self.mark_interval()) {
                 Ok(job) => job,
-                Err(_) => return Some((vec![], true)),
+                Err(_) => {
+                    let mark_is_due = true;
+                    return Some((vec![], mark_is_due));
+                }
             }
         };
-        self.hint.lock().flusher_idle = false;
+        self.commit_point.lock().flusher_idle = false;
         let mut bytes = first.bytes();
         let mut group = vec![first];
         while bytes < GROUP_BYTES_MAX
@@ -158,9 +164,10 @@ impl WalFlusher {
     /// Marks the thread as idle and returns true if there is nothing to do until a job arrives. The next commit point
     /// then queues a job to wake it.
     fn try_go_idle(&self) -> bool {
-        let mut hint = self.hint.lock();
-        hint.flusher_idle = hint.writable_record(self.progress()).is_none() && self.mark.position() == self.end;
-        hint.flusher_idle
+        let mut commit_point = self.commit_point.lock();
+        let is_mark_at_end = self.mark.position() == self.end;
+        commit_point.flusher_idle = is_mark_at_end && commit_point.writable_record(self.progress()).is_none();
+        commit_point.flusher_idle
     }
 
     fn progress(&self) -> WalWriteProgress {
@@ -174,21 +181,26 @@ impl WalFlusher {
             self.start_segment()?;
         }
         let has_records = group.iter().any(|job| !job.records.is_empty());
-        let writes_commit_point_alone = group.is_empty() && self.hint.lock().writable_record(self.progress()).is_some();
+        let writes_commit_point_alone =
+            group.is_empty() && self.commit_point.lock().writable_record(self.progress()).is_some();
         if !has_records && !writes_commit_point_alone {
             return if group.iter().any(|job| job.forces_sync) { self.sync() } else { Ok(()) };
         }
         if self.end.offset >= self.options.segment_bytes {
             self.start_segment()?;
         }
+
         self.buffer.clear();
         record::frame_group(&mut self.buffer, self.header.salted_offset(self.end.offset));
         for job in group {
             job.position = WalPosition { offset: self.end.offset + self.buffer.len() as u64, ..self.end };
             job.records.iter().try_for_each(|record| self.buffer_record(record))?;
         }
-        let committed = self.hint.lock().take_writable(self.progress());
-        committed.iter().try_for_each(|record| self.buffer_record(record))?;
+        let committed = self.commit_point.lock().take_writable(self.progress());
+        if let Some(record) = &committed {
+            self.buffer_record(record)?;
+        }
+
         fail::point("log-before-write")?;
         self.file.write_all_at(&self.buffer, self.end.offset)?;
         fail::point("log-after-write")?;
@@ -213,7 +225,8 @@ impl WalFlusher {
 
     fn buffer_record(&mut self, record: &WalRecord<'_>) -> io::Result<()> {
         self.state.apply(record)?;
-        record.frame(&mut self.buffer, self.header.salted_offset(self.end.offset));
+        let buffer_start = self.header.salted_offset(self.end.offset);
+        record.frame(&mut self.buffer, buffer_start);
         Ok(())
     }
 

@@ -24,7 +24,8 @@ impl LogIndexRange {
     fn apply(&mut self, record: &WalRecord<'_>) -> Result<()> {
         match record {
             WalRecord::Entry { index, .. } => {
-                if *self == Self::default() {
+                let never_had_entry = *self == Self::default();
+                if never_had_entry {
                     *self = Self { first: *index, next: *index };
                 }
                 if *index != self.next {
@@ -143,7 +144,7 @@ mod tests {
         WalRecord::Entry { index, body: b"".into() }
     }
 
-    fn sample_purge_record(first: u64) -> WalRecord<'static> {
+    fn purge_below(first: u64) -> WalRecord<'static> {
         WalRecord::Purge { first, body: b"".into() }
     }
 
@@ -153,7 +154,7 @@ mod tests {
         state.apply(&sample_entry_record(3)).unwrap();
         assert!(state.apply(&sample_entry_record(5)).is_err());
         assert!(state.apply(&sample_entry_record(3)).is_err());
-        state.apply(&sample_purge_record(9)).unwrap();
+        state.apply(&purge_below(9)).unwrap();
         assert!(state.apply(&sample_entry_record(10)).is_err());
         state.apply(&sample_entry_record(9)).unwrap();
         assert_eq!(state.span, LogIndexRange { first: 9, next: 10 });
@@ -167,11 +168,11 @@ mod tests {
         state.begin_segment(2);
         state.apply(&WalRecord::Truncate { next: 14 }).unwrap();
         state.apply(&sample_entry_record(14)).unwrap();
-        state.apply(&sample_purge_record(13)).unwrap();
+        state.apply(&purge_below(13)).unwrap();
         assert!(state.pop_obsolete_segment().is_none(), "13 lies in segment 1");
-        state.apply(&sample_purge_record(14)).unwrap();
+        state.apply(&purge_below(14)).unwrap();
         assert_eq!(state.pop_obsolete_segment().unwrap().number, 1);
-        state.apply(&sample_purge_record(99)).unwrap();
+        state.apply(&purge_below(99)).unwrap();
         assert!(state.pop_obsolete_segment().is_none(), "the last segment stays");
     }
 
@@ -179,11 +180,11 @@ mod tests {
     fn state_is_incomplete_while_unread_segments_hold_entries() {
         let mut state = WalState::from_index_range(LogIndexRange { first: 5, next: 10 });
         state.apply(&sample_entry_record(10)).unwrap();
-        assert!(!state.has_seen_all_entries());
+        assert!(!state.has_seen_all_entries(), "5 to 9 are unread");
         state.apply(&WalRecord::Truncate { next: 7 }).unwrap();
         state.apply(&sample_entry_record(7)).unwrap();
-        assert!(!state.has_seen_all_entries());
-        state.apply(&sample_purge_record(7)).unwrap();
+        assert!(!state.has_seen_all_entries(), "5 and 6 are unread");
+        state.apply(&purge_below(7)).unwrap();
         assert!(state.has_seen_all_entries());
     }
 }

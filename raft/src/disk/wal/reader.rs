@@ -57,10 +57,9 @@ pub fn read_wal_records<T>(
             file.read_exact_at(&mut bytes, start).map_err(|e| read_error(format!("{}: {e}", window[0].place)))?;
             for extent in window {
                 let frame = &bytes[(extent.place.offset - start) as usize..(extent.end() - start) as usize];
-                let parsed = record::parse(frame, header.salted_offset(extent.place.offset))
-                    .filter(|(_, body)| record::HEADER_BYTES + body.len() == frame.len());
-                let Some((kind, body)) = parsed else {
-                    return Err(read_error(format!("{} is damaged", extent.place)));
+                let (kind, body) = match record::parse(frame, header.salted_offset(extent.place.offset)) {
+                    Some((kind, body)) if record::HEADER_BYTES + body.len() == frame.len() => (kind, body),
+                    _ => return Err(read_error(format!("{} is damaged", extent.place))),
                 };
                 let record = WalRecord::read(kind, body)?
                     .ok_or_else(|| read_error(format!("{} is not an entry", extent.place)))?;

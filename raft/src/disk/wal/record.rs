@@ -16,6 +16,9 @@ use crate::error::{Error, Result};
 pub use crate::aliases::disk_wal_record::*;
 
 pub const HEADER_BYTES: usize = 13;
+const KIND_AT: usize = 4;
+const BODY_CRC_AT: usize = 5;
+const HEADER_CRC_AT: usize = 9;
 /// Longest body that is written or accepted: enough for a [`crate::codec`] body plus an index.
 pub const BODY_BYTES_MAX: usize = crate::codec::ENVELOPE_BODY_BYTES_MAX + 1024;
 /// Kind of the empty record in front of each group. See [`super`].
@@ -79,16 +82,16 @@ impl<'a> WalRecord<'a> {
 
     /// Decodes an intact frame. Returns `None` for the empty record that starts a group.
     pub fn read(kind: u8, body: &'a [u8]) -> Result<Option<Self>> {
-        let number = || match body.split_first_chunk::<8>() {
+        let split_index = || match body.split_first_chunk::<8>() {
             Some((number, rest)) => Ok((u64::from_be_bytes(*number), Cow::Borrowed(rest))),
             None => Err(Error::refused(format!("a record of kind {kind} is too short"))),
         };
         Ok(Some(match kind {
             RECORD_KIND_GROUP_START => return Ok(None),
-            RECORD_KIND_ENTRY => number().map(|(index, body)| Self::Entry { index, body })?,
+            RECORD_KIND_ENTRY => split_index().map(|(index, body)| Self::Entry { index, body })?,
             RECORD_KIND_VOTE => Self::Vote(body.into()),
-            RECORD_KIND_TRUNCATE => number().map(|(next, _)| Self::Truncate { next })?,
-            RECORD_KIND_PURGE => number().map(|(first, body)| Self::Purge { first, body })?,
+            RECORD_KIND_TRUNCATE => split_index().map(|(next, _)| Self::Truncate { next })?,
+            RECORD_KIND_PURGE => split_index().map(|(first, body)| Self::Purge { first, body })?,
             RECORD_KIND_COMMITTED => Self::Committed(body.into()),
             _ => return Err(Error::refused(format!("a record of kind {kind}, which only a later version supports"))),
         }))
@@ -126,20 +129,20 @@ pub fn frame_group(out: &mut Vec<u8>, start: SaltedRecordOffset) {
     append_wal_frame(out, start, RECORD_KIND_GROUP_START, &[], &[]);
 }
 
-/// Appends a frame to `out`. Since `out` will be written at `start`, its length gives this record's offset.
-fn append_wal_frame(out: &mut Vec<u8>, start: SaltedRecordOffset, kind: u8, head: &[u8], body: &[u8]) {
+/// Appends a frame whose body is `head` followed by `rest`. `out` will be written at `start`.
+fn append_wal_frame(out: &mut Vec<u8>, start: SaltedRecordOffset, kind: u8, head: &[u8], rest: &[u8]) {
     let position = start.plus(out.len());
     let mut crc = crc32fast::Hasher::new();
     crc.update(head);
-    crc.update(body);
-    let mut header = [0; 9];
-    header[..4].copy_from_slice(&((head.len() + body.len()) as u32).to_be_bytes());
-    header[4] = kind;
-    header[5..].copy_from_slice(&crc.finalize().to_be_bytes());
+    crc.update(rest);
+    let mut header = [0; HEADER_CRC_AT];
+    header[..KIND_AT].copy_from_slice(&((head.len() + rest.len()) as u32).to_be_bytes());
+    header[KIND_AT] = kind;
+    header[BODY_CRC_AT..].copy_from_slice(&crc.finalize().to_be_bytes());
     out.extend(header);
     out.extend(record_header_crc(position, &header).to_be_bytes());
     out.extend(head);
-    out.extend(body);
+    out.extend(rest);
 }
 
 fn record_header_crc(position: SaltedRecordOffset, header: &[u8]) -> u32 {
@@ -154,18 +157,20 @@ fn record_header_crc(position: SaltedRecordOffset, header: &[u8]) -> u32 {
 pub fn parse(bytes: &[u8], position: SaltedRecordOffset) -> Option<(u8, &[u8])> {
     let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let u32_at = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-    if u32_at(9) != record_header_crc(position, &header[..9]) {
+    if u32_at(HEADER_CRC_AT) != record_header_crc(position, &header[..HEADER_CRC_AT]) {
         return None;
     }
-    let body = rest.get(..u32_at(0) as usize)?;
-    (crc32fast::hash(body) == u32_at(5)).then_some((header[4], body))
+    let body_length = u32_at(0) as usize;
+    let body = rest.get(..body_length)?;
+    (crc32fast::hash(body) == u32_at(BODY_CRC_AT)).then_some((header[KIND_AT], body))
 }
 
 /// True if `bytes`, which begin at `position`, contain the start of a group. Five fixed bytes serve as a cheap
 /// prefilter.
 pub fn contains_wal_group_start(bytes: &[u8], position: SaltedRecordOffset) -> bool {
     bytes.windows(HEADER_BYTES).enumerate().any(|(at, header)| {
-        header[..5] == [0, 0, 0, 0, RECORD_KIND_GROUP_START] && parse(header, position.plus(at)).is_some()
+        let has_its_length_and_kind = header[..BODY_CRC_AT] == [0, 0, 0, 0, RECORD_KIND_GROUP_START];
+        has_its_length_and_kind && parse(header, position.plus(at)).is_some()
     })
 }
 

@@ -18,6 +18,8 @@ use super::{
 };
 use crate::error::{Error, Result};
 
+const NO_SEGMENT: u64 = 0;
+
 /// A log that is intact and synced up to `end`.
 pub struct RecoveredLog {
     pub mark: WalSyncMark,
@@ -36,20 +38,22 @@ pub fn recover_log(
     mut visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>,
 ) -> Result<RecoveredLog> {
     let mut numbers = list_segments(dir)?;
-    let mark = WalSyncMark::open(dir, numbers.is_empty())?;
+    let is_new_log = numbers.is_empty();
+    let mark = WalSyncMark::open(dir, is_new_log)?;
     if remove_unfinished_segment(dir, &numbers, mark.position())? {
         numbers.pop();
     }
     let (leftovers, contiguous) = numbers.split_at(first_contiguous_segment(&numbers));
     let Some(&last) = contiguous.last() else {
         return match mark.position() {
-            WalPosition { segment: 0, .. } => {
+            WalPosition { segment: NO_SEGMENT, .. } => {
                 Ok(RecoveredLog { mark, state: WalState::default(), open_segment: None, end: WalPosition::default() })
             }
             at => damaged_wal_error(dir, format!("it was synced to {at}, but there is no segment")),
         };
     };
-    if !contiguous.contains(&mark.position().segment) && mark.position().segment != 0 {
+    let marked_segment = mark.position().segment;
+    if marked_segment != NO_SEGMENT && !contiguous.contains(&marked_segment) {
         return damaged_wal_error(dir, format!("it was synced to {}, but that segment is missing", mark.position()));
     }
 
@@ -78,6 +82,7 @@ pub fn recover_log(
         }
         state.segments.back_mut().expect("begun above").bytes = end.offset;
     }
+
     let state = state.expect("there is at least one segment");
     if !state.has_seen_all_entries() {
         return damaged_wal_error(
@@ -116,13 +121,16 @@ fn first_contiguous_segment(numbers: &[u64]) -> usize {
 
 /// Checks that a segment continues the previous one, which ends at `end`. `end.segment` is 0 if there is none.
 fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader, state: &WalState) -> Result<()> {
-    if end.segment != 0 && end.offset != header.previous_len {
+    if end.segment == NO_SEGMENT {
+        return Ok(());
+    }
+    if end.offset != header.previous_len {
         return damaged_wal_error(
             dir,
             format!("it ends at {end}, but {} bytes were synced there", header.previous_len),
         );
     }
-    if end.segment != 0 && state.span != header.span {
+    if state.span != header.span {
         return damaged_wal_error(dir, format!("segment {} does not continue segment {}", header.number, end.segment));
     }
     Ok(())

@@ -25,6 +25,9 @@ use crate::error::{Error, Result};
 const SEGMENT_MAGIC: &[u8; 8] = b"moim-wal";
 const SEGMENT_FORMAT_VERSION: u32 = 1;
 pub const SEGMENT_HEADER_BYTES: usize = 56;
+const FORMAT_AT: usize = 8;
+const NUMBERS_AT: usize = 12;
+const CRC_AT: usize = 52;
 /// Reading a whole file at once would cost more in page faults than in I/O.
 const SEGMENT_READ_BYTES: usize = 256 << 10;
 
@@ -63,9 +66,9 @@ impl SegmentHeader {
         let Some((header, _)) = bytes.split_first_chunk::<SEGMENT_HEADER_BYTES>() else { return Ok(None) };
         let u32_at = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));
-        let is_intact = header.starts_with(SEGMENT_MAGIC) && u32_at(52) == crc32fast::hash(&header[..52]);
-        let format = u32_at(8);
-        let [stored_number, previous_len, first, next, salt] = [12, 20, 28, 36, 44].map(u64_at);
+        let is_intact = header.starts_with(SEGMENT_MAGIC) && u32_at(CRC_AT) == crc32fast::hash(&header[..CRC_AT]);
+        let format = u32_at(FORMAT_AT);
+        let [stored_number, previous_len, first, next, salt] = [0, 1, 2, 3, 4].map(|nth| u64_at(NUMBERS_AT + 8 * nth));
         if !is_intact || stored_number != number {
             return Ok(None);
         }
@@ -99,8 +102,12 @@ pub fn list_segment_numbers(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for file in fs::read_dir(dir)? {
         let name = file?.file_name();
-        let number = name.to_str().and_then(|name| name.strip_suffix(".wal")).and_then(|stem| stem.parse().ok());
-        numbers.extend(number.filter(|number| segment_path(dir, *number).file_name() == Some(&name)));
+        let Some(stem) = name.to_str().and_then(|name| name.strip_suffix(".wal")) else { continue };
+        let Ok(number) = stem.parse::<u64>() else { continue };
+        let is_canonical_name = segment_path(dir, number).file_name() == Some(&name);
+        if is_canonical_name {
+            numbers.push(number);
+        }
     }
     numbers.sort_unstable();
     Ok(numbers)
@@ -110,7 +117,8 @@ pub fn list_segment_numbers(dir: &Path) -> io::Result<Vec<u64>> {
 /// directory. Returns the file and its length.
 pub fn create_segment(dir: &Path, header: &SegmentHeader, carry: &LatestVotePurgeCommit) -> io::Result<(File, u64)> {
     let mut bytes = header.encode();
-    carry.records().for_each(|record| record.frame(&mut bytes, header.salted_offset(0)));
+    let file_start = header.salted_offset(0);
+    carry.records().for_each(|record| record.frame(&mut bytes, file_start));
     let file = OpenOptions::new().read(true).write(true).create_new(true).open(segment_path(dir, header.number))?;
     file.write_all_at(&bytes, 0)?;
     file.sync_all()?;
@@ -139,14 +147,15 @@ pub fn scan_segment_records(
         // Reads double in size while no record is complete, so that a damaged one is not rechecked too often.
         let wanted = SEGMENT_READ_BYTES.max(buffer.len());
         buffer.reserve(wanted);
-        if (&file).take(wanted as u64).read_to_end(&mut buffer).map_err(io)? == 0 {
+        let bytes_read = (&file).take(wanted as u64).read_to_end(&mut buffer).map_err(io)?;
+        if bytes_read == 0 {
             return Ok((position, buffer));
         }
         let mut parsed = 0;
         while let Some((kind, body)) = record::parse(&buffer[parsed..], header.salted_offset(position.offset)) {
             let visited = match WalRecord::read(kind, body) {
                 Ok(Some(record)) => visit(record, position),
-                Ok(None) => Ok(()),
+                Ok(None) => Ok(()), // An empty record that only separates two writes.
                 Err(e) => Err(e),
             };
             if let Err(Error::Refused(why)) = visited {
@@ -179,10 +188,11 @@ mod tests {
         assert_eq!(SegmentHeader::decode(&bytes, 7).unwrap(), Some(header));
         assert_eq!(SegmentHeader::decode(&bytes, 8).unwrap(), None);
         assert_eq!(SegmentHeader::decode(&bytes[1..], 7).unwrap(), None);
-        bytes[11] += 1;
+        let low_byte_of_format = FORMAT_AT + 3;
+        bytes[low_byte_of_format] += 1;
         assert_eq!(SegmentHeader::decode(&bytes, 7).unwrap(), None, "damaged");
-        let crc = crc32fast::hash(&bytes[..52]).to_be_bytes();
-        bytes[52..].copy_from_slice(&crc);
+        let crc = crc32fast::hash(&bytes[..CRC_AT]).to_be_bytes();
+        bytes[CRC_AT..].copy_from_slice(&crc);
         assert!(SegmentHeader::decode(&bytes, 7).is_err(), "of a later version");
     }
 
@@ -209,8 +219,9 @@ mod tests {
             (visited, end.offset as usize)
         };
         assert_eq!(scan(&bytes), (offsets.clone(), bytes.len()));
-        bytes[offsets[2] - 1] ^= 1;
-        assert_eq!(scan(&bytes), (vec![offsets[0]], offsets[1]));
+        let last_byte_of_second_record = offsets[2] - 1;
+        bytes[last_byte_of_second_record] ^= 1;
+        assert_eq!(scan(&bytes), (vec![offsets[0]], offsets[1]), "the scan ends before the second record");
     }
 
     #[test]

@@ -56,7 +56,8 @@ impl WalSyncMark {
 
     /// Moves the mark to `at`, which must have been synced, and syncs it.
     pub fn set(&mut self, at: WalPosition) -> io::Result<()> {
-        if at == self.position && self.sequence > 0 {
+        let was_ever_written = self.sequence > 0;
+        if was_ever_written && at == self.position {
             return Ok(());
         }
         self.sequence += 1;
@@ -64,7 +65,7 @@ impl WalSyncMark {
         let mut slot = Vec::with_capacity(SYNC_MARK_SLOT_BYTES);
         [self.sequence, at.segment, at.offset].iter().for_each(|number| slot.extend(number.to_be_bytes()));
         slot.extend(crc32fast::hash(&slot).to_be_bytes());
-        self.file.write_all_at(&slot, self.sequence % 2 * SYNC_MARK_SLOT_STRIDE)?;
+        self.file.write_all_at(&slot, slot_offset(self.sequence))?;
         self.file.sync_data()
     }
 }
@@ -76,6 +77,10 @@ impl Drop for WalSyncMark {
         // If unlocking fails, closing the file unlocks the log.
         let _ = self.file.unlock();
     }
+}
+
+fn slot_offset(sequence: u64) -> u64 {
+    (sequence % 2) * SYNC_MARK_SLOT_STRIDE
 }
 
 /// The intact slot with the highest sequence number.
@@ -98,21 +103,24 @@ mod tests {
 
     #[test]
     fn torn_slot_falls_back_to_the_previous_slot() {
+        const FRESH_LOG: bool = true;
+        const EXISTING_LOG: bool = false;
         let dir = tempfile::tempdir().unwrap();
         let position = |offset| WalPosition { segment: 1, offset };
-        let mut mark = WalSyncMark::open(dir.path(), true).unwrap();
+        let mut mark = WalSyncMark::open(dir.path(), FRESH_LOG).unwrap();
         mark.set(position(10)).unwrap();
         mark.set(position(20)).unwrap();
-        assert!(WalSyncMark::open(dir.path(), false).is_err(), "locked");
+        assert!(WalSyncMark::open(dir.path(), EXISTING_LOG).is_err(), "locked");
+
         let held_by_child_process = mark.file.try_clone().unwrap();
-        let torn = mark.sequence % 2 * SYNC_MARK_SLOT_STRIDE;
-        mark.file.write_all_at(b"torn", torn).unwrap();
+        mark.file.write_all_at(b"torn", slot_offset(mark.sequence)).unwrap();
         drop(mark);
-        let mark = WalSyncMark::open(dir.path(), false).unwrap();
+        let mark = WalSyncMark::open(dir.path(), EXISTING_LOG).expect("unlocked, although the file is still open");
         drop(held_by_child_process);
         assert_eq!(mark.position(), position(10));
+
         mark.file.set_len(0).unwrap();
         drop(mark);
-        assert!(WalSyncMark::open(dir.path(), false).is_err(), "damaged");
+        assert!(WalSyncMark::open(dir.path(), EXISTING_LOG).is_err(), "damaged");
     }
 }

@@ -69,13 +69,16 @@ impl ModelledWriter {
     }
 
     fn random_key(&mut self) -> Vec<u8> {
-        message_key(self.rng.below(20), self.rng.below(40) * 128)
+        let room = self.rng.below(20);
+        let position = self.rng.below(40) * 128;
+        message_key(room, position)
     }
 
     fn change_randomly(&mut self, count: u64) {
         for _ in 0..count {
             let key = self.random_key();
-            match self.rng.pick(&[None, None, Some(0), Some(100), Some(100), Some(5000)]) {
+            let delete = None;
+            match self.rng.pick(&[delete, delete, Some(0), Some(100), Some(100), Some(5000)]) {
                 Some(bytes) => self.put(key, bytes),
                 None => self.delete(&key),
             }
@@ -116,9 +119,10 @@ impl ModelledWriter {
         assert!(copied(self.kv.iter()).into_iter().eq(self.model.clone()));
         let rows = self.writer.all_rows().map(Result::unwrap);
         assert!(rows.map(|(key, value)| (key.to_vec(), value.to_vec())).eq(self.model.clone()));
+
         for _ in 0..20 {
             let key = self.random_key();
-            let room = &key[..key.len() - 8];
+            let room = &key[..key.len() - size_of::<u64>()];
             let in_room = || self.model.iter().filter(|(other, _)| other.starts_with(room));
             assert_eq!(self.kv.get(&key).as_deref(), self.model.get(&key).map(Vec::as_slice));
             let later = in_room().filter(|(other, _)| **other > key).map(owned);
@@ -126,7 +130,8 @@ impl ModelledWriter {
             let earlier = in_room().rev().filter(|(other, _)| **other < key).map(owned);
             assert!(earlier.eq(copied(self.kv.scan_back(room, &key))));
         }
-        assert!(!self.writer.current.db.iter().keys().any(|key| is_filler(&key.unwrap())));
+        let has_fillers = self.writer.current.db.iter().keys().any(|key| is_filler(&key.unwrap()));
+        assert!(!has_fillers, "the temporary keys that force a leaf to split are removed");
     }
 }
 
@@ -153,10 +158,10 @@ fn random_checkpoints_merges_rewrites_and_restarts_keep_the_pairs() {
 fn a_table_counts_as_empty_only_while_no_layer_has_a_row_of_it() {
     let mut state = ModelledWriter::new();
     let keys: [&[u8]; 3] = [b"sled", b"journal", b"overlay"];
-    for (key, policy) in keys.into_iter().zip([ALWAYS_MERGE, NEVER_MERGE]) {
-        state.put(key.to_vec(), 1);
-        state.checkpoint(policy);
-    }
+    state.put(b"sled".to_vec(), 1);
+    state.checkpoint(ALWAYS_MERGE);
+    state.put(b"journal".to_vec(), 1);
+    state.checkpoint(NEVER_MERGE);
     state = state.restart();
     assert_eq!(keys.map(|key| state.kv.has(key)), [true, true, false]);
     state.put(b"overlay".to_vec(), 1);
@@ -169,17 +174,18 @@ fn a_table_counts_as_empty_only_while_no_layer_has_a_row_of_it() {
 #[test]
 fn a_start_uses_the_checkpoints_before_damage_in_the_journal() {
     let mut state = ModelledWriter::new();
-    let damages: [fn(&mut Vec<u8>, usize); 3] =
-        [|file, from| file.truncate(from + 2), |file, _| _ = file.pop(), |file, from| file[from + 40] ^= 1];
-    for damage in damages {
+    let cut_early: fn(&mut Vec<u8>, usize) = |file, intact_bytes| file.truncate(intact_bytes + 2);
+    let cut_last_byte: fn(&mut Vec<u8>, usize) = |file, _| _ = file.pop();
+    let flip_bit: fn(&mut Vec<u8>, usize) = |file, intact_bytes| file[intact_bytes + 40] ^= 1;
+    for damage in [cut_early, cut_last_byte, flip_bit] {
         state.change_randomly(50);
         state.checkpoint(NEVER_MERGE);
         let intact = state.model.clone();
-        let length = state.writer.current.journal.bytes;
+        let intact_bytes = state.writer.current.journal.bytes;
         state.change_randomly(50);
         state.checkpoint(NEVER_MERGE);
         let mut file = fs::read(state.journal_path()).unwrap();
-        damage(&mut file, length as usize);
+        damage(&mut file, intact_bytes as usize);
         fs::write(state.journal_path(), file).unwrap();
         state.model = intact;
         state = state.restart();
@@ -208,12 +214,15 @@ fn an_interrupted_merge_has_no_point_for_earlier_versions_and_is_repeated() {
     state.checkpoint(ALWAYS_MERGE);
     state.interrupt_merge();
     state.change_randomly(200);
-    state.checkpoint(ALWAYS_MERGE);
+    state.checkpoint(ALWAYS_MERGE); // The writer is still stopping, so this only goes to the journal.
     state = state.restart();
-    assert_eq!(state.writer.current.db.get(APPLIED_POINT_KEY).unwrap(), None);
+    let point_in_sled = state.writer.current.db.get(APPLIED_POINT_KEY).unwrap();
+    assert_eq!(point_in_sled, None, "an earlier version would rebuild the checkpoint");
     state.assert_matches_model();
+
     state.checkpoint(NEVER_MERGE);
-    assert!(!state.journal_path().exists() && state.writer.current.db.contains_key(APPLIED_POINT_KEY).unwrap());
+    assert!(!state.journal_path().exists(), "the merge is repeated, whatever the policy");
+    assert!(state.writer.current.db.contains_key(APPLIED_POINT_KEY).unwrap());
     state.restart().assert_matches_model();
 }
 
@@ -224,7 +233,7 @@ fn a_stop_begins_no_merge_for_a_checkpoint_or_a_snapshot() {
     state.change_randomly(200);
     state.checkpoint(ALWAYS_MERGE);
     assert!(state.writer.write_snapshot().is_err());
-    assert_eq!(state.writer.current.sled_point, SledPoint::At(None));
+    assert_eq!(state.writer.current.sled_point, SledPoint::At(None), "nothing was ever merged");
     state.restart().assert_matches_model();
 }
 
@@ -264,33 +273,41 @@ fn a_long_scan_continues_after_a_batch_of_deleted_pairs() {
     state.checkpoint(ALWAYS_MERGE);
     (0..1900).for_each(|n| state.delete(&message_key(1, n)));
     state.checkpoint(NEVER_MERGE);
-    assert_eq!(state.writer.current.read_batch(&mut APPLIED_POINT_KEY.to_vec()).unwrap(), Some(vec![]));
+    let mut before_all_pairs = APPLIED_POINT_KEY.to_vec();
+    let first_batch = state.writer.current.read_batch(&mut before_all_pairs).unwrap();
+    assert_eq!(first_batch, Some(vec![]), "the journal has deleted all of its pairs");
     state.assert_matches_model();
 }
 
 #[test]
 fn scattered_messages_write_a_small_multiple_of_their_size() {
     const ROOMS: u64 = 200;
+    const MESSAGE_BYTES: u64 = 100;
+    const OLD_ROUNDS: u64 = 100;
+    const NEW_ROUNDS: u64 = 150;
     let mut state = ModelledWriter::new();
-    (0..ROOMS * 100).for_each(|n| state.put(message_key(n % ROOMS, n), 100));
+    // Each round writes one message to every room.
+    (0..ROOMS * OLD_ROUNDS).for_each(|n| state.put(message_key(n % ROOMS, n), MESSAGE_BYTES));
     state.checkpoint(ALWAYS_MERGE);
     let before = state.leaf_bytes_written();
-    for round in 100..250 {
-        (0..ROOMS).for_each(|room| state.put(message_key(room, round * ROOMS), 100));
+    for round in OLD_ROUNDS..OLD_ROUNDS + NEW_ROUNDS {
+        (0..ROOMS).for_each(|room| state.put(message_key(room, round * ROOMS), MESSAGE_BYTES));
         state.checkpoint(state.writer.merge_policy);
     }
-    let per_message = (state.leaf_bytes_written() - before) / (150 * ROOMS);
-    assert!((1..500).contains(&per_message), "{per_message} bytes, and a leaf has 10,000");
+    let per_message = (state.leaf_bytes_written() - before) / (NEW_ROUNDS * ROOMS);
+    assert!((1..5 * MESSAGE_BYTES).contains(&per_message), "{per_message} bytes, and a leaf has 10,000");
 }
 
 #[test]
 fn a_long_message_does_not_rewrite_its_room_and_a_deletion_frees_its_leaves() {
+    const ROOMS: u64 = 10;
     let mut state = ModelledWriter::new();
-    (0..1000).for_each(|n| state.put(message_key(n % 10, n), 10_000));
+    (0..1000).for_each(|n| state.put(message_key(n % ROOMS, n), 10_000));
     state.checkpoint(ALWAYS_MERGE);
-    (0..10).for_each(|room| state.put(message_key(room, 1000), 10_000));
+    (0..ROOMS).for_each(|room| state.put(message_key(room, 1000), 10_000));
     state.checkpoint(ALWAYS_MERGE);
-    assert!(state.writer.merge_policy.merge_bytes < 10 * 120_000, "a room has 1,000,000 bytes");
+    let written_by_last_merge = state.writer.merge_policy.merge_bytes;
+    assert!(written_by_last_merge / ROOMS < 120_000, "a few leaves per room, not all of its 1,000,000 bytes");
 
     state.model.clone().keys().for_each(|key| state.put(key.clone(), 10_000));
     state.checkpoint(ALWAYS_MERGE);
@@ -298,13 +315,17 @@ fn a_long_message_does_not_rewrite_its_room_and_a_deletion_frees_its_leaves() {
     state.checkpoint(ALWAYS_MERGE);
     state = state.restart();
     state.assert_matches_model();
-    assert!(state.writer.current.leaves_read() <= 3, "{} leaves", state.writer.current.leaves_read());
+    let leaves = state.writer.current.leaves_read();
+    assert!(leaves <= 3, "scanning the emptied database has read {leaves} leaves");
 }
 
 #[test]
 fn a_merge_a_rewrite_and_a_rebuild_leave_no_damaged_leaf() {
     let mut state = ModelledWriter::new();
-    state.model = pairs_for_damaged_leaves(64, 0);
+    // These pairs produce leaves of the one compressed size that sled corrupts.
+    let alphabet_size = 64;
+    let short_pairs_per_leaf = 0;
+    state.model = pairs_for_damaged_leaves(alphabet_size, short_pairs_per_leaf);
     state.model.iter().for_each(|(key, value)| state.kv.put(key.as_slice().into(), value.as_slice().into()));
     state.checkpoint(ALWAYS_MERGE);
     state = state.restart();
@@ -327,18 +348,19 @@ fn a_merge_a_rewrite_and_a_rebuild_leave_no_damaged_leaf() {
 #[test]
 fn scans_during_leaf_splits_see_each_pair_and_nothing_else() {
     let mut state = ModelledWriter::new();
-    let write_all = |state: &mut ModelledWriter| {
+    let write_and_split_leaves = |state: &mut ModelledWriter| {
         (0..40).for_each(|n| state.put(message_key(n % 4, n), 20_000));
         state.checkpoint(ALWAYS_MERGE);
     };
-    write_all(&mut state);
+    write_and_split_leaves(&mut state);
     let reader = state.writer.reader.clone();
     let keys = Vec::from_iter(state.model.keys().cloned());
     let scan = |back| reader.rows((Bound::Unbounded, Bound::Unbounded), back).map(|(key, _)| key.to_vec());
     thread::scope(|scope| {
-        let writing = scope.spawn(|| (0..20).for_each(|_| write_all(&mut state)));
+        let writing = scope.spawn(|| (0..20).for_each(|_| write_and_split_leaves(&mut state)));
         while !writing.is_finished() {
-            assert!(scan(false).eq(keys.clone()) && scan(true).eq(keys.iter().rev().cloned()));
+            assert!(scan(false).eq(keys.clone()), "forwards");
+            assert!(scan(true).eq(keys.iter().rev().cloned()), "backwards");
         }
     });
 }

@@ -77,9 +77,12 @@ impl CheckpointWriter {
         let mut written = 0;
         self.current.set_sled_point(SledPoint::MergingTo(point.clone()))?;
         self.apply_merge_step(&mut rows)?;
-        if rows.peek().is_some() && self.current.point.as_ref() != Some(point) {
+        let needs_several_flushes = rows.peek().is_some();
+        let journal_lacks_changes = self.current.point.as_ref() != Some(point);
+        if needs_several_flushes && journal_lacks_changes {
             self.current.append_to_journal(memtable::encode_blocks(changes.iter()), point)?;
         }
+
         while rows.peek().is_some() {
             written += self.current.flush(&self.reader, &self.health.write_heartbeat)?;
             if self.is_stopping() {
@@ -92,6 +95,7 @@ impl CheckpointWriter {
             self.apply_merge_step(&mut rows)?;
             steps += 1;
         }
+
         self.current.set_sled_point(SledPoint::At(Some(point.clone())))?;
         written += self.current.flush(&self.reader, &self.health.write_heartbeat)?;
         self.current.point = Some(point.clone());
@@ -105,8 +109,8 @@ impl CheckpointWriter {
     /// Applies one step's changes. Keys are removed individually, because a batch would leave empty leaves behind
     /// forever.
     fn apply_merge_step<'a>(&mut self, rows: &mut impl Iterator<Item = Change<'a>>) -> Result<()> {
-        let leaves_end = self.current.leaves_read() + MERGE_STEP_LEAVES;
-        let bytes_end = self.changed_bytes + MERGE_STEP_BYTES;
+        let leaves_read_limit = self.current.leaves_read() + MERGE_STEP_LEAVES;
+        let changed_bytes_limit = self.changed_bytes + MERGE_STEP_BYTES;
         let mut batch = SplittingBatch::default();
         let mut removals = 0;
         for (key, value) in rows {
@@ -122,7 +126,7 @@ impl CheckpointWriter {
                 removals = 0;
                 self.current.apply_batch(&mut batch)?;
                 self.health.write_heartbeat.report_progress();
-                if self.changed_bytes >= bytes_end || self.current.leaves_read() >= leaves_end {
+                if self.changed_bytes >= changed_bytes_limit || self.current.leaves_read() >= leaves_read_limit {
                     break;
                 }
             }

@@ -12,7 +12,8 @@ use crate::{
 
 fn checkpoint_of_new_pairs(kv: &mut Kv) -> CheckpointJob {
     let first = kv.sum().pairs;
-    for n in first..first + 2 * SLED_BATCH_PAIRS as u64 {
+    let two_batches = 2 * SLED_BATCH_PAIRS as u64;
+    for n in first..first + two_batches {
         kv.put(format!("key {n}").into_bytes().into(), n.to_be_bytes().to_vec().into());
     }
     let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
@@ -40,8 +41,8 @@ fn with_rewrite_on_full_disk(test: impl FnOnce(CheckpointWriter, &mut Kv)) {
     let filled = io::copy(&mut io::repeat(1), &mut File::create(disk.path.join("ballast")).unwrap());
     assert_eq!(filled.unwrap_err().kind(), io::ErrorKind::StorageFull);
     test(writer, &mut kv);
-    assert!(!matches!(response.try_recv(), Ok(Ok(()))));
-    assert!(dir.join("1").exists() && !dir.join("2").exists());
+    assert!(!matches!(response.try_recv(), Ok(Ok(()))), "the rewrite does not succeed");
+    assert!(dir.join("1").exists() && !dir.join("2").exists(), "only the copy is deleted");
 }
 
 #[test]
@@ -79,7 +80,8 @@ fn copy_that_cannot_be_closed_frees_its_space() {
         let ballast = File::options().write(true).open(dir.with_file_name("ballast")).unwrap();
         ballast.set_len(ballast.metadata().unwrap().len() - 4096).unwrap();
         writer.rewrite_next_batch().unwrap();
-        assert_eq!(leaf_files.iter().map(|file| file.metadata().unwrap().len()).max(), Some(0));
+        let largest = leaf_files.iter().map(|file| file.metadata().unwrap().len()).max();
+        assert_eq!(largest, Some(0), "the files are emptied, since deleting open files frees nothing");
     });
 }
 
@@ -88,8 +90,8 @@ fn copy_that_cannot_be_closed_frees_its_space() {
 fn writer_stops_during_a_rewrite_on_a_full_disk() {
     with_rewrite_on_full_disk(|writer, _| {
         let health = writer.health.clone();
-        let (_, jobs) = channel();
-        writer.run(&jobs);
+        let (_, closed_queue) = channel();
+        writer.run(&closed_queue);
         assert_eq!(health.failed(), None);
     });
 }
@@ -101,9 +103,11 @@ fn a_disk_without_space_for_a_merge_still_gets_a_snapshot() {
         writer.rewrite_next_batch().unwrap();
         File::create(writer.current.parent().with_file_name("ballast")).unwrap();
         writer.health.state_size.record_scan(16 << 20);
-        let merged = writer.current.sled_point.clone();
+
+        let last_merge = writer.current.sled_point.clone();
         writer.run_job(checkpoint_of_new_pairs(kv)).unwrap();
-        assert_eq!(writer.write_snapshot().unwrap().1.sum(), kv.sum());
-        assert_eq!(writer.current.sled_point, merged);
+        let (_, snapshot_point) = writer.write_snapshot().unwrap();
+        assert_eq!(snapshot_point.sum(), kv.sum());
+        assert_eq!(writer.current.sled_point, last_merge, "nothing more was merged");
     });
 }
