@@ -8,7 +8,7 @@
 //! - A ring holds all events of one range of positions, which ends at the state's position.
 //! - Memory is bounded, and does not grow with the number of readers: each reader holds only a cursor. A reader that is
 //!   too slow misses the oldest events, and is notified of that.
-//! - Node events are also kept in a separate ring, so that messages cannot evict them.
+//! - Node events, such as `up` and `leader`, are also kept in a separate ring, so that messages cannot evict them.
 
 mod buffer;
 mod erasure;

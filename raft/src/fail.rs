@@ -36,7 +36,7 @@ mod armed {
 
     use crate::error::{Error, Result};
 
-    /// All failpoints. `-before-` and `-after-` refer to the named step.
+    /// The names of all failpoints.
     pub const FAILPOINTS: [&str; 13] = [
         "log-before-write",
         "log-after-write",

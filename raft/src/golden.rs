@@ -1,8 +1,8 @@
 //! Golden file tests, which ensure that everything a released version has stored or sent stays readable forever.
 //!
-//! `tests/golden/<level>/` has a file for each such type that changed at that [level](crate::level), with each variant
-//! as `Debug` text and as bytes. Every file must decode to its text and encode back to its bytes. A type's newest file
-//! must also cover all of its variants.
+//! `tests/golden/<level>/` has a file for each such type that changed at that format [level](crate::level), with each
+//! variant as `Debug` text and as bytes. Every file must decode to its text and encode back to its bytes. A type's
+//! newest file must also cover all of its variants.
 //!
 //! `MOIM_GOLDEN=write cargo test --lib golden` writes the changed files for the highest level. It refuses to touch a
 //! released level, because changing those bytes needs a new variant and a new level.
@@ -55,7 +55,6 @@ const RELEASED_NAMES: &[(&str, &str)] = &[
     ("StoredReadMark", "KeptMark"),
 ];
 
-/// One stored or sent type, with its samples and its codec.
 struct GoldenCase<T, E, D> {
     name: &'static str,
     samples: Vec<T>,
@@ -63,7 +62,7 @@ struct GoldenCase<T, E, D> {
     decode: D,
 }
 
-/// Checks a type whose bytes are bare bincode. Its envelope, if any, is checked separately.
+/// Checks a type as bare bincode, without the checksummed envelope that files and messages add.
 fn check_golden_body<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
     GoldenCase { name, samples, encode: encode_body::<T>, decode: codec::from_body::<T> }.check();
 }
@@ -164,7 +163,7 @@ fn parse_hex(hex: &str) -> Vec<u8> {
     digits.chunks(2).map(byte).collect()
 }
 
-/// Counts an enum's variants by parsing serde's error for a variant that does not exist.
+/// Counts an enum's variants by decoding one that does not exist. serde's error says "variant index 0 <= i < N".
 fn variant_count<T: DeserializeOwned + Debug>() -> u8 {
     const HIGHEST_ONE_BYTE_INDEX: u8 = 250;
     let why = codec::from_body::<T>(&[HIGHEST_ONE_BYTE_INDEX]).expect_err("no enum here has 251 variants").to_string();

@@ -9,7 +9,7 @@
 //!
 //! - A directory holds the old node or the new one, never a mix: renaming `successor.tmp` is the commit point, and each
 //!   step after it is idempotent.
-//! - The marker beside the directory then fences the old node, so that a copy of the old directory is refused.
+//! The marker file beside the directory then fences the old node, so that a copy of the old directory is refused.
 //! - Everything happens inside the directory, which may be a mount point.
 
 use std::{
@@ -28,7 +28,7 @@ use crate::{
 
 pub(crate) const SUCCESSOR_READY_DIR: &str = "successor";
 pub(crate) const SUCCESSOR_STAGING_DIR: &str = "successor.tmp";
-/// The subdirectories next to a successor's identity file.
+/// The subdirectories that a successor may bring.
 const SUCCESSOR_SUBDIRECTORIES: [&str; 3] = ["log", "snapshots", "state"];
 
 /// A successor being prepared. Dropping it before `install` deletes its files.
@@ -75,6 +75,7 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
     if !ready.exists() {
         return Ok(());
     }
+    // The identity file is moved last. If it is gone, an earlier attempt has left only the cleanup.
     if let Some(successor) = StoredIdentity::read_from(&ready)? {
         let ClusterBinding::Settled { cluster, .. } = &successor.belongs else {
             return Err(Error::refused(format!("{} belongs to no cluster: delete it", ready.display())));

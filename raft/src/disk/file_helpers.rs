@@ -11,8 +11,7 @@ use std::{
 
 use crate::error::{Error, Result};
 
-/// A large file must leave 1/32 of the disk free, within the two bounds, for the log and checkpoints written meanwhile.
-/// This is an estimate.
+/// A large file must leave an estimated 1/32 of the disk, within these bounds, for the log and checkpoints.
 const DISK_HEADROOM_DIVISOR: u64 = 32;
 const DISK_HEADROOM_BYTES_MIN: u64 = 2 << 20;
 const DISK_HEADROOM_BYTES_MAX: u64 = 64 << 20;
@@ -87,7 +86,6 @@ pub fn retry_while_locked<T>(timeout: Duration, open: impl Fn() -> io::Result<T>
     }
 }
 
-/// Converts an I/O error into a fatal error that names the path.
 pub fn fatal_io_error(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} {}: {error}", path.display()))
 }
@@ -103,7 +101,7 @@ pub struct DiskCapacity {
 }
 
 impl DiskCapacity {
-    /// Queries the file system that contains `dir`. Returns `None` if that fails.
+    /// Queries the file system that contains `dir`.
     pub fn of(dir: &Path) -> Option<Self> {
         let stats = rustix::fs::statvfs(dir).ok()?;
         Some(Self {
@@ -123,8 +121,7 @@ impl DiskCapacity {
 /// Checks that `bytes` fit on the disk, with headroom for other files.
 ///
 /// # Errors
-/// `Unavailable` if they do not. If the file system cannot be queried, the check passes and the write will reveal a
-/// full disk.
+/// `Unavailable` if they do not. If the file system cannot be queried, the check passes.
 pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
     let Some(disk) = DiskCapacity::of(dir) else { return Ok(()) };
     let left = disk.free_bytes;

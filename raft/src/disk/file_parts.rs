@@ -1,4 +1,4 @@
-//! Frames the parts of a snapshot or journal file. Each part is a four-byte big-endian length, then an envelope.
+//! Frames the parts of a snapshot or journal file: a four-byte big-endian length, then a checksummed `codec` envelope.
 
 use std::{
     io::{self, Read, Write},

@@ -1,7 +1,6 @@
 //! The *marker* is a file beside a data directory. It reveals when the directory was lost or replaced by an older copy.
 //!
-//! The file is text, with one line for the cluster and one for each node that has run in the directory, newest last. An
-//! *incarnation* numbers a node's lives.
+//! The file is text: one line for the cluster id, and one for each node that has run in the directory, newest last.
 //!
 //! ```text
 //! abcdefghijklmnop
@@ -11,13 +10,13 @@
 //! Invariants:
 //!
 //! * The marker is never ahead of the directory, because an incarnation or applied index is recorded only after the
-//!   directory has synced it. A directory that is behind its marker must therefore be an older copy, not a crash
-//!   victim.
+//!   directory has synced it. So a directory that is behind its marker must be an older copy.
 //! * A node refuses to start on an older copy, because its vote could form a majority that lacks acknowledged commands.
 //! * A directory without a marker starts, whether it was copied to another path or an operator deleted the marker.
-//! * A node that was replaced by a successor is fenced with an unreachable incarnation, so that no copy of it starts.
+//! * A node that a restore or recovery has replaced is *fenced*: it gets the highest incarnation, so no copy of it
+//!   starts.
 //!
-//! The first version wrote only the first line. Unknown lines are dropped.
+//! Old markers have only the first line. Unknown lines and trailing words are ignored.
 
 use std::{
     fmt, fs, io,
@@ -37,7 +36,7 @@ use crate::{
     raft::NodeId,
 };
 
-/// Every node but the newest stands for a lost disk.
+/// A node's line is added whenever a lost directory is replaced. Only the newest lines are kept.
 const FOLDER_MARKER_NODES_MAX: usize = 8;
 const FENCED_INCARNATION: u64 = u64::MAX;
 /// A copy of the directory that lags by less than this goes undetected.
@@ -61,7 +60,7 @@ struct FolderMarkerContents {
 #[derive(Debug)]
 pub struct FolderMarker {
     path: PathBuf,
-    /// The file's contents. The lock is held during writes.
+    /// `None` if there is no file. The lock is current during writes.
     contents: Mutex<Option<FolderMarkerContents>>,
 }
 
@@ -96,7 +95,7 @@ impl FolderMarker {
         self.write(&mut current, FolderMarkerContents { cluster: cluster.to_owned(), nodes: Vec::new() })
     }
 
-    /// Records that the directory now holds a new node in another cluster, and fences all earlier nodes.
+    /// Switches the marker to the cluster of a new node, and fences `old` and all recorded nodes. Idempotent.
     pub(crate) fn fence_old_nodes(&self, old: Option<NodeId>, cluster: &str) -> Result<()> {
         let mut current = self.contents.lock();
         if current.as_ref().is_some_and(|contents| contents.cluster == cluster) {
@@ -131,7 +130,7 @@ impl FolderMarker {
         loop {
             sleep(MARKER_UPDATE_INTERVAL).await;
             let applied = *applied.borrow();
-            // An entry that other nodes have committed can be applied before it reaches this node's disk.
+            // An entry that other nodes have committed can be applied before it log_end this node's disk.
             if !log.is_stored(applied) {
                 continue;
             }
@@ -147,10 +146,7 @@ impl FolderMarker {
         }
     }
 
-    /// Checks that the directory was started at least as often as the marker has recorded.
-    ///
-    /// # Errors
-    /// `Refused` if not, which means that it is an older copy.
+    /// Refuses the directory as an older copy if it was started less often than the marker has recorded.
     pub fn check_incarnation(&self, dir: &Path, node: NodeId, incarnation: u64) -> Result<()> {
         match self.progress_of(node).incarnation {
             FENCED_INCARNATION => Err(Error::refused(format!(
@@ -217,8 +213,7 @@ impl FolderMarker {
     }
 }
 
-/// Refuses a data directory if no marker can be created beside it. This is checked early, so that the node fails before
-/// it joins a cluster.
+/// Refuses a data directory if no marker can be created beside it, so that the node fails before it joins a cluster.
 pub(crate) fn check_folder_marker_writable(dir: &Path) -> Result<()> {
     let marker = path(dir);
     if marker.exists() {

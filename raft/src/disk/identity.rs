@@ -56,7 +56,7 @@ pub enum ClusterBinding {
         members: FoundingMembers,
     },
     /// The directory belongs to this cluster permanently. On the founder, `founding` lists the members to initialise
-    /// Raft with, which is repeated after a crash. It is empty on all other nodes.
+    /// Raft with, so that it can do so again after a crash. It is empty on all other nodes.
     Settled {
         cluster: ClusterId,
         founding: FoundingMembers,
@@ -154,12 +154,12 @@ impl Identity {
         }
     }
 
-    /// True if this node has served clients while `--join` named other nodes and none of them refused it.
+    /// True if this node has served clients before, unopposed by the nodes in `--join`. Cluster formation then does not
+    /// take it for a newcomer that has founded a second cluster by accident.
     pub(crate) fn has_served_clients(&self) -> bool {
         self.dir().join(SERVED_CLIENTS_FILE).exists()
     }
 
-    /// Makes [`Identity::has_served_clients`] true for later starts.
     pub(crate) fn mark_served_clients(&self) -> Result<()> {
         disk::write_atomically(&self.dir().join(SERVED_CLIENTS_FILE), b"")
     }
@@ -168,7 +168,7 @@ impl Identity {
         matches!(self.stored.belongs, ClusterBinding::Settled { .. })
     }
 
-    /// True if a node has run in this directory before, in which case its log of votes and entries must exist.
+    /// True if a node has run in this directory before, in which case its log must exist.
     pub fn is_used(&self) -> bool {
         self.stored.incarnation > 0 || self.stored.belongs != ClusterBinding::Nowhere
     }
@@ -192,8 +192,8 @@ impl Identity {
         Ok(incarnation)
     }
 
-    /// The I/O part of [`Identity::next_incarnation`], for callers that must not hold a lock while the disk hangs. Pass
-    /// its result to [`Identity::set_stored_incarnation`], and do not change the identity in between.
+    /// Returns the I/O of [`Identity::next_incarnation`] as a closure, to run without a lock in case the disk hangs.
+    /// Pass its result to [`Identity::set_stored_incarnation`], and do not change the identity in between.
     pub(crate) fn incarnation_writer(&self, known: u64) -> impl FnOnce() -> Result<u64> + use<> {
         let next = StoredIdentity { incarnation: self.stored.incarnation.max(known) + 1, ..self.stored.clone() };
         let dir = self.dir().to_owned();
@@ -217,8 +217,7 @@ impl Identity {
         Arc::clone(&self.directory.marker)
     }
 
-    /// Changes the cluster binding. When this returns, the identity file is on disk, and so is the marker of a settled
-    /// cluster.
+    /// Durably changes the cluster binding and, for a settled cluster, the marker.
     ///
     /// # Errors
     /// `Refused` if the directory has settled in another cluster, which is permanent.

@@ -3,7 +3,7 @@
 //! ```text
 //! put, delete ──▶ overlay:    changes since the last checkpoint began      in memory
 //!                 frozen:     changes that checkpoints are writing now     in memory
-//! get, scan  ◀──  checkpoint: the last one written, if any                 in the memtable and sled
+//! get, scan  ◀──  checkpoint: the last one written, if any                 in the journal's memtable and sled
 //! ```
 //!
 //! Invariants:
@@ -84,7 +84,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Returns the earlier change of the key, if there is one.
+    /// Returns the key's earlier change, if it had one. The inner `None` is a deletion.
     fn set(&mut self, key: KeyBytes, value: Option<ValueBytes>) -> Option<Option<ValueBytes>> {
         let length = |value: &Option<ValueBytes>| value.as_ref().map_or(0, |value| value.len());
         let key_length = key.len();
@@ -120,17 +120,18 @@ impl Overlay {
     }
 }
 
-/// Key-value pairs of plain bytes, whose meaning is defined in `keys.rs`.
+/// Key-value pairs of plain bytes, whose meaning is defined in `keys.rs`. A key's first byte is its *table*.
 #[derive(Debug, Default)]
 pub struct Kv {
     overlay: Overlay,
     /// Changes that checkpoints are writing, oldest first.
     frozen: VecDeque<Arc<Overlay>>,
-    /// Changes that may not be in sled yet, including those of every popped overlay.
+    /// The journal's changes, which may not be in sled yet. It is refreshed whenever a frozen overlay is popped.
     memtable: Arc<Memtable>,
     checkpoint: Option<CheckpointReader>,
-    /// A `RefCell` is enough, because all readers hold the state's lock.
+    /// Caches rows of the checkpoint. A `RefCell` is enough, because all readers hold the state's lock.
     cache: RefCell<CheckpointRowCache>,
+    /// Key ranges in which sled is known to have no rows.
     gaps: RefCell<CheckpointGapCache>,
     tables: TableUse,
     /// Caches [`Kv::merged_position`] until the memtable is replaced.
@@ -265,8 +266,7 @@ impl Kv {
         self.overlay.set(key, Some(value));
     }
 
-    /// Returns a value that changed since the last checkpoint began, so that it can be read and replaced with one
-    /// lookup.
+    /// Returns the key's value if it is in the unfrozen overlay, so that it can be read and replaced with one lookup.
     pub fn value_in_overlays<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> {
         let Overlay { map, bytes, .. } = &mut self.overlay;
         let value = map.get_mut(key)?.as_mut()?;
@@ -308,7 +308,7 @@ impl Kv {
         true
     }
 
-    /// Starts collecting the keys that are created or deleted in these tables, which are given by their first bytes.
+    /// Starts collecting the keys that are created or deleted in these groups of tables.
     pub(crate) fn watch_tables(&mut self, tables: &'static [&'static [u8]]) {
         self.watch.tables = tables;
     }
@@ -338,7 +338,7 @@ impl Kv {
         self.scan_memory((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), ASCENDING)
     }
 
-    /// The state's encoded position at the last merge into sled, or later. It is read once per checkpoint.
+    /// The value of `position_key` in sled alone, cached until the next checkpoint. No row in sled is newer than that.
     pub(crate) fn merged_position(&self, position_key: &[u8]) -> Option<&[u8]> {
         let checkpoint = self.checkpoint.as_ref()?;
         self.merged_position.get_or_init(|| checkpoint.get(position_key)).as_deref()
@@ -362,7 +362,6 @@ impl Kv {
         self.meter.growth()
     }
 
-    /// Cost of all work since this view was opened.
     pub fn cost(&self) -> Cost {
         self.meter.total()
     }
@@ -377,16 +376,14 @@ impl Kv {
         self.overlay.map.len()
     }
 
-    /// Freezes and returns the changes since the last call, for a checkpoint. Reads still see them until
-    /// [`Kv::pop_frozen_overlay`].
+    /// Freezes and returns the overlay, for a checkpoint. Reads still see it until [`Kv::pop_frozen_overlay`].
     pub fn freeze(&mut self) -> Arc<Overlay> {
         let frozen = Arc::new(Overlay { growth: self.growth(), ..std::mem::take(&mut self.overlay) });
         self.frozen.push_back(frozen.clone());
         frozen
     }
 
-    /// Removes the oldest frozen changes once the checkpoint holds them. They are returned so that the caller can drop
-    /// them off the critical path.
+    /// Removes the oldest frozen overlay once it is checkpointed, and returns it to be dropped off the critical path.
     pub fn pop_frozen_overlay(&mut self) -> Option<Arc<Overlay>> {
         self.gaps.get_mut().clear();
         self.merged_position.take();

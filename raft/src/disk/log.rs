@@ -6,9 +6,9 @@
 //! * All writes, including votes, form one sequence. Each write updates memory and is queued for the disk under the
 //!   same lock, so both see the same order.
 //! * An entry is readable as soon as `append` returns, and counts as stored when its callback runs after the sync.
-//! * `save_vote` returns after the sync. `truncate_after` and `purge` need not wait: later writes follow them in the
-//!   file, so a crash that undoes them also undoes everything built on them. Nor does a vote that only records that its
-//!   candidate won, since the term and candidate are already on disk.
+//! * `save_vote` returns after the sync, unless the vote only records that its candidate has won, since the term and
+//!   candidate are already on disk. `truncate_after` and `purge` need not wait: later writes follow them in the file,
+//!   so a crash that undoes them also undoes everything built on them.
 //! * After a purge beyond the last entry, the purged id counts as the last id.
 //!
 //! The newest entries are kept in memory, bounded by [`WalOptions::cache_bytes`] and the write queue. For an older
@@ -68,7 +68,7 @@ struct LogInner {
     wal: Wal,
     /// Shared with the queued writes, which record their file positions here when they complete.
     tail: Arc<Mutex<LogTail>>,
-    /// See [`Log::defer_payloads`].
+    /// True once streamed entries omit their batches, to bound memory. See [`Log::defer_payloads`].
     defers_payloads: AtomicBool,
 }
 
@@ -112,8 +112,7 @@ impl Log {
         tokio::task::spawn_blocking(move || log.0.wal.close()).await.map_err(Error::fatal)?
     }
 
-    /// Waits for the first disk error, when the process must exit. Never returns if there is none, even after
-    /// closing.
+    /// Waits for the first disk error, after which the process must exit. Never returns if there is none.
     pub async fn wait_for_failure(&self) -> Error {
         let mut failure = self.0.wal.failure();
         if let Ok(why) = failure.wait_for(Option::is_some).await {
@@ -127,7 +126,7 @@ impl Log {
         self.0.wal.bytes()
     }
 
-    /// Size of the entries after `index`, in bytes.
+    /// Size of the entries after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.lock_tail().bytes_after(index)
     }
@@ -180,10 +179,10 @@ impl Log {
         }
     }
 
-    /// True if this node may ack a heartbeat: it has no later vote, and the leader's entry `prev` is on its disk. A log
-    /// that ends in the leader's term is a prefix of the leader's log.
+    /// True if this node may ack a heartbeat: it has no later vote, and the leader's entry `prev` is on its disk.
     pub(crate) fn confirms_heartbeat(&self, leader: Vote, prev: Option<LogId>) -> bool {
         let tail = self.lock_tail();
+        // A log that ends in the leader's term is a prefix of the leader's log, so comparing indexes is enough.
         let is_prefix = tail.last_log_id().is_some_and(|last| last.leader_id.term == leader.leader_id().term);
         let has_prev = prev.is_none_or(|prev| is_prefix && tail.is_entry_durable(prev.index));
         Some(leader) >= tail.vote && has_prev
@@ -425,7 +424,6 @@ fn encode_log_entry(entry: &LogEntry) -> Result<WalRecord<'static>> {
     Ok(WalRecord::Entry { index: entry.log_id.index, body: body.into() })
 }
 
-/// The inverse of [`encode_log_entry`].
 fn decode_log_entry(record: &WalRecord<'_>) -> Result<LogEntry> {
     let WalRecord::Entry { index, body } = record else {
         return Err(Error::fatal(format!("found {record:?} where an entry was expected")));

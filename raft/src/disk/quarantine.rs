@@ -10,7 +10,6 @@ use crate::error::Result;
 pub(super) const SLED_QUARANTINE_DIR: &str = "aside";
 pub(super) const SNAPSHOT_QUARANTINE_FILE: &str = "damaged";
 
-/// Deletes the quarantined checkpoint to free space.
 pub(super) fn reclaim_checkpoint_space(state_dir: &Path) {
     reclaim_space(&state_dir.join(SLED_QUARANTINE_DIR), |_| remove_quarantined_sled_dir(state_dir));
 }
@@ -23,8 +22,7 @@ pub(super) fn reclaim_snapshot_space(snapshot_dir: &Path) {
 
 pub(super) fn remove_quarantined_sled_dir(state_dir: &Path) -> Result<()> {
     let path = state_dir.join(SLED_QUARANTINE_DIR);
-    // Truncate first, because a sled instance found damaged at this start is never closed. If that fails, the next
-    // restart frees the space.
+    // sled keeps the files of a damaged checkpoint open, so only truncating them frees their space before a restart.
     _ = truncate_files(&path);
     remove_dir_if_exists(&path)
 }
@@ -94,7 +92,7 @@ mod tests {
         assert_eq!([hard, symbolic].map(|file| file.metadata().unwrap().len()), [1 << 20; 2]);
     }
 
-    /// Starts from a damaged checkpoint of `mib` MiB, and returns true if it is kept.
+    /// Starts from a checkpoint of `mib` MiB that is marked as damaged, and returns true if it stays in quarantine.
     fn start_keeps_checkpoint(data: &Path, mib: usize) -> bool {
         let state = data.join("state");
         let snapshots = Snapshots::open(&data.join("snapshots")).unwrap();

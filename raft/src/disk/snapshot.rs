@@ -3,13 +3,12 @@
 //!
 //! ```text
 //! [header envelope] [rows envelope] … [end envelope]      each preceded by its length (u32, big-endian)
-//! row: shared, rest, [rest of the key], length, [value]   a key omits the prefix shared with the previous key
+//! row: shared prefix length, suffix length, key suffix, value length, value      the prefix is the previous key's
 //! ```
 //!
-//! Rows are written in key order, in checksummed parts of about a megabyte, and only one part is in memory at a time.
-//! The header holds the point and the checksum of all pairs, and the end holds the checksum of what was written. A file
-//! is synced under a temporary name and then durably renamed, so one with its final name is complete. It is still
-//! verified before use.
+//! Rows are written in key order, in checksummed parts of about a megabyte, one part in memory at a time. The header
+//! holds the *point*: the last applied entry and the checksum of all pairs. The end holds the checksum of what was
+//! written. A file is synced before it gets its final name, so it is complete, but is still verified before use.
 
 mod file;
 mod row_encoding;
@@ -82,7 +81,7 @@ impl Snapshots {
     }
 
     /// Like [`Snapshots::write`], but unlinks the file, so that it only takes space while its readers exist. There are
-    /// two because a backup reads it twice.
+    /// two readers because a backup reads it twice.
     pub(crate) fn write_unnamed<B: AsRef<[u8]>>(
         &self,
         pairs: impl Iterator<Item = Result<(B, B)>>,
@@ -98,6 +97,7 @@ impl Snapshots {
     pub(crate) fn remove_all_but_newest(&self) -> Result<()> {
         let newest = self.newest_header().map(|(path, _)| path);
         let quarantined = self.dir.join(SNAPSHOT_QUARANTINE_FILE);
+        // File names sort by log index.
         let older = self.paths().into_iter().filter(|path| Some(path) < newest.as_ref());
         older.chain([quarantined.clone()]).try_for_each(|path| disk::remove_file_if_exists(&path))?;
         disk::sync_parent_dir(&quarantined)
@@ -152,14 +152,12 @@ impl Snapshots {
         }
     }
 
-    /// Complete files, newest first.
     pub fn newest_first(&self) -> Vec<PathBuf> {
         let mut paths = self.paths();
         paths.reverse();
         paths
     }
 
-    /// Path and point of the newest file, read from its header.
     pub fn newest_header(&self) -> Option<(PathBuf, AppliedPoint)> {
         self.headers().next()
     }

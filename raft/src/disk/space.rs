@@ -1,13 +1,12 @@
 //! Monitors free disk space, so that a node can react before it runs out.
 //!
 //! A node exits if it cannot write its log, so it backs off while some space is left: it refuses commands that add
-//! data, transfers leadership (see `leadership`) and turns unready. Deletions, compactions and backups still work
-//! (`compaction_reserve`), and it resumes automatically once space is freed. It keeps accepting replicated entries,
-//! because the other nodes would otherwise have to wait for it.
+//! data, transfers leadership and turns unready, until space is freed. It keeps accepting replicated entries, because
+//! the other nodes would otherwise have to wait for it.
 //!
-//! The thresholds have hysteresis, so that a node near one does not flap. Starting up writes a few files (the
-//! incarnation, and sled's), so the data directory holds a [reserve](RESERVE_BYTES) that is deleted when a node starts
-//! on a full disk.
+//! Two files hold space back. The *start reserve* is deleted when a node starts on a full disk, because starting writes
+//! a few files. The *compaction reserve*, as large as the state, lets deletions, compactions and backups work on a full
+//! disk.
 
 mod compaction_reserve;
 mod usage;
@@ -39,7 +38,7 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::disk_space::*;
 
-/// Size of the file that is deleted when a node starts on a full disk.
+/// Size of the start reserve.
 pub const RESERVE_BYTES: u64 = 4 << 20;
 
 const START_RESERVE_FILE: &str = "reserve";
@@ -54,7 +53,7 @@ pub struct DiskThresholds {
     pub stop: u64,
 }
 
-/// Usage must fall this many percentage points below one of the [`DiskThresholds`] to leave its level.
+/// Usage must fall this many percentage points below a threshold to leave its level, so that a node does not flap.
 const DISK_HYSTERESIS_PERCENT: u64 = 5;
 
 impl Default for DiskThresholds {
@@ -70,12 +69,11 @@ pub(crate) enum DiskSpaceLevel {
     Enough,
     /// The operator is warned, and the node continues.
     Low,
-    /// The node accepts nothing that adds data.
+    /// The disk is *full*: the node accepts nothing that adds data.
     None,
 }
 
 impl DiskThresholds {
-    /// Returns the new level, given the previous one and the percentage `used`.
     fn classify(self, before: DiskSpaceLevel, used: u64) -> DiskSpaceLevel {
         let is_above = |threshold: u64, was_above: bool| {
             used > threshold || (was_above && used + DISK_HYSTERESIS_PERCENT >= threshold)
@@ -99,7 +97,7 @@ struct SpaceMonitorInner {
     thresholds: DiskThresholds,
     level: watch::Sender<DiskSpaceLevel>,
     scarcest: Mutex<DiskResource>,
-    /// When `free_space` last changed.
+    /// When `level` last changed.
     changed_at: Mutex<Instant>,
     is_exhausted: AtomicBool,
     would_snapshot_fill: AtomicBool,
@@ -109,8 +107,7 @@ struct SpaceMonitorInner {
 }
 
 impl SpaceMonitor {
-    /// Deletes the compaction reserve, which the first poll restores. If the disk is full, also deletes the start
-    /// reserve.
+    /// Deletes the compaction reserve, which the first poll restores, and on a full disk also the start reserve.
     ///
     /// # Errors
     /// `Fatal` if the file system cannot be queried.
@@ -138,7 +135,7 @@ impl SpaceMonitor {
         }))
     }
 
-    /// The level as compaction sees it: a disk too full for a snapshot is `Low`, even below the warning threshold.
+    /// The measured level, but at least `Low` if a snapshot would fill the disk, so that compaction starts in time.
     pub fn level(&self) -> DiskSpaceLevel {
         let least = if self.would_snapshot_fill_disk() { DiskSpaceLevel::Low } else { DiskSpaceLevel::Enough };
         least.max(*self.0.level.borrow())
@@ -149,7 +146,8 @@ impl SpaceMonitor {
         (self.level() == DiskSpaceLevel::None).then(|| self.0.changed_at.lock().elapsed())
     }
 
-    /// True just after the disk has filled up, while the reserve must not be released yet.
+    /// True just after the disk has filled up. The compaction reserve stays that long, or another program might take
+    /// it.
     pub fn has_just_filled(&self) -> bool {
         self.full_for().is_some_and(|time| time < compaction_reserve::RESERVE_RELEASE_DELAY)
     }
@@ -159,12 +157,11 @@ impl SpaceMonitor {
         self.0.is_exhausted.load(Ordering::Relaxed)
     }
 
-    /// Size of the state's pairs.
     pub fn state_bytes(&self) -> u64 {
         self.0.state.bytes()
     }
 
-    /// `Unavailable` if the disk is full, or if a checkpoint may not fit beside the reserve. Blocks.
+    /// `Unavailable` if the disk is full, or if a checkpoint may not fit without the reserves. Blocks.
     pub fn check_space_for_checkpoint(&self) -> Result<()> {
         self.check_not_full()?;
         disk::check_free_space(&self.0.dir, self.0.state.checkpoint_margin_bytes())
@@ -175,7 +172,7 @@ impl SpaceMonitor {
         self.state_bytes() + self.0.state.pending_disk_bytes()
     }
 
-    /// True if the disk would count as full with one more snapshot beside the reserve.
+    /// True if the disk would count as full with one more snapshot.
     pub fn would_snapshot_fill_disk(&self) -> bool {
         self.0.would_snapshot_fill.load(Ordering::Relaxed)
     }
@@ -217,12 +214,11 @@ impl SpaceMonitor {
         })
     }
 
-    /// `Unavailable` while the disk is full.
     pub fn check_not_full(&self) -> Result<()> {
         self.full_reason().map_or(Ok(()), |why| Err(Error::unavailable(why)))
     }
 
-    /// Polls the disk usage forever.
+    /// Polls the disk usage forever: periodically, and whenever the state's size changes noticeably.
     pub async fn run(self) {
         loop {
             let space = self.clone();
@@ -237,6 +233,7 @@ impl SpaceMonitor {
     /// Measures the usage, updates the level and adjusts both reserves. Blocks.
     pub fn poll_usage(&self) {
         let reserve = self.0.reserve.lock();
+        // The compaction reserve counts as used even where its file does not occupy the space.
         let unallocated = reserve.unallocated_bytes();
         let would_snapshot_exceed = |threshold| {
             let with_snapshot = DiskUsage::of(&self.0.dir, unallocated + self.state_bytes());

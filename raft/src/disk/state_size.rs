@@ -1,7 +1,8 @@
-//! Tracks the size of the state, which determines how much disk space snapshots and the reserve need.
+//! Tracks the size of the state, which determines how much disk space to keep for snapshots and compactions.
 //!
-//! Each full scan of the checkpoint measures the size, and `apply` reports the growth since. Until the checkpoint is
-//! verified, a starting node uses the size stored beside it, or else that of the newest snapshot.
+//! The size is a base plus the *growth*: the net change since the state was opened, which `apply` reports. Each full
+//! scan of the checkpoint corrects the base. Until the first, it is estimated from a stored size or the newest
+//! snapshot.
 
 use std::sync::{
     Arc,
@@ -19,7 +20,6 @@ pub(crate) struct StateSize(Arc<StateSizeInner>);
 
 #[derive(Debug, Default)]
 struct StateSizeInner {
-    /// The size at zero growth.
     base: AtomicI64,
     applied_growth: AtomicI64,
     checkpointed_growth: AtomicI64,
@@ -40,15 +40,14 @@ impl StateSize {
         (self.0.base.load(Relaxed) + self.0.checkpointed_growth.load(Relaxed)).max(0) as u64
     }
 
-    /// Disk space that the next checkpoint may add: twice the growth, which can briefly be in both the journal and
-    /// sled.
+    /// Disk space that the next checkpoint may add: twice its growth, which is briefly in both the journal and sled.
     pub fn pending_disk_bytes(&self) -> u64 {
         2 * (self.0.applied_growth.load(Relaxed) - self.0.checkpointed_growth.load(Relaxed)).max(0) as u64
     }
 
     /// Disk space to keep free for checkpoints. A merge copies the journal and rewrites each changed leaf in a new
-    /// slot, so even deletions take space. The estimate is based on the largest merge so far, and capped because no
-    /// merge writes more than the state.
+    /// slot, so even deletions take space. The estimate allows for twice the largest merge so far, but for no more than
+    /// the whole state, which sled pads by up to half.
     pub fn checkpoint_margin_bytes(&self) -> u64 {
         let next_merge = self.0.journal.load(Relaxed) + 2 * self.0.largest_merge.load(Relaxed);
         let padded_state = self.bytes() * 3 / 2;
@@ -76,7 +75,7 @@ impl StateSize {
         self.0.changed.notify_one();
     }
 
-    /// Records the size of the newest checkpoint.
+    /// Records the size of the newest checkpoint, as a full scan has measured it.
     pub fn record_scan(&self, bytes: u64) {
         self.0.base.store(bytes as i64 - self.0.checkpointed_growth.load(Relaxed), Relaxed);
     }

@@ -6,8 +6,8 @@
 //! # Invariants
 //!
 //! * Jobs complete in submission order, and succeed only after everything up to them is synced.
-//! * A commit point is a hint that nobody waits for. It is written after the entries that it covers, with the next
-//!   group or when the mark (see below) moves.
+//! * A *commit point* records how far the log is committed. It is a hint that nobody waits for, and is written after
+//!   the entries that it covers, with the next group or when the mark (see below) moves.
 //! * The first failed write or sync is fatal, and fails that job and all later ones. Nothing is retried.
 //! * A segment is synced before the next one is created. The directory is synced when a file is created or removed.
 //! * The last segment may end with zeros ([`WalOptions::ahead_bytes`]), which are never a valid record. Older segments,
@@ -89,8 +89,7 @@ pub type SyncFn = Arc<dyn Fn(&File) -> io::Result<()> + Send + Sync>;
 pub struct WalOptions {
     /// A new segment begins once the current one reaches this size, which it can overshoot by one group.
     pub segment_bytes: u64,
-    /// Memory for caching the newest entries in [`crate::disk::log`], including overhead. Older ones are read from
-    /// disk.
+    /// Memory for caching the newest entries in [`crate::disk::log`], including overhead.
     pub cache_bytes: usize,
     /// How many zeros to preallocate past the end of the log. A sync is a third faster if the file does not grow.
     pub ahead_bytes: u64,
@@ -191,7 +190,7 @@ impl WalJob {
     }
 }
 
-/// How far the flusher has got, or must get before a record may be written.
+/// How far the flusher, the thread that writes the log, has got, or must get before a commit point may be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct WalWriteProgress {
     /// Index after the last entry.
@@ -210,8 +209,7 @@ impl WalWriteProgress {
 /// The newest commit point, while it waits to be written.
 #[derive(Default)]
 struct PendingCommitPoint {
-    /// The record, and the progress required before it may be written. Any earlier, it would refer to different
-    /// entries.
+    /// The progress that the flusher must reach first, and the record. Any earlier, it would refer to other entries.
     committed: Option<(WalWriteProgress, WalRecord<'static>)>,
     /// True while the flusher thread sleeps until a job arrives.
     flusher_idle: bool,
@@ -321,8 +319,8 @@ impl Wal {
         self.run_empty_job(starts_segment).await
     }
 
-    /// Waits until the files that earlier purges made obsolete are removed. That happens after their group completes,
-    /// hence the second job.
+    /// Waits until the files that earlier purges made obsolete are removed. That happens only after their group
+    /// completes, so the first job waits for that group, and the second for the removals.
     pub(super) async fn wait_for_removals(&self) -> io::Result<()> {
         self.wait_for_queued_jobs().await?;
         self.wait_for_queued_jobs().await
@@ -349,7 +347,7 @@ impl Wal {
     }
 
     /// Records that the entries submitted so far are committed up to `index`. `committed` is written later. The thread
-    /// is only must_wake if it would otherwise sleep forever, because a wake-up costs as much as a message to a peer.
+    /// is only woken if it would otherwise sleep forever, because a wake-up costs as much as a message to a peer.
     pub async fn queue_commit_point(&self, index: u64, committed: WalRecord<'static>) {
         let must_wake = {
             let mut commit_point = self.commit_point.lock();
@@ -385,8 +383,7 @@ impl Wal {
         });
     }
 
-    /// Writes what is queued, moves the mark to the end, and stops the thread. Later jobs fail. Blocking and
-    /// idempotent.
+    /// Writes what is queued, moves the mark to the end, and stops the thread. Later jobs fail. Blocks; idempotent.
     pub fn close(&self) -> Result<()> {
         drop(self.queue.lock().take());
         if let Some(thread) = self.thread.lock().take() {
@@ -417,7 +414,6 @@ pub fn folder_has_wal(dir: &Path) -> Result<bool> {
     }
 }
 
-/// The error for a damaged log, with advice on what to do.
 fn damaged_wal_error<T>(dir: &Path, what: impl fmt::Display) -> Result<T> {
     Err(Error::refused(format!(
         "the log in {} is damaged: {what}. Move the data directory aside and start with an empty one, so that this \

@@ -1,5 +1,5 @@
-//! A node's buffer of recent events: `apply` appends to it, readers follow it with cursors, and other nodes copy from
-//! it to backfill theirs.
+//! A node's buffer of recent events: `apply` appends to it, and readers follow it with cursors. After a crash or a
+//! snapshot it starts empty, and the node *backfills* it by copying older events from the other nodes.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,7 +20,6 @@ use crate::{
     error::Result,
 };
 
-/// File in the data directory that holds the events after a clean stop.
 const EVENTS_FILE: &str = "events";
 
 /// Selects which events a reader receives: all, or only node events.
@@ -42,12 +41,13 @@ impl EventScope {
 pub struct EventBuffer {
     rings: Mutex<EventRings>,
     changes: watch::Sender<()>,
-    /// Position where the rings last started empty; `None` once their backfill is complete.
+    /// Position at which the rings last started empty; `None` once their backfill is complete.
     backfill: watch::Sender<Option<Position>>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct EventRings {
+    /// Indexed by [`EventScope`]. Each ring has all events after `since`; `is_full` means that it has evicted some.
     by_scope: [EventRing; 2],
     /// Position of the last compaction that has also been applied to these events.
     erased: Position,
@@ -86,7 +86,6 @@ impl EventBuffer {
         self.backfill.send_replace(Some(position));
     }
 
-    /// A receiver that is notified of new events.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
@@ -99,8 +98,7 @@ impl EventBuffer {
         self.rings.lock().by_scope[scope as usize].cursor_at_end()
     }
 
-    /// Reads about `count` events and advances the cursor. `None` if the reader would miss events that a pending
-    /// backfill may still bring.
+    /// Reads about `count` events and advances the cursor. `None` if a pending backfill may still bring unread events.
     pub fn read(&self, scope: EventScope, cursor: &mut EventCursor, count: usize) -> Option<EventBatch> {
         let ring = &self.rings.lock().by_scope[scope as usize];
         let awaits_backfill = cursor.after < ring.since && !ring.is_full && self.backfill.borrow().is_some();
@@ -129,7 +127,7 @@ impl EventBuffer {
 
 /// Backfilling from other nodes.
 impl EventBuffer {
-    /// Watches the pending backfill. The value is a fencing token for [`EventBuffer::complete_backfill`].
+    /// Watches the pending backfill. Pass its value to [`EventBuffer::complete_backfill`].
     pub fn due_backfill(&self) -> watch::Receiver<Option<Position>> {
         self.backfill.subscribe()
     }
@@ -148,7 +146,8 @@ impl EventBuffer {
         Some(BackfillPage { ring, erased: rings.erased, is_backfilled: self.backfill.borrow().is_none() })
     }
 
-    /// Adds a page from another node. Returns false if it contains nothing that is missing here.
+    /// Adds a page from another node, which may not be erased as far. Returns false if it has nothing that is missing
+    /// here.
     pub fn prepend(&self, scope: EventScope, page: BackfillPage) -> bool {
         let mut rings = self.rings.lock();
         let is_added = rings.by_scope[scope as usize].prepend(page.ring);
@@ -158,7 +157,7 @@ impl EventBuffer {
         is_added
     }
 
-    /// Records that no other node has older events.
+    /// Records that no other node has older events, unless a reset has started another backfill since `due`.
     pub fn complete_backfill(&self, due: Position) {
         self.backfill.send_if_modified(|pending| {
             let is_current = *pending == Some(due);
@@ -170,9 +169,8 @@ impl EventBuffer {
     }
 }
 
-/// Erasing deleted texts.
+/// Erasing deleted texts. A compaction purges them from the disk, so they must leave the events as well.
 impl EventBuffer {
-    /// Position of the last compaction that has also been applied to these events.
     pub fn erased_position(&self) -> Position {
         self.rings.lock().erased
     }
@@ -182,7 +180,7 @@ impl EventBuffer {
         ring.events.iter().take_while(|event| event.position <= position).cloned().collect()
     }
 
-    /// Applies the erasures of the compaction at `position`.
+    /// Applies the erasures of the compaction at `position`. Events are identified by their address.
     pub(crate) fn erase(&self, position: Position, erasures: Vec<(&Arc<ClusterEvent>, Erasure)>) {
         let mut erasures: HashMap<_, _> =
             erasures.into_iter().map(|(event, erasure)| (Arc::as_ptr(event), erasure)).collect();

@@ -5,11 +5,10 @@ use crate::{
     state::State,
 };
 
-/// How to remove deleted text from an event.
 pub(crate) enum Erasure {
     Replace(Box<ClusterEventKind>),
     Remove,
-    /// No `deleted` event explains the missing message, so a reader that has not seen it must be told of a gap.
+    /// The message was trimmed or its room deleted, so no `deleted` event explains it. Readers must be told of a gap.
     RemoveWithGap,
 }
 
@@ -22,7 +21,8 @@ impl ClusterEventKind {
                 MessageChange::Edited { message, .. } => (ns, room, message.position, Some(&**change)),
                 MessageChange::Reacted { message, .. } => (ns, room, *message, Some(&**change)),
             },
-            // A backend may edit one message hundreds of times, and each event would become a copy of the last.
+            // A backend may edit one message hundreds of times, and replacing would turn each event into a copy of the
+            // last.
             Self::ByOperator(kind) if kind.is_superseded_edit(state) => return Some(Erasure::Remove),
             Self::ByOperator(kind) => {
                 return kind.erasure(state).map(|erasure| match erasure {

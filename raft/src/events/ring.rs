@@ -1,4 +1,5 @@
-//! A bounded ring of the newest events, and the cursors of its readers.
+//! A bounded ring of the newest events, and the cursors of its readers. A *gap* arises when a compaction erases the
+//! event of a message that no longer exists; a reader that had not read it is told so once.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -9,7 +10,7 @@ use crate::command::{ClusterEvent, ClusterEventKind, Position};
 /// Capacity of a ring, in events and in bytes of text.
 pub(super) const RING_EVENTS_MAX: usize = 50_000;
 const RING_BYTES_MAX: usize = 16 << 20;
-/// Capacity of a page that is sent to another node.
+/// Capacity of a *page*: a part of a ring, sent to another node that lacks those events.
 const PAGE_EVENTS_MAX: usize = 2000;
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
@@ -22,9 +23,9 @@ pub(super) struct EventRing {
     pub since: Position,
     pub upto: Position,
     bytes: usize,
-    /// Position of the newest event whose erasure left a gap.
+    /// Position of the newest gap.
     pub gap: Position,
-    /// True if older events were evicted, as they were on all other nodes.
+    /// True once events were evicted. Other nodes have evicted them too, so none can be prepended.
     pub is_full: bool,
 }
 
@@ -33,9 +34,9 @@ pub(super) struct EventRing {
 pub struct EventCursor {
     /// Everything up to this command has been read.
     pub after: Position,
-    /// Term of the last leader change that was read after this command, or zero.
+    /// Term of the last leader change that was read after this command, or [`NO_LEADER_CHANGE`].
     term: u64,
-    /// The value of the ring's `gap` that the reader has already seen.
+    /// Gaps up to this position are not reported, or not again.
     gap: Position,
 }
 
@@ -53,7 +54,6 @@ impl EventCursor {
     }
 }
 
-/// The events that one read returns.
 #[derive(Debug, Default)]
 pub struct EventBatch {
     pub events: Vec<Arc<ClusterEvent>>,
@@ -76,7 +76,6 @@ impl EventRing {
         Self { since: position, upto: position, ..Self::default() }
     }
 
-    /// Appends the events of all commands up to `upto`.
     pub fn append(&mut self, upto: Position, events: impl Iterator<Item = Arc<ClusterEvent>>) {
         self.upto = upto;
         for event in events {

@@ -1,4 +1,4 @@
-//! Tests of the event buffer: cursors, eviction, backfill, the events file and erasure.
+//! Tests of the event buffer: cursors, eviction, backfill from a peer, the events file and erasure.
 
 use super::{EventScope::*, ring::RING_EVENTS_MAX, *};
 use crate::command::{ClusterEvent, ClusterEventKind, Position, User};
@@ -20,6 +20,7 @@ fn append_commands(buffer: &EventBuffer, positions: impl IntoIterator<Item = u64
     }
 }
 
+/// A leader change is no command, and shares the position of the last one.
 fn new_leader(buffer: &EventBuffer, position: u64) {
     append(buffer, position, vec![ClusterEventKind::Leader { term: 3, node: None }]);
 }
@@ -32,7 +33,7 @@ fn after(position: u64) -> EventCursor {
     EventCursor::after(Position(position))
 }
 
-/// The positions that one read returns, preceded by 0 if it reports a gap.
+/// Reads about `count` events and returns their positions, preceded by [`GAP`] if events were missed.
 fn read(buffer: &EventBuffer, cursor: &mut EventCursor, count: usize) -> Vec<u64> {
     let batch = buffer.read(All, cursor, count).unwrap();
     let mut positions = if batch.missed { vec![GAP] } else { Vec::new() };

@@ -15,7 +15,7 @@ use crate::{error::Result, seeded_rng::FaultRng};
 const DEFAULT_TIME_PER_TYPE: Duration = Duration::from_millis(100);
 const DEFAULT_TRIES_PER_TYPE: u64 = 3_000;
 
-/// Bytes that start a multi-byte varint, and boundary values.
+/// Boundary values, including 251 to 253, with which bincode starts a multi-byte integer.
 const BOUNDARY_BYTE_VALUES: [u8; 8] = [0, 1, 0x7f, 0x80, 251, 252, 253, 255];
 
 /// A random index below `len`, or zero if `len` is zero.

@@ -1,4 +1,4 @@
-//! Golden samples for room history since level 10: limits, grace periods and imports.
+//! Golden samples for room history since level 10: limits, the grace period before a limit falls, and imports.
 
 use std::collections::BTreeMap;
 

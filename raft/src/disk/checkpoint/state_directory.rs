@@ -1,5 +1,5 @@
 //! Manages the `state` directory (`dir` below). Each checkpoint is a sled database in a numbered subdirectory, and the
-//! `CURRENT` file names the one in use. A damaged checkpoint is quarantined and rebuilt from a snapshot.
+//! `CURRENT` file names the one in use. A damaged checkpoint is quarantined in `aside` and rebuilt from a snapshot.
 
 use std::{
     ffi::OsStr,
@@ -112,8 +112,7 @@ fn make_space_for_rebuild(dir: &Path, snapshots: &Snapshots) {
     }
 }
 
-/// Builds, verifies and syncs a new checkpoint, and reports progress to `heartbeat`. It takes effect only with
-/// [`set_current_sled_dir`].
+/// Builds, verifies and syncs a new checkpoint. It takes effect only with [`set_current_sled_dir`].
 pub fn build_sled_from_snapshot(
     dir: &Path,
     previous: Option<&Path>,
@@ -134,7 +133,7 @@ pub fn set_current_sled_dir(dir: &Path, directory: &SledDirectory) -> Result<()>
     disk::write_atomically(&dir.join(CURRENT_SLED_POINTER_FILE), name.as_bytes())
 }
 
-/// Marks a checkpoint as damaged, so that the next start quarantines it.
+/// Writes a damaged checkpoint's name to the `unusable` file, so that the next start quarantines it.
 pub fn mark_sled_dir_unusable(path: &Path) -> Result<()> {
     // Several threads can find the damage at once, and their writes use the same temporary file.
     static MARKER_LOCK: Mutex<()> = Mutex::new(());
@@ -176,8 +175,8 @@ pub fn current_sled_dir_path(dir: &Path) -> Result<Option<PathBuf>> {
     Ok(name.and_then(number).map(|number| dir.join(number.to_string())))
 }
 
-/// Moves an unusable checkpoint aside for inspection, replacing the previous one there. If `CURRENT` itself is damaged,
-/// the oldest checkpoint is chosen, because newer ones may be incomplete.
+/// Moves an unusable checkpoint aside for inspection, replacing the previous one there. If `CURRENT` names no existing
+/// directory, the oldest checkpoint is chosen, because newer ones may be incomplete.
 fn quarantine_sled_dir(dir: &Path, current: Option<&Path>) -> Result<()> {
     let aside = dir.join(SLED_QUARANTINE_DIR);
     let pointer = dir.join(CURRENT_SLED_POINTER_FILE);
@@ -231,8 +230,7 @@ mod tests {
     use super::*;
     use crate::disk::checkpoint::sled_directory::SLED_LOCK_TIMEOUT;
 
-    /// Opens a `state` directory with this `CURRENT` and these subdirectories, and returns the one that was
-    /// quarantined.
+    /// Opens a `state` directory with this `CURRENT` and these subdirectories. Returns which one ends up in quarantine.
     fn quarantined_by_start(current: Option<&str>, names: &[&str]) -> String {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("state");

@@ -1,5 +1,5 @@
-//! The only thread that writes to sled and the journal. It runs [`CheckpointJob`]s in order, and between them verifies
-//! or rewrites the checkpoint in batches.
+//! The only thread that writes to sled and the journal. It runs [`CheckpointJob`]s in order. Between them, it verifies
+//! the checksum or continues a *rewrite*, which copies all pairs to a new directory to purge deleted data.
 
 mod merge;
 
@@ -40,16 +40,16 @@ use crate::{
 const DISK_FAILURE_ADVICE: &str =
     "Free up space or repair the disk, then start this node again: acknowledged writes are safe";
 
-/// How often the idle thread checks how much memory reads have used.
+/// How often the idle thread checks whether sled has cached too many large rows.
 const READ_MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Higher values mean lower priority.
 #[cfg(target_os = "linux")]
 const CHECKPOINT_THREAD_NICENESS: i32 = 5;
 
 pub enum CheckpointJob {
     Checkpoint(Arc<Overlay>, AppliedPoint),
     Merge,
+    /// Frees these changes here, because that is too slow for the thread that applies commands.
     Discard(Arc<Overlay>),
     Snapshot(oneshot::Sender<Result<(PathBuf, AppliedPoint)>>),
     Install {
@@ -70,7 +70,6 @@ pub struct CheckpointWriter {
     stopping: Arc<AtomicBool>,
     /// `None` once the checksum is verified.
     verifier: Option<CheckpointVerifier>,
-    /// A clone of the state's reader.
     reader: CheckpointReader,
     /// Size of all changes merged since sled was opened.
     changed_bytes: u64,
@@ -112,8 +111,8 @@ impl CheckpointWriter {
                 self.verifier.as_ref().map_or(READ_MEMORY_CHECK_INTERVAL, |verifier| verifier.delay)
             };
             let job = jobs.recv_timeout(timeout);
-            // sled sometimes panics instead of returning an error. If that were not caught, the checkpoint would seem
-            // to run forever.
+            // sled sometimes panics. Uncaught, that would look like a call that hangs, as only `heartbeat` would
+            // notice.
             let heartbeat = self.health.write_heartbeat.clone();
             let work = || {
                 match job {
@@ -132,7 +131,7 @@ impl CheckpointWriter {
                 Err(_) => break self.health.report_damage(&self.current.path, "sled panicked"),
             }
         }
-        // Only a failure leaves the loop.
+        // Only a failure gets here. Closing sled would flush it, which aborts the process if that fails too.
         LeakGuard::leak(self.current.db);
     }
 
@@ -217,8 +216,8 @@ impl CheckpointWriter {
     }
 
     fn write_snapshot(&mut self) -> Result<(PathBuf, AppliedPoint)> {
-        // Merge first, or a start without the journal (as after a rollback) would find sled older than the snapshot and
-        // rebuild it.
+        // Merge first, or an older binary, which ignores the journal, would find sled behind the snapshot and rebuild
+        // it.
         if !self.is_stopping() {
             self.merge_journal()?;
         }
@@ -272,13 +271,14 @@ impl CheckpointWriter {
         if self.current.large_rows.bytes() >= reopen::LARGE_ROWS_BYTES_MAX { self.reopen() } else { Ok(()) }
     }
 
-    /// Frees all leaves that sled has in memory.
+    /// Switches to a second sled instance on the same files. That is the only way to free the leaves in sled's memory.
     fn reopen(&mut self) -> Result<()> {
         if self.is_stopping() {
             return Ok(());
         }
         self.changed_bytes = 0;
         self.current.large_rows.reset();
+        // Opening takes longer the larger the state is, and must not count as a hang.
         match self.health.write_heartbeat.run_unwatched(|| reopen::open_linked_copy(&self.current)) {
             Ok(copy) => self.switch_to(copy)?,
             Err(e) => tracing::warn!("memory grows until the next compaction or restart: {}", e.why()),
@@ -286,8 +286,7 @@ impl CheckpointWriter {
         Ok(())
     }
 
-    /// Runs a step of the rewrite, if there is one. An error only cancels the rewrite, because nothing relies on it
-    /// yet.
+    /// Runs a step of the rewrite, if there is one. An error only cancels the rewrite, as nothing relies on it yet.
     fn with_rewrite<T>(&mut self, step: impl FnOnce(&mut CheckpointRewrite, &SledDirectory) -> Result<T>) -> Option<T> {
         let (rewrite, _) = self.rewrite.as_mut()?;
         match step(rewrite, &self.current) {
@@ -334,8 +333,8 @@ impl CheckpointWriter {
         disk::remove_dir_if_exists(&path)
     }
 
-    /// Installs a snapshot. A crash is safe at any step: before `add_received`, the next start uses the old state, and
-    /// after it, rebuilds the new one. The old directory stays until it is retired.
+    /// Installs a snapshot. After a crash before `add_received`, the next start uses the old state; after a later one,
+    /// it rebuilds the new state. The old directory stays until [`CheckpointJob::Retire`].
     fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedCheckpoint> {
         let dir = self.current.parent().to_path_buf();
         let built = state_directory::build_sled_from_snapshot(
@@ -382,8 +381,7 @@ fn lower_thread_priority() {
     }
 }
 
-/// Sends a job's result to its requester, and also returns the error unless it is harmless. That stops this thread,
-/// although the requester may stop the node first.
+/// Sends a job's result to its requester. Unless the error is harmless, also returns it, which stops this thread.
 fn send_checkpoint_job_result<T>(
     respond: oneshot::Sender<Result<T>>,
     result: Result<T>,

@@ -1,4 +1,5 @@
-//! Validates and locks a node's data directory, and opens the [marker](folder_marker) beside it.
+//! Validates and locks a node's data directory, and opens the [marker](folder_marker) beside it. A *successor* is a
+//! node that a restore or recovery prepares in a subdirectory, to replace the directory's contents.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -25,9 +26,8 @@ pub(super) const DATA_DIRECTORY_LOCK_FILE: &str = "lock";
 const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a starting node waits for the previous process to exit.
 const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Some file systems create this in their root.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
-/// The names allowed in a directory without an identity file: a node's own files, and `lost+found`.
+/// The names allowed in a directory without an identity file: a node's own files, and a file system's `lost+found`.
 const DATA_DIRECTORY_ALLOWED_NAMES: [&str; 12] = [
     DATA_DIRECTORY_LOCK_FILE,
     disk::address_file::ADDRESS_FILE,
@@ -54,7 +54,7 @@ pub(crate) struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Creates the directory if needed, locks it, and finishes installing any successor node that is ready in it.
+    /// Creates the directory if needed, locks it, and finishes installing any successor that is ready.
     ///
     /// # Errors
     /// `Refused` if another process uses the directory, it holds foreign files, or no marker can be created beside it.
@@ -159,7 +159,6 @@ pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Resul
     )))
 }
 
-/// Lists the file names in a directory. A missing directory counts as empty.
 fn list_file_names(path: &Path) -> Result<Vec<String>> {
     let failed = |e: io::Error| data_directory_error(path, "list", &e);
     let files = match fs::read_dir(path) {
@@ -184,7 +183,7 @@ fn refuse_foreign_directory(dir: &Path) -> Result<()> {
             dir.display()
         )));
     }
-    // An empty subdirectory may be a mount point.
+    // Only subdirectories with files count as data, because an empty one may be a mount point.
     match DATA_SUBDIRECTORIES.iter().map(|name| dir.join(name)).find(|path| directory_has_files(path)) {
         Some(leftover) => Err(missing_identity_error(dir, &leftover)),
         None => Ok(()),

@@ -31,8 +31,8 @@ pub fn intended_owner(dir: &Path) -> Option<Owner> {
     Some(Owner { user: metadata.uid(), group: metadata.gid() })
 }
 
-/// # Errors
-/// `Refused` if this user cannot read the node's files, or is root and would create files that their owner cannot read.
+/// Refuses to start if this user cannot read the node's files, or is root and would create files that their owner
+/// cannot read.
 pub(crate) fn check_owner(dir: &Path) -> Result<()> {
     let marker = folder_marker::path(dir);
     let identity = dir.join(IDENTITY_FILE);
@@ -78,7 +78,7 @@ pub(crate) fn check_owner(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Some network and shared file systems give every file the same owner, whoever creates it.
+/// Finds out by creating a file, because some network file systems give every file the same owner, whoever creates it.
 fn owner_of_new_files(dir: &Path) -> io::Result<u32> {
     let probe = dir.join(format!(".owner-{}", std::process::id()));
     let file = File::create_new(&probe)?;
@@ -91,6 +91,7 @@ fn owner_of_new_files(dir: &Path) -> io::Result<u32> {
 fn user_name(uid: u32) -> String {
     let uid = uid.to_string();
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    // Each line is `name:password:uid:…`.
     let line = users.lines().find(|line| line.split(':').nth(2) == Some(&uid));
     line.and_then(|line| line.split(':').next()).map_or(uid, str::to_owned)
 }

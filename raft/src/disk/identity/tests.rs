@@ -1,4 +1,5 @@
 //! Tests that a data directory keeps its identity across restarts, and that lost, stale or foreign ones are refused.
+//! The *marker* is the file `n1.cluster` beside the directory `n1`. It records the cluster and the number of starts.
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
@@ -57,7 +58,6 @@ fn an_empty_directory_beside_a_marker_may_not_form_but_may_join() {
     identity.check_may_form_cluster().unwrap();
 }
 
-/// Reads the identity file, which counts how often the directory was started.
 fn read_identity_file(dir: &Path) -> Vec<u8> {
     fs::read(dir.join(IDENTITY_FILE)).unwrap()
 }
@@ -156,7 +156,8 @@ fn foreign_directory_is_refused_and_left_unchanged() {
     assert!(why.starts_with("refused") && why.contains("it contains letter"), "{why}");
     assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
     assert_eq!(fs::metadata(temp.path()).unwrap().permissions().mode() & 0o777, 0o755);
-    // A disk's root, or an interrupted first start, leaves these names behind.
+
+    // These names are not foreign: a disk's root, or an interrupted first start, has them.
     fs::remove_file(temp.path().join("letter")).unwrap();
     for name in ["lost+found", "reserve", "identity.tmp"] {
         fs::write(temp.path().join(name), "").unwrap();

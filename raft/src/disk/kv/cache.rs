@@ -18,12 +18,10 @@ const CACHED_VALUE_BYTES_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub struct CheckpointRowCache {
     rows: HashMap<KeyBytes, SledBytes>,
-    /// True while reads must not add entries.
     pub is_read_only: bool,
 }
 
 impl CheckpointRowCache {
-    /// Returns the cached value, or calls `read` on a miss.
     pub fn get(&mut self, key: &[u8], read: impl FnOnce() -> Option<SledBytes>) -> Option<SledBytes> {
         if let Some(cached) = self.rows.get(key) {
             return Some(cached.clone());

@@ -29,10 +29,9 @@ impl Sub for Cost {
     }
 }
 
-/// Running total of the cost.
 #[derive(Debug, Default)]
 pub(super) struct CostMeter {
-    /// Net change in the size of keys and values, and in the number of rows.
+    /// Net change in the size of keys and values.
     bytes: i64,
     added_rows: i64,
     /// Atomic only to make the meter `Sync`. All readers hold the state's lock.

@@ -8,7 +8,6 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use super::{KeyBytes, KeyRange};
 
-/// A full cache is simply cleared.
 const CACHED_GAPS_MAX: usize = 4096;
 
 /// Maps each gap's lowest key to the key of the next row, if there is one.
@@ -67,6 +66,7 @@ mod tests {
     #[test]
     fn a_gap_covers_only_the_keys_between_its_start_and_the_next_row() {
         let mut gaps = CheckpointGapCache::default();
+        // One gap is between `b` and the row `f`. The other begins at `x`, and no row follows.
         gaps.record((Excluded(b"b"), Excluded(b"c")), Some(b"f"));
         gaps.record((Included(b"x"), Excluded(b"y")), None);
         assert!(gaps.covers((Excluded(b"b"), Excluded(b"f"))));

@@ -6,10 +6,10 @@ use super::{Change, CostMeter, KvBytes};
 use crate::disk::sorted_merge::merge_sorted;
 
 pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-/// A layer's key and value, or `None` if it was deleted.
+/// A key in one layer, with its value or `None` for a deletion.
 pub type KvLayerRow<'a> = (KvBytes<'a>, Option<KvBytes<'a>>);
 
-/// Iterator over pairs in ascending or descending key order.
+/// Iterator over pairs in ascending key order, or descending if `back` is set.
 pub struct Scan<'a> {
     /// The merged rows of all layers. `None` before the first layer.
     rows: Option<Box<dyn Iterator<Item = KvLayerRow<'a>> + 'a>>,

@@ -98,6 +98,7 @@ mod tests {
             assert!(loader.read_ahead.len() * BATCH_BYTES <= READ_BYTES_MAX as usize);
         }
 
+        // A leader of term 2 replaces the uncommitted entries, so any that were read ahead would be stale.
         log.truncate_after(Some(entry(1, 8).log_id)).await.unwrap();
         log.blocking_append([entry(2, 9), entry(2, 10)]).await.unwrap();
         assert_eq!(loader.load(deferred(2, 9)).await.unwrap(), entry(2, 9));

@@ -1,6 +1,6 @@
 //! The in-memory part of the Raft log: the vote, each entry's location on disk, and a cache of the newest entries.
 //!
-//! This module does no I/O. Invariants:
+//! This module does no I/O. An `index` is a Raft index, whereas `at` is an offset into `locations`. Invariants:
 //!
 //! * Every entry has a 16-byte [`LogEntryLocation`]. The cached entries are always the last ones.
 //! * Lookups use indexes and never compare log ids, so entries of an older term may replace newer ones. A truncation
@@ -22,9 +22,9 @@ const QUEUED: u32 = 0;
 /// Where an entry is in the files. Its length is its `end` minus the previous entry's.
 #[derive(Clone, Copy, Debug)]
 struct LogEntryLocation {
-    /// The segment number, or 0 while the entry is queued.
+    /// The number of the log's file, or [`QUEUED`] until the entry is written.
     segment: u32,
-    /// The offset in the file, or the id of its append while the entry is queued.
+    /// The offset in the file. While the entry is queued, this holds the id of its append instead.
     offset: u32,
     /// Cumulative size up to and including this entry, counted from the first entry that this process saw.
     end: u64,
@@ -173,7 +173,6 @@ impl LogTail {
         Ok(())
     }
 
-    /// Extent of the last entry. Call this after recovery.
     pub fn last_extent(&self) -> Option<WalRecordExtent> {
         self.locations.len().checked_sub(1).map(|at| self.record_extent_at(at))
     }
@@ -218,7 +217,6 @@ impl LogTail {
         if first >= end {
             return LogReadPlan { first, ..LogReadPlan::default() };
         }
-        // The `_at` variables are indexes into `locations`.
         let first_at = (first - self.first) as usize;
         let start_bytes = self.cumulative_bytes_before(first_at);
         let over_limit_at =
@@ -231,12 +229,11 @@ impl LogTail {
         LogReadPlan { first, stored, cached }
     }
 
-    /// True if the log begins after this index.
     pub fn starts_after(&self, index: u64) -> bool {
         self.first > index
     }
 
-    /// Size of the entries after `index`, in bytes.
+    /// Size of the entries after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         let at = (index + 1).saturating_sub(self.first) as usize;
         self.cumulative_bytes_at_end() - self.cumulative_bytes_before(at.min(self.locations.len()))
@@ -328,6 +325,7 @@ mod tests {
         WalPosition { segment, offset }
     }
 
+    /// The segment and offset of each entry that the plan reads from disk.
     fn planned_wal_positions(plan: &LogReadPlan) -> Vec<(u64, u64)> {
         plan.stored.iter().map(|extent| (extent.place.segment, extent.place.offset)).collect()
     }

@@ -56,7 +56,6 @@ pub trait KeyValueSink {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()>;
 }
 
-/// Syncs the file periodically as it grows.
 struct SyncingSnapshotWriter<'a> {
     writer: SnapshotWriter<'a, File>,
     parts: usize,
@@ -167,7 +166,7 @@ impl SnapshotReader {
         self.read_pairs(|_, key, value| each(key, value))
     }
 
-    /// Verifies the whole file, and records where each table begins.
+    /// Verifies the whole file, and records in which part each table begins. A key's first byte is its table.
     pub(crate) fn into_tables(mut self) -> Result<SnapshotTables> {
         let mut offsets = BTreeMap::new();
         self.read_pairs(|offset, key, _| {

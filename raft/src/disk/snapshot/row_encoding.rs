@@ -7,7 +7,8 @@ use crate::error::{Error, Result};
 /// A part is closed after this many bytes of rows.
 pub const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 
-/// The rows of a part that is being written.
+/// The rows of a part that is being written. A row is the length of the shared prefix, then the rest of the key and the
+/// value, each preceded by its length.
 #[derive(Default)]
 pub struct SnapshotRowEncoder {
     bytes: Vec<u8>,
@@ -53,8 +54,7 @@ pub fn decode_snapshot_rows(
     Ok(())
 }
 
-/// Consumes the first of `rows`, replaces the previous `key` with its key, and returns its value. `None` if it is
-/// malformed.
+/// Consumes the first of `rows`, turns the previous `key` into its key, and returns its value. `None` if malformed.
 pub fn take_row<'a>(rows: &mut &'a [u8], key: &mut Vec<u8>) -> Option<&'a [u8]> {
     let shared = take_varint(rows).filter(|shared| *shared <= key.len())?;
     key.truncate(shared);

@@ -1,5 +1,4 @@
-//! Cursors over individual tables of a snapshot file, for a merge join. A table is all pairs whose keys share their
-//! first byte.
+//! Cursors over individual tables of a snapshot file, for a merge join. A key's first byte is its table.
 
 use std::{
     collections::BTreeMap,
@@ -57,8 +56,7 @@ impl SnapshotTables {
 }
 
 impl TableCursor<'_> {
-    /// Skips ahead to the next pair whose key begins with `prefix`, and reads it. Successive prefixes must not
-    /// decrease.
+    /// Skips to the next pair whose key begins with `prefix`, and reads it. Successive prefixes must not decrease.
     pub fn next_with_prefix<T>(
         &mut self,
         prefix: &[u8],
@@ -117,6 +115,7 @@ mod tests {
 
     #[test]
     fn cursors_read_their_tables_across_parts_and_side_by_side() {
+        // A key is `[table, group, number]`, with ten keys in each of the groups 0 to 4. Table 5 and group 5 are empty.
         let keys = || [2, 3, 7].into_iter().flat_map(|table| (0..50).map(move |nth| [table, nth / 10, nth]));
         let value = |key: &[u8]| vec![key[2]; usize::from(key[2]) * 2000];
         let mut sum = KvChecksum::default();

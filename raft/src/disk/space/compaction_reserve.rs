@@ -1,8 +1,8 @@
 //! Reserves disk space for a compaction or backup, which both write another copy of the state.
 //!
-//! The reserve is a file as large as the state plus the next checkpoint, so that other programs cannot take the space.
-//! It is deleted during a compaction or backup, and when deletions on a full disk need it. Its size always counts
-//! as used, so deleting the file does not admit more messages.
+//! The reserve is a file, so that other programs cannot take the space. It is as large as the state plus the *margin*,
+//! which is the space that checkpoints may need. It is *released* (deleted) during a compaction or backup, and when
+//! deletions on a full disk need it. Its size always counts as used, so releasing it does not admit more messages.
 
 use std::{
     fs::{self, OpenOptions},
@@ -17,18 +17,17 @@ use super::{EXHAUSTED_FREE_BYTES, usage::AMPLE_FREE_BYTES};
 use crate::disk::{DiskCapacity, state_size::StateSize};
 
 const COMPACTION_RESERVE_FILE: &str = "reserve-2";
-/// The file's size is a multiple of this.
 const RESERVE_STEP_BYTES: u64 = 1 << 20;
 /// A full disk keeps the reserve this long, so that another program that is rapidly filling it fails first.
 pub(super) const RESERVE_RELEASE_DELAY: Duration = Duration::from_millis(500);
-/// A new row takes space in the log, the checkpoint, its margin and the reserve. This is that count, rounded up.
+/// A new row takes space in the log, the checkpoint, the margin and the reserve: about five times its size.
 const COPIES_OF_NEW_ROW: u64 = 5;
 
 /// Keeps the reserve released until it is dropped.
 pub struct ReserveGuard(#[allow(dead_code, reason = "held for its drop")] Arc<UsageAtRelease>);
 
 struct UsageAtRelease {
-    /// Free space, excluding the reserve and the next checkpoint.
+    /// Free space, excluding the reserve.
     unreserved_bytes: u64,
     state_bytes: u64,
 }
@@ -48,8 +47,7 @@ impl CompactionReserve {
         _ = fs::remove_file(dir.join(COMPACTION_RESERVE_FILE));
     }
 
-    /// Bytes that count as used although they are free on disk. While the reserve is released, only the state's growth
-    /// changes the usage, so that the copy being written does not count twice.
+    /// Bytes that count as used although they are free on disk. Normally, that is what the file lacks of its full size.
     pub fn unallocated_bytes(&self) -> u64 {
         let state = self.state.bytes();
         let next_checkpoint = self.state.pending_disk_bytes();
@@ -72,7 +70,7 @@ impl CompactionReserve {
         ReserveGuard(usage)
     }
 
-    /// Resizes the file. A disk with ample space needs none, and on a full disk it only shrinks.
+    /// Resizes the file. `full_for` is how long the disk has been full, if it is.
     pub fn resize_file(&self, full_for: Option<Duration>) {
         let held = self.file_bytes();
         let wanted = self.wanted_file_bytes(held, full_for);

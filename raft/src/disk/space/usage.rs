@@ -2,13 +2,11 @@
 
 use std::{io, path::Path};
 
-/// A file system with this much free space never counts as full, because a tenth of a large disk is more than a node
-/// ever writes.
+/// With this much free space a disk never counts as full, because 10% of a large disk is more than a node ever writes.
 pub(super) const AMPLE_FREE_BYTES: u64 = 4 << 30;
 /// Likewise for inodes. A node needs a few hundred.
 const AMPLE_FREE_INODES: u64 = 10_000;
 
-/// Something that a file system can run out of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DiskResource {
     Bytes,
@@ -44,7 +42,6 @@ pub fn used_percent(dir: &Path) -> io::Result<u64> {
 pub(super) struct DiskUsage {
     pub bytes_percent: u64,
     has_ample_bytes: bool,
-    /// Some file systems have no inode limit, and never run out.
     files_percent: u64,
     has_ample_files: bool,
 }

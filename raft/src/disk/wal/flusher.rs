@@ -1,4 +1,5 @@
-//! The single thread that writes the log.
+//! The single thread that writes the log, as a series of files called *segments*. It also moves the *mark*, a file that
+//! records how far the log is synced, and writes the *commit point*, a hint of how far it is committed.
 //!
 //! The thread batches all queued jobs into a *group*: one write, one sync, then all callbacks in order. The next group
 //! accumulates during the sync, so a busy log syncs for many callers at once, while an idle one never waits for more.
@@ -33,8 +34,7 @@ use super::{
 };
 use crate::fail;
 
-/// The sync mark moves at most once per this many sync times. It needs its own sync, which would otherwise double the
-/// latency on a slow disk.
+/// The mark's interval is at least this many sync durations, or its own sync would double the latency on a slow disk.
 const SYNCS_PER_MARK_MIN: u32 = 10;
 
 pub struct WalFlusher {
@@ -59,7 +59,7 @@ pub struct WalFlusher {
 }
 
 impl WalFlusher {
-    /// Continues from the end of the recovered log, in a new segment if the last one is unusable.
+    /// Continues from the end of the recovered log, in a new segment if the last one cannot be appended to.
     pub fn new(
         dir: PathBuf,
         options: WalOptions,
@@ -129,9 +129,8 @@ impl WalFlusher {
         failure
     }
 
-    /// Takes up to [`GROUP_BYTES_MAX`] of jobs from the queue, and also returns whether the mark is due. On a timeout
-    /// or a closed queue, the group is empty and only moves the mark. Returns `None` once the queue is closed and the
-    /// mark is at the end.
+    /// Takes up to [`GROUP_BYTES_MAX`] of jobs from the queue, and also returns whether the mark is due. If work is
+    /// left but no job arrives, the group is empty. Returns `None` once the queue is closed and no work is left.
     fn next_group(&mut self, queue: &Receiver<WalJob>) -> Option<(Vec<WalJob>, bool)> {
         let first = if self.try_go_idle() {
             queue.recv().ok()?
@@ -161,8 +160,8 @@ impl WalFlusher {
         self.options.mark_every.max(self.timer.last_sync() * SYNCS_PER_MARK_MIN)
     }
 
-    /// Marks the thread as idle and returns true if there is nothing to do until a job arrives. The next commit point
-    /// then queues a job to wake it.
+    /// Returns true if no work is left until a job arrives, and records that, so that a new commit point wakes the
+    /// thread.
     fn try_go_idle(&self) -> bool {
         let mut commit_point = self.commit_point.lock();
         let is_mark_at_end = self.mark.position() == self.end;
@@ -174,8 +173,7 @@ impl WalFlusher {
         WalWriteProgress { next_index: self.state.span.next, jobs: self.jobs }
     }
 
-    /// Writes and syncs the group and the newest commit point. A commit point is written on its own only when the mark
-    /// moves.
+    /// Writes and syncs the group and the newest commit point. Only an empty group writes the commit point on its own.
     fn write_group(&mut self, group: &mut [WalJob]) -> io::Result<()> {
         if group.iter().any(|job| job.starts_segment) {
             self.start_segment()?;
@@ -241,7 +239,6 @@ impl WalFlusher {
         Ok(())
     }
 
-    /// Truncates the zeros after the last record.
     fn trim_preallocated(&mut self) -> io::Result<()> {
         if self.file_end > self.end.offset {
             self.file.set_len(self.end.offset)?;
@@ -251,8 +248,7 @@ impl WalFlusher {
         Ok(())
     }
 
-    /// Does the work that can wait until the group's jobs have completed: removes obsolete files, preallocates, and
-    /// moves the mark.
+    /// Does what can wait until the group has completed: removes obsolete files, preallocates, and moves the mark.
     fn run_housekeeping(&mut self, mark_is_due: bool) -> io::Result<()> {
         let mut removed = false;
         while let Some(segment) = self.state.pop_obsolete_segment() {

@@ -1,7 +1,5 @@
-//! Summarizes the WAL records so far: the range of entries in the log, the last vote, and the segments still needed.
-//!
-//! This module does no I/O. Recovery applies the records that it reads, and the flusher those that it writes, so both
-//! always agree.
+//! Summarizes the WAL records so far: the range of entries in the log, the last vote, and which *segments* (files) are
+//! still needed. Recovery applies the records that it reads, and the flusher those that it writes, so both agree.
 
 use std::collections::VecDeque;
 
@@ -95,7 +93,6 @@ impl WalState {
         Self { span, first_seen: span.next, ..Self::default() }
     }
 
-    /// Starts a segment, which all later records belong to.
     pub fn begin_segment(&mut self, number: u64) {
         self.segments.push_back(WalSegment { number, bytes: 0, end_index: 0 });
     }

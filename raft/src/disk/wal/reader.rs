@@ -1,4 +1,4 @@
-//! Reads WAL records that are no longer in memory.
+//! Reads WAL records that are no longer in memory from the log's files, the *segments*.
 //!
 //! Each record is verified again. Its checksum also covers its position, so wrong bytes from the disk are never
 //! mistaken for it.

@@ -21,7 +21,7 @@ const BODY_CRC_AT: usize = 5;
 const HEADER_CRC_AT: usize = 9;
 /// Longest body that is written or accepted: enough for a [`crate::codec`] body plus an index.
 pub const BODY_BYTES_MAX: usize = crate::codec::ENVELOPE_BODY_BYTES_MAX + 1024;
-/// Kind of the empty record in front of each group. See [`super`].
+/// Kind of the empty record in front of each *group*, the records that share one write and sync.
 pub const RECORD_KIND_GROUP_START: u8 = 1;
 
 const RECORD_KIND_ENTRY: u8 = 2;
@@ -68,7 +68,6 @@ impl<'a> WalRecord<'a> {
         }
     }
 
-    /// A copy that owns its bytes.
     pub fn to_owned(&self) -> WalRecord<'static> {
         let owned = |body: &Cow<'a, [u8]>| Cow::Owned(body.to_vec());
         match self {
@@ -124,7 +123,6 @@ impl fmt::Display for WalPosition {
     }
 }
 
-/// Appends the empty record that starts a group.
 pub fn frame_group(out: &mut Vec<u8>, start: SaltedRecordOffset) {
     append_wal_frame(out, start, RECORD_KIND_GROUP_START, &[], &[]);
 }
@@ -165,8 +163,7 @@ pub fn parse(bytes: &[u8], position: SaltedRecordOffset) -> Option<(u8, &[u8])> 
     (crc32fast::hash(body) == u32_at(BODY_CRC_AT)).then_some((header[KIND_AT], body))
 }
 
-/// True if `bytes`, which begin at `position`, contain the start of a group. Five fixed bytes serve as a cheap
-/// prefilter.
+/// True if `bytes`, which begin at `position`, contain the start of a group.
 pub fn contains_wal_group_start(bytes: &[u8], position: SaltedRecordOffset) -> bool {
     bytes.windows(HEADER_BYTES).enumerate().any(|(at, header)| {
         let has_its_length_and_kind = header[..BODY_CRC_AT] == [0, 0, 0, 0, RECORD_KIND_GROUP_START];

@@ -1,7 +1,7 @@
 //! Reads the write-ahead log at startup, and tells a crash's torn writes apart from damage.
 //!
-//! A crash can only harm unsynced data: the last group of the last segment, or an unfinished new segment. Any other
-//! corruption is damage, and is refused. See [`super`] for the details.
+//! The log's files are *segments*, numbered from 1. Records are synced in *groups*, and the *mark* file records how
+//! far. A crash can only harm the last group, or an unfinished new segment. Any other corruption is refused.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -24,15 +24,14 @@ const NO_SEGMENT: u64 = 0;
 pub struct RecoveredLog {
     pub mark: WalSyncMark,
     pub state: WalState,
-    /// The last segment, for appending. `None` if there is none or its end was torn, so that a new segment is needed.
-    /// (Torn bytes can reappear after a power cut, but are never valid in another segment.)
+    /// The last segment, for appending. `None` if there is none or its end was torn: truncated bytes can reappear after
+    /// a power cut, and could be taken for records only in the same segment.
     pub open_segment: Option<(SegmentHeader, File)>,
     pub end: WalPosition,
 }
 
 /// Reads the log in `dir` and passes every record and its position to `visit`, in order. Removes unfinished and
-/// leftover segments, and truncates a torn end. Finally rewrites and syncs the end of the log, because after a kill or
-/// a failed sync it may exist only in the page cache.
+/// leftover segments, truncates a torn end, and syncs what remains.
 pub fn recover_log(
     dir: &Path,
     mut visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>,
@@ -72,7 +71,7 @@ pub fn recover_log(
             visit(record, position)
         })?;
         end = records_end;
-        // Zeros were never part of a group, so they cannot reappear as one after a power cut.
+        // Zeros are only preallocated space.
         let torn = tail.iter().any(|byte| *byte != 0);
         appendable_header = (!torn).then_some(header);
         if number == last {
@@ -119,7 +118,7 @@ fn first_contiguous_segment(numbers: &[u64]) -> usize {
     gap.map_or(0, |at| at + 1)
 }
 
-/// Checks that a segment continues the previous one, which ends at `end`. `end.segment` is 0 if there is none.
+/// Checks that a segment continues the previous one, if any, which ends at `end`.
 fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader, state: &WalState) -> Result<()> {
     if end.segment == NO_SEGMENT {
         return Ok(());
@@ -136,7 +135,7 @@ fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader
     Ok(())
 }
 
-/// Checks the bytes after the last complete record, which ends at `end`. `torn` is true if they are not all zeros.
+/// Checks that `tail`, the bytes after the last complete record at `end`, was never synced.
 fn check_torn_wal_tail(
     dir: &Path,
     tail: &[u8],
@@ -148,6 +147,7 @@ fn check_torn_wal_tail(
     if end < mark {
         return damaged_wal_error(dir, format!("it is intact only up to {end}, but it was synced to {mark}"));
     }
+    // A group is written only after all earlier ones are synced.
     if record::contains_wal_group_start(tail, header.salted_offset(end.offset)) {
         return damaged_wal_error(dir, format!("{end} is damaged, and later records show that it was synced"));
     }
@@ -159,8 +159,8 @@ fn check_torn_wal_tail(
 
 /// Truncates the last segment at `end`, and makes sure that it is on disk.
 ///
-/// Everything after the mark is rewritten, because after a failed sync the kernel may treat cached pages as clean, and
-/// the next sync would skip them.
+/// Everything after the mark is rewritten, because it may exist only in the page cache. After a failed sync, the kernel
+/// may even treat those pages as clean, and the next sync would skip them.
 fn truncate_and_resync_wal_tail(dir: &Path, mark: WalPosition, end: WalPosition) -> std::io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).open(segment::segment_path(dir, end.segment))?;
     let synced = if mark.segment == end.segment { mark.offset } else { 0 };

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Integers are big-endian. Segments are numbered consecutively from 1. `first..next` is the log's index range when the
-//! segment was created, which reveals a missing earlier file. The salt is random: see [`super::record`].
+//! segment was created, which reveals a missing earlier file. The random salt goes into each record's checksum.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -144,7 +144,7 @@ pub fn scan_segment_records(
     file.seek(SeekFrom::Start(position.offset)).map_err(io)?;
     let mut buffer = Vec::new();
     loop {
-        // Reads double in size while no record is complete, so that a damaged one is not rechecked too often.
+        // While no record is complete, each read doubles the buffer, so that a damaged one is not rechecked too often.
         let wanted = SEGMENT_READ_BYTES.max(buffer.len());
         buffer.reserve(wanted);
         let bytes_read = (&file).take(wanted as u64).read_to_end(&mut buffer).map_err(io)?;

@@ -30,8 +30,7 @@ pub struct WalSyncMark {
 }
 
 impl WalSyncMark {
-    /// Opens and locks the mark in `dir`, creating it if the log is `fresh`. An existing log needs a readable mark to
-    /// be checked for completeness.
+    /// Opens and locks the mark in `dir`. Only a `fresh` log may lack one, since it proves that a log is complete.
     pub fn open(dir: &Path, fresh: bool) -> Result<Self> {
         let path = dir.join(SYNC_MARK_FILE);
         let opened = OpenOptions::new().read(true).write(true).create(fresh).truncate(false).open(&path);
@@ -71,8 +70,7 @@ impl WalSyncMark {
 }
 
 impl Drop for WalSyncMark {
-    /// Unlocks explicitly. Closing the file is not enough, because a forked child holds its parent's files until it
-    /// execs.
+    /// Unlocks explicitly, because a forked child keeps the file open until it execs.
     fn drop(&mut self) {
         // If unlocking fails, closing the file unlocks the log.
         let _ = self.file.unlock();

@@ -68,7 +68,7 @@ impl SyncTimer {
         self.times.lock().running_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// The current sync latency. A single slow sync counts only until it returns.
+    /// The faster of the last two syncs, so that one outlier is ignored, or the running call if that has taken longer.
     pub fn latency(&self) -> Duration {
         let [last, before] = self.times.lock().recent;
         last.min(before).max(self.pending())

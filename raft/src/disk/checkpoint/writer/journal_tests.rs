@@ -94,7 +94,7 @@ impl ModelledWriter {
         self.kv.pop_frozen_overlay();
     }
 
-    /// Starts a multi-step merge and interrupts it after the first step.
+    /// Starts a merge of 6 MB, which takes several steps, and interrupts it after the first.
     fn interrupt_merge(&mut self) {
         (0..150).for_each(|room| self.put(message_key(room, 1), 40_000));
         self.checkpoint(NEVER_MERGE);
@@ -157,6 +157,7 @@ fn random_checkpoints_merges_rewrites_and_restarts_keep_the_pairs() {
 #[test]
 fn a_table_counts_as_empty_only_while_no_layer_has_a_row_of_it() {
     let mut state = ModelledWriter::new();
+    // A key's first byte is its table. Each key is named after the layer that it is written to.
     let keys: [&[u8]; 3] = [b"sled", b"journal", b"overlay"];
     state.put(b"sled".to_vec(), 1);
     state.checkpoint(ALWAYS_MERGE);

@@ -35,8 +35,7 @@ const MERGE_BATCH_KEYS: usize = 128;
 const LEAF_PAIR_OVERHEAD_BYTES: u64 = 64;
 
 impl CheckpointWriter {
-    /// True if these changes should trigger a merge. Never during shutdown, because clients may be waiting for the
-    /// restart.
+    /// True if these changes should trigger a merge. Never during shutdown, which clients may be waiting for.
     pub(super) fn is_merge_due(&self, changes: &Overlay) -> bool {
         let journal = &self.current.journal;
         let backlog = MergeBacklog {
@@ -87,6 +86,7 @@ impl CheckpointWriter {
             written += self.current.flush(&self.reader, &self.health.write_heartbeat)?;
             if self.is_stopping() {
                 tracing::info!("shutdown interrupted a checkpoint merge; the next start repeats it");
+                // The checkpoint now counts as written, so readers are about to drop its frozen overlay.
                 self.current.journal.add_to_memtable(&Vec::from_iter(memtable::encode_blocks(changes.iter())));
                 self.publish_journal();
                 return Ok(());
@@ -106,8 +106,7 @@ impl CheckpointWriter {
         self.reopen_if_due()
     }
 
-    /// Applies one step's changes. Keys are removed individually, because a batch would leave empty leaves behind
-    /// forever.
+    /// Applies one step's changes. Keys are removed one by one, because a batch would never free the emptied leaves.
     fn apply_merge_step<'a>(&mut self, rows: &mut impl Iterator<Item = Change<'a>>) -> Result<()> {
         let leaves_read_limit = self.current.leaves_read() + MERGE_STEP_LEAVES;
         let changed_bytes_limit = self.changed_bytes + MERGE_STEP_BYTES;

@@ -1,5 +1,5 @@
-//! Tests a disk that fills up during a rewrite. The risk is that sled aborts the process if it cannot flush the copy on
-//! closing.
+//! Tests a disk that fills up during a *rewrite*, which copies the checkpoint from `state/1` to `state/2`. The risk is
+//! that sled aborts the process if it cannot flush the copy on closing.
 
 use std::{fs::File, io, sync::mpsc::channel};
 
@@ -100,6 +100,7 @@ fn writer_stops_during_a_rewrite_on_a_full_disk() {
 #[ignore = "needs mount"]
 fn a_disk_without_space_for_a_merge_still_gets_a_snapshot() {
     with_rewrite_on_full_disk(|mut writer, kv| {
+        // End the rewrite and empty the ballast. Then claim a state as large as the disk, so that no merge seems to fit.
         writer.rewrite_next_batch().unwrap();
         File::create(writer.current.parent().with_file_name("ballast")).unwrap();
         writer.health.state_size.record_scan(16 << 20);
