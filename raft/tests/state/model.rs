@@ -5,13 +5,17 @@
 
 mod naive;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use moim_raft::{
     command::{
         AwayUser, Batch, Command, Limits, Namespace, NodeInfo, Position, Reply, Room, RoomEntry, RoomEntryBody,
         SessionEpoch, Sid, User,
     },
+    level,
     state::{
         BatchOutcome, State,
         read::EntryKind,
@@ -25,9 +29,9 @@ use naive::{
 
 use crate::{disk_state_fixture::DiskStateFixture, table, test_size::test_size};
 
-/// Number and length of the histories. Long ones reach every limit, and short ones try many beginnings.
-const LONG_RUNS_COUNT_AND_LENGTH: (u64, u64) = (24, 220);
-const SHORT_RUNS_COUNT_AND_LENGTH: (u64, u64) = (400, 20);
+/// Long histories reach every limit, and short ones try many beginnings.
+const HISTORY_SIZES: [HistorySize; 2] =
+    [HistorySize { histories: 24, commands: 220 }, HistorySize { histories: 400, commands: 20 }];
 const THREAD_COUNT: u64 = 4;
 /// Must match `ROOM_EXITS_PER_SESSION_MAX` in the state.
 const ROOM_EXITS_MAX: usize = 16;
@@ -41,6 +45,10 @@ impl ModelTestRng {
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
         (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) % n
+    }
+
+    fn within(&mut self, range: Range<u64>) -> u64 {
+        range.start + self.below(range.end - range.start)
     }
 }
 
@@ -58,6 +66,11 @@ fn nth_user(n: u64) -> User {
 
 fn nth_sid(n: u64) -> Sid {
     Sid::parse(&format!("{n:020}")).unwrap()
+}
+
+struct HistorySize {
+    histories: u64,
+    commands: u64,
 }
 
 struct ModelComparisonRun {
@@ -103,9 +116,9 @@ impl ModelComparisonRun {
     fn random_command(&mut self) -> ModelCommand {
         let by = self.random_epoch();
         let room = self.rng.below(ROOM_COUNT);
-        // Half of the histories join and leave often, so that member events reach their limit.
-        let high_churn = self.high_churn && self.rng.below(2) == 0;
-        let choice = if high_churn { 12 + self.rng.below(8) } else { self.rng.below(48) };
+        let must_join_or_leave = self.high_churn && self.rng.below(2) == 0;
+        let join_or_leave = 12..20;
+        let choice = if must_join_or_leave { self.rng.within(join_or_leave) } else { self.rng.below(48) };
         match choice {
             0..4 => {
                 self.last_sid += 1;
@@ -119,21 +132,27 @@ impl ModelComparisonRun {
             17..20 => ModelCommand::Leave(by, room),
             20..23 => ModelCommand::Enter(by, room),
             23..25 => ModelCommand::Exit(by, room),
-            26 => {
-                let lateness = if self.rng.below(3) == 0 { 1 } else { 0 };
-                let present = self.model.present.iter();
-                ModelCommand::Offline(present.map(|(user, position)| (*user, position - lateness)).collect())
-            }
             25 if self.rng.below(8) == 0 => ModelCommand::Level(1 + self.rng.below(4) as u16),
             25 if self.rng.below(3) == 0 => ModelCommand::Down(1 + self.rng.below(NODE_COUNT)),
-            25 if self.model.level >= 4 => {
-                let seen = self.model.shifts.last().map_or(0, |shift| shift.since);
-                ModelCommand::Shift(seen + self.rng.below(4) / 3, self.rng.below(6000) as i64 - 3000)
+            25 if self.model.level >= level::CLOCK_SHIFTS => {
+                let last_shift = self.model.shifts.last().map_or(0, |shift| shift.since);
+                let is_stale = self.rng.below(4) == 3;
+                let seen = if is_stale { last_shift + 1 } else { last_shift };
+                ModelCommand::Shift { seen, ms: self.rng.below(6000) as i64 - 3000 }
             }
-            27..30 if self.model.level >= 2 => {
+            26 => {
+                let staleness = if self.rng.below(3) == 0 { 1 } else { 0 };
+                let present = self.model.present.iter();
+                ModelCommand::Offline(present.map(|(user, attached)| (*user, attached - staleness)).collect())
+            }
+            27..30 if self.model.level >= level::MID_EXPIRY => {
                 ModelCommand::ForgetMids((0..USER_COUNT).filter(|_| self.rng.below(3) > 0).collect())
             }
-            _ => ModelCommand::Publish(by, room, Some(self.rng.below(24)).filter(|mid| *mid < 6)),
+            _ => {
+                let mid = self.rng.below(24);
+                let has_mid = mid < 6;
+                ModelCommand::Publish { by, room, mid: has_mid.then_some(mid) }
+            }
         }
     }
 
@@ -159,7 +178,7 @@ impl ModelComparisonRun {
             ModelCommand::Leave(by, r) => Command::Leave { by: epoch(by), room: nth_room(*r) },
             ModelCommand::Enter(by, r) => Command::Enter { by: epoch(by), room: nth_room(*r) },
             ModelCommand::Exit(by, r) => Command::Exit { by: epoch(by), room: nth_room(*r) },
-            ModelCommand::Publish(by, r, mid) => {
+            ModelCommand::Publish { by, room: r, mid } => {
                 let mid = mid.map(|mid| format!("mid {mid}"));
                 Command::Publish { by: epoch(by), room: nth_room(*r), text: "hello".to_owned(), mid }
             }
@@ -168,7 +187,7 @@ impl ModelComparisonRun {
                 Command::Down { node: *node, incarnation: self.incarnations.get(node).map_or(0, |(inc, _)| *inc) }
             }
             ModelCommand::Level(level) => Command::SetLevel(*level),
-            ModelCommand::Shift(seen, ms) => Command::Shift { seen: *seen, ms: *ms },
+            ModelCommand::Shift { seen, ms } => Command::Shift { seen: *seen, ms: *ms },
             ModelCommand::Offline(users) => {
                 let away = |(user, at): &(u64, u64)| AwayUser {
                     ns: test_ns(),
@@ -183,6 +202,11 @@ impl ModelComparisonRun {
     fn apply(&mut self, batch: &Batch) -> BatchOutcome {
         let outcome = self.state.apply(batch);
         self.disk.apply(batch, &outcome);
+        self.maybe_disturb_disk();
+        outcome
+    }
+
+    fn maybe_disturb_disk(&mut self) {
         match self.rng.below(60) {
             0..6 => self.disk.begin_checkpoint(),
             6..9 => self.disk.discard_written_changes(),
@@ -192,7 +216,6 @@ impl ModelComparisonRun {
             12 => self.disk.lose_unsaved_changes(),
             _ => {}
         }
-        outcome
     }
 
     fn start_node(&mut self, node: u64) {
@@ -213,7 +236,8 @@ impl ModelComparisonRun {
             self.start_node(node);
         }
         let (incarnation, sequence) = self.incarnations[&node];
-        if !self.model.live_incarnations.contains_key(&node) {
+        let is_declared_down = !self.model.live_incarnations.contains_key(&node);
+        if is_declared_down {
             let batch = Batch { node, incarnation, sequence: sequence + 1, stamp: 0, commands: vec![] };
             assert!(matches!(self.apply(&batch), BatchOutcome::Skipped(_)));
             return self.start_node(node);
@@ -245,10 +269,16 @@ impl ModelComparisonRun {
     }
 
     fn compare_with_model(&mut self) {
-        let model = &self.model;
-        let state = &self.state;
-        assert_eq!(state.position().0, model.position);
-        assert_eq!(state.sessions_after(None).count(), model.sessions.len());
+        assert_eq!(self.state.position().0, self.model.position);
+        self.compare_rooms();
+        self.compare_sessions();
+        self.compare_presence();
+        self.compare_rows_per_table();
+        self.compare_replays();
+    }
+
+    fn compare_rooms(&self) {
+        let Self { model, state, .. } = self;
         for r in 0..ROOM_COUNT {
             let members: BTreeSet<User> =
                 state.members(&test_ns(), &nth_room(r), None, usize::MAX).into_iter().collect();
@@ -266,6 +296,11 @@ impl ModelComparisonRun {
                 assert_eq!((record.members, entries), (members.len() as u64, history.len() as u64));
             }
         }
+    }
+
+    fn compare_sessions(&self) {
+        let Self { model, state, .. } = self;
+        assert_eq!(state.sessions_after(None).count(), model.sessions.len());
         for (n, model_session) in &model.sessions {
             let session = state.session(&nth_sid(*n)).expect("the model has it");
             assert_eq!(
@@ -283,17 +318,19 @@ impl ModelComparisonRun {
             .map(|(n, _)| nth_sid(*n))
             .collect();
         assert_eq!(lost, expected);
+    }
+
+    fn compare_presence(&self) {
+        let Self { model, state, .. } = self;
         for n in 0..USER_COUNT {
             assert_eq!(state.is_online(&test_ns(), &nth_user(n)), model.present.contains_key(&n), "{n}");
         }
         let away: BTreeSet<User> = state.away_users(&state.lost_sessions()).into_iter().map(|away| away.user).collect();
         assert_eq!(away, (0..USER_COUNT).filter(|n| model.is_user_away(*n)).map(nth_user).collect());
-        self.compare_row_counts();
-        self.compare_replays();
     }
 
-    /// Compares each table's row count with the model, to find orphaned rows.
-    fn compare_row_counts(&self) {
+    /// Finds orphaned rows. A key's first byte is its table.
+    fn compare_rows_per_table(&self) {
         let mut tables = BTreeMap::<u8, BTreeSet<Vec<u8>>>::new();
         for (key, _) in self.state.pairs() {
             // Member events count as history, because the state moves those of an old room only when it must.
@@ -352,13 +389,15 @@ impl ModelComparisonRun {
         // Once the state has no record of the session in a room, the client learns from its room list that it has left.
         let has_entered =
             |room| session.entered.contains_key(&room) || session.exited.iter().any(|exit| exit.room == room);
-        let has_spans =
+        let has_membership_record =
             |room| self.state.membership_spans(&test_ns(), &nth_user(session.user), &nth_room(room)).is_some();
-        let is_known = |room| !model.keeps_member_events_apart() || has_spans(room) || has_entered(room);
+        let is_known = |room| has_membership_record(room) || has_entered(room);
+        let is_forgotten = |room| model.keeps_member_events_apart() && !is_known(room);
+        let lacks_member_events = |room| is_omitted(room) || is_forgotten(room);
         let expected: Vec<_> = model
             .entries_to_replay(session, offset, model.position)
             .into_iter()
-            .filter(|entry| entry.is_message || (!is_omitted(entry.room) && is_known(entry.room)))
+            .filter(|entry| entry.is_message || !lacks_member_events(entry.room))
             .map(|entry| (entry.position, entry.summary.clone()))
             .collect();
         let entries: Vec<RoomEntry> = replay.entries.into_iter().map(|(_, entry)| entry).collect();
@@ -412,7 +451,7 @@ fn summarize_entries(entries: &[RoomEntry]) -> Vec<(u64, String)> {
     entries.iter().map(|entry| (entry.position.0, short(entry))).collect()
 }
 
-fn run_model_comparison(seed: u64, commands: u64) -> Coverage {
+fn start_model_comparison(seed: u64) -> ModelComparisonRun {
     let mut run = ModelComparisonRun {
         rng: ModelTestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
         model: NaiveModel::default(),
@@ -438,10 +477,16 @@ fn run_model_comparison(seed: u64, commands: u64) -> Coverage {
     // Some histories begin at a level, and others reach it along the way.
     let level = 1 + (seed % 4) as u16;
     let first = vec![Command::SetLimits(limits), Command::SetLevel(level)];
+    let command_count = first.len() as u64;
     run.apply(&Batch { node, incarnation: 1, sequence, stamp: 0, commands: first });
     run.incarnations.insert(node, (1, sequence));
-    run.model.position += 2;
+    run.model.position += command_count;
     run.model.set_level(level);
+    run
+}
+
+fn run_model_comparison(seed: u64, commands: u64) -> Coverage {
+    let mut run = start_model_comparison(seed);
     let mut compared_at = 0;
     while run.model.position < commands {
         run.apply_random_batch();
@@ -465,11 +510,11 @@ fn random_histories_agree_with_a_naive_model_whatever_happens_to_the_disk() {
     let times = test_size(1, 10);
     let run_share = |thread: u64| {
         let mut coverage = Coverage::default();
-        for (histories, commands) in [LONG_RUNS_COUNT_AND_LENGTH, SHORT_RUNS_COUNT_AND_LENGTH] {
+        for HistorySize { histories, commands } in HISTORY_SIZES {
             for seed in (1..=histories * times).filter(|seed| seed % THREAD_COUNT == thread) {
-                let reporter = FailedSeedReporter { seed, commands };
-                coverage.add(&run_model_comparison(seed + commands * 1_000_000, commands));
-                std::mem::forget(reporter);
+                let _reporter = FailedSeedReporter { seed, commands };
+                let unique_seed = seed + commands * 1_000_000;
+                coverage.add(&run_model_comparison(unique_seed, commands));
             }
         }
         coverage
@@ -497,6 +542,8 @@ struct FailedSeedReporter {
 
 impl Drop for FailedSeedReporter {
     fn drop(&mut self) {
-        eprintln!("seed {} of the histories of {} commands", self.seed, self.commands);
+        if std::thread::panicking() {
+            eprintln!("seed {} of the histories of {} commands", self.seed, self.commands);
+        }
     }
 }

@@ -37,12 +37,15 @@ fn open_log(dir: &Path, options: &WalOptions) -> Log {
     Log::open(&dir.join("log"), options.clone()).expect("the log opens")
 }
 
-fn open_state_machine(dir: &Path) -> (StateMachine, oneshot::Receiver<()>) {
+type ClosedSignal = oneshot::Receiver<()>;
+
+fn open_state_machine(dir: &Path) -> (StateMachine, ClosedSignal) {
     let snapshots = Snapshots::open(&dir.join("snapshots")).expect("the snapshots open");
     let (checkpoints, loaded) = Checkpoints::open(&dir.join("state"), &snapshots).expect("the checkpoint opens");
     let (feed, _player) = mpsc::channel(1);
     let proposals = Arc::new(Proposals::default());
-    StateMachine::open(1, level::KNOWN, checkpoints, loaded, snapshots, proposals, feed, Default::default())
+    let node_id = 1;
+    StateMachine::open(node_id, level::KNOWN, checkpoints, loaded, snapshots, proposals, feed, Default::default())
         .expect("the machine opens")
 }
 
@@ -134,7 +137,7 @@ impl RaftLogStorage<TypeConfig> for ReopenEachStepLog {
 /// A state machine that is closed and opened before each step.
 struct ReopenEachStepMachine {
     dir: PathBuf,
-    open: Option<(StateMachine, oneshot::Receiver<()>)>,
+    open: Option<(StateMachine, ClosedSignal)>,
 }
 
 impl ReopenEachStepMachine {
@@ -206,7 +209,7 @@ fn openrafts_suite_passes() {
 }
 
 #[test]
-fn openrafts_suite_passes_with_one_segment_per_group() {
+fn openrafts_suite_passes_when_each_write_begins_a_log_segment() {
     run_openraft_suite(SuiteStorageBuilder(WalOptions {
         segment_bytes: 1,
         mark_every: Duration::from_millis(1),

@@ -68,7 +68,7 @@ fn directory_with_checkpoints() -> TempDir {
     for (nth, (batch, outcome)) in batches.iter().enumerate() {
         disk.apply(batch, outcome);
         match nth {
-            5 | 7 => drop(disk.write_snapshot()),
+            5 | 7 => _ = disk.write_snapshot(),
             _ => disk.begin_checkpoint(),
         }
     }
@@ -80,15 +80,24 @@ enum FileDamage {
     Deleted,
     Emptied,
     Halved,
-    /// One bit is flipped, this many eighths into the file.
-    Flipped(u64),
-    /// A block is overwritten with zeros, this many eighths into the file.
-    Zeroed(u64),
+    /// `at_eighth` is the offset, in eighths of the file's length.
+    BitFlipped {
+        at_eighth: u64,
+    },
+    BlockZeroed {
+        at_eighth: u64,
+    },
 }
 
 impl FileDamage {
-    const ALL: [Self; 6] =
-        [Self::Deleted, Self::Emptied, Self::Halved, Self::Flipped(3), Self::Flipped(7), Self::Zeroed(0)];
+    const ALL: [Self; 6] = [
+        Self::Deleted,
+        Self::Emptied,
+        Self::Halved,
+        Self::BitFlipped { at_eighth: 3 },
+        Self::BitFlipped { at_eighth: 7 },
+        Self::BlockZeroed { at_eighth: 0 },
+    ];
 
     fn inflict(self, path: &Path) {
         if let Self::Deleted = self {
@@ -100,15 +109,15 @@ impl FileDamage {
             Self::Deleted => {}
             Self::Emptied => file.set_len(0).unwrap(),
             Self::Halved => file.set_len(length / 2).unwrap(),
-            Self::Flipped(eighths) => {
-                let at = length * eighths / 8;
+            Self::BitFlipped { at_eighth } => {
+                let at = length * at_eighth / 8;
                 let mut byte = [0];
                 if file.read_at(&mut byte, at).unwrap() == 1 {
                     file.write_all_at(&[byte[0] ^ 1], at).unwrap();
                 }
             }
-            Self::Zeroed(eighths) => {
-                let at = length * eighths / 8;
+            Self::BlockZeroed { at_eighth } => {
+                let at = length * at_eighth / 8;
                 file.write_all_at(&vec![0; 64.min(length - at) as usize], at).unwrap();
             }
         }
@@ -135,8 +144,10 @@ fn one_start() {
     // Reading damaged data makes the reader panic.
     let started = catch_unwind(|| {
         let mut disk = DiskStateFixture::open(&dir, batches, timeouts);
-        let failed = disk.wait_for_verification();
-        failed.map_or_else(|| Ok(format!("{:?}", disk.state.kv().sum())), Err)
+        match disk.wait_for_verification() {
+            None => Ok(format!("{:?}", disk.state.kv().sum())),
+            Some(error) => Err(error),
+        }
     });
     match started {
         Ok(Ok(sum)) => fs::write(dir.join("sum"), sum).unwrap(),
@@ -183,7 +194,8 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
         // Most of sled's files are empty, so deleting them is the only possible damage.
         let empty = fs::metadata(&file).unwrap().len() == 0;
         let file = file.strip_prefix(&state).unwrap();
-        for damage in FileDamage::ALL.into_iter().take(if empty { 1 } else { usize::MAX }) {
+        let possible: &[FileDamage] = if empty { &[FileDamage::Deleted] } else { &FileDamage::ALL };
+        for damage in possible {
             let dir = temp_directory::temp_dir();
             copy_dir(intact.path(), dir.path());
             damage.inflict(&dir.path().join("state").join(file));
@@ -191,7 +203,8 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
             println!("{damage:?} {}: {starts_needed}", file.display());
             assert_eq!(recovered_sum, sum, "{damage:?} {}", file.display());
             let names = fs::read_dir(dir.path().join("state")).unwrap().map(|entry| entry.unwrap().file_name());
-            let left = names.filter(|name| name != "size").count();
+            let size_file = "size";
+            let left = names.filter(|name| name != size_file).count();
             assert!(left <= 3, "the present checkpoint, the file that names it, and the damaged one");
             damages += 1;
             starts += starts_needed;
@@ -203,14 +216,21 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
 
 /// A sled slot with a valid checksum and an empty leaf, whose low key matches no other leaf.
 fn slot_with_unrelated_leaf(slot_bytes: usize) -> Vec<u8> {
-    let leaf = [&1u64.to_le_bytes()[..], &[0xff], &[0; 33]].concat();
-    let mut slot = zstd::encode_all(leaf.as_slice(), 1).unwrap();
+    let low_key = [0xff];
+    let low_key_length = 1u64.to_le_bytes();
+    let empty_fields = [0; 33];
+    let leaf = [&low_key_length[..], &low_key, &empty_fields].concat();
+
+    // A slot is `[compressed leaf][padding][length of the leaf][checksum]`.
+    let compression_level = 1;
+    let mut slot = zstd::encode_all(leaf.as_slice(), compression_level).unwrap();
     let length = slot.len() as u8;
     let length_bytes = if slot_bytes < 256 { 1 } else { 2 };
     let checksum_offset = slot_bytes - size_of::<u32>();
     slot.resize(checksum_offset, 0);
     slot[checksum_offset - length_bytes] = length;
-    slot.extend((crc32fast::hash(&slot) ^ 0xaf).to_le_bytes());
+    let sled_checksum_mask = 0xaf;
+    slot.extend((crc32fast::hash(&slot) ^ sled_checksum_mask).to_le_bytes());
     slot
 }
 
@@ -230,6 +250,7 @@ fn a_start_that_hangs_in_its_first_read_ends_and_the_next_one_recovers() {
 fn a_missing_checkpoint_is_rebuilt_and_a_damaged_snapshot_is_skipped() {
     let intact = directory_with_checkpoints();
     fs::remove_dir_all(intact.path().join("state")).unwrap();
-    FileDamage::Flipped(7).inflict(&list_files_recursively(&intact.path().join("snapshots")).pop().unwrap());
+    let newest_snapshot = list_files_recursively(&intact.path().join("snapshots")).pop().unwrap();
+    FileDamage::BitFlipped { at_eighth: 7 }.inflict(&newest_snapshot);
     assert_eq!(start_until_recovered(intact.path()), (1, expected_sum()));
 }

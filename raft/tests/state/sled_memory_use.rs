@@ -52,7 +52,8 @@ fn one_step() {
         "snapshot" => _ = checkpoints.snapshot().blocking_recv().unwrap().unwrap(),
         other => panic!("unknown step {other}"),
     }
-    let peak = process_memory_bytes("VmHWM");
+    let peak_resident_field = "VmHWM";
+    let peak = process_memory_bytes(peak_resident_field);
     println!("{step} of {value_bytes}: {} MiB", peak / MIB);
     assert!(peak < STATE_BYTES * 3 / 4);
 }

@@ -15,6 +15,7 @@ use moim_raft::{
 use crate::{table, temp_directory};
 
 const KEYS: u32 = 2003;
+const KEY_STRIDE: u32 = 997;
 
 struct ModelledState {
     checkpoints: Checkpoints,
@@ -29,10 +30,11 @@ impl ModelledState {
         Self { checkpoints, kv: loaded.kv, model }
     }
 
-    /// Changes pairs all over the key space, and writes a checkpoint.
-    async fn change(&mut self, round: u32, count: u32) {
+    /// Deletes every fifth of `count` keys from all over the key space, gives the others 16 KiB, and writes a
+    /// checkpoint.
+    async fn change_keys(&mut self, round: u32, count: u32) {
         for n in round * count..(round + 1) * count {
-            let key = [&[table::HISTORY][..], &(n * 997 % KEYS).to_be_bytes()].concat();
+            let key = [&[table::HISTORY][..], &(n * KEY_STRIDE % KEYS).to_be_bytes()].concat();
             if n % 5 == 0 {
                 assert_eq!(self.kv.delete(&key), self.model.remove(&key).is_some());
             } else {
@@ -63,11 +65,11 @@ impl ModelledState {
 }
 
 #[tokio::test]
-async fn sled_is_reopened_after_many_changes_and_keeps_its_pairs() {
+async fn sled_is_reopened_after_64_mib_of_changes_and_keeps_its_pairs() {
     let dir = temp_directory::temp_dir();
     let mut state = ModelledState::open(dir.path(), BTreeMap::new());
     for round in 0..9 {
-        state.change(round, 1900).await;
+        state.change_keys(round, 1900).await;
         state.check();
     }
     state.check_after_restart(dir.path());
@@ -77,10 +79,11 @@ async fn sled_is_reopened_after_many_changes_and_keeps_its_pairs() {
 async fn a_rewrite_has_the_changes_that_were_made_meanwhile() {
     let dir = temp_directory::temp_dir();
     let mut state = ModelledState::open(dir.path(), BTreeMap::new());
-    state.change(0, KEYS).await;
+    state.change_keys(0, KEYS).await;
     let rewritten = state.checkpoints.rewrite();
+    let few = 7;
     for round in 500..512 {
-        state.change(round, 7).await;
+        state.change_keys(round, few).await;
     }
     rewritten.await.unwrap().unwrap();
     state.check();

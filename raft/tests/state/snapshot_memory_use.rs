@@ -47,11 +47,13 @@ pub fn checkpoint_point(kv: &Kv, index: u64) -> AppliedPoint {
 pub fn process_memory_bytes(field: &str) -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with(field)).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
+    let kibibytes: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
+    kibibytes * 1024
 }
 
 fn reset_peak_memory() {
-    fs::write("/proc/self/clear_refs", "5").unwrap();
+    let reset_peak_command = "5";
+    fs::write("/proc/self/clear_refs", reset_peak_command).unwrap();
 }
 
 fn random_bytes(seed: &mut u64) -> Vec<u8> {
@@ -109,7 +111,7 @@ fn build_snapshot(dir: &Path) {
 fn install_snapshot(dir: &Path) {
     let (checkpoints, _) = open_checkpoints(dir);
     let file = dir.join("received");
-    fs::rename(dir.with_file_name("one").join("built"), &file).unwrap();
+    fs::rename(dir.with_file_name("sender").join("built"), &file).unwrap();
     let expected = moim_raft::disk::snapshot::SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
     let before = process_memory_bytes("VmRSS");
     reset_peak_memory();
@@ -150,10 +152,10 @@ fn measure_step_memory(dir: &Path, step: &str) -> (u64, u64) {
 #[test]
 fn a_large_snapshot_is_built_and_installed_in_a_fraction_of_its_size() {
     let dir = temp_directory::temp_dir();
-    let (before_build, build_growth) = measure_step_memory(&dir.path().join("one"), "build");
-    let bytes = fs::metadata(dir.path().join("one").join("built")).unwrap().len();
+    let (before_build, build_growth) = measure_step_memory(&dir.path().join("sender"), "build");
+    let bytes = fs::metadata(dir.path().join("sender").join("built")).unwrap().len();
     assert!(bytes >= test_state_size_bytes(), "{bytes}");
-    let (before_install, install_growth) = measure_step_memory(&dir.path().join("two"), "install");
+    let (before_install, install_growth) = measure_step_memory(&dir.path().join("receiver"), "install");
     println!(
         "{} MiB: built with {} MiB more than the {} before, installed with {} more than {}",
         bytes / MIB,

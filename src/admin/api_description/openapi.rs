@@ -102,26 +102,28 @@ impl HandlerResponse for OpenApiResponse {
     }
 }
 
+fn schema_settings(contract: Contract) -> SchemaSettings {
+    SchemaSettings::draft2020_12().with(|settings| {
+        settings.definitions_path = "/components/schemas".into();
+        settings.meta_schema = None;
+        settings.contract = contract;
+        settings.inline_subschemas = false;
+    })
+}
+
 pub fn build_openapi_document(routes: &[Route]) -> Value {
-    let new_generator = |contract, inline| {
-        let settings = SchemaSettings::draft2020_12().with(|settings| {
-            settings.definitions_path = "/components/schemas".into();
-            settings.meta_schema = None;
-            settings.contract = contract;
-            settings.inline_subschemas = inline;
-        });
-        settings.into_generator()
-    };
     // A field may be optional in a request and always present in a response, so the two share no schemas.
-    let mut request_schemas = new_generator(Contract::Deserialize, true);
-    let mut response_schemas = new_generator(Contract::Serialize, false);
+    let mut request_schemas =
+        schema_settings(Contract::Deserialize).with(|settings| settings.inline_subschemas = true).into_generator();
+    let mut response_schemas = schema_settings(Contract::Serialize).into_generator();
     let mut paths: Map<String, Value> = Map::new();
     for route in routes {
         let operation = openapi_operation(route, routes, &mut request_schemas, &mut response_schemas);
         let methods = paths.entry(route.path).or_insert_with(|| json!({}));
         methods[route.method.as_str().to_ascii_lowercase()] = operation;
     }
-    let mut schemas = response_schemas.take_definitions(true);
+    let apply_transforms = true;
+    let mut schemas = response_schemas.take_definitions(apply_transforms);
     restore_released_names(&mut paths, &mut schemas);
     let errors: Map<String, Value> =
         OPENAPI_COMMON_ERRORS.iter().map(|error| (error.status.to_owned(), error.response())).collect();
@@ -144,14 +146,8 @@ fn openapi_license() -> Value {
     json!({ "name": env!("CARGO_PKG_LICENSE"), "identifier": env!("CARGO_PKG_LICENSE") })
 }
 
-fn openapi_operation(
-    route: &Route,
-    routes: &[Route],
-    request_schemas: &mut SchemaGenerator,
-    response_schemas: &mut SchemaGenerator,
-) -> Value {
-    let handler = route.handler();
-    let response = (handler.response)(response_schemas);
+fn openapi_responses(route: &Route, routes: &[Route], response_schemas: &mut SchemaGenerator) -> Value {
+    let response = (route.handler().response)(response_schemas);
     let mut content = openapi_content(&response);
     if response.schema.is_some()
         && let Some(example) = parse_manual_examples().find(|example| example.matches_route(route, routes))
@@ -169,9 +165,20 @@ fn openapi_operation(
     for error in OPENAPI_COMMON_ERRORS.iter().filter(|error| (error.applies)(route)) {
         responses[error.status] = json!({ "$ref": format!("#/components/responses/{}", error.status) });
     }
-    if route.role.is_none() {
+    let is_probe_or_page = route.role.is_none();
+    if is_probe_or_page {
         responses["503"] = json!({ "description": "Unavailable. The body gives the reason.", "content": content });
     }
+    responses
+}
+
+fn openapi_operation(
+    route: &Route,
+    routes: &[Route],
+    request_schemas: &mut SchemaGenerator,
+    response_schemas: &mut SchemaGenerator,
+) -> Value {
+    let responses = openapi_responses(route, routes, response_schemas);
     let mut operation = json!({
         "operationId": openapi_operation_id(route),
         "summary": route.summary,
@@ -187,12 +194,15 @@ fn openapi_operation(
         let token = format!("Requires the `{role}` role if tokens are configured.");
         operation["description"] = json!(format!("{token} {}", route.requirement.description()));
     }
-    if let Some(body) = (handler.body)(request_schemas) {
+    if let Some(body) = (route.handler().body)(request_schemas) {
         let example: Option<Value> = body.example.and_then(|example| serde_json::from_str(example).ok());
-        let mut content = self::openapi_content(&body);
+        let mut content = openapi_content(&body);
         content[body.media_type]["example"] = json!(example);
-        // A missing body counts as an empty object.
-        let is_required = body.schema.iter().any(|schema| schema.get("required").or(schema.get("oneOf")).is_some());
+        // A missing body counts as an empty object, so a body is required only if one of its members is.
+        let is_required = body
+            .schema
+            .as_ref()
+            .is_some_and(|schema| schema.get("required").is_some() || schema.get("oneOf").is_some());
         operation["requestBody"] = json!({ "content": content, "required": is_required });
     }
     operation
@@ -218,20 +228,19 @@ impl OpenApiCommonError {
     }
 }
 
-/// Segments of a route's path, without the version.
-fn route_path_segments(route: &Route) -> impl Iterator<Item = &str> {
+fn path_words_without_version(route: &Route) -> impl Iterator<Item = &str> {
     route.path.split(['/', '.']).filter(|part| !["", "v1"].contains(part))
 }
 
 /// Name of the function in generated clients, such as `get_rooms_room_messages`.
 fn openapi_operation_id(route: &Route) -> String {
     let method = route.method.as_str().to_ascii_lowercase();
-    let words = route_path_segments(route).map(|part| part.trim_matches(['{', '}']));
+    let words = path_words_without_version(route).map(|part| part.trim_matches(['{', '}']));
     std::iter::once(&*method).chain(words).collect::<Vec<_>>().join("_")
 }
 
 fn openapi_operation_tag(route: &Route) -> &str {
-    if route.path.starts_with("/v1/") { route_path_segments(route).next().unwrap_or_default() } else { "node" }
+    if route.path.starts_with("/v1/") { path_words_without_version(route).next().unwrap_or_default() } else { "node" }
 }
 
 struct ManualResponseExample {
@@ -255,11 +264,11 @@ impl ManualResponseExample {
     fn matches_route(&self, route: &Route, routes: &[Route]) -> bool {
         let parts = self.path.split('/');
         let pattern = route.path.split('/');
-        self.method == route.method.as_str()
-            && parts.clone().count() == pattern.clone().count()
-            && parts.zip(pattern).all(|(part, pattern)| part == pattern || pattern.starts_with('{'))
-            // A literal route takes precedence over a parameterized one: `/v1/state/hash` is not a session.
-            && !routes.iter().any(|other| other.path == self.path && other.path != route.path)
+        let fits_pattern = parts.clone().count() == pattern.clone().count()
+            && parts.zip(pattern).all(|(part, pattern)| part == pattern || pattern.starts_with('{'));
+        // A literal route takes precedence over one with parameters.
+        let is_literal_path_of_another = routes.iter().any(|other| other.path == self.path && other.path != route.path);
+        self.method == route.method.as_str() && fits_pattern && !is_literal_path_of_another
     }
 }
 

@@ -35,7 +35,7 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
     let flag = |default: bool| json!({ "type": "boolean", "default": default });
     let (schema, about) = match key {
         "after" => (
-            cursor_schema(route),
+            after_cursor_schema(route),
             "The list continues after this name, sid, id or position: `next` of the previous page.",
         ),
         "before" => (position_schema(), "Only entries before the message with this id."),
@@ -75,8 +75,7 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
     Some(json!({ "name": key, "in": "query", "schema": schema, "description": about }))
 }
 
-/// Schema of the `after` cursor, which is the sort key of the route's list.
-fn cursor_schema(route: &Route) -> Value {
+fn after_cursor_schema(route: &Route) -> Value {
     match route.path {
         "/v1/events" | "/v1/rooms/{room}/messages" | "/v1/users/{user}/unread" => position_schema(),
         "/v1/gaps" => json!({ "type": "string", "pattern": "^[0-9]{1,19}$" }),

@@ -6,6 +6,8 @@
 use serde_json::{Map, Value};
 
 const REFERENCE_PREFIX: &str = "#/components/schemas/";
+/// JSON pointer from an operation to the reference to its response schema. `~1` escapes a slash.
+const RESPONSE_REFERENCE: &str = "/responses/200/content/application~1json/schema/$ref";
 
 /// Pairs of a released name and the id of an operation that returns its schema.
 const RELEASED_NAMES: [(&str, &str); 44] = [
@@ -61,19 +63,20 @@ pub fn restore_released_names(paths: &mut Map<String, Value>, schemas: &mut Map<
     let mut references: Vec<(Value, &mut Value)> = operations
         .filter_map(|operation| {
             let id = operation["operationId"].clone();
-            Some((id, operation.pointer_mut("/responses/200/content/application~1json/schema/$ref")?))
+            Some((id, operation.pointer_mut(RESPONSE_REFERENCE)?))
         })
         .collect();
-    for (name, operation) in RELEASED_NAMES {
-        let Some((_, reference)) = references.iter().find(|(id, _)| id == operation) else { continue };
+    for (released_name, operation_id) in RELEASED_NAMES {
+        let Some((_, reference)) = references.iter().find(|(id, _)| id == operation_id) else { continue };
         let generated = Value::clone(reference);
         if let Some(generated_name) = generated.as_str().and_then(|path| path.strip_prefix(REFERENCE_PREFIX))
             && let Some(schema) = schemas.remove(generated_name)
         {
-            schemas.insert(name.to_owned(), schema);
+            schemas.insert(released_name.to_owned(), schema);
         }
-        for (_, reference) in references.iter_mut().filter(|(_, reference)| **reference == generated) {
-            **reference = format!("{REFERENCE_PREFIX}{name}").into();
+        let uses_of_schema = references.iter_mut().filter(|(_, reference)| **reference == generated);
+        for (_, reference) in uses_of_schema {
+            **reference = format!("{REFERENCE_PREFIX}{released_name}").into();
         }
     }
 }

@@ -46,29 +46,49 @@ fn normalize_members(json: &str, schema: &Value) -> Option<String> {
     let object = RawJsonObject::read(json)?;
     let is_required =
         |name: &str| schema["required"].as_array().is_some_and(|required| required.contains(&name.into()));
-    let members = object.members().filter_map(|(name, json)| {
-        let Some(member) = schema["properties"].get(name) else { return Some((name, Cow::Borrowed(json))) };
-        let has_no_value = json == "null" || (is_empty(json) && member.get("required").is_some());
-        (!has_no_value || is_required(name)).then(|| (name, normalize(json, member)))
-    });
-    let members: Vec<_> = members.collect();
-    let members = || members.iter().map(|(name, json)| (*name, &**json));
-    members().ne(object.members()).then(|| format!("{{{}}}", join_json_members(members())))
+    let mut members = Vec::new();
+    for (name, value) in object.members() {
+        let Some(member_schema) = schema["properties"].get(name) else {
+            members.push((name, Cow::Borrowed(value)));
+            continue;
+        };
+        let cannot_be_empty = member_schema.get("required").is_some();
+        let has_no_value = value == "null" || (is_empty(value) && cannot_be_empty);
+        if has_no_value && !is_required(name) {
+            continue;
+        }
+        members.push((name, normalize(value, member_schema)));
+    }
+
+    let normalized = || members.iter().map(|(name, value)| (*name, &**value));
+    if normalized().eq(object.members()) {
+        return None;
+    }
+    Some(format!("{{{}}}", join_json_members(normalized())))
 }
 
-/// Rewrites a list. Returns `None` if nothing changes.
-fn normalize_items(json: &str, item: &Value) -> Option<String> {
-    empty_collection(item)?;
+fn normalize_items(json: &str, item_schema: &Value) -> Option<String> {
+    let holds_collections = empty_collection(item_schema).is_some();
+    if !holds_collections {
+        return None;
+    }
     let given: Vec<&RawValue> = serde_json::from_str(json).ok()?;
-    let items: Vec<_> = given.iter().map(|json| normalize(json.get(), item)).collect();
-    items.iter().any(|item| matches!(item, Cow::Owned(_))).then(|| format!("[{}]", items.join(",")))
+    let items: Vec<_> = given.iter().map(|json| normalize(json.get(), item_schema)).collect();
+    let has_changed = items.iter().any(|item| matches!(item, Cow::Owned(_)));
+    has_changed.then(|| format!("[{}]", items.join(",")))
 }
 
 /// Returns `{}` or `[]` if the schema describes an object or a list.
 fn empty_collection(schema: &Value) -> Option<&'static str> {
     let types = &schema["type"];
     let allows = |name: &str| types == name || types.as_array().is_some_and(|types| types.contains(&name.into()));
-    [("object", "{}"), ("array", "[]")].into_iter().find(|(name, _)| allows(name)).map(|(_, empty)| empty)
+    if allows("object") {
+        Some("{}")
+    } else if allows("array") {
+        Some("[]")
+    } else {
+        None
+    }
 }
 
 fn is_empty(json: &str) -> bool {
@@ -87,16 +107,20 @@ mod tests {
     #[test]
     fn empty_values_take_the_form_of_their_type_at_any_depth() {
         for empty in ["[]", "{}", "[\n ]"] {
-            let fill = |json: &str| json.replace('_', empty);
+            let with_empty_for_underscore = |json: &str| json.replace('_', empty);
             assert_eq!(normalize_empty_values::<EmitRequest>(empty), "{}");
             assert_eq!(
-                normalize_empty_values::<EmitRequest>(&fill(r#"{"users":_,"except":{"rooms":_,"users":["ada"]}}"#)),
+                normalize_empty_values::<EmitRequest>(&with_empty_for_underscore(
+                    r#"{"users":_,"except":{"rooms":_,"users":["ada"]}}"#
+                )),
                 r#"{"users":[],"except":{"rooms":[],"users":["ada"]}}"#
             );
-            let import = fill(r#"{"rooms":[{"messages":_},{"messages":[{"text":_,"fields":_}]}],"resume":_}"#);
+            let import = with_empty_for_underscore(
+                r#"{"rooms":[{"messages":_},{"messages":[{"text":_,"fields":_}]}],"resume":_}"#,
+            );
             assert_eq!(
                 normalize_empty_values::<ImportRequest>(&import),
-                fill(r#"{"rooms":[{"messages":[]},{"messages":[{"text":_,"fields":{}}]}]}"#)
+                with_empty_for_underscore(r#"{"rooms":[{"messages":[]},{"messages":[{"text":_,"fields":{}}]}]}"#)
             );
         }
     }
@@ -112,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_check_is_still_a_check() {
+    fn optional_object_without_required_members_stays_when_empty() {
         for json in [r#"{"check":{}}"#, r#"{"check":[]}"#] {
             assert_eq!(normalize_empty_values::<RecordImportRequest>(json), r#"{"check":{}}"#);
         }

@@ -346,7 +346,11 @@ mod tests {
     #[test]
     fn page_ends_at_its_limit_and_returns_the_next_cursor() {
         let even = |n: &u64| n.is_multiple_of(2).then_some(*n);
-        assert_eq!(scan_page(1..=6, 2, even), (vec![2, 4], Some(5)));
+        assert_eq!(
+            scan_page(1..=6, 2, even),
+            (vec![2, 4], Some(5)),
+            "the cursor is the last candidate before the next row"
+        );
         assert_eq!(scan_page(6..=6, 2, even), (vec![6], None));
         assert_eq!(scan_page(1..=4, 2, even), (vec![2, 4], None), "nothing is left, so there is no next page");
         assert_eq!(scan_page([].into_iter(), 2, even), (vec![], None));

@@ -41,7 +41,7 @@ impl Requirement {
         } else if self >= Self::Service && (!node.health.was_ever_ready() || node.upgrade.is_resuming_clients()) {
             with_startup_progress("this node is starting", node)
         } else if self >= Self::Readiness {
-            node.health.not_ready_reasons().into_iter().next()?.why
+            return node.health.not_ready_reasons().into_iter().next().map(|reason| reason.why);
         } else {
             return None;
         };

@@ -29,9 +29,10 @@ pub async fn emit_event(
     State(node): State<Arc<Node>>,
     JsonBody(emit): JsonBody<EmitRequest>,
 ) -> Result<MutationResponse<EmitResponse>, AdminFailure> {
-    if let Some(mut routers) = Routers::of_namespace(&node, emit.ns()) {
-        let sockets = routers.request::<usize>(&OperatorRequest::Emit(emit.for_workers()?)).await.iter().sum();
-        return Ok(MutationResponse::new(EmitResponse { sockets, unreachable: routers.unreachable() }));
+    if let Some(mut worker_routers) = Routers::of_namespace(&node, emit.ns()) {
+        let sockets_per_node = worker_routers.request::<usize>(&OperatorRequest::Emit(emit.for_workers()?)).await;
+        let sockets = sockets_per_node.iter().sum();
+        return Ok(MutationResponse::new(EmitResponse { sockets, unreachable: worker_routers.unreachable() }));
     }
     // An invalid request is refused before its namespace is checked.
     emit.check()?;

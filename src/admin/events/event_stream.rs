@@ -33,9 +33,10 @@ const EVENT_ENCODE_BATCH: usize = 256;
 /// An idle stream sends its current cursor this often, which also keeps the connection open.
 const SSE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The cursor is also sent after this many filtered-out events, because a stale one would cause a gap on reconnect.
-const SKIPPED_EVENTS_MAX: usize = 100;
+const FILTERED_EVENTS_MAX: usize = 100;
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(2);
+const FOLLOW_BY_DEFAULT: bool = true;
 const LAST_EVENT_ID_HEADER: &str = "last-event-id";
 const ONLY_NODE_EVENTS: &str = "the monitor role can read only node events: choose from the types \
                                 up,down,draining,undrained,leader, or use the read role";
@@ -49,8 +50,7 @@ struct ClusterEventStream {
     types: Vec<String>,
     /// If false, the response ends after the events that are already known.
     follow: bool,
-    /// Written before anything else.
-    preamble: Option<String>,
+    first_chunk: Option<String>,
     next_health_check: Instant,
     _permit: OwnedSemaphorePermit,
 }
@@ -64,12 +64,13 @@ pub async fn stream_cluster_events(
 ) -> Result<SseResponse, AdminFailure> {
     let types = parse_event_types(params.get("type"))?;
     let scope = EventScope::for_types(&types);
-    if matches!(scope, EventScope::All) {
+    let wants_more_than_node_events = matches!(scope, EventScope::All);
+    if wants_more_than_node_events {
         caller
             .require_role(Role::Read)
             .map_err(|_| AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", ONLY_NODE_EVENTS))?;
     }
-    let follow = params.get("follow").is_none() || params.is_flag_set("follow")?;
+    let follow = if params.get("follow").is_some() { params.is_flag_set("follow")? } else { FOLLOW_BY_DEFAULT };
     let last_id = match headers.get(LAST_EVENT_ID_HEADER) {
         Some(id) => Some(id.to_str().unwrap_or_default()),
         None => params.get("after"),
@@ -81,31 +82,16 @@ pub async fn stream_cluster_events(
             "this node has too many event readers; use another one",
         )
     })?;
-    let events = node.store.events();
-    let (cursor, missed) = match last_id {
-        None | Some("") if follow => (events.cursor_at_end(scope), false),
-        None | Some("") => {
-            wait_for_backfill(&node).await?;
-            (events.cursor_at_start(scope), false)
-        }
-        Some(id) => {
-            let position = id.parse::<Position>().map_err(|()| {
-                AdminFailure::bad_request(format!(
-                    "{id:?} is not an event id; expected 11 digits and lowercase letters"
-                ))
-            })?;
-            event_cursor_after(&node, scope, position).await?
-        }
-    };
+    let StreamStart { cursor, missed } = find_stream_start(&node, scope, last_id, follow).await?;
     let reader = ClusterEventStream {
-        new_events: events.subscribe(),
+        new_events: node.store.events().subscribe(),
         node,
         caller,
         scope,
         cursor: cursor.for_types(&types),
         types,
         follow,
-        preamble: Some(format!("{}retry: 1000\nid: {}\n\n", gap_frame_if(missed), cursor.after)),
+        first_chunk: Some(format!("{}retry: 1000\nid: {}\n\n", gap_frame_if(missed), cursor.after)),
         next_health_check: Instant::now() + HEALTH_CHECK_INTERVAL,
         _permit: permit,
     };
@@ -117,6 +103,35 @@ pub async fn stream_cluster_events(
         (header::HeaderName::from_static("x-accel-buffering"), "no"),
     ];
     Ok(SseResponse((headers, body).into_response()))
+}
+
+struct StreamStart {
+    cursor: EventCursor,
+    missed: bool,
+}
+
+async fn find_stream_start(
+    node: &Node,
+    scope: EventScope,
+    last_id: Option<&str>,
+    follow: bool,
+) -> Result<StreamStart, AdminFailure> {
+    let events = node.store.events();
+    match last_id {
+        None | Some("") if follow => Ok(StreamStart { cursor: events.cursor_at_end(scope), missed: false }),
+        None | Some("") => {
+            wait_for_backfill(node).await?;
+            Ok(StreamStart { cursor: events.cursor_at_start(scope), missed: false })
+        }
+        Some(id) => {
+            let position = id.parse::<Position>().map_err(|()| {
+                AdminFailure::bad_request(format!(
+                    "{id:?} is not an event id; expected 11 digits and lowercase letters"
+                ))
+            })?;
+            stream_start_after(node, scope, position).await
+        }
+    }
 }
 
 fn gap_frame_if(missed: bool) -> String {
@@ -135,26 +150,26 @@ fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> 
     }
 }
 
-/// Returns the cursor after `position`, and whether events were missed. This node may lag behind the reader's previous
-/// node. A position ahead of the whole cluster must come from another cluster, so the reader gets only new events.
-async fn event_cursor_after(
-    node: &Node,
-    scope: EventScope,
-    position: Position,
-) -> Result<(EventCursor, bool), AdminFailure> {
+/// This node may lag behind the reader's previous node. A position ahead of the whole cluster must come from another
+/// cluster, so the reader gets only new events.
+async fn stream_start_after(node: &Node, scope: EventScope, position: Position) -> Result<StreamStart, AdminFailure> {
     let events = node.store.events();
     let is_ahead = || position > node.store.read(|state| state.position());
-    if is_ahead() && node.store.linearizable().await.is_ok() && is_ahead() {
-        return Ok((events.cursor_at_end(scope), true));
+    if is_ahead() {
+        let has_caught_up = node.store.linearizable().await.is_ok();
+        if has_caught_up && is_ahead() {
+            return Ok(StreamStart { cursor: events.cursor_at_end(scope), missed: true });
+        }
     }
     if position < events.cursor_at_start(scope).after {
         wait_for_backfill(node).await?;
     }
-    let start = events.cursor_at_start(scope);
-    if position < start.after {
-        return Ok((start, true));
+    let oldest = events.cursor_at_start(scope);
+    if position < oldest.after {
+        return Ok(StreamStart { cursor: oldest, missed: true });
     }
-    Ok((EventCursor::after(position), node.store.read(|state| state.is_skipped_position(position))))
+    let is_from_lost_history = node.store.read(|state| state.is_skipped_position(position));
+    Ok(StreamStart { cursor: EventCursor::after(position), missed: is_from_lost_history })
 }
 
 /// Waits until this node has fetched all events that its peers have, so that any reported gap is real.
@@ -169,11 +184,11 @@ impl ClusterEventStream {
     /// Waits for the next events and encodes them. Ends the stream if the node is not ready, if it has skipped events
     /// that another node may have, or if the caller's token is no longer valid.
     async fn next_chunk(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
-        if let Some(preamble) = self.preamble.take() {
-            return Some((Ok(preamble.into()), self));
+        if let Some(first_chunk) = self.first_chunk.take() {
+            return Some((Ok(first_chunk.into()), self));
         }
         let began = Instant::now();
-        let mut skipped = 0;
+        let mut filtered_out = 0;
         loop {
             self.new_events.mark_unchanged();
             if !self.caller.has_valid_token(&self.node) || (self.follow && !self.is_node_ready()) {
@@ -184,8 +199,9 @@ impl ClusterEventStream {
             if !text.is_empty() {
                 return Some((Ok(text.into()), self));
             }
-            skipped += read.events.len();
-            if self.follow && (skipped >= SKIPPED_EVENTS_MAX || began.elapsed() >= SSE_KEEPALIVE_INTERVAL) {
+            filtered_out += read.events.len();
+            let is_cursor_due = filtered_out >= FILTERED_EVENTS_MAX || began.elapsed() >= SSE_KEEPALIVE_INTERVAL;
+            if self.follow && is_cursor_due {
                 return Some((Ok(format!("id: {}\n\n", self.cursor.after).into()), self));
             }
             if !read.events.is_empty() {
@@ -223,7 +239,8 @@ impl ClusterEventStream {
         }
         let encoder = ClusterEventEncoder::new(&self.node.store);
         for (i, event) in wanted.iter().enumerate() {
-            if wanted.get(i + 1).is_none_or(|next| next.position != event.position) {
+            let is_last_of_command = wanted.get(i + 1).is_none_or(|next| next.position != event.position);
+            if is_last_of_command {
                 writeln!(text, "id: {}", event.position).expect("writing to a String cannot fail");
             }
             // User-supplied JSON may contain line breaks between values, which would end the `data` field.

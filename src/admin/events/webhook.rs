@@ -73,27 +73,29 @@ pub async fn skip_webhook_event(
         AdminFailure::bad_request(format!("{:?} is not an event id, such as 000000000mp-000000", request.id))
     })?;
     await_fresh_state(&node).await?;
-    let (deleted, gap, oldest) =
+    let (last_removed, gap, oldest) =
         node.store.read(|state| (state.outbox().deleted, state.outbox_gap(), state.outbox_events().next()));
     let oldest = oldest.map(|(id, _)| id);
-    let is_gap = request.gap.unwrap_or_default();
-    let detail = format!("{}: {id}", if is_gap { "gap" } else { "event" });
-    let respond = |skipped| MutationResponse::new(SkipOutcome { skipped }).with_audit_detail(&detail);
-    let command = if is_gap && gap == Some(id) {
+    let is_already_gone = id <= gap.unwrap_or(last_removed);
+
+    let wants_gap = request.gap.unwrap_or_default();
+    let detail = format!("{}: {id}", if wants_gap { "gap" } else { "event" });
+    let respond = |outcome: SkipOutcome| MutationResponse::new(outcome).with_audit_detail(&detail);
+    let command = if wants_gap && gap == Some(id) {
         Command::AckWebhook(id)
-    } else if !is_gap && oldest == Some(id) {
+    } else if !wants_gap && oldest == Some(id) {
         Command::SkipWebhookEvent(id)
     } else if let Some(oldest) = oldest
-        && id > gap.unwrap_or(deleted)
+        && !is_already_gone
     {
         return Err(not_oldest_error(id, oldest));
     } else {
-        return Ok(respond(false));
+        return Ok(respond(SkipOutcome { skipped: false }));
     };
     match node.chat.commit_external_change(command).await {
-        Ok(applied) => Ok(respond(applied.reply == Reply::Done)),
+        Ok(applied) => Ok(respond(SkipOutcome { skipped: applied.reply == Reply::Done })),
         // The backend received the event in the meantime.
-        Err(ExternalChangeError::Refused(_)) => Ok(respond(false)),
+        Err(ExternalChangeError::Refused(_)) => Ok(respond(SkipOutcome { skipped: false })),
         Err(error) => Err(error.into()),
     }
 }

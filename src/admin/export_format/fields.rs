@@ -22,7 +22,10 @@ impl<'a> Fields<'a> {
 
     /// Fails if any field is still unread.
     pub fn finish(self) -> Result<(), String> {
-        self.unread.first().map_or(Ok(()), |(name, _)| Err(format!("\"{name:.60}\" is unknown or appears twice")))
+        match self.unread.first() {
+            Some((name, _)) => Err(format!("\"{name:.60}\" is unknown or appears twice")),
+            None => Ok(()),
+        }
     }
 
     fn take(&mut self, field: &str) -> Option<&'a str> {
@@ -35,7 +38,7 @@ impl<'a> Fields<'a> {
     pub fn value<T: Deserialize<'a>>(&mut self, field: &str) -> Result<T, String> {
         let json = self.take(field);
         serde_json::from_str(json.unwrap_or("null")).map_err(|error| match json {
-            Some(_) => format!("\"{field}\": {:.200}", error.to_string().split(" at line ").next().unwrap_or_default()),
+            Some(_) => format!("\"{field}\": {:.200}", without_location(&error.to_string())),
             None => missing(field),
         })
     }
@@ -99,7 +102,7 @@ impl<'a> Fields<'a> {
 /// Validates and sorts deserialized user names.
 pub fn sorted_users(field: &str, mut users: Vec<User>) -> Result<Vec<User>, String> {
     users.sort_unstable();
-    if !users.is_sorted_by(|one, next| one < next) {
+    if users.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(format!("\"{field}\" names a user twice"));
     }
     users.iter().map(|user| checked_name(field, user.as_str(), User::new)).collect()
@@ -116,6 +119,10 @@ pub fn check_size(field: &str, text: &str, bytes_max: usize) -> Result<(), Strin
 fn checked_json(field: &str, json: &str, bytes_max: usize) -> Result<String, String> {
     check_size(field, json, bytes_max)?;
     if is_nested_too_deep(json) { Err(format!("\"{field}\": {JSON_TOO_DEEP_MESSAGE}")) } else { Ok(json.to_owned()) }
+}
+
+fn without_location(serde_error: &str) -> &str {
+    serde_error.split(" at line ").next().unwrap_or_default()
 }
 
 pub fn missing(field: &str) -> String {

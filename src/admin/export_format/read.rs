@@ -105,7 +105,7 @@ fn read_record(kind: &str, line: &mut Fields) -> Result<ExportRecord, String> {
             in_room(RoomItem::Member { user, joined, at }, line)
         }
         "import_keys" => {
-            let keys: Option<_> = line.list("keys")?.into_iter().map(parse_import_key).collect();
+            let keys: Option<Vec<_>> = line.list("keys")?.into_iter().map(parse_import_key).collect();
             in_room(RoomItem::ImportKeys(keys.ok_or("\"keys\" contains an invalid key")?), line)
         }
         "grant" => of_user(UserItem::Grant(line.name("room", Room::new)?), line),
@@ -148,11 +148,14 @@ fn read_room(room: &Room, line: &mut Fields) -> Result<ExportedRoom, String> {
         None => None,
     };
     let ranges: Vec<(&str, &str)> = line.list("imported_ranges")?;
-    let position = |text| line.parse_position("imported_ranges", text);
-    let range = |(after, upto)| Ok::<_, String>((position(after)?, position(upto)?));
+    let mut imported_ranges = Vec::new();
+    for (after, upto) in ranges {
+        imported_ranges
+            .push((line.parse_position("imported_ranges", after)?, line.parse_position("imported_ranges", upto)?));
+    }
     Ok(ExportedRoom {
         digest: 0,
-        imported_ranges: ranges.into_iter().map(range).collect::<Result<_, _>>()?,
+        imported_ranges,
         imported: line.value::<Option<u64>>("imported")?.unwrap_or_default().min(COUNT_MAX),
         data: line.json("data", ROOM_DATA_BYTES_MAX)?.filter(|data| data != "null"),
         conversation,

@@ -54,7 +54,7 @@ fn room_fields<W: Write>(line: Line<W>, about: &ExportedRoom) -> io::Result<Line
         .optional("expired", if_nonzero(about.floor))?
         .optional("changes_expired", about.changes_floor.as_ref().map(Position::to_string))?
         .optional("reactions_closed", if_nonzero(about.reactions_closed))?
-        .optional("imported", Some(about.imported).filter(|imported| *imported > 0))?
+        .optional("imported", (about.imported > 0).then_some(about.imported))?
         .list("imported_ranges", &ranges)
 }
 
@@ -81,11 +81,12 @@ fn room_item<W: Write>(out: W, ns: &Namespace, room: &Room, item: &RoomItem) -> 
 
 fn message_fields<W: Write>(line: Line<W>, message: &ExportedMessage) -> io::Result<Line<W>> {
     let ExportedMessage { id, at, user, text, fields, mid, edited, revision, reactions } = message;
+    let fields_object = if fields.is_empty() { None } else { Some(format!("{{{fields}}}")) };
     line.id("id", *id)?
         .field("at", at)?
         .field("user", user.name())?
         .json("text", Some(text))?
-        .json("fields", (!fields.is_empty()).then(|| format!("{{{fields}}}")).as_deref())?
+        .json("fields", fields_object.as_deref())?
         .optional("mid", mid.as_ref())?
         .optional("edited", *edited)?
         .optional("revision", *revision)?
@@ -123,7 +124,7 @@ impl<W: Write> Line<W> {
 
     /// Omits the field if the list is empty.
     fn list(self, name: &str, items: &[impl Serialize]) -> io::Result<Self> {
-        self.optional(name, Some(items).filter(|items| !items.is_empty()))
+        if items.is_empty() { Ok(self) } else { self.field(name, items) }
     }
 
     fn id(mut self, name: &str, id: Position) -> io::Result<Self> {
@@ -133,13 +134,13 @@ impl<W: Write> Line<W> {
 
     /// Writes stored JSON as clients receive it, but without line breaks between values.
     fn json(mut self, name: &str, json: Option<&str>) -> io::Result<Self> {
-        let readable = json.and_then(readable_json);
-        match readable.as_deref().map(RawValue::get).or(json) {
-            Some(json) if json.contains('\n') || json.contains('\r') => {
-                write!(self.0, ",\"{name}\":{}", minify_json(json))?
-            }
-            Some(json) => write!(self.0, ",\"{name}\":{json}")?,
-            None => {}
+        let Some(stored) = json else { return Ok(self) };
+        let readable = readable_json(stored);
+        let json = readable.as_deref().map_or(stored, RawValue::get);
+        if json.contains(['\n', '\r']) {
+            write!(self.0, ",\"{name}\":{}", minify_json(json))?;
+        } else {
+            write!(self.0, ",\"{name}\":{json}")?;
         }
         Ok(self)
     }

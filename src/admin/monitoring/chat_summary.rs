@@ -64,10 +64,11 @@ impl ChatSummary {
         let age_ms = state.oldest_outbox_event().map_or(0, |event| now.saturating_sub(event.at));
         let webhook =
             WebhookSummary { events: outbox.events, bytes: outbox.bytes, bytes_max: outbox.bytes_max(), age_ms };
+        let has_stored_limits = *limits != Limits::UNBOUNDED;
         Self {
             rooms: state.room_total(),
             users: state.user_total(),
-            retention: (*limits != Limits::UNBOUNDED).then_some(retention),
+            retention: has_stored_limits.then_some(retention),
             pending_fall: PendingFallStatus::of(state, now),
             webhook: (!outbox.subscriptions.is_empty()).then_some(webhook),
         }

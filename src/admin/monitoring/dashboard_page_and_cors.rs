@@ -29,8 +29,13 @@ fn cluster_admin_addresses(node: &Node) -> Vec<String> {
 /// Returns the request's origin if it is an admin address of this cluster.
 pub fn cluster_page_origin(node: &Node, headers: &HeaderMap) -> Option<HeaderValue> {
     let mut origins = headers.get_all(header::ORIGIN).iter();
-    let (Some(origin), None) = (origins.next(), origins.next()) else { return None };
-    let address = origin_host_port(origin.to_str().ok()?, node.config.admin_tls.cert.is_some())?;
+    let origin = origins.next()?;
+    let is_ambiguous = origins.next().is_some();
+    if is_ambiguous {
+        return None;
+    }
+    let must_be_secure = node.config.admin_tls.cert.is_some();
+    let address = origin_host_port(origin.to_str().ok()?, must_be_secure)?;
     cluster_admin_addresses(node).iter().any(|admin| admin.eq_ignore_ascii_case(&address)).then(|| origin.clone())
 }
 
@@ -78,14 +83,11 @@ mod tests {
     #[test]
     fn origin_is_converted_to_host_and_port() {
         let plain = |origin| origin_host_port(origin, false);
+        let secure = |origin| origin_host_port(origin, true);
         assert_eq!(plain("http://127.0.0.1:3101").as_deref(), Some("127.0.0.1:3101"));
         assert_eq!(plain("https://a.example").as_deref(), Some("a.example:443"));
         assert_eq!(plain("http://[::1]").as_deref(), Some("[::1]:80"));
         assert_eq!((plain("null"), plain("file://")), (None, None));
-        assert_eq!(
-            origin_host_port("http://a.example:3100", true),
-            None,
-            "an unencrypted page could have been altered in transit"
-        );
+        assert_eq!(secure("http://a.example:3100"), None, "an unencrypted page could have been altered in transit");
     }
 }

@@ -58,11 +58,12 @@ impl DeploySummary {
         // Skips nodes that have since been removed (e.g. after recovering from a lost majority) and so have no name.
         let name_and_time = |drained: &state::DrainedNode| Some((state.node(drained.node)?.info.name, drained.since));
         let nodes: Vec<_> = deploy.nodes.iter().filter_map(name_and_time).collect();
-        let at = nodes.first().map_or(deploy.changed, |(_, since)| *since);
+        let last_change = deploy.changed;
+        let began = nodes.first().map_or(last_change, |(_, since)| *since);
         Some(Self {
             nodes: nodes.into_iter().map(|(name, _)| name).collect(),
-            at: state.time_of_day_at(at),
-            took_ms: deploy.changed.saturating_sub(at),
+            at: state.time_of_day_at(began),
+            took_ms: last_change.saturating_sub(began),
             running: state.drain_token().is_some(),
             moved: deploy.moved,
             recovered: deploy.recovered,

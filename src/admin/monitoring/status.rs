@@ -71,7 +71,7 @@ pub async fn cluster_status(
     // Count only starts during this process's lifetime, because repeated rolling restarts are not a crash loop.
     let window = CRASH_LOOP_WINDOW_MS.min(read.node.started_at.elapsed().as_millis() as u64);
     let now = read.node.store.time();
-    let starts = read.node.store.events().node_starts_since(now.saturating_sub(window));
+    let start_counts = read.node.store.events().node_starts_since(now.saturating_sub(window));
     let chat = Some(read.node.store.read(|state| ChatSummary::of(state, now)));
     let last_backup = read.node.last_backup.get().map(|at| LastBackupStatus { at, ago: now.saturating_sub(at) });
     let forgotten = ForgottenNode::list(&read.node.store);
@@ -81,7 +81,7 @@ pub async fn cluster_status(
             add_stall(node, &read.node.store);
             add_broken_links(node, &status, &reports);
             add_starts(node, &read.node.store, now);
-            warn_of_crash_loops(node, &starts);
+            warn_of_crash_loops(node, &start_counts);
         }
         add_voter_warnings(&mut cluster.nodes);
         add_worker_warnings(&mut cluster.nodes);
@@ -92,7 +92,10 @@ pub async fn cluster_status(
 /// Adds the stall that a node reports in its probes, which may arrive even when its full report does not.
 fn add_stall(node: &mut NodeStatus, store: &Store) {
     let Some(stall) = node.id.parse().ok().and_then(|id| store.stall_of(id)) else { return };
-    node.warnings.get_or_insert_with(|| vec![stall.to_string()]);
+    let has_full_report = node.warnings.is_some();
+    if !has_full_report {
+        node.warnings = Some(vec![stall.to_string()]);
+    }
     node.stall =
         Some(StallStatus { cause: stall.cause.as_str().into(), ms: stall.age.as_millis() as u64, peers: stall.peers });
 }
@@ -106,7 +109,8 @@ fn add_broken_links(node: &mut NodeStatus, status: &StoreStatus, reports: &BTree
     for (id, Peer { name, addr }) in status.peers.iter().filter(|(id, _)| report.unreachable.contains(id)) {
         let Some(other) = reports.get(id).filter(|other| other.ready) else { continue };
         let why = format!("it cannot reach {name} at {addr}: check DNS and the firewall between them");
-        if report.uptime.min(other.uptime) >= LINK_GRACE.as_secs() {
+        let had_time_to_connect = report.uptime.min(other.uptime) >= LINK_GRACE.as_secs();
+        if had_time_to_connect {
             node.warnings.get_or_insert_default().push(why.clone());
         }
         node.service.get_or_insert_default().problems.push(ServiceProblem::new(problem_kind::LINK, why));
@@ -121,7 +125,8 @@ fn add_starts(node: &mut NodeStatus, store: &Store, now: u64) {
 
 /// Warns about a node in a crash loop, where each single start may look healthy.
 fn warn_of_crash_loops(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
-    let count = node.id.parse().ok().and_then(|id: NodeId| starts.get(&id)).copied().unwrap_or_default();
+    let Ok(id) = node.id.parse::<NodeId>() else { return };
+    let count = starts.get(&id).copied().unwrap_or_default();
     if count >= CRASH_LOOP_STARTS_MIN {
         let warning = format!("it has started {count} times in the last 10 minutes: its log says why it exits");
         node.warnings.get_or_insert_default().push(warning);
@@ -182,11 +187,8 @@ fn build_cluster_status(
     };
     let mut rows: Vec<NodeStatus> = members.into_iter().map(row).collect();
     rows.sort_by(|a, b| a.name.cmp(&b.name));
-    let drain = drain.map(|held| DrainHolder {
-        node: node_name(nodes, held.node).unwrap_or_else(|| held.node.to_string()),
-        incarnation: held.incarnation,
-    });
     let name = |id: &NodeId| node_name(nodes, *id).unwrap_or_else(|| id.to_string());
+    let drain = drain.map(|held| DrainHolder { node: name(&held.node), incarnation: held.incarnation });
     let diverged = status.diverged.as_ref().map(|divergence| DivergedStatus {
         index: divergence.index,
         wrong: divergence.wrong.iter().map(name).collect(),
@@ -265,7 +267,8 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     });
     // Record the backlog here too, because the periodic report begins only after startup.
     let (outbox, age) = node.webhook_backlog();
-    node.sessions.metrics.backend.record_backlog(&outbox, age, 0);
+    let newly_dropped = 0;
+    node.sessions.metrics.backend.record_backlog(&outbox, age, newly_dropped);
     let status = node.store.status();
     node.sessions.metrics.live_voters.set(count_live_voters(&node.store, &status) as i64);
     let mut text = node.sessions.metrics.encode_text(&GaugeValues {
@@ -285,7 +288,9 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     let namespaces = factory.gauge("moim_dynamic_namespaces", "Namespaces of a pattern that are in use on this node.");
     namespaces.set(node.sessions.transports.dynamic_namespaces.count() as i64);
     text.push_str(&factory.encode_text());
-    text.extend(node.workers.status().map(|workers| encode_worker_metrics(&workers)));
+    if let Some(workers) = node.workers.status() {
+        text.push_str(&encode_worker_metrics(&workers));
+    }
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
@@ -293,7 +298,8 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
 /// because it needs a quorum.
 fn count_live_voters(store: &Store, status: &StoreStatus) -> usize {
     let responding = status.voters.iter().filter(|id| **id == status.node || store.responds(**id));
-    responding.filter(|id| store.read(|state| state.node(**id)).is_some_and(|node| node.live)).count()
+    let is_live = |id: NodeId| store.read(|state| state.node(id)).is_some_and(|node| node.live);
+    responding.filter(|id| is_live(**id)).count()
 }
 
 /// `GET /livez`
@@ -313,17 +319,18 @@ pub async fn readyz(
     if verbose {
         caller.require_role(Role::Monitor)?;
     }
-    let note = node.store.status().learner;
-    let learner = if verbose && !note.is_empty() { format!("learner: {note}\n") } else { String::new() };
+    let why_learner = node.store.status().learner;
+    let learner_line =
+        if verbose && !why_learner.is_empty() { format!("learner: {why_learner}\n") } else { String::new() };
     let Some(first) = reasons.first() else {
-        return Ok(if learner.is_empty() {
+        return Ok(if learner_line.is_empty() {
             "ready".into_response()
         } else {
-            format!("ready\n{learner}").into_response()
+            format!("ready\n{learner_line}").into_response()
         });
     };
     let body = if verbose {
-        reasons.iter().map(|reason| format!("{}: {}\n", reason.word, reason.why)).chain([learner]).collect()
+        reasons.iter().map(|reason| format!("{}: {}\n", reason.word, reason.why)).chain([learner_line]).collect()
     } else {
         first.word.to_owned()
     };

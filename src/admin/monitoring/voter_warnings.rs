@@ -19,7 +19,8 @@ pub fn add_voter_warnings(nodes: &mut [NodeStatus]) {
 /// Returns the index of each voter that can be replaced, with the command. No learner is used twice.
 fn plan_replacements(nodes: &[NodeStatus]) -> Vec<(usize, String)> {
     let is_learner = |node: &&NodeStatus| node.role == "learner";
-    let candidates = || nodes.iter().filter(is_learner).filter(|node| node.draining == Some(false));
+    let responds_and_is_not_draining = |node: &&NodeStatus| node.draining == Some(false);
+    let candidates = || nodes.iter().filter(is_learner).filter(responds_and_is_not_draining);
     let has_unused_name = |new: &&NodeStatus| !nodes.iter().any(|node| node.is_voter() && node.name == new.name);
     let mut spares = candidates().filter(has_unused_name);
     let mut replacements = Vec::new();

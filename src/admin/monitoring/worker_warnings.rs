@@ -33,7 +33,8 @@ fn missing_worker_warning(node: &NodeStatus, active: &BTreeMap<WorkerId, String>
     let Some(workers) = &node.workers else {
         return Some("it serves no workers, but other nodes do. Give all nodes the same workers.namespaces".to_owned());
     };
-    let mut missing = active.iter().filter(|(id, _)| workers.connected.iter().all(|worker| worker.id != **id));
+    let is_connected_here = |id: &WorkerId| workers.connected.iter().any(|worker| worker.id == *id);
+    let mut missing = active.iter().filter(|(id, _)| !is_connected_here(id));
     let (_, name) = missing.next()?;
     // Workers choose their own names, so `Debug` is used to escape quotes and invisible characters.
     let subject = match missing.count() {
@@ -61,7 +62,8 @@ mod tests {
             handover_version: None,
             recovery: false,
         };
-        let connected = phases.iter().zip(1..).map(worker).collect();
+        let worker_ids = 1..;
+        let connected = phases.iter().zip(worker_ids).map(worker).collect();
         let workers = Some(WorkersStatus { connected, waiting_clients, ..WorkersStatus::default() });
         NodeStatus { ready: Some(true), workers, ..NodeStatus::default() }
     }
@@ -88,7 +90,7 @@ mod tests {
             NodeStatus { workers: None, ..node(&[], 0) },
         ]);
         assert_eq!([complete, unready], [""; 2]);
-        assert!(lacks_one.starts_with(r#"the worker "w2\u{1b}" is"#), "{lacks_one}");
+        assert!(lacks_one.starts_with(r#"the worker "w2\u{1b}" is"#), "it has w1, though only starting: {lacks_one}");
         assert!(lacks_two.contains("and 1 more are"), "{lacks_two}");
         assert!(disabled.contains("workers.namespaces"), "{disabled}");
     }

@@ -206,8 +206,9 @@ pub async fn remove_node(
 ) -> Result<MutationResponse<NodeChangeResponse>, AdminFailure> {
     let members = fetch_members_from_leader(&node).await?;
     let forgotten = forgotten_members(&node);
-    let member = match find_cluster_member(&members, &name, |_| true) {
-        Err(e) if e.status == StatusCode::NOT_FOUND => find_cluster_member(&forgotten, &name, |_| true)?,
+    let no_preference = |_: &Member| true;
+    let member = match find_cluster_member(&members, &name, no_preference) {
+        Err(e) if e.status == StatusCode::NOT_FOUND => find_cluster_member(&forgotten, &name, no_preference)?,
         result => result?,
     };
     change_cluster_membership(&node, &MembershipChange::Remove { node: member.node }).await?;
@@ -232,13 +233,14 @@ async fn change_cluster_membership(node: &Node, change: &MembershipChange) -> Re
 
 /// Finds the learner that shares its name with the node it replaces. An earlier learner of that name may be dead.
 fn find_replacing_learner<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, AdminFailure> {
-    let mut alive = members.iter().filter(|member| member.peer.name == name && !member.voter && is_member_up(member));
-    if let (Some(only), None) = (alive.next(), alive.next()) {
+    let is_live_learner = |member: &&Member| member.peer.name == name && !member.voter && is_member_up(member);
+    let live_learners: Vec<&Member> = members.iter().filter(is_live_learner).collect();
+    if let [only] = live_learners[..] {
         return Ok(only);
     }
     match find_cluster_member(members, name, |member| !member.voter) {
         Ok(member) if !member.voter => Ok(member),
-        Err(e) if e.status == StatusCode::CONFLICT => Err(e),
+        Err(ambiguous) if ambiguous.status == StatusCode::CONFLICT => Err(ambiguous),
         _ => Err(change_refused_error(format!(
             "there is no new node {name:?} that could replace it: stop the old one, start a node with --name {name}, \
              --join and an empty data directory, and repeat the command once it has joined"
@@ -286,6 +288,9 @@ fn ambiguous_node_name_error(why: String) -> AdminFailure {
 mod tests {
     use super::*;
 
+    const VOTER: bool = true;
+    const LEARNER: bool = false;
+
     fn test_cluster_member(node: NodeId, name: &str, voter: bool) -> Member {
         let peer = Peer { name: name.to_owned(), addr: String::new() };
         Member { node, peer, voter, lag: None, silent_ms: 0, note: None }
@@ -293,22 +298,25 @@ mod tests {
 
     #[test]
     fn shared_name_resolves_to_the_only_likely_member_or_fails() {
-        let members =
-            [test_cluster_member(1, "a", true), test_cluster_member(2, "b", true), test_cluster_member(3, "b", false)];
-        let find = |text: &str, voter: bool| {
+        let members = [
+            test_cluster_member(1, "a", VOTER),
+            test_cluster_member(2, "b", VOTER),
+            test_cluster_member(3, "b", LEARNER),
+        ];
+        let find_preferring = |text: &str, voter: bool| {
             find_cluster_member(&members, text, |member| member.voter == voter).map(|member| member.node)
         };
-        assert_eq!(find("a", false).unwrap(), 1, "it is the only one of its name");
-        assert_eq!((find("b", true).unwrap(), find("b", false).unwrap()), (2, 3));
-        assert_eq!(find("3", true).unwrap(), 3);
-        assert_eq!(find("c", true).unwrap_err().status, StatusCode::NOT_FOUND);
+        assert_eq!(find_preferring("a", LEARNER).unwrap(), 1, "it is the only one of its name");
+        assert_eq!((find_preferring("b", VOTER).unwrap(), find_preferring("b", LEARNER).unwrap()), (2, 3));
+        assert_eq!(find_preferring("3", VOTER).unwrap(), 3);
+        assert_eq!(find_preferring("c", VOTER).unwrap_err().status, StatusCode::NOT_FOUND);
         assert_eq!(find_replacing_learner(&members, "b").unwrap().node, 3);
         let refusal = find_replacing_learner(&members, "a").unwrap_err();
         assert!(
             refusal.status == StatusCode::CONFLICT && refusal.message.contains("empty data directory"),
             "{refusal:?}"
         );
-        let dead = Member { silent_ms: 60_000, ..test_cluster_member(4, "b", false) };
+        let dead = Member { silent_ms: 60_000, ..test_cluster_member(4, "b", LEARNER) };
         let with_dead = [&members[..], &[dead]].concat();
         assert_eq!(find_replacing_learner(&with_dead, "b").unwrap().node, 3, "the other new one is down");
         let ambiguous = find_cluster_member(&members, "b", |_| true).unwrap_err();

@@ -75,8 +75,12 @@ pub async fn check_node_settings(
     let id = node_id_by_name(&node, &name)?;
     let plan = match send_node_action(&node, id, PeerRequest::Plan { in_place }).await? {
         PeerResponse::Plan(plan) => plan.parse(),
-        // Older versions only check their settings, and even older ones are restarted without any check.
-        _ => send_node_action(&node, id, PeerRequest::Check).await.map(|_| None)?,
+        // A version without plans only checks its settings. One without that check responds with neither plan nor
+        // error.
+        _ => {
+            send_node_action(&node, id, PeerRequest::Check).await?;
+            None
+        }
     };
     Ok(MutationResponse::new(PreflightResponse { plan }))
 }

@@ -9,6 +9,9 @@ use moim_raft::{
 
 use super::*;
 
+/// A user with more conversations is evicted from one.
+const CONVERSATIONS_MAX: usize = 1000;
+
 impl StateTestDriver {
     fn before_access_rule() -> Self {
         let mut s = Self::new();
@@ -19,7 +22,8 @@ impl StateTestDriver {
     fn missed_notices(&self, by: &SessionEpoch, offset: Position) -> Result<ReplayNotices, ReplayRefusalReason> {
         let session = self.state.session(&by.sid).unwrap();
         let range = (offset, self.state.position());
-        let (_, notices) = self.state.replay_with_notices(&session, range, LARGE_REPLAY_LIMIT, true)?;
+        let with_receipts = true;
+        let (_, notices) = self.state.replay_with_notices(&session, range, LARGE_REPLAY_LIMIT, with_receipts)?;
         Ok(notices)
     }
 }
@@ -30,20 +34,26 @@ fn eviction_takes_the_longest_idle_conversation_without_unread_messages() {
     let desk = s.open_session("desk", "desk");
     let waiting = s.open_session("waiting", "waiting");
     let unread = s.send_direct(&waiting, "desk", "help").unwrap();
-    let solved: Vec<Room> = (0..999).map(|n| s.send_direct(&desk, &n.to_string(), "solved").unwrap()).collect();
+    let solved: Vec<Room> =
+        (0..CONVERSATIONS_MAX - 1).map(|n| s.send_direct(&desk, &n.to_string(), "solved").unwrap()).collect();
     s.send_direct(&desk, "0", "one more thing").unwrap();
     s.send_direct(&desk, "newcomer", "hello").unwrap();
-    let listed = [&unread, &solved[0], &solved[1], &solved[2]]
-        .map(|room| s.state.is_member(&test_ns(), &test_user("desk"), room));
-    assert_eq!(listed, [true, true, false, true]);
+    let is_listed = |room: &Room| s.state.is_member(&test_ns(), &test_user("desk"), room);
+    assert!(is_listed(&unread), "it has been idle longest, but is unread");
+    assert!(is_listed(&solved[0]), "it has a recent message");
+    assert!(!is_listed(&solved[1]), "it is next in line");
+    assert!(is_listed(&solved[2]), "only one is evicted");
 }
 
 #[test]
 fn eviction_is_the_same_with_a_warm_cache_and_after_a_restart() {
     let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 1);
     let desk = s.open_session("desk", "desk");
-    let customers: Vec<SessionEpoch> = (0..1006).map(|n| s.open_session(&n.to_string(), &n.to_string())).collect();
-    let rooms: Vec<Room> = customers[..1001].iter().map(|by| s.send_direct(by, "desk", "help").unwrap()).collect();
+    let sessions: Vec<SessionEpoch> =
+        (0..CONVERSATIONS_MAX + 6).map(|n| s.open_session(&n.to_string(), &n.to_string())).collect();
+    // The last customer evicts conversation 0, which warms the cache.
+    let (customers, newcomers) = sessions.split_at(CONVERSATIONS_MAX + 1);
+    let rooms: Vec<Room> = customers.iter().map(|by| s.send_direct(by, "desk", "help").unwrap()).collect();
     let room = |nth: usize| rooms[nth].clone();
     let newest = |nth: usize| s.state.newest_message(&test_ns(), &rooms[nth]).unwrap();
     let publish =
@@ -59,7 +69,7 @@ fn eviction_is_the_same_with_a_warm_cache_and_after_a_restart() {
         (70, vec![publish(&desk, 70)]),
         (80, leave_and_join),
     ];
-    for ((evicted, commands), newcomer) in changes.into_iter().zip(&customers[1001..]) {
+    for ((evicted, commands), newcomer) in changes.into_iter().zip(newcomers) {
         s.apply_all(commands);
         let mut restarted = StateTestDriver { state: reloaded(&s.state), ..s };
         for driver in [&mut s, &mut restarted] {
@@ -75,23 +85,25 @@ fn older_conversation_hides_only_a_user_who_has_not_answered() {
     let mut s = StateTestDriver::before_access_rule();
     let eve = s.open_session("eve", "eve");
     let ann = s.open_session("ann", "ann");
-    let rooms = ["ann", "bob"].map(|user| (s.send_direct(&eve, user, "hello").unwrap(), test_user(user)));
+    let [with_ann, with_bob] = ["ann", "bob"].map(|user| s.send_direct(&eve, user, "hello").unwrap());
     s.send_direct(&ann, "eve", "hi").unwrap();
     s.apply_all(vec![
         Command::SetLevel(level::ACCESS_RULE),
         Command::SetLimits(Limits { history_size: 1, ..Limits::default() }),
     ]);
-    let visible =
-        |s: &StateTestDriver| rooms.each_ref().map(|(room, user)| s.state.is_visible_in(&test_ns(), room, user));
-    assert_eq!(visible(&s), [true, false]);
-    for (room, _) in &rooms {
+    let assert_only_ann_is_visible = |s: &StateTestDriver| {
+        assert!(s.state.is_visible_in(&test_ns(), &with_ann, &test_user("ann")));
+        assert!(!s.state.is_visible_in(&test_ns(), &with_bob, &test_user("bob")));
+    };
+    assert_only_ann_is_visible(&s);
+    for room in [&with_ann, &with_bob] {
         s.publish(&eve, room.as_str(), "this trims the answer");
     }
-    assert_eq!(visible(&s), [true, false]);
+    assert_only_ann_is_visible(&s);
 }
 
 #[test]
-fn answer_in_an_older_conversation_outlives_its_deletion_and_its_expiry() {
+fn writer_in_an_older_conversation_stays_visible_after_its_message_is_deleted_or_expires() {
     for is_deleted in [true, false] {
         let mut s = StateTestDriver::before_access_rule();
         let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
@@ -117,10 +129,8 @@ fn deleted_user_becomes_hidden_in_a_replay_and_leaves_no_name_in_its_conversatio
     let room = s.send_direct(&bob, "ann", "hello").unwrap();
     let offset = s.state.position();
     s.apply(Command::DeleteUser { user: test_user("bob") });
-    assert!(matches!(
-        s.missed_notices(&ann, offset).unwrap().members[..],
-        [(.., MemberNotice::Outdated { members: 1 })]
-    ));
+    let notices = s.missed_notices(&ann, offset).unwrap().members;
+    assert!(matches!(notices[..], [(.., MemberNotice::Outdated { members: 1 })]), "ann must reload the members");
     s.apply(Command::DeleteUser { user: test_user("ann") });
     assert_eq!(s.state.conversation(&test_ns(), &room).unwrap().users, []);
     s.apply(Command::DeleteRoom { ns: test_ns(), room });
@@ -132,19 +142,22 @@ fn older_room_with_the_prefix_of_conversations_stays_open_unless_it_was_one() {
     let mut s = StateTestDriver::before_access_rule();
     let ann = s.open_session("ann", "ann");
     let bob = s.open_session("bob", "bob");
-    let ended = "moim:Y5kdAhZ8bq0xw3Tn";
-    s.join(&ann, "moim:customer-support");
-    s.join(&ann, ended);
+    let chosen = "moim:customer-support";
+    let generated = "moim:Y5kdAhZ8bq0xw3Tn";
+    s.join(&ann, chosen);
+    s.join(&ann, generated);
     s.apply(Command::SetLevel(level::ACCESS_RULE));
-    assert_eq!(s.join(&bob, "moim:customer-support").reply, Reply::Joined { count: 2 });
-    assert_eq!([&ann, &bob].map(|by| s.enter(by, ended).reply), [Reply::Done, Reply::Refused(Refusal::Forbidden)]);
-    assert_eq!(s.join(&bob, "moim:new").reply, Reply::Refused(Refusal::Forbidden));
+
+    let forbidden = Reply::Refused(Refusal::Forbidden);
+    assert_eq!(s.join(&bob, chosen).reply, Reply::Joined { count: 2 });
+    assert_eq!(s.enter(&ann, generated).reply, Reply::Done, "a member of a former conversation keeps access");
+    assert_eq!(s.enter(&bob, generated).reply, forbidden);
+    assert_eq!(s.join(&bob, "moim:new").reply, forbidden, "a client cannot create a room with the prefix");
+
     let mut grant =
         |room| s.apply_for_reply(Command::Grant { ns: test_ns(), user: test_user("bob"), room: test_room(room) });
-    assert_eq!(
-        [grant("moim:new"), grant("moim:hZ8bq0xw3TnY5kdA")],
-        [Reply::Joined { count: 1 }, Reply::Refused(Refusal::NotFound)]
-    );
+    assert_eq!(grant("moim:new"), Reply::Joined { count: 1 }, "an operator can");
+    assert_eq!(grant("moim:hZ8bq0xw3TnY5kdA"), Reply::Refused(Refusal::NotFound), "but not with a generated name");
 }
 
 #[test]
@@ -155,19 +168,24 @@ fn stored_forms_of_an_emoji_are_merged() {
     s.join(&bob, "r");
     let room = test_room("r");
     let message = s.publish(&ann, "r", "hello").position;
-    let react = |by: &SessionEpoch, emoji: &str, remove| Command::React {
+    let change = |by: &SessionEpoch, emoji: &str, remove| Command::React {
         by: by.clone(),
         room: room.clone(),
         message,
         emoji: emoji.to_owned(),
         remove,
     };
-    s.apply_all(vec![react(&ann, "❤\u{fe0f}", false), react(&ann, "❤", false), react(&bob, "❤", false)]);
+    let react = |by: &SessionEpoch, emoji: &str| change(by, emoji, false);
+    let unreact = |by: &SessionEpoch, emoji: &str| change(by, emoji, true);
+    let plain = "❤";
+    let colored = "❤\u{fe0f}";
+    s.apply_all(vec![react(&ann, colored), react(&ann, plain), react(&bob, plain)]);
     s.apply(Command::SetLevel(level::EMOJI_FORMS));
-    let hearts = |count| Reply::Reacted(vec![("❤\u{fe0f}".to_owned(), count)]);
-    assert_eq!(s.apply_for_reply(react(&bob, "❤\u{fe0f}", false)), hearts(2));
-    assert_eq!(s.apply_for_reply(react(&ann, "❤", true)), hearts(1));
-    let filter = Box::new(ReactionFilter { emoji: Some("❤".to_owned()), user: None });
+
+    let hearts = |count| Reply::Reacted(vec![(colored.to_owned(), count)]);
+    assert_eq!(s.apply_for_reply(react(&bob, colored)), hearts(2), "each user counts once");
+    assert_eq!(s.apply_for_reply(unreact(&ann, plain)), hearts(1), "both of ann's forms are removed");
+    let filter = Box::new(ReactionFilter { emoji: Some(plain.to_owned()), user: None });
     assert_eq!(
         s.apply_for_reply(Command::RemoveReactions { ns: test_ns(), room, message, filter }),
         Reply::ReactionsRemoved(1)
@@ -198,17 +216,20 @@ fn room_proves_the_authors_of_its_last_4000_trimmed_messages() {
     let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
     s.join(&ann, "r");
     s.join(&bob, "r");
-    let ids: Vec<Position> = (0..4065).map(|_| s.publish(&ann, "r", "x").position).collect();
-    let mut delete = |by: &SessionEpoch, nth: usize| {
+    // The authors are kept in rows of 32. All messages but the last are trimmed: two rows more than fit.
+    let forgotten = 2 * 32;
+    let ids: Vec<Position> = (0..forgotten + 4000 + 1).map(|_| s.publish(&ann, "r", "x").position).collect();
+    let mut delete_and_count_effects = |by: &SessionEpoch, nth: usize| {
         let applied = s.apply(Command::Delete { by: by.clone(), room: test_room("r"), message: ids[nth] });
         (applied.reply, applied.effects.len())
     };
     let refused = (Reply::Refused(Refusal::AuthorUnknown), 0);
-    assert_eq!(delete(&ann, 63), refused, "the author is no longer known");
-    assert_eq!(delete(&bob, 64), refused, "bob is not the author");
-    assert_eq!(delete(&ann, 64), (Reply::Done, 1));
-    assert_eq!(delete(&ann, 64), (Reply::Done, 0), "a retry has no effect");
-    assert_eq!(s.rows_in_tables(&[table::TRIMMED_AUTHORS]), 126);
+    let oldest_known = forgotten;
+    assert_eq!(delete_and_count_effects(&ann, oldest_known - 1), refused, "the author is no longer known");
+    assert_eq!(delete_and_count_effects(&bob, oldest_known), refused, "bob is not the author");
+    assert_eq!(delete_and_count_effects(&ann, oldest_known), (Reply::Done, 1), "the deletion is announced");
+    assert_eq!(delete_and_count_effects(&ann, oldest_known), (Reply::Done, 0), "a retry has no effect");
+    assert_eq!(s.rows_in_tables(&[table::TRIMMED_AUTHORS]), 4000 / 32 + 1, "the full rows, and the one being filled");
     s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
     assert_eq!(s.rows_in_tables(&[table::TRIMMED_AUTHORS]), 0);
 }
@@ -218,9 +239,9 @@ fn user_events_are_bounded_and_end_with_the_last_session() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let ann = s.open_session("ann", "ann");
     let start = s.state.position();
-    let block = |n: u32| Command::Block { by: ann.clone(), user: test_user("eve"), remove: n % 2 == 1 };
-    let first = s.apply_all((0..1001).map(block).collect())[0].position;
-    assert_eq!(s.missed_notices(&ann, start), Err(ReplayRefusalReason::Trimmed));
+    let toggle_block = |n: u32| Command::Block { by: ann.clone(), user: test_user("eve"), remove: n % 2 == 1 };
+    let first = s.apply_all((0..1001).map(toggle_block).collect())[0].position;
+    assert_eq!(s.missed_notices(&ann, start), Err(ReplayRefusalReason::Trimmed), "only 1000 events are kept");
     assert_eq!(s.missed_notices(&ann, first).unwrap().user_events.len(), 1000);
     assert_eq!(s.rows_in_tables(&[table::USER_EVENTS]), 1000);
     s.apply(Command::Close(ann));
@@ -252,7 +273,8 @@ fn replay_finds_a_change_of_presence_among_any_number_of_others() {
 fn replay_names_the_rooms_whose_members_are_too_many_to_read() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let users: Vec<SessionEpoch> = (0..100).map(|n| s.open_session(&n.to_string(), &n.to_string())).collect();
-    for room in 100..201 {
+    // A replay reads 10,000 member rows, which covers all of these rooms but the last.
+    for room in 100..=200 {
         for by in &users {
             s.join(by, &room.to_string());
         }

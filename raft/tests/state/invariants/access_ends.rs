@@ -12,14 +12,17 @@ struct Sessions {
     ann: SessionEpoch,
 }
 
-/// A command that gives Eve access to the room `r`, and one that ends it.
-type Stay = [fn(&Sessions) -> Command; 2];
+/// The commands that give Eve access to the room `r`, and end it. `Join` is for a user, and `Enter` for one session.
+struct Stay {
+    begin: fn(&Sessions) -> Command,
+    end: fn(&Sessions) -> Command,
+}
 
 const STAYS: [Stay; 4] = [
-    [join, revoke],
-    [join, |by| Command::Leave { by: by.other.clone(), room: test_room("r") }],
-    [enter, revoke],
-    [enter, |by| Command::Exit { by: by.away.clone(), room: test_room("r") }],
+    Stay { begin: join, end: revoke },
+    Stay { begin: join, end: |by| Command::Leave { by: by.other.clone(), room: test_room("r") } },
+    Stay { begin: enter, end: revoke },
+    Stay { begin: enter, end: |by| Command::Exit { by: by.away.clone(), room: test_room("r") } },
 ];
 
 fn join(by: &Sessions) -> Command {
@@ -44,14 +47,17 @@ impl StateTestDriver {
     fn open_sessions(&mut self) -> Sessions {
         let away = self.open_session("away", "eve");
         let other = self.open_session("other", "eve");
-        Sessions { away, other, ann: self.open_session_and_join("ann", "ann") }
+        let ann = self.open_session("ann", "ann");
+        self.join(&ann, "r");
+        Sessions { away, other, ann }
     }
 
     /// Replays Eve's `away` session.
     fn replay_eve(&self, by: &Sessions, offset: Position, seam: Position) -> EvesReplay {
         let session = self.state.session(&by.away.sid).unwrap();
+        let with_receipts = true;
         let (replay, notices) =
-            self.state.replay_with_notices(&session, (offset, seam), LARGE_REPLAY_LIMIT, true).unwrap();
+            self.state.replay_with_notices(&session, (offset, seam), LARGE_REPLAY_LIMIT, with_receipts).unwrap();
         let messages = replay.entries.iter().filter(|(_, entry)| entry.what.message().is_some());
         let texts = messages.map(|(_, entry)| summarize_entry(entry)).collect();
         EvesReplay { texts, edits_and_reactions: replay.changes.len(), notices }
@@ -62,32 +68,34 @@ impl StateTestDriver {
 fn replay_has_nothing_from_after_the_end_of_access() {
     // A room above `presence_limit` keeps no spans.
     for (presence_limit, is_end_above_seam) in [(1, false), (1, true), (1000, false), (1000, true)] {
-        for (nth, [begin, end]) in STAYS.into_iter().enumerate() {
+        for (nth, Stay { begin, end }) in STAYS.into_iter().enumerate() {
             let mut s = StateTestDriver::at_newest_level(|limits| limits.presence_limit = presence_limit);
             let by = s.open_sessions();
             s.join(&by.ann, "kept");
             s.join(&by.away, "kept");
             let offset = s.apply(begin(&by)).position;
-            let [early, late] = ["1", "2"].map(|text| s.publish(&by.ann, "r", text).position);
+            let [edited_early, edited_late] = ["1", "2"].map(|text| s.publish(&by.ann, "r", text).position);
             let elsewhere = s.publish(&by.ann, "kept", "3").position;
-            s.edit_message(&by.ann, "r", early, "before the end");
+            s.edit_message(&by.ann, "r", edited_early, "before the end");
             let before_end = s.state.position();
+
             s.apply(end(&by));
-            s.edit_message(&by.ann, "r", late, "after the end");
-            s.react(&by.ann, "r", early, "+1");
+            s.edit_message(&by.ann, "r", edited_late, "after the end");
+            s.react(&by.ann, "r", edited_early, "+1");
             s.edit_message(&by.ann, "kept", elsewhere, "elsewhere");
             let seam = if is_end_above_seam { before_end } else { s.state.position() };
             let replay = s.replay_eve(&by, offset, seam);
             let case = format!("stay {nth}, limit {presence_limit}, end above the seam: {is_end_above_seam}");
             assert_eq!(replay.texts, ["before the end", "elsewhere"], "{case}");
-            assert_eq!(replay.edits_and_reactions, if is_end_above_seam { 0 } else { 1 }, "{case}");
+            let edits_in_kept_room = if is_end_above_seam { 0 } else { 1 };
+            assert_eq!(replay.edits_and_reactions, edits_in_kept_room, "{case}");
         }
     }
 }
 
 #[test]
 fn replay_has_the_later_edit_for_a_session_that_is_back_or_has_only_silenced_the_room() {
-    for [begin, end] in STAYS {
+    for Stay { begin, end } in STAYS {
         let mut s = StateTestDriver::at_newest_level(|_| {});
         let by = s.open_sessions();
         let offset = s.apply(begin(&by)).position;
@@ -97,7 +105,11 @@ fn replay_has_the_later_edit_for_a_session_that_is_back_or_has_only_silenced_the
         s.apply(begin(&by));
         assert_eq!(s.replay_eve(&by, offset, s.state.position()).texts, ["edited"]);
         s.exit(&by.away, "r");
-        assert_eq!(s.replay_eve(&by, offset, s.state.position()).texts, ["edited"]);
+        assert_eq!(
+            s.replay_eve(&by, offset, s.state.position()).texts,
+            ["edited"],
+            "an exit after the edit hides nothing"
+        );
     }
 }
 
@@ -119,12 +131,12 @@ fn replay_has_nothing_of_a_new_room_with_the_name_of_a_deleted_one() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let by = s.open_sessions();
     let offset = s.apply(join(&by)).position;
-    let seam = s.publish(&by.ann, "r", "old").position;
+    let before_deletion = s.publish(&by.ann, "r", "old").position;
     s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
     s.join(&by.ann, "r");
     let message = s.publish(&by.ann, "r", "new").position;
     s.react(&by.ann, "r", message, "+1");
-    for seam in [seam, s.state.position()] {
+    for seam in [before_deletion, s.state.position()] {
         let replay = s.replay_eve(&by, offset, seam);
         assert_eq!((replay.texts.len(), replay.edits_and_reactions, replay.notices.members.len()), (0, 0, 0));
     }
@@ -137,7 +149,11 @@ fn rejoin_repeats_a_membership_but_does_not_undo_a_removal() {
     let by = s.open_sessions();
     let rejoin = || Command::Rejoin { by: by.away.clone(), room: test_room("r") };
     s.apply(join(&by));
-    assert_eq!(s.apply_for_reply(rejoin()), Reply::Refused(Refusal::Forbidden));
+    assert_eq!(
+        s.apply_for_reply(rejoin()),
+        Reply::Refused(Refusal::Forbidden),
+        "a membership is not enough at this level"
+    );
     s.apply(Command::SetLevel(level::MEMBER_REJOIN));
     assert_eq!(s.apply_for_reply(rejoin()), Reply::Joined { count: 2 });
     s.apply(revoke(&by));

@@ -4,8 +4,8 @@ use moim_raft::command::{Broadcast, SocketChange};
 
 use super::*;
 
-/// The tables of sockets and broadcasts begin at this key byte.
-const FIRST_SOCKET_TABLE: u8 = 0x70;
+/// A key's first byte is its table.
+const FIRST_SOCKET_OR_BROADCAST_TABLE: u8 = 0x70;
 const ZERO_OFFSET: Position = Position(0);
 
 fn to_strings(names: &[&str]) -> Vec<String> {
@@ -55,7 +55,11 @@ fn rooms_and_data_come_back_with_the_session() {
         s.apply(Command::Resume { read: ada.clone(), ns: test_ns(), user: test_user("ada"), pid: test_pid("ada") });
     let rooms = Effect::SocketRooms { sid: test_sid("ada"), rooms: to_strings(&["", "a\0b"]), joined: true };
     assert_eq!(resumed.effects.last(), Some(&rooms));
-    assert_eq!(s.change_socket(&ada, SocketChange::Data("{}".into())), Reply::Refused(Refusal::Moved));
+    assert_eq!(
+        s.change_socket(&ada, SocketChange::Data("{}".into())),
+        Reply::Refused(Refusal::Moved),
+        "the epoch is from before the resume"
+    );
     assert_eq!(s.state.socket_data(&ada.sid).unwrap(), "{\"team\":1}");
 }
 
@@ -96,19 +100,25 @@ fn a_replay_that_would_lack_an_event_is_refused() {
         "the old broadcast has expired"
     );
     assert_eq!(s.replayed_broadcasts(&bob, old).unwrap(), ["new"]);
-    let large = "x".repeat(1 << 20);
-    for _ in 0..9 {
-        s.store_broadcast(&["bob"], &[], &large);
+    let mebibyte = "x".repeat(1 << 20);
+    let mebibytes_above_replay_limit = 9;
+    let mebibytes_stored_max = 64;
+    for _ in 0..mebibytes_above_replay_limit {
+        s.store_broadcast(&["bob"], &[], &mebibyte);
     }
     assert_eq!(s.replayed_broadcasts(&bob, new), Err(ReplayRefusalReason::TooLong));
-    for _ in 9..64 {
-        s.store_broadcast(&["bob"], &[], &large);
+    for _ in mebibytes_above_replay_limit..mebibytes_stored_max {
+        s.store_broadcast(&["bob"], &[], &mebibyte);
     }
-    assert_eq!(s.replayed_broadcasts(&bob, new), Err(ReplayRefusalReason::Trimmed), "64 MiB are kept");
+    assert_eq!(s.replayed_broadcasts(&bob, new), Err(ReplayRefusalReason::Trimmed), "the oldest one was dropped");
 
     assert_eq!(s.replayed_broadcasts(&eve, ZERO_OFFSET), Ok(Vec::new()), "her room has lost nothing");
     s.change_socket(&eve, SocketChange::Overflow);
-    assert_eq!(s.replayed_broadcasts(&eve, s.state.position()), Err(ReplayRefusalReason::Trimmed));
+    assert_eq!(
+        s.replayed_broadcasts(&eve, s.state.position()),
+        Err(ReplayRefusalReason::Trimmed),
+        "her socket's state was too large to store"
+    );
 }
 
 #[test]
@@ -122,5 +132,5 @@ fn no_socket_or_broadcast_row_outlives_the_sessions() {
     s.apply(Command::Close(bob));
     s.stamp += HOUR_MS + 1;
     s.apply(Command::Close(ada));
-    assert_eq!(s.state.pairs().filter(|(key, _)| key[0] >= FIRST_SOCKET_TABLE).count(), 0);
+    assert_eq!(s.state.pairs().filter(|(key, _)| key[0] >= FIRST_SOCKET_OR_BROADCAST_TABLE).count(), 0);
 }

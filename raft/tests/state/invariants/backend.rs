@@ -7,8 +7,8 @@ use moim_raft::{
 
 use super::*;
 
-fn subscribe(s: &mut StateTestDriver, name: &str, bytes_max: u64) {
-    s.apply(Command::DeclareWebhook(Some(WebhookSubscription { types: [name.to_owned()].into(), bytes_max })));
+fn subscribe(s: &mut StateTestDriver, event_type: &str, bytes_max: u64) {
+    s.apply(Command::DeclareWebhook(Some(WebhookSubscription { types: [event_type.to_owned()].into(), bytes_max })));
 }
 
 fn lobby_with_alice(change: impl FnOnce(&mut Limits)) -> (StateTestDriver, SessionEpoch) {
@@ -36,13 +36,17 @@ fn the_outbox_keeps_deleted_messages_until_their_ack_and_then_asks_for_a_compact
     subscribe(&mut s, "message", 1 << 20);
     let sent = publish(&mut s, &alice, 5);
     s.apply(Command::Compact);
-    assert!(!s.state.outbox().has_deferred_compaction);
+    assert!(!s.state.outbox().has_deferred_compaction, "nothing was deleted yet");
+
     s.apply(Command::Delete { by: alice, room: test_room("lobby"), message: sent[4].position });
     s.apply(Command::Compact);
-    assert_eq!((outbox(&s), s.state.first_uncompacted_deletion()), (sent.clone(), None));
-    s.apply_all([2, 2, 0].map(|nth| Command::AckWebhook(sent[nth])).into());
-    assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (&sent[3..], None));
-    assert!(s.state.first_uncompacted_deletion().is_some());
+    assert_eq!(outbox(&s), sent, "neither trimming nor deletion removes an event");
+    assert_eq!(s.state.first_uncompacted_deletion(), None);
+
+    let ack = |nth: usize| Command::AckWebhook(sent[nth]);
+    s.apply_all(vec![ack(2), ack(2), ack(0)]);
+    assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (&sent[3..], None), "repeated and late acks do nothing");
+    assert!(s.state.first_uncompacted_deletion().is_some(), "the acked events count as a new deletion");
 }
 
 #[test]
@@ -53,7 +57,7 @@ fn a_full_outbox_drops_the_oldest_events_and_has_a_gap_until_that_is_acked() {
     let (dropped, kept) = sent.split_at(s.state.outbox().dropped as usize);
     assert!((800..=1000).contains(&s.state.outbox().bytes));
     s.apply(Command::AckWebhook(sent[0]));
-    assert_eq!(s.state.outbox().gap(), dropped.last().copied());
+    assert_eq!(s.state.outbox().gap(), dropped.last().copied(), "the gap is the id of the last dropped event");
     s.apply(Command::AckWebhook(*dropped.last().unwrap()));
     assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (kept, None));
 }
@@ -63,8 +67,10 @@ fn only_the_oldest_event_is_skipped_and_leaves_a_gap() {
     let (mut s, alice) = lobby_with_alice(|_| {});
     subscribe(&mut s, "message", 1000);
     let sent = publish(&mut s, &alice, 3);
-    let replies = [1, 0, 0].map(|nth| s.apply_for_reply(Command::SkipWebhookEvent(sent[nth])));
-    assert_eq!(replies, [Reply::Refused(Refusal::NotFound), Reply::Done, Reply::Refused(Refusal::NotFound)]);
+    let mut skip = |nth: usize| s.apply_for_reply(Command::SkipWebhookEvent(sent[nth]));
+    assert_eq!(skip(1), Reply::Refused(Refusal::NotFound), "it is not the oldest");
+    assert_eq!(skip(0), Reply::Done);
+    assert_eq!(skip(0), Reply::Refused(Refusal::NotFound), "it is gone");
     assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (&sent[1..], Some(sent[0])));
     assert_eq!(sent[0].to_string().parse(), Ok(sent[0]));
 }
@@ -80,7 +86,7 @@ fn the_outbox_lasts_as_long_as_any_node_has_a_webhook() {
     publish(&mut s, &alice, 1);
     s.leave(&alice, "lobby");
     s.apply(Command::DeclareWebhook(None));
-    assert_eq!(outbox(&s).len(), 2);
+    assert_eq!(outbox(&s).len(), 2, "the message and the leave stay for node 2, whose webhook outlives its restart");
     s.apply(Command::Removed { node: 2 });
     assert_eq!((outbox(&s).len(), s.state.outbox().bytes), (0, 0));
 }
@@ -115,11 +121,12 @@ fn data_keeps_an_empty_room_and_leaves_no_row() {
         room: test_room("new"),
         data: data.map(str::to_owned),
     };
-    let rows = |s: &StateTestDriver| s.state.pairs().filter(|(key, _)| key.ends_with(b"new\0")).count();
+    let room_name_in_key = b"new\0";
+    let rows = |s: &StateTestDriver| s.state.pairs().filter(|(key, _)| key.ends_with(room_name_in_key)).count();
     for end in [set(None), Command::DeleteRoom { ns: test_ns(), room: test_room("new") }] {
         assert_eq!(s.apply(set(Some("1"))).effects.len(), 1);
         assert_eq!(s.apply(set(Some("1"))).effects.len(), 0, "the same data has no effect");
-        assert_eq!(rows(&s), 2);
+        assert_eq!(rows(&s), 2, "the room and its data");
         s.apply(end);
         assert_eq!(rows(&s), 0);
     }
@@ -140,18 +147,25 @@ fn each_unread_message_is_found_by_exactly_one_of_the_push_queries() {
     s.apply(Command::Read(vec![ReadMark { ns: test_ns(), user: user.clone(), room: room.clone(), message: read }]));
     s.resume_session(&bob, "b", "bob");
     s.apply(Command::Close(epoch_at_generation(&bob, 2)));
-    let later = s.publish(&alice, "lobby", "1").position;
+    let while_offline = s.publish(&alice, "lobby", "1").position;
 
-    let offline = [before_join, read, unread, later].map(|id| s.state.offline_recipients((&ns, &room), id, None, 9).0);
-    assert_eq!(offline, [vec![], vec![], vec![], vec![user.clone()]]);
+    let offline_recipients = |s: &StateTestDriver, message| {
+        let limit = 9;
+        let (users, _cursor) = s.state.offline_recipients((&ns, &room), message, None, limit);
+        users
+    };
+    for sent_earlier in [before_join, read, unread] {
+        assert_eq!(offline_recipients(&s, sent_earlier), []);
+    }
+    assert_eq!(offline_recipients(&s, while_offline), std::slice::from_ref(&user));
     let (_, event) = s.state.outbox_events().next().unwrap();
     let ClusterEventKind::Offline { since, .. } = event.kind else { panic!("{event:?}") };
     let missed = s.state.messages_above_read_mark((&ns, &room), &user, (since, event.position));
     assert_eq!(missed.map(|message| message.position).collect::<Vec<_>>(), [unread]);
 
     s.apply(Command::Ban { user: user.clone(), for_ms: None, reason: String::new() });
-    assert_eq!(s.state.offline_recipients((&ns, &room), later, None, 9).0, []);
-    assert_eq!(s.state.messages_above_read_mark((&ns, &room), &user, (since, later)).count(), 0);
+    assert_eq!(offline_recipients(&s, while_offline), [], "a banned user gets no push");
+    assert_eq!(s.state.messages_above_read_mark((&ns, &room), &user, (since, while_offline)).count(), 0);
 }
 
 #[test]
@@ -165,9 +179,13 @@ fn a_late_edit_of_an_operator_undoes_no_later_one() {
             applied => Ok(applied.effects.len()),
         }
     };
-    assert_eq!(edit("0", Some(2)), Ok(1), "the revision counts although the text stays");
+    let announced = Ok(1);
+    let no_effect = Ok(0);
+    assert_eq!(edit("0", Some(2)), announced, "the revision counts although the text stays");
     assert_eq!([edit("1", Some(1)), edit("1", Some(2))], [Err(Refusal::StaleRevision(2)); 2]);
-    assert_eq!([edit("3", Some(3)), edit("3", Some(3)), edit("4", None)], [Ok(1), Ok(0), Ok(1)]);
+    assert_eq!(edit("3", Some(3)), announced);
+    assert_eq!(edit("3", Some(3)), no_effect, "a retry");
+    assert_eq!(edit("4", None), announced, "an edit without a revision always applies");
     assert_eq!(edit("3", Some(3)), Err(Refusal::StaleRevision(3)));
     s.publish(&alice, "lobby", "evicts it");
     assert_eq!(s.rows_in_tables(&[table::EDIT_REVISIONS]), 0, "the revision is deleted with its message");
@@ -184,5 +202,5 @@ fn posts_are_marked_only_when_all_nodes_can_read_the_mark() {
         s.apply(Command::Post { ns: test_ns(), room: test_room("r"), user: test_user("bot"), text, fields, mid: None });
     }
     let marks = s.state.outbox_events().map(|(_, event)| matches!(event.kind, ClusterEventKind::ByOperator(_)));
-    assert_eq!(marks.collect::<Vec<_>>(), [false, true]);
+    assert_eq!(marks.collect::<Vec<_>>(), [false, true], "only the post at the newer level");
 }

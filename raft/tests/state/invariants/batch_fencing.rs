@@ -50,7 +50,11 @@ fn a_node_start_takes_effect_once_and_incarnations_never_decrease() {
         stamp: TEST_START_TIME_MS,
         commands: vec![Command::Started(NodeInfo::default())],
     };
-    assert_eq!(s.state.apply(&started(1)), BatchOutcome::Skipped(BatchSkipReason::Repeated));
+    assert_eq!(
+        s.state.apply(&started(1)),
+        BatchOutcome::Skipped(BatchSkipReason::Repeated),
+        "the driver has applied it"
+    );
     assert!(matches!(s.state.apply(&started(4)), BatchOutcome::Applied(_)));
     assert_eq!(s.state.apply(&started(3)), BatchOutcome::Skipped(BatchSkipReason::NotLive));
     s.proposer = 2;
@@ -106,6 +110,7 @@ fn nothing_is_limited_until_limits_are_stored() {
         s.open_session(&n.to_string(), "u");
     }
     s.apply(Command::SetLimits(defaults.clone()));
-    assert_eq!(s.try_open_session("more", "u", false), Err(Refusal::TooManySessions));
+    let is_guest = false;
+    assert_eq!(s.try_open_session("more", "u", is_guest), Err(Refusal::TooManySessions));
     assert_eq!(*reloaded(&s.state).limits(), defaults, "limits are stored even if they are the defaults");
 }

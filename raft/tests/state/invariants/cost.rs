@@ -33,9 +33,9 @@ fn a_message_costs_its_size_less_what_it_evicts() {
             s.cost_of(Command::Publish { by: by.clone(), room: test_room("r"), text: "x".repeat(bytes), mid: None });
         let (payer, cost) = &costs[0];
         assert_eq!(*payer, test_user("alice"));
-        (cost.stored + 500).div_euclid(1000)
+        (cost.stored as f64 / 1000.0).round() as i64
     });
-    assert_eq!(rounded_kilobytes, [0, 10, 0, -10]);
+    assert_eq!(rounded_kilobytes, [0, 10, 0, -10], "each message evicts the one before it");
     assert_eq!(s.cost_of(Command::DeleteRoom { ns: test_ns(), room: test_room("r") }), [], "an operator has no budget");
     let rebuilt = reloaded(&s.state);
     assert_eq!(s.state.kv().cost().stored, rebuilt.kv().cost().stored, "every change of a row is counted");
@@ -63,7 +63,8 @@ fn a_replay_has_a_room_that_was_left_before_the_upgrade() {
     s.leave(&by, "r");
     let before = s.replay_session("a", offset).unwrap();
     s.apply(Command::SetLevel(level::KNOWN.max));
-    assert_eq!((before.len(), s.replay_session("a", offset)), (2, Ok(before)));
+    assert_eq!(before.len(), 2, "the message and the leave");
+    assert_eq!(s.replay_session("a", offset), Ok(before));
 }
 
 #[test]
@@ -72,7 +73,11 @@ fn a_user_with_many_former_rooms_is_deleted_in_batches() {
     let by = s.open_session("a", "alice");
     let user = test_user("alice");
     s.visit_rooms(&by, 0..600);
-    assert_eq!(s.apply_for_reply(Command::DeleteUser { user: user.clone() }), Reply::Unfinished);
+    assert_eq!(
+        s.apply_for_reply(Command::DeleteUser { user: user.clone() }),
+        Reply::Unfinished,
+        "a batch has 500 rows"
+    );
     assert_eq!(s.apply_for_reply(Command::DeleteUser { user: user.clone() }), Reply::Done);
     assert!((0..600).all(|n| s.state.membership_spans(&test_ns(), &user, &test_room(&format!("room{n}"))).is_none()));
 }
@@ -87,7 +92,7 @@ fn a_name_is_resolved_without_reading_other_namespaces() {
         let ns = Namespace::new(format!("/{n}")).unwrap();
         s.apply(Command::Grant { ns, user: test_user("bob"), room: test_room("r") });
     }
-    assert_eq!(names, ["old ", "new"].map(test_user));
+    assert_eq!(names, ["old ", "new"].map(test_user), "a name is trimmed unless a known user has it exactly");
     assert_eq!(s.state.metered(resolve), (names, bytes_read));
 }
 
@@ -98,11 +103,12 @@ fn a_page_ends_with_the_message_that_exceeds_its_bytes() {
     s.join(&by, "r");
     let ids = [1, 1, 1000, 1000, 1000].map(|bytes| s.publish(&by, "r", &"x".repeat(bytes)).position);
     s.apply(Command::React { by, room: test_room("r"), message: ids[4], emoji: "+".to_owned(), remove: false });
-    let size = |start, bytes| s.state.page_size_within((&test_ns(), &test_room("r")), start, 100, bytes);
-    assert_eq!(size(PageStart::After(Position(0)), 1500), 4);
-    assert_eq!(size(PageStart::Before(ids[4]), 1500), 2);
-    assert_eq!(size(PageStart::Before(ids[3]), 1500), 100, "all of them fit");
-    assert_eq!(size(PageStart::ChangedAfter(ids[4]), 500), 1);
+    let limit = 100;
+    let size = |start, bytes_max| s.state.page_size_within((&test_ns(), &test_room("r")), start, limit, bytes_max);
+    assert_eq!(size(PageStart::After(Position(0)), 1500), 4, "two short messages and two long ones");
+    assert_eq!(size(PageStart::Before(ids[4]), 1500), 2, "two long ones");
+    assert_eq!(size(PageStart::Before(ids[3]), 1500), limit, "all of them fit, so the limit stays");
+    assert_eq!(size(PageStart::ChangedAfter(ids[4]), 500), 1, "the one with the reaction");
 }
 
 #[test]
@@ -111,7 +117,7 @@ fn a_first_join_does_not_read_a_long_history() {
     for _ in 0..500 {
         let text = "1".to_owned();
         let fields = String::new();
-        s.cost_of(Command::Post { ns: test_ns(), room: test_room("r"), user: User::SERVER, text, fields, mid: None });
+        s.apply(Command::Post { ns: test_ns(), room: test_room("r"), user: User::SERVER, text, fields, mid: None });
     }
     let by = s.open_session("a", "alice");
     let (_, cost) = s.cost_of(Command::Join { by, room: test_room("r") }).remove(0);

@@ -2,6 +2,14 @@
 
 use super::*;
 
+const DEFAULT_MID_WINDOW_MS: u64 = 600_000;
+
+/// The state's clock advances only with a batch.
+fn advance_clock(s: &mut StateTestDriver, ms: u64) {
+    s.stamp += ms;
+    s.apply_all(Vec::new());
+}
+
 #[test]
 fn a_publish_with_the_same_mid_is_idempotent() {
     let mut s = StateTestDriver::new();
@@ -40,24 +48,28 @@ fn the_mids_of_inactive_users_are_forgotten_after_their_window() {
         s.join(by, "lobby");
         s.publish_with_mid(by, "lobby", "1", Some("1"));
     }
-    s.stamp += 300_000;
+    s.stamp += DEFAULT_MID_WINDOW_MS / 2;
     let second = s.publish_with_mid(&bob, "lobby", "2", Some("2"));
-    assert_eq!(s.state.users_with_old_mids(None, 100), (vec![], None));
-    s.stamp += 300_001;
-    s.join(&alice, "clock");
+    let users_and_cursor = |s: &StateTestDriver, after: Option<&str>, limit| {
+        s.state.users_with_old_mids(after.map(test_user).as_ref(), limit)
+    };
+    assert_eq!(users_and_cursor(&s, None, 100), (vec![], None));
+
+    advance_clock(&mut s, DEFAULT_MID_WINDOW_MS / 2 + 1);
     let both = vec![test_user("alice"), test_user("bob")];
-    assert_eq!(s.state.users_with_old_mids(None, 100), (both.clone(), None));
-    assert_eq!(s.state.users_with_old_mids(None, 1), (both[..1].to_vec(), Some(test_user("alice"))));
-    assert_eq!(s.state.users_with_old_mids(Some(&test_user("alice")), 1), (both[1..].to_vec(), Some(test_user("bob"))));
-    assert_eq!(s.state.users_with_old_mids(Some(&test_user("bob")), 1), (vec![], None));
+    assert_eq!(users_and_cursor(&s, None, 100), (both.clone(), None));
+    assert_eq!(users_and_cursor(&s, None, 1), (vec![test_user("alice")], Some(test_user("alice"))));
+    assert_eq!(users_and_cursor(&s, Some("alice"), 1), (vec![test_user("bob")], Some(test_user("bob"))));
+    assert_eq!(users_and_cursor(&s, Some("bob"), 1), (vec![], None));
     assert_eq!(s.apply_for_reply(Command::ForgetMids(both.clone())), Reply::Done);
     assert_eq!(mid_row_counts(&s), [1, 1, 1], "only bob's second one is left");
     assert_eq!(s.publish_with_mid(&bob, "lobby", "2", Some("2")).reply, second.reply, "and it is still recognised");
     // A late command does not forget `mid`s that were stored in the meantime.
     s.publish_with_mid(&alice, "lobby", "3", Some("3"));
     s.apply(Command::ForgetMids(both.clone()));
-    assert_eq!(mid_row_counts(&s), [2, 2, 2]);
-    s.stamp += 600_001;
+    assert_eq!(mid_row_counts(&s), [2, 2, 2], "a late command keeps the `mid`s that were stored meanwhile");
+
+    s.stamp += DEFAULT_MID_WINDOW_MS + 1;
     s.apply(Command::ForgetMids([both, vec![test_user("nobody")]].concat()));
     assert_eq!(mid_row_counts(&s), [0, 0, 0]);
 }
@@ -73,12 +85,12 @@ fn one_command_forgets_a_bounded_number_of_mids_and_the_next_continues() {
             s.publish_with_mid(by, "lobby", "x", Some(&n.to_string()));
         }
     }
-    s.stamp += 600_001;
-    s.join(&alice, "clock");
-    for remaining in [[400, 400, 1], [0, 0, 0]] {
-        s.apply(Command::ForgetMids(vec![test_user("alice"), test_user("bob")]));
-        assert_eq!(mid_row_counts(&s), remaining);
-    }
+    advance_clock(&mut s, DEFAULT_MID_WINDOW_MS + 1);
+    let forget = Command::ForgetMids(vec![test_user("alice"), test_user("bob")]);
+    s.apply(forget.clone());
+    assert_eq!(mid_row_counts(&s), [400, 400, 1], "one command forgets 1000 of the 1400");
+    s.apply(forget);
+    assert_eq!(mid_row_counts(&s), [0, 0, 0]);
 }
 
 /// Number of rows in each of the three `mid` tables.

@@ -5,6 +5,7 @@ use moim_raft::command::{ImportOutcome, ImportRefusal, ImportedMessage, RoomImpo
 use super::*;
 
 const YESTERDAY: u64 = TEST_START_TIME_MS - DAY_MS;
+const NO_TOTAL: u64 = 0;
 
 fn import(s: &mut StateTestDriver, total: u64, times: impl IntoIterator<Item = u64>) -> ImportOutcome {
     let message =
@@ -22,12 +23,12 @@ fn imported_messages_are_neither_unread_nor_replayed() {
     let alice = s.open_session("a", "alice");
     let bob = s.open_session("b", "bob");
     let [_, offset] = [&alice, &bob].map(|by| s.join(by, "r").position);
-    assert_eq!(import(&mut s, 0, [YESTERDAY]).out_of_order, 0);
+    assert_eq!(import(&mut s, NO_TOTAL, [YESTERDAY]).out_of_order, 0);
     s.publish(&bob, "r", "1");
-    assert_eq!(import(&mut s, 0, [YESTERDAY + 1]).out_of_order, 1);
-    import(&mut s, 0, [YESTERDAY + 2]);
+    assert_eq!(import(&mut s, NO_TOTAL, [YESTERDAY + 1]).out_of_order, 1);
+    import(&mut s, NO_TOTAL, [YESTERDAY + 2]);
     s.publish(&bob, "r", "2");
-    import(&mut s, 0, [YESTERDAY + 3]);
+    import(&mut s, NO_TOTAL, [YESTERDAY + 3]);
     assert_eq!(s.history_texts("r"), ["+alice", "+bob", "i", "1", "i", "i", "2", "i"]);
     assert_eq!(s.replay_session("a", offset).unwrap(), ["r:1", "r:2"]);
     assert_eq!(s.state.unread_count(&test_ns(), &test_user("alice"), &test_room("r")), 2);
@@ -37,8 +38,10 @@ fn imported_messages_are_neither_unread_nor_replayed() {
 fn overlapping_imports_in_any_order_add_each_message_once() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let mut imported_times = std::collections::BTreeSet::new();
-    for step in [1, 996, 37, 500, 211, 37, 1] {
-        let times = (0..400).map(|n| YESTERDAY + n * step % 997);
+    let prime = 997;
+    let backwards = prime - 1;
+    for stride in [1, backwards, 37, 500, 211, 37, 1] {
+        let times = (0..400).map(|n| YESTERDAY + n * stride % prime);
         let new = times.clone().filter(|at| imported_times.insert(*at)).count() as u64;
         let outcome = import(&mut s, 400, times);
         assert_eq!((outcome.imported, outcome.skipped), (new, 400 - new));
@@ -48,19 +51,25 @@ fn overlapping_imports_in_any_order_add_each_message_once() {
 
 #[test]
 fn import_stops_at_what_the_limits_would_delete() {
-    for (total, second_time, history_size, history_bytes, imported_and_refusal) in [
-        (2, YESTERDAY - 7 * DAY_MS, 9, 999, (1, ImportRefusal::TooOld)),
-        (2, YESTERDAY + 2 * DAY_MS, 9, 999, (1, ImportRefusal::InFuture)),
-        (2, YESTERDAY + 1, 1, 999, (0, ImportRefusal::TooManyMessages)),
-        (0, YESTERDAY + 1, 1, 999, (1, ImportRefusal::TooManyMessages)),
-        (2, YESTERDAY + 1, 9, 100, (1, ImportRefusal::TooManyBytes)),
-    ] {
-        let mut s =
-            StateTestDriver::at_newest_level(|limits| *limits = Limits { history_size, history_bytes, ..*limits });
+    let import_two = |change: fn(&mut Limits), total, second_time| {
+        let mut s = StateTestDriver::at_newest_level(|limits| {
+            limits.history_size = 9;
+            limits.history_bytes = 999;
+            change(limits);
+        });
         let outcome = import(&mut s, total, [YESTERDAY, second_time]);
-        assert_eq!((outcome.imported, outcome.refusal.unwrap()), imported_and_refusal);
         assert_eq!(s.history_texts("r").len() as u64, outcome.imported);
-    }
+        (outcome.imported, outcome.refusal.unwrap())
+    };
+    let fits_both: fn(&mut Limits) = |_| {};
+    let fits_one_by_count: fn(&mut Limits) = |limits| limits.history_size = 1;
+    let fits_one_by_bytes: fn(&mut Limits) = |limits| limits.history_bytes = 100;
+    let total = 2;
+    assert_eq!(import_two(fits_both, total, YESTERDAY - 7 * DAY_MS), (1, ImportRefusal::TooOld));
+    assert_eq!(import_two(fits_both, total, YESTERDAY + 2 * DAY_MS), (1, ImportRefusal::InFuture));
+    assert_eq!(import_two(fits_one_by_count, total, YESTERDAY + 1), (0, ImportRefusal::TooManyMessages));
+    assert_eq!(import_two(fits_one_by_count, NO_TOTAL, YESTERDAY + 1), (1, ImportRefusal::TooManyMessages));
+    assert_eq!(import_two(fits_one_by_bytes, total, YESTERDAY + 1), (1, ImportRefusal::TooManyBytes));
 }
 
 #[test]
@@ -69,10 +78,11 @@ fn room_that_is_deleted_or_expires_leaves_no_rows() {
     let room = test_room("r");
     for end in [Command::Sweep(vec![(ns.clone(), room.clone())]), Command::DeleteRoom { ns, room }] {
         let mut s = StateTestDriver::at_newest_level(|_| {});
-        import(&mut s, 0, YESTERDAY..YESTERDAY + 990);
+        import(&mut s, NO_TOTAL, YESTERDAY..YESTERDAY + 990);
         s.stamp += 8 * DAY_MS;
-        assert_eq!(import(&mut s, 0, [YESTERDAY]), ImportOutcome { skipped: 1, ..ImportOutcome::default() });
+        assert_eq!(import(&mut s, NO_TOTAL, [YESTERDAY]), ImportOutcome { skipped: 1, ..ImportOutcome::default() });
         while s.apply_for_reply(end.clone()) == Reply::Unfinished {}
-        assert!(!s.state.pairs().any(|(key, _)| key[1..].starts_with(b"/\0r\0")));
+        let ns_and_room = b"/\0r\0";
+        assert!(!s.state.pairs().any(|(key, _)| key[1..].starts_with(ns_and_room)), "no table has a key of the room");
     }
 }

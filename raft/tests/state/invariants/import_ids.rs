@@ -11,7 +11,8 @@ fn room_import<'a>(texts: impl IntoIterator<Item = &'a str>) -> RoomImport {
     for text in texts {
         let user = test_user("old");
         let at = TEST_START_TIME_MS - DAY_MS;
-        let digest = content_digest(&user, text, messages.iter().filter(|entry| entry.text == text).count() as u64);
+        let equal_before = messages.iter().filter(|entry| entry.text == text).count() as u64;
+        let digest = content_digest(&user, text, equal_before);
         messages.push(ImportedMessage { at, digest, user, text: text.into(), fields: String::new() });
     }
     RoomImport { ns: test_ns(), room: test_room("r"), total: 0, messages }
@@ -37,13 +38,10 @@ fn backfill(ids: Vec<(Position, ImportId)>, is_last: bool) -> Command {
 }
 
 fn positions_to_backfill(driver: &StateTestDriver) -> Option<Vec<Position>> {
-    Some(
-        driver
-            .state
-            .entries_for_id_backfill(&test_ns(), &test_room("r"), Position(0))?
-            .map(|entry| entry.position)
-            .collect(),
-    )
+    let ns = test_ns();
+    let room = test_room("r");
+    let entries = driver.state.entries_for_id_backfill(&ns, &room, Position(0))?;
+    Some(entries.map(|entry| entry.position).collect())
 }
 
 #[test]
@@ -81,16 +79,17 @@ fn changed_message_is_reported_each_time() {
 #[test]
 fn any_number_of_equal_messages_with_different_ids_is_imported() {
     let mut driver = StateTestDriver::at_newest_level(|_| {});
-    for expected in [1, 0] {
+    for is_repeated in [false, true] {
+        let imported = if is_repeated { 0 } else { 1 };
         for nth in 0..200 {
             let shuffled_id = nth * 37 % 200;
-            assert_eq!(import(&mut driver, &format!("{shuffled_id}:a")), (expected, vec![]));
+            assert_eq!(import(&mut driver, &format!("{shuffled_id}:a")), (imported, vec![]));
         }
     }
 }
 
 #[test]
-fn each_of_many_equal_messages_is_claimed_once() {
+fn each_of_many_equal_messages_without_an_id_matches_one_later_id() {
     let mut driver = StateTestDriver::at_newest_level(|_| {});
     import(&mut driver, &"a ".repeat(70));
     for id in 0..80 {
@@ -112,7 +111,11 @@ fn backfill_records_the_ids_of_imported_messages_only() {
         driver.apply(backfill(positions_to_backfill(&driver).unwrap().into_iter().zip(ids).collect(), is_last));
     }
     assert_eq!(positions_to_backfill(&driver), None);
-    assert_eq!(import(&mut driver, "5:a 1:x 2:y 3:z 4:c"), (2, vec![1, 2, 3]));
+    assert_eq!(
+        import(&mut driver, "5:a 1:x 2:y 3:z 4:c"),
+        (2, vec![1, 2, 3]),
+        "ids 1 to 3 are known; 4 is new, because the live message got no id"
+    );
 }
 
 #[test]
@@ -120,7 +123,8 @@ fn deleted_room_keeps_no_ids() {
     let mut driver = StateTestDriver::at_newest_level(|_| {});
     import(&mut driver, "1:a");
     while driver.apply_for_reply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") }) == Reply::Unfinished {}
-    driver.apply(backfill(Vec::new(), true));
+    let is_last = true;
+    driver.apply(backfill(Vec::new(), is_last));
     // A room's keys are a table byte, followed by its namespace and name.
     assert!(!driver.state.pairs().any(|(key, _)| key[1..].starts_with(b"/\0r\0")));
 }

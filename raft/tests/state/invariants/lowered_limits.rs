@@ -23,14 +23,16 @@ fn entries(s: &StateTestDriver) -> u64 {
 
 #[test]
 fn lower_limit_is_reached_in_bounded_steps() {
-    for limits in [Limits { history_size: 10, ..Limits::default() }, Limits { history_bytes: 640, ..Limits::default() }]
-    {
+    let empty_message_bytes = 64;
+    let ten_by_count = Limits { history_size: 10, ..Limits::default() };
+    let ten_by_bytes = Limits { history_bytes: 10 * empty_message_bytes, ..Limits::default() };
+    for limits in [ten_by_count, ten_by_bytes] {
         let (mut s, alice) = full_room_with_lowered_limits(level::BOUNDED_TRIM, limits);
         s.publish(&alice, "r", "");
-        assert_eq!(entries(&s), 2401);
+        assert_eq!(entries(&s), 2401, "an append trims at most 100");
         for remaining in [1401, 401, 10] {
             s.apply(Command::Sweep(s.stale_rooms()));
-            assert_eq!(entries(&s), remaining);
+            assert_eq!(entries(&s), remaining, "a sweep trims at most 1000");
         }
         assert_eq!(s.stale_rooms(), []);
     }
@@ -42,7 +44,7 @@ fn earlier_level_trims_only_at_an_append() {
     s.apply(Command::Sweep(vec![(test_ns(), test_room("r"))]));
     assert_eq!(entries(&s), 2500);
     s.publish(&alice, "r", "");
-    assert_eq!(entries(&s), 1000);
+    assert_eq!(entries(&s), 1000, "the default limit is reached at once");
 }
 
 #[test]
@@ -62,7 +64,7 @@ fn declarations_and_changes_of_limits_are_fenced() {
     s.apply(Command::DeclareLimits([(Limit::HistorySize, 10)].into()));
     assert!(s.state.declared_limits(1).is_some());
     s.start_node(1);
-    assert_eq!(s.state.declared_limits(1), None);
+    assert_eq!(s.state.declared_limits(1), None, "node 1's declaration ends with its incarnation");
     s.apply(Command::ChangeLimits { seen: Box::default(), limits: Box::default() });
-    assert_eq!(s.state.limits().history_size, 5000);
+    assert_eq!(s.state.limits().history_size, 5000, "the limits are not the ones that the proposer has seen");
 }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use moim_raft::command::MessageChange;
+use moim_raft::{command::MessageChange, level};
 
 use super::*;
+
+const PAGE_SIZE: usize = 10;
 
 impl StateTestDriver {
     pub(super) fn edit_message(&mut self, by: &SessionEpoch, name: &str, message: Position, text: &str) -> Reply {
@@ -85,11 +87,12 @@ fn a_thousand_reactions_evict_no_message_and_are_replayed_as_one() {
         assert_eq!(s.react(&by, "r", plan, "+1"), Reply::Reacted(vec![("+1".to_owned(), n + 1)]));
     }
     assert_eq!(s.history_texts("r"), ["+ann", "the plan"]);
-    assert_eq!(s.rows_in_tables(&change_tables), 3);
+    assert_eq!(s.rows_in_tables(&change_tables), 3, "the message's reactions, their index entry and the room's record");
     let session = s.state.session(&ann.sid).unwrap();
     let replay = s.state.replay(&session, plan, s.state.position(), ReplayLimit { entries: 1, bytes: 100 }).unwrap();
     let [(_, _, MessageChange::Reacted { reactions, .. })] = &replay.changes[..] else { panic!("{replay:?}") };
-    assert_eq!((reactions.counts[0].1, reactions.mine.clone()), (1000, Some(Vec::new())));
+    assert_eq!(reactions.counts, [("+1".to_owned(), 1000)]);
+    assert_eq!(reactions.mine, Some(Vec::new()), "ann has not reacted");
 }
 
 #[test]
@@ -112,27 +115,31 @@ fn replay_keeps_the_readers_reaction_despite_another_after_the_seam() {
 fn reactions_are_bounded_for_a_message_and_for_a_room() {
     let too_many = Reply::Refused(Refusal::TooManyReactions);
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let users: Vec<SessionEpoch> =
-        (0..26).map(|n| s.open_session_and_join(&n.to_string(), &format!("{n:0>127}"))).collect();
+    let long_name = |n: usize| format!("{n:0>127}");
+    let users: Vec<SessionEpoch> = (0..26).map(|n| s.open_session_and_join(&n.to_string(), &long_name(n))).collect();
     let messages: Vec<Position> = (0..18).map(|_| s.publish(&users[0], "r", "m").position).collect();
-    for message in &messages[..17] {
-        // 512 names of 128 bytes reach a message's limit.
+    let (filled, unused) = messages.split_at(17);
+    for message in filled {
+        // A message may hold 64 KiB of names (512 of 128 bytes) and 20 emojis. A room may hold the names of 16 such
+        // messages.
         for (by, emoji) in users.iter().flat_map(|by| (0..20).map(move |emoji| (by, emoji))).take(512) {
             assert_ne!(s.react(by, "r", *message, &emoji.to_string()), too_many);
         }
-        assert_eq!(s.react(&users[25], "r", *message, "19"), too_many);
+        assert_eq!(s.react(&users[25], "r", *message, "19"), too_many, "one name more does not fit");
     }
     let reactions = |s: &StateTestDriver, nth: usize| {
         let message = s.state.message(&test_ns(), &test_room("r"), messages[nth]).unwrap();
-        s.state.reactions(&test_ns(), &test_room("r"), &message, Some(&test_user(&"0".repeat(127))))
+        s.state.reactions(&test_ns(), &test_room("r"), &message, Some(&test_user(&long_name(0))))
     };
     assert_eq!(reactions(&s, 0).counts, reactions(&s, 1).counts, "the oldest message keeps its counts");
-    assert_eq!([0, 1].map(|nth| reactions(&s, nth).mine.is_some()), [false, true]);
-    assert_eq!(s.react(&users[0], "r", messages[0], "0"), too_many, "its user names were dropped");
+    assert!(reactions(&s, 0).mine.is_none(), "but loses its names to the 17th message");
+    assert!(reactions(&s, 1).mine.is_some());
+    assert_eq!(s.react(&users[0], "r", messages[0], "0"), too_many, "a message without names accepts no reaction");
+
     for emoji in 0..20 {
-        assert_ne!(s.react(&users[0], "r", messages[17], &emoji.to_string()), too_many);
+        assert_ne!(s.react(&users[0], "r", unused[0], &emoji.to_string()), too_many);
     }
-    assert_eq!(s.react(&users[0], "r", messages[17], "one more"), too_many);
+    assert_eq!(s.react(&users[0], "r", unused[0], "one more"), too_many);
 }
 
 #[test]
@@ -143,7 +150,7 @@ fn an_edit_trims_nothing_and_the_room_may_grow_to_twice_its_size() {
     assert!(matches!(s.edit_message(&ann, "r", second, &"x".repeat(1800)), Reply::Edited { .. }));
     assert_eq!(s.edit_message(&ann, "r", first, &"x".repeat(100)), Reply::Refused(Refusal::TooLarge));
     assert!(matches!(s.edit_message(&ann, "r", first, "c"), Reply::Edited { .. }));
-    assert_eq!(s.history_texts("r").len(), 3);
+    assert_eq!(s.history_texts("r").len(), 3, "the join and both messages");
     s.publish(&ann, "r", "next");
     assert_eq!(s.history_texts("r"), ["+ann", "next"]);
 }
@@ -155,15 +162,15 @@ fn changes_that_cannot_be_replayed_name_their_room() {
     let [first, second, offset] = ["a", "b", "c"].map(|text| s.publish(&ann, "r", text).position);
     s.edit_message(&ann, "r", first, "edited");
     s.edit_message(&ann, "r", second, "edited");
-    let replay = |s: &StateTestDriver, entries| {
+    let change_count_and_missed_rooms = |s: &StateTestDriver, entries_max| {
         let session = s.state.session(&ann.sid).unwrap();
-        let limit = ReplayLimit { entries, ..LARGE_REPLAY_LIMIT };
+        let limit = ReplayLimit { entries: entries_max, ..LARGE_REPLAY_LIMIT };
         s.state.replay(&session, offset, s.state.position(), limit).map(|replay| (replay.changes.len(), replay.missed))
     };
-    assert_eq!(replay(&s, 2), Ok((2, vec![])));
-    assert_eq!(replay(&s, 1), Ok((0, vec![test_room("r")])), "the edits exceed the limit");
+    assert_eq!(change_count_and_missed_rooms(&s, 2), Ok((2, vec![])));
+    assert_eq!(change_count_and_missed_rooms(&s, 1), Ok((0, vec![test_room("r")])), "the edits exceed the limit");
     s.publish(&ann, "r", "d");
-    assert_eq!(replay(&s, 9), Ok((0, vec![test_room("r")])), "an edited message was trimmed");
+    assert_eq!(change_count_and_missed_rooms(&s, 9), Ok((0, vec![test_room("r")])), "an edited message was trimmed");
 }
 
 #[test]
@@ -172,7 +179,7 @@ fn deletions_evict_no_message_and_a_client_that_missed_too_many_is_notified() {
     let ann = s.open_session_and_join("ann", "ann");
     let kept = s.publish(&ann, "r", "kept").position;
     let mut cache = ClientRoomCache::default();
-    cache.catch_up(&s.state, &test_room("r"), 10);
+    cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE);
     let delete_one = |s: &mut StateTestDriver| {
         let id = s.publish(&ann, "r", "gone").position;
         assert_eq!(s.delete_message(&ann, "r", id), Reply::Done);
@@ -180,40 +187,40 @@ fn deletions_evict_no_message_and_a_client_that_missed_too_many_is_notified() {
     for _ in 0..1000 {
         delete_one(&mut s);
     }
-    assert_eq!(s.replay_session("ann", kept).map(|events| events.len()), Ok(1000));
-    assert!(!s.state.room_changes_since(&test_ns(), &test_room("r"), cache.since, 10).trimmed);
+    assert_eq!(s.replay_session("ann", kept).map(|events| events.len()), Ok(1000), "a room keeps 1000 deletions");
+    assert!(!s.state.room_changes_since(&test_ns(), &test_room("r"), cache.since, PAGE_SIZE).trimmed);
     delete_one(&mut s);
     assert_eq!(s.replay_session("ann", kept), Err(ReplayRefusalReason::Trimmed));
-    assert!(cache.catch_up(&s.state, &test_room("r"), 10), "the cache is too old");
-    assert!(!cache.catch_up(&s.state, &test_room("r"), 10), "the cache is current again");
+    assert!(cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE), "the cache is too old");
+    assert!(!cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE), "the cache is current again");
     assert_eq!(cache.messages.into_keys().collect::<Vec<_>>(), [kept]);
 }
 
 #[test]
 fn a_cache_learns_of_an_older_deletion_and_of_a_deleted_room() {
     let mut s = StateTestDriver::new();
-    s.apply(Command::SetLevel(3));
+    s.apply(Command::SetLevel(level::OPERATOR_DELETIONS));
     let ann = s.open_session_and_join("ann", "ann");
     let [first, second] = ["a", "b"].map(|text| s.publish(&ann, "r", text).position);
     let mut cache = ClientRoomCache::default();
-    cache.catch_up(&s.state, &test_room("r"), 10);
+    cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE);
     s.apply(Command::DeleteEntries { ns: test_ns(), room: test_room("r"), entries: vec![first] });
-    s.apply(Command::SetLevel(6));
-    assert!(!cache.catch_up(&s.state, &test_room("r"), 10));
+    s.apply(Command::SetLevel(level::DELETIONS));
+    assert!(!cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE));
     assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&second]);
 
     s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
     s.join(&ann, "r");
     let new = s.publish(&ann, "r", "c").position;
-    assert!(cache.catch_up(&s.state, &test_room("r"), 10));
+    assert!(cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE));
     assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&new]);
     cache.since = Position(u64::MAX);
-    assert!(cache.catch_up(&s.state, &test_room("r"), 10), "an id of another cluster");
+    assert!(cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE), "an id of another cluster");
 }
 
 #[test]
 fn a_message_writes_the_same_rows_whatever_its_readers_have_marked() {
-    let written = |readers: usize| {
+    let rows_written = |readers: usize| {
         let mut s = StateTestDriver::at_newest_level(|limits| limits.presence_limit = 0);
         let ann = s.open_session_and_join("ann", "ann");
         let message = s.publish(&ann, "r", "first").position;
@@ -228,8 +235,9 @@ fn a_message_writes_the_same_rows_whatever_its_readers_have_marked() {
         }
         s.state.kv_mut().freeze();
         s.publish(&ann, "r", "second");
-        assert_eq!(s.state.unread_count(&test_ns(), &test_user("0"), &test_room("r")), readers.min(1));
+        let unread = if readers == 0 { 0 } else { 1 };
+        assert_eq!(s.state.unread_count(&test_ns(), &test_user("0"), &test_room("r")), unread);
         s.state.kv().changed_keys()
     };
-    assert_eq!(written(10_000), written(0));
+    assert_eq!(rows_written(10_000), rows_written(0));
 }

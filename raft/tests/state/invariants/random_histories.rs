@@ -12,7 +12,7 @@ use super::{
 use crate::{model::ModelTestRng, test_size::test_size};
 
 const USER_NAMES: [&str; 4] = ["ann", "bob", "cy", "guest"];
-const RANDOM_HISTORY_STEPS: usize = 300;
+const STEPS_PER_HISTORY: usize = 300;
 const STEPS_PER_CHECK: usize = 15;
 
 struct RandomHistoryRun {
@@ -30,12 +30,19 @@ impl RandomHistoryRun {
 
     fn open_session(&mut self, nth: usize) -> SessionEpoch {
         let name = format!("s{}", self.driver.state.position().0);
-        self.driver.try_open_session(&name, USER_NAMES[nth], USER_NAMES[nth] == "guest").unwrap()
+        let is_guest = USER_NAMES[nth] == "guest";
+        self.driver.try_open_session(&name, USER_NAMES[nth], is_guest).unwrap()
     }
 
     fn rooms(&self) -> Vec<Room> {
         let existing = self.driver.state.rooms_after(&test_ns(), "", None).map(|(room, _)| room).collect::<Vec<_>>();
         existing.into_iter().chain([test_room("r"), test_room("q")]).collect()
+    }
+
+    /// The state's clock advances only with a batch.
+    fn advance_clock(&mut self, ms: u64) {
+        self.driver.stamp += ms;
+        self.driver.apply_all(Vec::new());
     }
 
     fn apply_random_command(&mut self) {
@@ -49,7 +56,7 @@ impl RandomHistoryRun {
         let recent = self.message_ids[self.message_ids.len().saturating_sub(8)..].to_vec();
         let (message_room, message) = self.pick(&recent);
         let text = self.rng.below(1000).to_string();
-        let remove = self.rng.below(3) == 0;
+        let one_in_three = self.rng.below(3) == 0;
         let command = match self.rng.below(40) {
             0..6 => Command::Join { by, room: any_room },
             6 => Command::Leave { by, room: any_room },
@@ -60,9 +67,13 @@ impl RandomHistoryRun {
                 return;
             }
             19..24 => Command::Edit { by, room: message_room, message, text, fields: String::new() },
-            24..30 => {
-                Command::React { by, room: message_room, message, emoji: self.pick(&["a", "b"]).to_owned(), remove }
-            }
+            24..30 => Command::React {
+                by,
+                room: message_room,
+                message,
+                emoji: self.pick(&["a", "b"]).to_owned(),
+                remove: one_in_three,
+            },
             30..32 => Command::Delete { by, room: message_room, message },
             32..34 => Command::Read(vec![ReadMark {
                 ns: test_ns(),
@@ -70,7 +81,7 @@ impl RandomHistoryRun {
                 room: message_room,
                 message,
             }]),
-            34 => Command::Block { by, user: test_user(other), remove: !remove },
+            34 => Command::Block { by, user: test_user(other), remove: !one_in_three },
             35 => Command::Describe { by, info: Some(text) },
             36 => Command::Grant { ns: test_ns(), user: test_user(USER_NAMES[nth]), room: any_room },
             37 => Command::DeleteReactions {
@@ -79,19 +90,17 @@ impl RandomHistoryRun {
                 messages: vec![message],
                 user: test_user(other),
             },
-            38 if remove => Command::DeleteRoom { ns: test_ns(), room: any_room },
+            38 if one_in_three => Command::DeleteRoom { ns: test_ns(), room: any_room },
             38 => Command::Close(by),
             _ => {
-                self.driver.stamp += 3 * DAY_MS;
-                self.driver.apply_all(Vec::new());
+                self.advance_clock(3 * DAY_MS);
                 Command::Sweep(self.driver.stale_rooms())
             }
         };
-        self.apply_and_compare_uncached(command);
+        self.apply_and_compare_with_reloaded(command);
     }
 
-    /// Applies a command to the state, and to a copy of it that has no caches.
-    fn apply_and_compare_uncached(&mut self, command: Command) {
+    fn apply_and_compare_with_reloaded(&mut self, command: Command) {
         let mut copy = reloaded(&self.driver.state);
         let batch = self.driver.next_batch(1, vec![command.clone()]);
         let outcome = self.driver.state.apply(&batch);
@@ -117,11 +126,14 @@ impl RandomHistoryRun {
 
     /// Checks that a client's cache holds exactly the room's kept messages, or just the newest if `may_lack_older`.
     fn assert_client_cache(&self, room: &Room, cached: &BTreeMap<Position, String>, may_lack_older: bool) {
-        let floor = self.driver.state.room(&test_ns(), room).map_or(Position(u64::MAX), |record| record.floor);
-        let mut kept = self.kept_messages(room);
-        kept.retain(|id, _| !may_lack_older || cached.keys().next().is_some_and(|first| first <= id));
-        let above: BTreeMap<_, _> = cached.clone().into_iter().filter(|(id, _)| *id > floor).collect();
-        assert_eq!(above, kept, "{room}");
+        let last_trimmed = self.driver.state.room(&test_ns(), room).map_or(Position(u64::MAX), |record| record.floor);
+        let mut expected = self.kept_messages(room);
+        if may_lack_older {
+            let oldest_cached = cached.keys().next();
+            expected.retain(|id, _| oldest_cached.is_some_and(|oldest| oldest <= id));
+        }
+        let untrimmed: BTreeMap<_, _> = cached.clone().into_iter().filter(|(id, _)| *id > last_trimmed).collect();
+        assert_eq!(untrimmed, expected, "{room}");
     }
 
     /// The messages of `r` that a client holds if it had `before` at `offset` and then applies a replay. `None` if it
@@ -154,7 +166,8 @@ impl RandomHistoryRun {
             let (id, text, reactions) = match change {
                 MessageChange::Edited { message, reactions } => (message.position, summarize_entry(message), reactions),
                 MessageChange::Reacted { message, reactions, .. } => {
-                    (*message, messages[message].split(' ').next()?.to_owned(), reactions)
+                    let (text, _old_reactions) = messages[message].split_once(' ')?;
+                    (*message, text.to_owned(), reactions)
                 }
             };
             messages.insert(id, format!("{text} {:?}", reactions.counts));
@@ -165,29 +178,30 @@ impl RandomHistoryRun {
 
 /// How often each case was checked.
 #[derive(Debug, Default)]
-struct Coverage {
+struct CheckCounts {
     outdated_caches: usize,
     updated_caches: usize,
     replays: usize,
 }
 
-fn run_random_history(seed: u64, coverage: &mut Coverage) {
+fn run_random_history(seed: u64, checks: &mut CheckCounts) {
     let driver = StateTestDriver::at_newest_level(|limits| limits.history_size = 6);
     let rng = ModelTestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let ids = vec![(test_room("r"), Position(1))];
-    let mut run = RandomHistoryRun { driver, rng, sessions: Vec::new(), message_ids: ids };
+    let missing_message = (test_room("r"), Position(1));
+    let mut run = RandomHistoryRun { driver, rng, sessions: Vec::new(), message_ids: vec![missing_message] };
     run.sessions = (0..USER_NAMES.len()).map(|nth| run.open_session(nth)).collect();
     let mut caches = BTreeMap::<Room, ClientRoomCache>::new();
-    for _ in 0..RANDOM_HISTORY_STEPS / STEPS_PER_CHECK {
-        let session = run.sessions[0].clone();
+    for _ in 0..STEPS_PER_HISTORY / STEPS_PER_CHECK {
+        let anns_session = run.sessions[0].clone();
         let offset = run.driver.state.position();
         let before = run.kept_messages(&test_room("r"));
         for _ in 0..STEPS_PER_CHECK {
             run.apply_random_command();
         }
-        if let Some(messages) = run.messages_after_replay(&session, offset, &before) {
-            run.assert_client_cache(&test_room("r"), &messages, false);
-            coverage.replays += 1;
+        if let Some(messages) = run.messages_after_replay(&anns_session, offset, &before) {
+            let may_lack_older = false;
+            run.assert_client_cache(&test_room("r"), &messages, may_lack_older);
+            checks.replays += 1;
         }
         for room in run.rooms() {
             let cache = caches.entry(room.clone()).or_default();
@@ -195,28 +209,34 @@ fn run_random_history(seed: u64, coverage: &mut Coverage) {
             let was_trimmed = cache.catch_up(&run.driver.state, &room, limit);
             run.assert_client_cache(&room, &cache.messages, was_trimmed);
             if was_trimmed {
-                coverage.outdated_caches += 1;
+                checks.outdated_caches += 1;
             } else {
-                coverage.updated_caches += 1;
+                checks.updated_caches += 1;
             }
             // The client fetches the older messages from the history.
             cache.messages.extend(run.kept_messages(&room));
         }
     }
+    assert_no_rows_outlive_the_users(run, seed);
+}
+
+fn assert_no_rows_outlive_the_users(mut run: RandomHistoryRun, seed: u64) {
     for name in USER_NAMES {
-        run.apply_and_compare_uncached(Command::DeleteUser { user: test_user(name) });
+        run.apply_and_compare_with_reloaded(Command::DeleteUser { user: test_user(name) });
     }
     run.driver.stamp += 8 * DAY_MS;
-    run.apply_and_compare_uncached(Command::Sweep(run.rooms().into_iter().map(|room| (test_ns(), room)).collect()));
+    run.apply_and_compare_with_reloaded(Command::Sweep(
+        run.rooms().into_iter().map(|room| (test_ns(), room)).collect(),
+    ));
     let tables: BTreeSet<u8> = run.driver.state.pairs().map(|(key, _)| key[0]).collect();
     assert_eq!(tables, [table::META, table::NODES].into(), "seed {seed}: other rows are left");
 }
 
 #[test]
 fn random_changes_reach_caches_and_replays_and_leave_no_rows() {
-    let mut coverage = Coverage::default();
+    let mut checks = CheckCounts::default();
     for seed in 1..=test_size(20, 400) {
-        run_random_history(seed, &mut coverage);
+        run_random_history(seed, &mut checks);
     }
-    assert!(coverage.outdated_caches > 20 && coverage.updated_caches > 20 && coverage.replays > 20, "{coverage:?}");
+    assert!(checks.outdated_caches > 20 && checks.updated_caches > 20 && checks.replays > 20, "{checks:?}");
 }

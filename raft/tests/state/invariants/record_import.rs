@@ -8,6 +8,7 @@ use moim_raft::command::{
 use super::*;
 
 const EXPORT_POSITION: Position = Position(1000);
+const NOTHING: [&str; 0] = [];
 
 /// Every second message is edited, and every third has a reaction.
 fn message(id: u64) -> RoomItem {
@@ -49,6 +50,31 @@ fn export(items: &[RoomItem]) -> RecordImport {
     export_of("r", ExportedRoom::default(), items)
 }
 
+fn with_more_parts_to_come(export: RecordImport) -> RecordImport {
+    RecordImport { continues: true, ..export }
+}
+
+fn as_later_part(export: RecordImport) -> RecordImport {
+    RecordImport { resumes: true, ..export }
+}
+
+fn record_label(record: &ExportRecord) -> String {
+    match record {
+        ExportRecord::Room { .. } => "room".to_owned(),
+        ExportRecord::InRoom { item: RoomItem::Message(message), .. } => message.text.clone(),
+        ExportRecord::InRoom { item: RoomItem::Member { user, .. }, .. } => user.to_string(),
+        ExportRecord::OfUser { item: UserItem::Grant(_), .. } => "grant".to_owned(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn import_and_list_added(s: &mut StateTestDriver, export: RecordImport) -> Vec<String> {
+    let labels: Vec<String> = export.records.iter().map(record_label).collect();
+    let RecordImportOutcome { added, refusal } = import(s, export);
+    assert_eq!((added.len(), refusal), (labels.len(), None));
+    labels.into_iter().zip(added).filter(|(_, is_added)| *is_added).map(|(label, _)| label).collect()
+}
+
 fn import(s: &mut StateTestDriver, export: RecordImport) -> RecordImportOutcome {
     let Reply::RecordsImported(outcome) = s.apply_for_reply(Command::ImportRecords(export.into())) else { panic!() };
     user_index::assert_user_index_is_exact(&s.state);
@@ -68,25 +94,33 @@ fn later_cluster(history_size: u64) -> (StateTestDriver, SessionEpoch) {
 #[test]
 fn repeating_an_import_adds_nothing_and_restores_nothing_deleted() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let first = RecordImport { continues: true, ..export(&[message(101), message(102)]) };
+    let first = with_more_parts_to_come(export(&[message(101), message(102)]));
     let second = export(&[message(105), member("bob", 103)]);
-    for (part, added) in [(&first, [true; 3]), (&first, [false; 3]), (&second, [false, true, true])] {
-        assert_eq!(import(&mut s, part.clone()), RecordImportOutcome { added: added.into(), ..Default::default() });
-    }
-    assert_eq!(s.state.unread_count(&test_ns(), &test_user("bob"), &test_room("r")), 1);
+    assert_eq!(import_and_list_added(&mut s, first.clone()), ["room", "101", "102"]);
+    assert_eq!(import_and_list_added(&mut s, first), NOTHING);
+    assert_eq!(import_and_list_added(&mut s, second.clone()), ["105", "bob"]);
+    assert_eq!(s.state.unread_count(&test_ns(), &test_user("bob"), &test_room("r")), 1, "only 105 follows bob's join");
     s.apply(Command::DeleteEntries { ns: test_ns(), room: test_room("r"), entries: vec![Position(105)] });
     s.apply(Command::Revoke { ns: test_ns(), user: test_user("bob"), room: test_room("r") });
-    assert_eq!(import(&mut s, second).added, [false; 3]);
+    assert_eq!(import_and_list_added(&mut s, second), NOTHING);
 }
 
 #[test]
 fn messages_that_clients_send_during_an_import_come_last_and_are_not_evicted() {
     let (mut s, alice) = later_cluster(3);
-    import(&mut s, RecordImport { continues: true, ..export(&[message(101)]) });
+    import(&mut s, with_more_parts_to_come(export(&[message(101)])));
     let cursor = s.publish(&alice, "r", "own").position;
     let outcome = import(&mut s, export(&[message(102), message(103)]));
-    assert_eq!((outcome.added.len(), outcome.refusal), (2, Some(RecordRefusal::RoomFull)));
-    assert!(s.state.room_changes_since(&test_ns(), &test_room("r"), cursor, 9).trimmed, "a cache must be reloaded");
+    assert_eq!(
+        (outcome.added.len(), outcome.refusal),
+        (2, Some(RecordRefusal::RoomFull)),
+        "the room and 102 pass, but 103 does not fit"
+    );
+    let page_size = 9;
+    assert!(
+        s.state.room_changes_since(&test_ns(), &test_room("r"), cursor, page_size).trimmed,
+        "a cache must be reloaded"
+    );
     s.publish(&alice, "r", "next");
     assert_eq!(s.history_texts("r"), ["102", "+alice", "own", "next"]);
 }
@@ -107,18 +141,18 @@ fn room_with_a_history_of_its_own_is_refused_or_skipped() {
         let records = with_grant(export(&[message(101), member("alice", 100)]));
         use_room(&mut s, &alice);
         assert_eq!(import(&mut s, records.clone()).refusal, Some(RecordRefusal::Conflict));
-        assert_eq!(import(&mut s, RecordImport { skips_conflicts: true, ..records }).added, [false; 4]);
+        assert_eq!(import_and_list_added(&mut s, RecordImport { skips_conflicts: true, ..records }), NOTHING);
     }
 }
 
 #[test]
 fn room_accepts_only_records_of_the_export_that_created_it() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    import(&mut s, RecordImport { continues: true, ..export(&[message(101)]) });
+    import(&mut s, with_more_parts_to_come(export(&[message(101)])));
     let other = export_of("r", ExportedRoom { digest: 7, ..ExportedRoom::default() }, &[message(102)]);
     assert_eq!(import(&mut s, other).refusal, Some(RecordRefusal::Conflict));
     s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
-    let rest = RecordImport { resumes: true, ..export(&[message(102)]) };
+    let rest = as_later_part(export(&[message(102)]));
     assert_eq!(import(&mut s, rest).refusal, Some(RecordRefusal::Deleted));
     assert_eq!(s.state.room(&test_ns(), &test_room("r")), None);
 }
@@ -128,10 +162,8 @@ fn user_stays_out_of_a_conversation_with_somebody_it_has_blocked() {
     let (mut s, alice) = later_cluster(9);
     s.apply(Command::Block { by: alice, user: test_user("eve"), remove: false });
     let items = [message(103), member("alice", 101), member("eve", 102)];
-    assert_eq!(
-        import(&mut s, export_of("moim:a", conversation(&["alice", "eve"]), &items)).added,
-        [true, true, false, true]
-    );
+    let records = export_of("moim:a", conversation(&["alice", "eve"]), &items);
+    assert_eq!(import_and_list_added(&mut s, records), ["room", "103", "eve"]);
 }
 
 fn with_grant(mut export: RecordImport) -> RecordImport {
@@ -147,10 +179,11 @@ fn with_grant(mut export: RecordImport) -> RecordImport {
 fn withdrawn_grant_does_not_return() {
     let (mut s, alice) = later_cluster(9);
     let records = with_grant(export(&[member("alice", 100)]));
-    assert_eq!(import(&mut s, records.clone()).added, [true; 3]);
+    assert_eq!(import_and_list_added(&mut s, records.clone()), ["room", "alice", "grant"]);
     s.apply(Command::Revoke { ns: test_ns(), user: test_user("alice"), room: test_room("r") });
     s.join(&alice, "r");
-    assert_eq!(import(&mut s, RecordImport { position: Position(2000), ..records }).added, [false; 3]);
+    let newer_export = RecordImport { position: Position(2000), ..records };
+    assert_eq!(import_and_list_added(&mut s, newer_export), NOTHING);
 }
 
 #[test]
@@ -158,12 +191,13 @@ fn conversation_never_goes_into_a_room_of_others() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     import(&mut s, export_of("moim:open", ExportedRoom::default(), &[message(101)]));
     import(&mut s, export_of("moim:pair", conversation(&["ann", "bob"]), &[message(102)]));
-    for (room, about) in [
-        ("moim:open", conversation(&["ann", "cy"])),
-        ("moim:second", conversation(&["ann", "bob"])),
-        ("moim:pair", ExportedRoom::default()),
+    for (room, about, conflict) in [
+        ("moim:open", conversation(&["ann", "cy"]), "the room is no conversation"),
+        ("moim:second", conversation(&["ann", "bob"]), "these users already have a conversation"),
+        ("moim:pair", ExportedRoom::default(), "the room is a conversation"),
     ] {
-        assert_eq!(import(&mut s, export_of(room, about, &[message(103)])).refusal, Some(RecordRefusal::Conflict));
+        let outcome = import(&mut s, export_of(room, about, &[message(103)]));
+        assert_eq!(outcome.refusal, Some(RecordRefusal::Conflict), "{conflict}");
     }
 }
 
@@ -171,7 +205,8 @@ fn conversation_never_goes_into_a_room_of_others() {
 fn imported_rooms_that_expire_leave_no_rows() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let deletion = RoomItem::Deletion { position: Position(99), at: TEST_START_TIME_MS, message: Position(98) };
-    let mut items = vec![deletion, member("ann", 97), RoomItem::ImportKeys(vec![(1, 2)])];
+    let any_idempotency_key = (1, 2);
+    let mut items = vec![deletion, member("ann", 97), RoomItem::ImportKeys(vec![any_idempotency_key])];
     items.extend((100..107).map(message));
     let imported = ExportedRoom { imported: 1, ..ExportedRoom::default() };
     for (room, about) in
@@ -180,8 +215,10 @@ fn imported_rooms_that_expire_leave_no_rows() {
         assert_eq!(import(&mut s, export_of(room, about, &items)).refusal, None);
     }
     s.apply(Command::DeleteUser { user: test_user("ann") });
-    s.stamp += 8 * DAY_MS;
+    let past_history_ttl = 8 * DAY_MS;
+    s.stamp += past_history_ttl;
+    // An empty batch advances the state's clock.
     s.apply_all(Vec::new());
     s.apply(Command::Sweep(s.stale_rooms()));
-    assert_eq!(s.state.pairs().map(|(key, _)| key[0]).max(), Some(table::NODES), "only meta and node rows are left");
+    assert_eq!(s.state.pairs().count(), s.rows_in_tables(&[table::META, table::NODES]), "no other rows are left");
 }

@@ -3,6 +3,8 @@
 
 use super::*;
 
+const NOTHING: [&str; 0] = [];
+
 #[test]
 fn a_replay_covers_join_to_leave_inclusive() {
     let mut s = StateTestDriver::new();
@@ -23,7 +25,7 @@ fn a_replay_covers_join_to_leave_inclusive() {
     let seam = s.state.position();
     s.publish(&other, "r", "above the seam");
     assert_eq!(s.replay_up_to_seam("m", middle, seam, LARGE_REPLAY_LIMIT).unwrap(), ["r:-me", "r:+me", "r:3"]);
-    assert_eq!(s.replay_up_to_seam("m", seam, seam, LARGE_REPLAY_LIMIT).unwrap(), [""; 0]);
+    assert_eq!(s.replay_up_to_seam("m", seam, seam, LARGE_REPLAY_LIMIT).unwrap(), NOTHING);
     assert_eq!(
         s.replay_up_to_seam("m", Position(seam.0 + 1), seam, LARGE_REPLAY_LIMIT),
         Err(ReplayRefusalReason::Future)
@@ -87,13 +89,15 @@ fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
         "the dropped span has no row"
     );
     assert_eq!(s.replay_session("m", offset), Err(ReplayRefusalReason::Trimmed));
-    assert_eq!(s.replay_session("m", left).unwrap(), [""; 0], "the client has seen the leave");
+    assert_eq!(s.replay_session("m", left).unwrap(), NOTHING, "the client has seen the leave");
     let fresh = s.open_session("n", "me");
-    assert_eq!(s.replay_session("n", offset).unwrap(), [""; 0], "a later session misses nothing");
-    let pairs = s.state.pairs().count();
+    assert_eq!(s.replay_session("n", offset).unwrap(), NOTHING, "a later session misses nothing");
+    let rows_before = s.state.pairs().count();
+    let rows_per_session = 4;
     s.apply(Command::Close(me));
     s.apply(Command::Close(fresh));
-    assert!(s.state.pairs().count() < pairs - 2 * 4, "the dropped span's marker goes with the last session");
+    let rows_deleted = rows_before - s.state.pairs().count();
+    assert!(rows_deleted > 2 * rows_per_session, "the marker of the dropped span goes with the user's last session");
 }
 
 #[test]
@@ -106,7 +110,7 @@ fn a_replay_past_its_limit_is_refused() {
     }
     let seam = s.state.position();
     let replay_within = |entries, bytes| s.replay_up_to_seam("m", Position(0), seam, ReplayLimit { entries, bytes });
-    assert_eq!(replay_within(4, 15).unwrap().len(), 4);
+    assert_eq!(replay_within(4, 15).unwrap().len(), 4, "the join, and three messages of 5 bytes");
     assert_eq!(replay_within(3, 15), Err(ReplayRefusalReason::TooLong));
     assert_eq!(replay_within(4, 14), Err(ReplayRefusalReason::TooLong));
 }
@@ -153,5 +157,5 @@ fn entries_missed_before_an_exit_are_still_replayed() {
         s.exit(&me, "other");
     }
     assert_eq!(s.replay_session("m", entered), Err(ReplayRefusalReason::Trimmed));
-    assert_eq!(s.replay_session("m", kept).unwrap(), [""; 0]);
+    assert_eq!(s.replay_session("m", kept).unwrap(), NOTHING);
 }

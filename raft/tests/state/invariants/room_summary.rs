@@ -18,7 +18,14 @@ fn summary_leaves_out_later_messages_and_reads_a_bounded_number() {
 
     let users = names.map(test_user);
     let counts_at = |upto| s.state.unread_counts_at(&ns, &room, upto, &users.each_ref());
-    assert_eq!(counts_at(ids[4]), [Some(0), Some(3), Some(5), Some(0)]);
-    assert_eq!(counts_at(ids[1199]), [None, Some(100), Some(100), Some(0)], "the bot's count exceeds the scan limit");
+    let [bot, reader, idler, stranger] = counts_at(ids[4])[..] else { panic!("one count per user") };
+    assert_eq!(reader, Some(3), "it has read two of five");
+    assert_eq!(idler, Some(5));
+    assert_eq!([bot, stranger], [Some(0); 2], "nothing is unread for the author or a non-member");
+
+    let [bot, reader, idler, stranger] = counts_at(ids[1199])[..] else { panic!("one count per user") };
+    assert_eq!([reader, idler], [Some(100); 2], "counts are capped");
+    assert_eq!(bot, None, "the scan gives up after 1000 of its own messages");
+    assert_eq!(stranger, Some(0));
     assert_eq!(s.state.last_message_at(&ns, &room, ids[4]).map(|last| last.position), Some(ids[4]));
 }

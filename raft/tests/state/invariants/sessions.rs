@@ -72,8 +72,9 @@ fn a_sessions_offline_gap_begins_when_its_own_node_incarnation_ends() {
 fn guests_that_expire_together_leave_one_entry_each() {
     let mut s = StateTestDriver::new();
     let watcher = s.open_session("w", "watcher");
+    let is_guest = true;
     let guests: Vec<SessionEpoch> =
-        ["g1", "g2", "g3"].iter().map(|name| s.try_open_session(name, name, true).unwrap()).collect();
+        ["g1", "g2", "g3"].iter().map(|name| s.try_open_session(name, name, is_guest).unwrap()).collect();
     for room in ["x", "y"] {
         s.join(&watcher, room);
         for guest in &guests {
@@ -97,54 +98,61 @@ fn guests_that_expire_together_leave_one_entry_each() {
 fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
     let mut s = StateTestDriver::new();
     s.apply(Command::SetLevel(1));
-    let read = s.open_session("a", "alice");
+    let alice = s.open_session("a", "alice");
     for generation in 1..=3 {
         s.proposer = 1 + generation % 2;
         s.stamp += 1000;
-        assert!(matches!(s.take_over_session(&read, generation), Reply::Seated { .. }));
+        assert!(matches!(s.take_over_session(&alice, generation), Reply::Seated { .. }));
     }
-    s.stamp += 7999;
+    let since_first_takeover = 2000;
+    s.stamp += 10_000 - since_first_takeover - 1;
     assert_eq!(
-        s.take_over_session(&read, 4),
+        s.take_over_session(&alice, 4),
         Reply::Refused(Refusal::Contested),
         "the fourth takeover within ten seconds"
     );
-    assert!(s.state.is_attached(&s.state.session(&read.sid).unwrap()), "the session stays where it is");
-    s.apply(Command::Lost(vec![epoch_at_generation(&read, 4)]));
+    assert!(s.state.is_attached(&s.state.session(&alice.sid).unwrap()), "the session stays where it is");
+    s.apply(Command::Lost(vec![epoch_at_generation(&alice, 4)]));
     assert!(
-        matches!(s.take_over_session(&read, 4), Reply::Seated { generation: 5, .. }),
+        matches!(s.take_over_session(&alice, 4), Reply::Seated { generation: 5, .. }),
         "a lost session can always be resumed"
     );
-    assert_eq!(s.take_over_session(&read, 5), Reply::Refused(Refusal::Contested));
+    assert_eq!(s.take_over_session(&alice, 5), Reply::Refused(Refusal::Contested));
     s.stamp += 1;
     assert!(
-        matches!(s.take_over_session(&read, 5), Reply::Seated { generation: 6, .. }),
+        matches!(s.take_over_session(&alice, 5), Reply::Seated { generation: 6, .. }),
         "the first takeover does not count any more"
     );
-    assert_eq!(s.take_over_session(&read, 6), Reply::Refused(Refusal::Contested), "the second one still counts");
-    s.apply(Command::Close(epoch_at_generation(&read, 6)));
+    assert_eq!(s.take_over_session(&alice, 6), Reply::Refused(Refusal::Contested), "the second one still counts");
+    s.apply(Command::Close(epoch_at_generation(&alice, 6)));
     assert_eq!(s.rows_in_tables(&[table::TAKEOVERS]), 0, "its takeovers are deleted with the session");
 }
 
 /// A stock client reconnects 0.5 to 1.5 s after the server disconnects it, plus the time it takes to connect.
 #[test]
 fn a_session_contested_by_two_clients_stays_with_its_current_client() {
+    let takeovers_max = 10;
+    let window_ms = 20_000;
     for interval in [500, 1000, 1900] {
         let mut s = StateTestDriver::at_level_2();
-        let read = s.open_session("a", "alice");
-        for generation in 1..=10 {
+        let alice = s.open_session("a", "alice");
+        for generation in 1..=takeovers_max {
             s.proposer = 1 + generation % 2;
             s.stamp += interval;
-            assert!(matches!(s.take_over_session(&read, generation), Reply::Seated { .. }), "{interval}: {generation}");
+            assert!(
+                matches!(s.take_over_session(&alice, generation), Reply::Seated { .. }),
+                "{interval}: {generation}"
+            );
         }
         s.stamp += interval;
-        assert_eq!(s.take_over_session(&read, 11), Reply::Refused(Refusal::Contested), "{interval}");
-        assert!(s.state.is_attached(&s.state.session(&read.sid).unwrap()), "the session stays where it is");
-        s.stamp += 20_000 - 10 * interval - 1;
-        assert_eq!(s.take_over_session(&read, 11), Reply::Refused(Refusal::Contested), "{interval}");
+        assert_eq!(s.take_over_session(&alice, 11), Reply::Refused(Refusal::Contested), "{interval}");
+        assert!(s.state.is_attached(&s.state.session(&alice.sid).unwrap()), "the session stays where it is");
+        let since_first_takeover = takeovers_max * interval;
+        s.stamp += window_ms - since_first_takeover - 1;
+        assert_eq!(s.take_over_session(&alice, 11), Reply::Refused(Refusal::Contested), "{interval}");
         s.stamp += 1;
         assert!(
-            matches!(s.take_over_session(&read, 11), Reply::Seated { .. }),
+            matches!(s.take_over_session(&alice, 11), Reply::Seated { .. }),
             "the first takeover does not count any more"
         );
     }
@@ -155,11 +163,12 @@ fn a_session_contested_by_two_clients_stays_with_its_current_client() {
 #[test]
 fn a_client_keeps_its_session_while_three_nodes_are_killed_in_a_row() {
     let mut s = StateTestDriver::at_level_2();
-    let read = s.open_session("a", "alice");
+    let alice = s.open_session("a", "alice");
     for generation in 1..=9 {
         s.proposer = 1 + generation % 3;
-        s.stamp += if generation % 3 == 1 { 3000 } else { 600 };
-        assert!(matches!(s.take_over_session(&read, generation), Reply::Seated { .. }), "{generation}");
+        let is_next_kill = generation % 3 == 1;
+        s.stamp += if is_next_kill { 3000 } else { 600 };
+        assert!(matches!(s.take_over_session(&alice, generation), Reply::Seated { .. }), "{generation}");
     }
 }
 
@@ -168,12 +177,12 @@ fn a_client_keeps_its_session_while_three_nodes_are_killed_in_a_row() {
 fn a_takeover_refused_below_level_2_is_accepted_at_level_2() {
     let mut s = StateTestDriver::new();
     s.apply(Command::SetLevel(1));
-    let read = s.open_session("a", "alice");
+    let alice = s.open_session("a", "alice");
     for generation in 1..=3 {
-        s.take_over_session(&read, generation);
+        s.take_over_session(&alice, generation);
     }
     let again = Command::Resume {
-        read: epoch_at_generation(&read, 4),
+        read: epoch_at_generation(&alice, 4),
         ns: test_ns(),
         user: test_user("alice"),
         pid: test_pid("a"),

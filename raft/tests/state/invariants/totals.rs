@@ -8,12 +8,12 @@ use super::*;
 
 /// Compares the totals with a scan.
 pub fn assert_totals_are_exact(state: &State) {
-    let count = |tables: &[u8]| {
+    let scan = |tables: &[u8]| {
         let names = state.pairs().filter(|(key, _)| tables.contains(&key[0])).map(|(key, _)| key[1..].to_vec());
         Some(names.collect::<BTreeSet<_>>().len() as u64)
     };
-    assert_eq!(state.room_total(), count(&[table::ROOMS]));
-    assert_eq!(state.user_total(), count(&[table::USER_SESSIONS, table::JOINED_ROOMS, table::USER_CONVERSATIONS]));
+    assert_eq!(state.room_total(), scan(&[table::ROOMS]));
+    assert_eq!(state.user_total(), scan(&[table::USER_SESSIONS, table::JOINED_ROOMS, table::USER_CONVERSATIONS]));
 }
 
 fn add_member(n: usize) -> Command {
@@ -36,7 +36,8 @@ fn older_rows_are_counted_while_they_change() {
     s.apply_all([0, 255, 256, 500, 999].map(delete_room).into());
     s.apply_all(vec![add_member(0), delete_room(0), delete_room(1), add_member(1), add_member(2000)]);
     s.apply(Command::Noop);
-    assert_eq!((s.state.room_total(), s.state.user_total()), (Some(996), Some(997)));
+    assert_eq!(s.state.room_total(), Some(1000 - 5 + 1), "five rooms are gone, and 2000 is new");
+    assert_eq!(s.state.user_total(), Some(1000 - 4 + 1), "u0500 has lost its room, but has a session");
     assert_totals_are_exact(&s.state);
     let (_, bytes) = s.state.metered(State::room_total);
     assert!(bytes < 1000, "{bytes} bytes were read");

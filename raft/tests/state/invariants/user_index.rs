@@ -51,7 +51,7 @@ fn requests_about_a_user_do_not_read_other_namespaces() {
         let by = s.open_session("a", "eve");
         let before = s.state.kv().cost();
         assert_eq!(s.state.namespaces_of_user(&user), [test_ns(), tenant(0)]);
-        assert_eq!(s.state.canonical_user(test_user("eve ")), user);
+        assert_eq!(s.state.canonical_user(test_user("eve ")), user, "no namespace knows the untrimmed name");
         s.apply(Command::Ban { user: user.clone(), for_ms: None, reason: String::new() });
         assert_eq!(s.state.session(&by.sid), None);
         s.apply(Command::DeleteUser { user: user.clone() });
@@ -70,7 +70,7 @@ fn older_rows_are_backfilled_while_they_change() {
     assert_eq!(s.rows_in_tables(&[table::USER_NAMESPACES]), 0, "there is no index below its level");
     s.apply(Command::SetLevel(level::USER_INDEX));
     let last = test_user("user599");
-    assert!(s.state.namespaces_of_user(&last).len() > 1, "one batch indexes only a part");
+    assert!(s.state.namespaces_of_user(&last).len() > 1, "the index is incomplete, so every namespace is a candidate");
     s.apply_all(["user0", "user599"].map(|name| Command::DeleteUser { user: test_user(name) }).into());
     assert_eq!(s.state.rooms_of_user(&tenant(599), &last), []);
     for n in [1, 300, 598] {

@@ -5,20 +5,27 @@ use moim_raft::command::{Broadcast, SocketChange, WorkerCommand, WorkerId, Worke
 use super::*;
 
 const WORKER: WorkerId = 9;
+const NONE_CONFIRMED: u64 = 0;
+const FIRST_INCARNATION: u64 = 1;
 
-fn open_on(node: u64, incarnation: u64) -> WorkerOperation {
+fn open_on_node(node: u64) -> WorkerOperation {
     WorkerOperation::Open(WorkerSession {
         sid: test_sid("ada"),
         ns: test_ns(),
         pid: test_pid("ada"),
         node,
-        incarnation,
+        incarnation: FIRST_INCARNATION,
     })
 }
 
 impl StateTestDriver {
     fn apply_operation(&mut self, sequence: u64, operation: WorkerOperation) -> AppliedCommand {
-        self.apply(Command::Worker(Box::new(WorkerCommand { worker: WORKER, sequence, confirmed: 0, operation })))
+        self.apply(Command::Worker(Box::new(WorkerCommand {
+            worker: WORKER,
+            sequence,
+            confirmed: NONE_CONFIRMED,
+            operation,
+        })))
     }
 
     /// Broadcasts the sequence number as the event's text. Returns true if the operation was applied.
@@ -38,16 +45,22 @@ impl StateTestDriver {
 #[test]
 fn duplicate_is_ignored() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let applied = [0, 1, 1, 2, 1].map(|sequence| s.worker_broadcast(WORKER, sequence, 0));
-    assert_eq!(applied, [false, true, false, true, false]);
-    assert!(s.worker_broadcast(WORKER + 1, 1, 0), "each worker has its own sequence");
+    let applied: Vec<u64> =
+        [0, 1, 1, 2, 1].into_iter().filter(|sequence| s.worker_broadcast(WORKER, *sequence, NONE_CONFIRMED)).collect();
+    assert_eq!(applied, [1, 2], "sequence numbers begin at 1");
+    assert!(s.worker_broadcast(WORKER + 1, 1, NONE_CONFIRMED), "each worker has its own sequence");
 }
 
 #[test]
 fn operation_after_a_gap_is_ignored_until_it_is_resent_in_order() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let applied = [2, 1, 3, u64::MAX, 2, 3].map(|sequence| s.worker_broadcast(WORKER, sequence, 0));
-    assert_eq!(applied, [false, true, false, false, true, true]);
+    let mut is_applied = |sequence| s.worker_broadcast(WORKER, sequence, NONE_CONFIRMED);
+    assert!(!is_applied(2));
+    assert!(is_applied(1));
+    assert!(!is_applied(3));
+    assert!(!is_applied(u64::MAX));
+    assert!(is_applied(2));
+    assert!(is_applied(3));
 }
 
 #[test]
@@ -55,12 +68,13 @@ fn every_interleaving_of_two_proposing_nodes_stores_each_broadcast_once() {
     // Each of six bits says which node proposes next. Both nodes propose operations 2 to 4.
     for interleaving in (0..64_u64).filter(|bits| bits.count_ones() == 3) {
         let mut s = StateTestDriver::at_newest_level(|_| {});
-        s.apply_operation(1, open_on(3, 1));
+        s.apply_operation(1, open_on_node(3));
         let mut sequences = [1, 1];
         for node in (0..6).map(|step| (interleaving >> step) & 1) {
             s.proposer = node + 1;
             sequences[node as usize] += 1;
-            s.worker_broadcast(WORKER, sequences[node as usize], 1);
+            let confirmed = 1;
+            s.worker_broadcast(WORKER, sequences[node as usize], confirmed);
         }
         let session = s.state.session(&test_sid("ada")).unwrap();
         let replay = s.state.replay(&session, Position(0), s.state.position(), LARGE_REPLAY_LIMIT).unwrap();
@@ -72,33 +86,36 @@ fn every_interleaving_of_two_proposing_nodes_stores_each_broadcast_once() {
 #[test]
 fn worker_continues_after_its_record_has_expired() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    s.worker_broadcast(WORKER, 1, 0);
+    s.worker_broadcast(WORKER, 1, NONE_CONFIRMED);
     s.stamp += DAY_MS;
-    s.worker_broadcast(WORKER - 1, 1, 0);
+    s.worker_broadcast(WORKER - 1, 1, NONE_CONFIRMED);
     assert_eq!(s.state.worker_sequence(WORKER), Some(1));
     s.stamp += 1;
-    s.worker_broadcast(WORKER - 2, 1, 0);
+    s.worker_broadcast(WORKER - 2, 1, NONE_CONFIRMED);
     assert_eq!([WORKER - 1, WORKER].map(|worker| s.state.worker_sequence(worker)), [Some(1), None]);
-    assert_eq!([1, 3, 2].map(|sequence| s.worker_broadcast(WORKER, sequence, 1)), [false, false, true]);
+    let confirmed = 1;
+    assert!(!s.worker_broadcast(WORKER, 1, confirmed), "a duplicate");
+    assert!(!s.worker_broadcast(WORKER, 3, confirmed), "after a gap");
+    assert!(s.worker_broadcast(WORKER, 2, confirmed));
 }
 
 #[test]
 fn open_for_a_dead_incarnation_is_refused_and_takes_its_sequence_number() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     s.start_node(2);
-    let refused = s.apply_operation(1, open_on(2, 1));
+    let refused = s.apply_operation(1, open_on_node(2));
     assert_eq!(refused.reply, Reply::Refused(Refusal::Moved));
     assert_eq!(refused.effects, [Effect::WorkerSequence { worker: WORKER, sequence: 1 }]);
     assert_eq!(s.session_status("ada"), SessionStatus::Absent);
     let change = WorkerOperation::ChangeSocket { sid: test_sid("ada"), change: SocketChange::Data("{}".into()) };
     assert_eq!(s.apply_operation(2, change).reply, Reply::Refused(Refusal::UnknownSession));
-    assert!(s.worker_broadcast(WORKER, 3, 0));
+    assert!(s.worker_broadcast(WORKER, 3, NONE_CONFIRMED));
 }
 
 #[test]
 fn session_belongs_to_the_node_of_its_client_and_not_to_the_proposer() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    s.apply_operation(1, open_on(2, 1));
+    s.apply_operation(1, open_on_node(2));
     s.start_node(1);
     assert_eq!(s.session_status("ada"), SessionStatus::Attached);
     s.start_node(2);
@@ -111,20 +128,24 @@ fn change_of_a_replaced_connection_is_refused_but_one_from_before_an_upgrade_is_
     let sid = test_sid("ada");
     let mut sequence = 1;
     let epoch = |generation| SessionEpoch { sid: sid.clone(), generation };
-    let mut join = |s: &mut StateTestDriver, generation| {
+    let mut join = |s: &mut StateTestDriver, generation, room: &str| {
         sequence += 1;
-        let change = SocketChange::Join(vec![sequence.to_string()]);
+        let change = SocketChange::Join(vec![room.to_owned()]);
         s.apply_operation(sequence, WorkerOperation::FencedChange { epoch: epoch(generation), change }).reply
     };
-    s.apply_operation(1, open_on(1, 1));
+    // `Keep` is an upgrade in place. Like a resume, it starts a new generation, but on the same connection.
+    s.apply_operation(1, open_on_node(1));
     s.apply(Command::Keep(epoch(1)));
-    assert_eq!(join(&mut s, 1), Reply::Done);
+    assert_eq!(join(&mut s, 1, "a"), Reply::Done);
 
-    assert!(matches!(s.resume_session(&epoch(2), "ada", sid.as_str()), Reply::Seated { generation: 3, .. }));
+    let user = sid.as_str();
+    assert!(matches!(s.resume_session(&epoch(2), "ada", user), Reply::Seated { generation: 3, .. }));
     s.apply(Command::Keep(epoch(3)));
-    let replies = [1, 2, 3, 4].map(|generation| join(&mut s, generation));
-    assert_eq!(replies, [Reply::Refused(Refusal::Moved), Reply::Refused(Refusal::Moved), Reply::Done, Reply::Done]);
-    assert_eq!(Vec::from_iter(s.state.socket_rooms(&sid).into_keys()), ["2", "5", "6"]);
+    assert_eq!(join(&mut s, 1, "b"), Reply::Refused(Refusal::Moved));
+    assert_eq!(join(&mut s, 2, "c"), Reply::Refused(Refusal::Moved));
+    assert_eq!(join(&mut s, 3, "d"), Reply::Done);
+    assert_eq!(join(&mut s, 4, "e"), Reply::Done);
+    assert_eq!(Vec::from_iter(s.state.socket_rooms(&sid).into_keys()), ["a", "d", "e"]);
 
     s.apply(Command::Close(epoch(4)));
     assert_eq!(s.state.last_worker_resume(&sid), None);

@@ -3,7 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use moim_raft::level;
+
 use crate::table;
+
+type UserNumber = u64;
+type RoomNumber = u64;
+type SessionNumber = u64;
+type NodeNumber = u64;
 
 pub const ROOM_HISTORY_SIZE: usize = 8;
 pub const USER_COUNT: u64 = 5;
@@ -23,12 +30,11 @@ pub const TABLE_DEPENDENCIES: [(u8, u8); 4] = [
     (table::DROPPED_SPANS, table::USER_SESSIONS),
     (table::MEMBER_EVENT_COUNTS, table::ROOMS),
 ];
-/// Maximum number of takeovers and its window in milliseconds: at level 1, and from level 2 on.
-const TAKEOVER_RATE_LIMITS: [(usize, u64); 2] = [(3, 10_000), (10, 20_000)];
 
-/// The last users are guests.
-pub fn is_guest(n: u64) -> bool {
-    n >= USER_COUNT - 2
+const GUEST_COUNT: u64 = 2;
+
+pub fn is_guest(user: UserNumber) -> bool {
+    user >= USER_COUNT - GUEST_COUNT
 }
 
 /// The positions `(after, upto]` in a room.
@@ -64,8 +70,8 @@ pub struct ModelShift {
 pub struct ModelSession {
     pub user: u64,
     pub generation: u64,
-    /// Rooms that the session entered, each with the position.
-    pub entered: BTreeMap<u64, u64>,
+    /// Each entered room, with the position of the `Enter`.
+    pub entered: BTreeMap<RoomNumber, u64>,
     pub exited: Vec<ModelRange>,
     /// Silences that have not ended run up to `u64::MAX`.
     pub silences: Vec<ModelRange>,
@@ -88,8 +94,7 @@ impl ModelSession {
         }
     }
 
-    /// Exits a room. Returns true if the session had entered it.
-    fn exit_room(&mut self, room: u64, position: u64) -> bool {
+    fn exit_if_entered(&mut self, room: u64, position: u64) -> bool {
         let Some(entered) = self.entered.remove(&room) else { return false };
         self.exited.push(ModelRange { room, after: entered, upto: position });
         true
@@ -142,15 +147,14 @@ pub struct NaiveModel {
     pub clock: u64,
     pub shifts: Vec<ModelShift>,
     pub level: u16,
-    pub live_incarnations: BTreeMap<u64, u64>,
-    pub sessions: BTreeMap<u64, ModelSession>,
-    /// Pairs of room and user.
-    pub members: BTreeSet<(u64, u64)>,
+    pub live_incarnations: BTreeMap<NodeNumber, u64>,
+    pub sessions: BTreeMap<SessionNumber, ModelSession>,
+    pub members: BTreeSet<(RoomNumber, UserNumber)>,
     /// Online users, each with the position of its last session attach.
-    pub present: BTreeMap<u64, u64>,
+    pub present: BTreeMap<UserNumber, u64>,
     pub log: Vec<ModelRoomEntry>,
-    lists: BTreeMap<u64, ModelRoomEntryLists>,
-    /// Position where level 3 was set.
+    lists: BTreeMap<RoomNumber, ModelRoomEntryLists>,
+    /// Position where `MEMBER_EVENTS` was reached.
     pub split_since: u64,
     pub leaves: Vec<ModelLeave>,
     /// Remembered `mid`s, in arrival order.
@@ -160,18 +164,27 @@ pub struct NaiveModel {
 }
 
 impl NaiveModel {
-    fn append_entry(&mut self, room: u64, what: String, is_message: bool) {
+    fn append_entry(&mut self, room: u64, summary: String, is_message: bool) {
         let members = self.members.iter().filter(|(r, _)| *r == room).map(|(_, user)| *user).collect();
         let position = self.position;
+        let is_apart = !is_message && self.keeps_member_events_apart();
         let lists = self.lists.entry(room).or_default();
-        let list = if is_message || self.level < 3 { &mut lists.history } else { &mut lists.events };
+        let list = if is_apart { &mut lists.events } else { &mut lists.history };
         list.push(position);
-        self.log.push(ModelRoomEntry { position, room, summary: what, is_message, members });
+        self.log.push(ModelRoomEntry { position, room, summary, is_message, members });
     }
 
-    /// Sets the level. Joins and leaves are kept apart from messages since level 3.
+    fn append_member_event(&mut self, room: u64, summary: String) {
+        let is_too_large = self.keeps_member_events_apart() && self.member_count(room) > PRESENCE_MEMBERS_MAX;
+        if !is_too_large {
+            let is_message = false;
+            self.append_entry(room, summary, is_message);
+        }
+    }
+
+    /// Raises the level. Reaching `MEMBER_EVENTS` moves each room's joins and leaves out of its history.
     pub fn set_level(&mut self, level: u16) {
-        if level >= 3 && self.level < 3 {
+        if level >= level::MEMBER_EVENTS && !self.keeps_member_events_apart() {
             self.split_since = self.position;
             let events: BTreeSet<u64> =
                 self.log.iter().filter(|entry| !entry.is_message).map(|entry| entry.position).collect();
@@ -186,11 +199,11 @@ impl NaiveModel {
     }
 
     pub fn keeps_member_events_apart(&self) -> bool {
-        self.level >= 3
+        self.level >= level::MEMBER_EVENTS
     }
 
     pub fn advance_clock(&mut self, stamp: u64) {
-        let was_ahead = self.level == 3 && stamp > 0 && stamp + CLOCK_AHEAD_MAX_MS < self.clock;
+        let was_ahead = self.level == level::CLOCK_RESET && stamp > 0 && stamp + CLOCK_AHEAD_MAX_MS < self.clock;
         self.clock = if was_ahead { stamp } else { self.clock.max(stamp) };
     }
 
@@ -208,11 +221,12 @@ impl NaiveModel {
 
     /// Returns true if the session was taken over too often. Otherwise records one more takeover.
     pub fn refuse_takeover(&mut self, by: &ModelEpoch) -> bool {
-        let Some(session) = self.session_mut(by).cloned().filter(|session| self.is_attached(session)) else {
+        let Some(session) = self.session_mut(by).cloned() else { return false };
+        if !self.is_attached(&session) {
             return false;
-        };
+        }
         let now = self.clock;
-        let (max, window_ms) = if self.level >= 2 { TAKEOVER_RATE_LIMITS[1] } else { TAKEOVER_RATE_LIMITS[0] };
+        let (max, window_ms) = if self.level >= level::MORE_TAKEOVERS { (10, 20_000) } else { (3, 10_000) };
         let mut takeovers = session.takeover_times;
         takeovers.retain(|at| now.saturating_sub(*at) < window_ms);
         if takeovers.len() >= max {
@@ -224,11 +238,13 @@ impl NaiveModel {
     }
 
     pub fn is_mid_expired(&self, mid: &ModelSentMid) -> bool {
-        // The `mid` may have been stored under any shift that was in effect within the window.
-        let first = self.shifts.iter().rposition(|shift| shift.since + MID_WINDOW_MS < self.clock);
-        let unshifted = if first.is_none() { Some(0) } else { None };
-        let offsets = self.shifts.iter().skip(first.unwrap_or(0)).map(|shift| shift.ms).chain(unshifted);
-        mid.at + MID_WINDOW_MS < self.clock.saturating_add_signed(offsets.min().unwrap_or(0))
+        // The `mid` may have been stored under any shift that was in effect within the window, so the lowest counts.
+        let mut lowest_ms: i64 = 0;
+        for shift in &self.shifts {
+            let began_before_window = shift.since + MID_WINDOW_MS < self.clock;
+            lowest_ms = if began_before_window { shift.ms } else { lowest_ms.min(shift.ms) };
+        }
+        mid.at + MID_WINDOW_MS < self.clock.saturating_add_signed(lowest_ms)
     }
 
     /// Forgets a user's `mid`s in arrival order, while the oldest has expired or there are more than `most`. If the
@@ -262,14 +278,13 @@ impl NaiveModel {
         if let Some(mid) = mid {
             self.remember_mid(ModelSentMid { user: session.user, mid, room, at: self.time_of_day() });
         }
-        self.append_entry(room, format!("{}: hello", session.user), true);
+        let is_message = true;
+        self.append_entry(room, format!("{}: hello", session.user), is_message);
         true
     }
 
     pub fn leave(&mut self, room: u64, user: u64) {
-        if self.level < 3 || self.member_count(room) <= PRESENCE_MEMBERS_MAX {
-            self.append_entry(room, format!("-{user}"), false);
-        }
+        self.append_member_event(room, format!("-{user}"));
         self.members.remove(&(room, user));
         self.leaves.push(ModelLeave { user, room, position: self.position });
     }
@@ -428,14 +443,14 @@ impl NaiveModel {
                 session.end_silence(room, position);
                 let user = session.user;
                 let is_new = self.members.insert((room, user));
-                if is_new && (self.level < 3 || self.member_count(room) <= PRESENCE_MEMBERS_MAX) {
-                    self.append_entry(room, format!("+{user}"), false);
+                if is_new {
+                    self.append_member_event(room, format!("+{user}"));
                 }
             }
             ModelCommand::Leave(by, room) => {
-                let level = self.level;
+                let also_exits = self.level >= level::SESSION_ONLY;
                 let Some(session) = self.session_mut(&by) else { return false };
-                let exited = level >= 3 && session.exit_room(room, position);
+                let exited = also_exits && session.exit_if_entered(room, position);
                 let user = session.user;
                 if !self.members.contains(&(room, user)) {
                     return exited;
@@ -449,16 +464,16 @@ impl NaiveModel {
             }
             ModelCommand::Exit(by, room) => {
                 let Some(user) = self.session_mut(&by).map(|session| session.user) else { return false };
-                let is_member = self.level >= 3 && self.members.contains(&(room, user));
+                let can_silence = self.level >= level::SESSION_ONLY && self.members.contains(&(room, user));
                 let Some(session) = self.session_mut(&by) else { return false };
-                let exited = session.exit_room(room, position);
-                let falls_silent = is_member && !session.is_room_silenced(room);
+                let exited = session.exit_if_entered(room, position);
+                let falls_silent = can_silence && !session.is_room_silenced(room);
                 if falls_silent {
                     session.silences.push(ModelRange { room, after: position, upto: u64::MAX });
                 }
                 return exited || falls_silent;
             }
-            ModelCommand::Publish(by, room, mid) => return self.publish(by, room, mid),
+            ModelCommand::Publish { by, room, mid } => return self.publish(by, room, mid),
             ModelCommand::ForgetMids(users) => {
                 let before = self.mids.len();
                 for user in users {
@@ -467,7 +482,7 @@ impl NaiveModel {
                 self.forgotten_mids += before - self.mids.len();
             }
             ModelCommand::Level(level) => self.set_level(level),
-            ModelCommand::Shift(seen, ms) => {
+            ModelCommand::Shift { seen, ms } => {
                 if self.shifts.last().map_or(0, |shift| shift.since) == seen {
                     self.shifts.push(ModelShift { since: self.clock, ms });
                 }
@@ -493,22 +508,28 @@ pub struct ModelEpoch {
 
 /// A command in the model's terms.
 pub enum ModelCommand {
-    /// Sid and user.
-    Open(u64, u64),
+    Open(SessionNumber, UserNumber),
     Resume(ModelEpoch),
     Lost(Vec<ModelEpoch>),
     Expire(Vec<ModelEpoch>),
     Close(ModelEpoch),
-    Join(ModelEpoch, u64),
-    Leave(ModelEpoch, u64),
-    Enter(ModelEpoch, u64),
-    Exit(ModelEpoch, u64),
-    Publish(ModelEpoch, u64, Option<u64>),
-    ForgetMids(Vec<u64>),
-    Down(u64),
+    Join(ModelEpoch, RoomNumber),
+    Leave(ModelEpoch, RoomNumber),
+    Enter(ModelEpoch, RoomNumber),
+    Exit(ModelEpoch, RoomNumber),
+    Publish {
+        by: ModelEpoch,
+        room: RoomNumber,
+        mid: Option<u64>,
+    },
+    ForgetMids(Vec<UserNumber>),
+    Down(NodeNumber),
     Level(u16),
-    /// The time of the last shift that the leader knew of, and the new offset.
-    Shift(u64, i64),
-    /// Users, each with the position of its last attach.
-    Offline(Vec<(u64, u64)>),
+    /// `seen` is the time of the last shift that the leader knew of.
+    Shift {
+        seen: u64,
+        ms: i64,
+    },
+    /// Users, each with the position of its last attach. A user who has attached since stays online.
+    Offline(Vec<(UserNumber, u64)>),
 }

@@ -60,6 +60,8 @@ const TABLE_KEY_LAYOUTS: &[(u8, &str, &str)] = &[
     (0x61, "ban ends", "nt"),
 ];
 
+const SID_AND_PID_PADDING: [char; 2] = ['_', '\0'];
+
 /// Formats a key as its table and parts. The namespace is omitted, because it is always the same.
 pub fn format_state_key(key: &[u8]) -> String {
     let (table, mut rest) = key.split_first().expect("a table");
@@ -74,7 +76,7 @@ pub fn format_state_key(key: &[u8]) -> String {
         let (bytes, after) = rest.split_at(length);
         words.push(match part {
             'n' => u64::from_be_bytes(bytes.try_into().expect("eight bytes")).to_string(),
-            _ => String::from_utf8_lossy(bytes).trim_matches(['_', '\0']).to_owned(),
+            _ => String::from_utf8_lossy(bytes).trim_matches(SID_AND_PID_PADDING).to_owned(),
         });
         let terminator_bytes = if part == 't' { 1 } else { 0 };
         rest = &after[terminator_bytes..];

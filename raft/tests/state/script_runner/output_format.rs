@@ -11,7 +11,8 @@ pub fn format_time(at: Stamp) -> String {
 }
 
 pub fn sid_as_text(sid: &Sid) -> &str {
-    sid.as_str().trim_end_matches('_')
+    let padding = '_';
+    sid.as_str().trim_end_matches(padding)
 }
 
 pub fn format_session_epoch(epoch: &SessionEpoch) -> String {

@@ -48,7 +48,8 @@ impl SnapshotScriptRunner {
         let sid = Sid::parse("phone_______________").expect("a sid");
         let room = Room::new("lobby").expect("a name");
         let by = SessionEpoch { sid: sid.clone(), generation: 1 };
-        if self.sequence == 0 {
+        let is_first_command = self.sequence == 0;
+        if is_first_command {
             let ns = Namespace::new("/").expect("a name");
             let user = User::new("ann").expect("a name");
             // Level 1, as in the first version, so the scripts also prove that later versions compute the same hashes.
@@ -60,8 +61,7 @@ impl SnapshotScriptRunner {
         self.apply(Command::Publish { by, room, text: text.to_owned(), mid: None });
     }
 
-    /// Compares the states on disk and in memory, and returns their position and hash.
-    fn compare_disk_and_memory(&mut self) -> String {
+    fn compare_and_describe_states(&mut self) -> String {
         self.disk.assert_equals(&self.memory);
         format!("position {}, hash {:032x}", self.memory.position().0, self.memory.hash())
     }
@@ -79,8 +79,11 @@ fn describe_snapshot_parts(path: &Path) -> ScriptResult<String> {
     while let Some((length, after)) = rest.split_first_chunk() {
         let (envelope, after) = after.split_at(u32::from_be_bytes(*length) as usize);
         let (head, body) = envelope.split_at(ENVELOPE_HEAD_BYTES);
-        let part = ["header", "rows", "end"][usize::from(body[0])];
-        lines.push(format!("{part}: format {}, kind {}, {} bytes", head[0], head[1], body.len()));
+        let format = head[0];
+        let kind = head[1];
+        let variant_tag = usize::from(body[0]);
+        let part = ["header", "rows", "end"][variant_tag];
+        lines.push(format!("{part}: format {format}, kind {kind}, {} bytes", body.len()));
         rest = after;
     }
     let reader = SnapshotReader::open(path)?;
@@ -97,7 +100,8 @@ fn describe_snapshot_parts(path: &Path) -> ScriptResult<String> {
 fn describe_snapshot(path: &Path) -> String {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     let numbers: Vec<&str> = stem.split('-').skip(1).map(|number| number.trim_start_matches('0')).collect();
-    format!("snapshot of index {} in term {}", numbers[0], numbers[1])
+    let [index, term, ..] = numbers[..] else { panic!("{stem} lacks an index or a term") };
+    format!("snapshot of index {index} in term {term}")
 }
 
 impl Runner for SnapshotScriptRunner {
@@ -107,7 +111,7 @@ impl Runner for SnapshotScriptRunner {
         Ok(match line.name.as_str() {
             "say" => {
                 line.args.iter().for_each(|text| self.publish(&text.value));
-                self.compare_disk_and_memory()
+                self.compare_and_describe_states()
             }
             "snapshot" => {
                 let path = self.disk.write_snapshot();
@@ -124,33 +128,34 @@ impl Runner for SnapshotScriptRunner {
             "parts" => describe_snapshot_parts(self.newest_snapshot()?)?,
             "install" => {
                 self.disk.install_snapshot();
-                self.compare_disk_and_memory()
+                self.compare_and_describe_states()
             }
             "restart" => {
                 self.disk.restart();
-                self.compare_disk_and_memory()
+                self.compare_and_describe_states()
             }
             "lose-overlay" => {
                 self.disk.lose_unsaved_changes();
-                self.compare_disk_and_memory()
+                self.compare_and_describe_states()
             }
             // Damage only a copy, so that the file itself stays usable.
             "cut" | "flip" => {
                 let path = self.newest_snapshot()?;
                 let mut bytes = fs::read(path)?;
-                let at = number()?;
                 let copy = path.with_extension("damaged");
                 if line.name == "cut" {
-                    bytes.truncate(bytes.len() - at);
+                    let lost_bytes = number()?;
+                    bytes.truncate(bytes.len() - lost_bytes);
                 } else {
-                    bytes[at] ^= 1;
+                    let offset = number()?;
+                    bytes[offset] ^= 1;
                 }
                 fs::write(&copy, bytes)?;
                 let read = SnapshotReader::open(&copy).and_then(|reader| reader.for_each(|_, _| Ok(())));
                 fs::remove_file(&copy)?;
                 let why = read.err().ok_or("it was read all the same")?.to_string();
-                // Omit the directory, because its name differs between runs.
-                why.replace(&copy.display().to_string(), "the file")
+                let path_that_varies = copy.display().to_string();
+                why.replace(&path_that_varies, "the file")
             }
             other => return Err(format!("{other} is no command of these scripts").into()),
         })

@@ -21,14 +21,16 @@ use moim_raft::{
 
 use super::{key_format, output_format};
 
+const DEFAULT_NODE: u64 = 1;
+const SCAN_LIMIT: usize = 100;
+
 pub struct StateScriptRunner {
     state: State,
     stamp: u64,
     /// Incarnation and last sequence of each node.
     nodes: BTreeMap<u64, (u64, u64)>,
     last_batch: Option<Batch>,
-    /// The users that the last `away` listed.
-    away: Vec<AwayUser>,
+    last_away_list: Vec<AwayUser>,
 }
 
 impl Default for StateScriptRunner {
@@ -38,7 +40,7 @@ impl Default for StateScriptRunner {
             stamp: output_format::SCRIPT_START_TIME,
             nodes: BTreeMap::new(),
             last_batch: None,
-            away: Vec::new(),
+            last_away_list: Vec::new(),
         }
     }
 }
@@ -99,7 +101,8 @@ impl StateScriptRunner {
     /// Parses a session, at its current generation or at the one given by `generation=`.
     fn parse_epoch(&self, args: &mut ScriptArguments) -> ScriptResult<SessionEpoch> {
         let sid = parse_sid(&args.next("a session")?)?;
-        let current = self.state.session(&sid).map_or(1, |session| session.generation);
+        let first_generation = 1;
+        let current = self.state.session(&sid).map_or(first_generation, |session| session.generation);
         let generation: Generation = args.named_value("generation").map_or(Ok(current), |text| text.parse())?;
         Ok(SessionEpoch { sid, generation })
     }
@@ -114,7 +117,7 @@ impl StateScriptRunner {
 
     /// Parses a line's command, and returns it with its default proposer. `None` if the line is a query.
     fn parse_command(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<Option<(u64, Command)>> {
-        let node_of = |by: &SessionEpoch| self.state.session(&by.sid).map_or(1, |session| session.node);
+        let node_of = |by: &SessionEpoch| self.state.session(&by.sid).map_or(DEFAULT_NODE, |session| session.node);
         let in_room =
             |args: &mut ScriptArguments, command: fn(SessionEpoch, Room) -> Command| -> ScriptResult<(u64, Command)> {
                 let by = self.parse_epoch(args)?;
@@ -125,34 +128,42 @@ impl StateScriptRunner {
                 let node = args.next_node_id()?;
                 let current = self.nodes.get(&node).map_or(0, |(incarnation, _)| *incarnation);
                 let incarnation = args.named_value("incarnation").map_or(Ok(current), |text| text.parse())?;
-                (1, Command::Down { node, incarnation })
+                (DEFAULT_NODE, Command::Down { node, incarnation })
             }
-            "remove" => (1, Command::Removed { node: args.next_node_id()? }),
+            "remove" => (DEFAULT_NODE, Command::Removed { node: args.next_node_id()? }),
             "open" => {
                 let name = args.next("a session")?;
                 let user = args.next_user()?;
                 let guest = args.flag("guest");
-                (1, Command::Open { sid: parse_sid(&name)?, ns: test_ns(), user, guest, pid: test_pid(&name) })
+                (
+                    DEFAULT_NODE,
+                    Command::Open { sid: parse_sid(&name)?, ns: test_ns(), user, guest, pid: test_pid(&name) },
+                )
             }
             "resume" => {
                 let read = self.parse_epoch(args)?;
                 let owner = self.state.session(&read.sid).map(|session| session.user);
-                let user = args.named_value("user").map_or(owner.ok_or("whose?".into()), |name| parse_user(&name))?;
-                let pid = test_pid(
-                    &args.named_value("pid").unwrap_or_else(|| output_format::sid_as_text(&read.sid).to_owned()),
-                );
-                let ns = args.named_value("ns").map_or(Some(test_ns()), Namespace::new).ok_or("not a namespace")?;
-                (1, Command::Resume { read, ns, user, pid })
+                let user = match args.named_value("user") {
+                    Some(name) => parse_user(&name)?,
+                    None => owner.ok_or("whose?")?,
+                };
+                let session_name = output_format::sid_as_text(&read.sid).to_owned();
+                let pid = test_pid(&args.named_value("pid").unwrap_or(session_name));
+                let ns = match args.named_value("ns") {
+                    Some(name) => Namespace::new(name).ok_or("not a namespace")?,
+                    None => test_ns(),
+                };
+                (DEFAULT_NODE, Command::Resume { read, ns, user, pid })
             }
             "keep" => {
                 let by = self.parse_epoch(args)?;
                 (node_of(&by), Command::Keep(by))
             }
-            "lose" => (1, Command::Lost(self.parse_epochs(args)?)),
-            "unproxy" => (1, Command::ProxyDrained(self.parse_epochs(args)?)),
-            "return" => (1, Command::Returned { ns: test_ns(), user: args.next_user()? }),
-            "end_deploy" => (1, Command::EndDeploy),
-            "expire" => (1, Command::Expire(self.parse_epochs(args)?)),
+            "lose" => (DEFAULT_NODE, Command::Lost(self.parse_epochs(args)?)),
+            "unproxy" => (DEFAULT_NODE, Command::ProxyDrained(self.parse_epochs(args)?)),
+            "return" => (DEFAULT_NODE, Command::Returned { ns: test_ns(), user: args.next_user()? }),
+            "end_deploy" => (DEFAULT_NODE, Command::EndDeploy),
+            "expire" => (DEFAULT_NODE, Command::Expire(self.parse_epochs(args)?)),
             "close" => {
                 let by = self.parse_epoch(args)?;
                 (node_of(&by), Command::Close(by))
@@ -180,25 +191,29 @@ impl StateScriptRunner {
                 let by = self.parse_epoch(args)?;
                 (node_of(&by), Command::AwaitEnd(by))
             }
-            "take" => (1, Command::TakeEnds(vec![parse_sid(&args.next("a session")?)?])),
-            "handled" => (1, Command::ForgetEnds(vec![parse_sid(&args.next("a session")?)?])),
-            "disconnect" => (1, Command::Disconnect { user: args.next_user()? }),
+            "take" => (DEFAULT_NODE, Command::TakeEnds(vec![parse_sid(&args.next("a session")?)?])),
+            "handled" => (DEFAULT_NODE, Command::ForgetEnds(vec![parse_sid(&args.next("a session")?)?])),
+            "disconnect" => (DEFAULT_NODE, Command::Disconnect { user: args.next_user()? }),
             "ban" => {
                 let user = args.next_user()?;
                 let reason = args.named_value("reason").unwrap_or_default();
                 let for_ms = args.named_value("for").map(|ms| ms.parse()).transpose()?;
-                (1, Command::Ban { user, for_ms, reason })
+                (DEFAULT_NODE, Command::Ban { user, for_ms, reason })
             }
-            "unban" => (1, Command::Unban { user: args.next_user()? }),
-            "grant" => (1, Command::Grant { ns: test_ns(), user: args.next_user()?, room: args.next_room()? }),
-            "revoke" => (1, Command::Revoke { ns: test_ns(), user: args.next_user()?, room: args.next_room()? }),
+            "unban" => (DEFAULT_NODE, Command::Unban { user: args.next_user()? }),
+            "grant" => {
+                (DEFAULT_NODE, Command::Grant { ns: test_ns(), user: args.next_user()?, room: args.next_room()? })
+            }
+            "revoke" => {
+                (DEFAULT_NODE, Command::Revoke { ns: test_ns(), user: args.next_user()?, room: args.next_room()? })
+            }
             "post" => {
                 let room = args.next_room()?;
                 let text = args.next("a text")?;
                 let user = args.named_value("user").map_or(Ok(User::SERVER), |name| parse_user(&name))?;
                 let fields = args.named_value("fields").unwrap_or_default();
                 let mid = args.named_value("mid");
-                (1, Command::Post { ns: test_ns(), room, user, text, fields, mid })
+                (DEFAULT_NODE, Command::Post { ns: test_ns(), room, user, text, fields, mid })
             }
             "delete" => {
                 let room = args.next_room()?;
@@ -206,25 +221,31 @@ impl StateScriptRunner {
                 while let Ok(position) = args.next_number("a position") {
                     entries.push(Position(position));
                 }
-                (1, Command::DeleteEntries { ns: test_ns(), room, entries })
+                (DEFAULT_NODE, Command::DeleteEntries { ns: test_ns(), room, entries })
             }
-            "delete_room" => (1, Command::DeleteRoom { ns: test_ns(), room: args.next_room()? }),
-            "delete_user" => (1, Command::DeleteUser { user: args.next_user()? }),
-            "limits" => (1, Command::SetLimits(parse_limits(args)?)),
-            "level" => (1, Command::SetLevel(args.next_number("a level")? as u16)),
+            "delete_room" => (DEFAULT_NODE, Command::DeleteRoom { ns: test_ns(), room: args.next_room()? }),
+            "delete_user" => (DEFAULT_NODE, Command::DeleteUser { user: args.next_user()? }),
+            "limits" => (DEFAULT_NODE, Command::SetLimits(parse_limits(args)?)),
+            "level" => (DEFAULT_NODE, Command::SetLevel(args.next_number("a level")? as u16)),
             "drain" => (args.next_node_id()?, Command::TakeDrain { force: args.flag("force") }),
             "undrain" => {
                 let node = args.next_node_id()?;
                 match args.named_value("incarnation") {
-                    Some(incarnation) => (1, Command::Undrain { node, incarnation: incarnation.parse()? }),
-                    None => (1, Command::EndDrain { node }),
+                    Some(incarnation) => (DEFAULT_NODE, Command::Undrain { node, incarnation: incarnation.parse()? }),
+                    None => (DEFAULT_NODE, Command::EndDrain { node }),
                 }
             }
-            "offline" if args.flag("late") => (1, Command::Offline(self.away.clone())),
-            "offline" => (1, Command::Offline(self.state.away_users(&self.state.lost_sessions()))),
-            "forget" => (1, Command::ForgetMids(self.state.users_with_old_mids(None, 100).0)),
-            "sweep" => (1, Command::Sweep(self.state.stale_rooms(None, 100).0)),
-            _ => return Ok(self.parse_chat_command(line, args)?.map(|command| (1, command))),
+            "offline" if args.flag("late") => (DEFAULT_NODE, Command::Offline(self.last_away_list.clone())),
+            "offline" => (DEFAULT_NODE, Command::Offline(self.state.away_users(&self.state.lost_sessions()))),
+            "forget" => {
+                let (users, _cursor) = self.state.users_with_old_mids(None, SCAN_LIMIT);
+                (DEFAULT_NODE, Command::ForgetMids(users))
+            }
+            "sweep" => {
+                let (rooms, _cursor) = self.state.stale_rooms(None, SCAN_LIMIT);
+                (DEFAULT_NODE, Command::Sweep(rooms))
+            }
+            _ => return Ok(self.parse_chat_command(line, args)?.map(|command| (DEFAULT_NODE, command))),
         }))
     }
 
@@ -281,10 +302,15 @@ impl StateScriptRunner {
                 format!("[{}]", sids.iter().map(output_format::sid_as_text).collect::<Vec<_>>().join(" "))
             }
             "members" => join_lines_or_none(
-                self.state.members(&test_ns(), &args.next_room()?, None, 100).iter().map(ToString::to_string).collect(),
+                self.state
+                    .members(&test_ns(), &args.next_room()?, None, SCAN_LIMIT)
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
             ),
             "history" => {
-                let (entries, _) = self.state.history(&test_ns(), &args.next_room()?, None, None, 100, EntryKind::Any);
+                let (entries, _) =
+                    self.state.history(&test_ns(), &args.next_room()?, None, None, SCAN_LIMIT, EntryKind::Any);
                 join_lines_or_none(entries.iter().map(output_format::format_room_entry).collect())
             }
             "replay" => {
@@ -293,19 +319,10 @@ impl StateScriptRunner {
                 let limit = ReplayLimit { entries: 100, bytes: 1 << 20 };
                 match self.state.replay(&session, Position(offset), self.state.position(), limit) {
                     Ok(replay) => {
-                        let entry = |(room, entry): &(Room, RoomEntry)| {
-                            format!("{room}: {}", output_format::format_room_entry(entry))
-                        };
+                        let entries = replay.entries.iter().map(|(room, entry)| format_entry_in(room, entry));
                         let omitted = replay.untold.iter().map(|room| format!("{room}: who came and went is left out"));
-                        join_lines_or_none(
-                            replay
-                                .entries
-                                .iter()
-                                .map(entry)
-                                .chain(omitted)
-                                .chain(chat::format_replayed_changes(&replay))
-                                .collect(),
-                        )
+                        let changes = chat::format_replayed_changes(&replay);
+                        join_lines_or_none(entries.chain(omitted).chain(changes).collect())
                     }
                     Err(why) => format!("refused: {}", why.as_str()),
                 }
@@ -321,13 +338,8 @@ impl StateScriptRunner {
                 join_lines_or_none(self.state.bans_after(None).map(ban).collect())
             }
             "entries_of" => {
-                let (entries, _) = self.state.scan_user_entries(&args.next_user()?, None, 100);
-                join_lines_or_none(
-                    entries
-                        .iter()
-                        .map(|((_, room), entry)| format!("{room}: {}", output_format::format_room_entry(entry)))
-                        .collect(),
-                )
+                let (entries, _) = self.state.scan_user_entries(&args.next_user()?, None, SCAN_LIMIT);
+                join_lines_or_none(entries.iter().map(|((_ns, room), entry)| format_entry_in(room, entry)).collect())
             }
             "noted" => {
                 let note = self.state.session_note(&parse_sid(&args.next("a session")?)?);
@@ -366,8 +378,12 @@ impl StateScriptRunner {
     }
 }
 
-fn join_lines_or_none(names: Vec<String>) -> String {
-    if names.is_empty() { "none".to_owned() } else { names.join("\n") }
+fn format_entry_in(room: &Room, entry: &RoomEntry) -> String {
+    format!("{room}: {}", output_format::format_room_entry(entry))
+}
+
+fn join_lines_or_none(lines: Vec<String>) -> String {
+    if lines.is_empty() { "none".to_owned() } else { lines.join("\n") }
 }
 
 fn parse_limits(args: &mut ScriptArguments) -> ScriptResult<Limits> {
@@ -409,19 +425,21 @@ impl Runner for StateScriptRunner {
                 return Ok(String::new());
             }
             "away" => {
-                self.away = self.state.away_users(&self.state.lost_sessions());
-                return Ok(join_lines_or_none(self.away.iter().map(|away| away.user.to_string()).collect()));
+                self.last_away_list = self.state.away_users(&self.state.lost_sessions());
+                return Ok(join_lines_or_none(self.last_away_list.iter().map(|away| away.user.to_string()).collect()));
             }
             "again" => {
                 let mut batch = self.last_batch.clone().ok_or("there was none before")?;
-                batch.sequence += args.named_value("ahead").map_or(Ok(0), |text| text.parse::<u64>())?;
+                if let Some(skipped_sequences) = args.named_value("ahead") {
+                    batch.sequence += skipped_sequences.parse::<u64>()?;
+                }
                 return Ok(self.apply("again", batch));
             }
             _ => {}
         }
-        let from = args.named_value("from").map(|node| node.trim_start_matches('n').parse()).transpose()?;
+        let chosen_node = args.named_value("from").map(|node| node.trim_start_matches('n').parse()).transpose()?;
         match self.parse_command(&line.name, &mut args)? {
-            Some((node, command)) => self.propose(&line.name, from.unwrap_or(node), command),
+            Some((default_node, command)) => self.propose(&line.name, chosen_node.unwrap_or(default_node), command),
             None => self.run_query(&line.name, &mut args),
         }
     }

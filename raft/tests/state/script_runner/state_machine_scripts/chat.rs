@@ -5,7 +5,7 @@ use moim_raft::{
     state::replay::Replay,
 };
 
-use super::{ScriptArguments, ScriptResult, StateScriptRunner, join_lines_or_none, output_format, test_ns};
+use super::{SCAN_LIMIT, ScriptArguments, ScriptResult, StateScriptRunner, join_lines_or_none, output_format, test_ns};
 
 impl ScriptArguments<'_> {
     fn next_position(&mut self) -> ScriptResult<Position> {
@@ -57,25 +57,24 @@ impl StateScriptRunner {
     pub(super) fn run_chat_query(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<String> {
         Ok(match line {
             "since" => {
-                let page = self.state.room_changes_since(&test_ns(), &args.next_room()?, args.next_position()?, 100);
+                let page =
+                    self.state.room_changes_since(&test_ns(), &args.next_room()?, args.next_position()?, SCAN_LIMIT);
                 let deleted = page.deleted.iter().map(|id| format!("message {} is deleted", id.0));
                 join_lines_or_none(page.messages.iter().map(output_format::format_room_entry).chain(deleted).collect())
             }
             "unread" => {
                 format!("{} unread", self.state.unread_count(&test_ns(), &args.next_user()?, &args.next_room()?))
             }
-            "stale" => format!("{} stale rooms", self.state.stale_rooms(None, 100).0.len()),
-            "profile" => {
-                let profile = self.state.profile(&test_ns(), &args.next_user()?);
-                join_lines_or_none(
-                    profile
-                        .iter()
-                        .map(|profile| {
-                            format!("{}, seen at {:?}", profile.info, profile.seen.map(output_format::format_time))
-                        })
-                        .collect(),
-                )
+            "stale" => {
+                let (rooms, _cursor) = self.state.stale_rooms(None, SCAN_LIMIT);
+                format!("{} stale rooms", rooms.len())
             }
+            "profile" => match self.state.profile(&test_ns(), &args.next_user()?) {
+                Some(profile) => {
+                    format!("{}, seen at {:?}", profile.info, profile.seen.map(output_format::format_time))
+                }
+                None => "none".to_owned(),
+            },
             _ => return Err(format!("{line} is no command of these scripts").into()),
         })
     }
