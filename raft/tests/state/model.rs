@@ -82,6 +82,7 @@ struct ModelComparisonRun {
     /// Incarnation and last sequence number of each node.
     incarnations: BTreeMap<u64, (u64, u64)>,
     last_sid: u64,
+    /// Joins and leaves are frequent, so that a room reaches its limit for these *member events*.
     high_churn: bool,
     coverage: Coverage,
 }
@@ -92,7 +93,7 @@ struct Coverage {
     replays: usize,
     refusals: usize,
     forgotten_mids: usize,
-    /// Rooms whose joins and leaves a replay left out.
+    /// Rooms whose joins and leaves a replay left out. It lists them as `untold`.
     omitted_rooms: usize,
 }
 
@@ -376,6 +377,7 @@ impl ModelComparisonRun {
         }
     }
 
+    /// A *floor* is the position of the last trimmed entry of a list.
     fn assert_replay_is_complete(&self, sid: u64, offset: u64, replay: Replay) {
         let model = &self.model;
         let session = &model.sessions[&sid];
@@ -386,7 +388,7 @@ impl ModelComparisonRun {
                 model.member_events_floor(room) > since || model.leaves_since(session.user, room, since) > 0;
             assert!(may_be_missing, "{sid} from {offset} lacks events of room {room} without a reason");
         }
-        // Once the state has no record of the session in a room, the client learns from its room list that it has left.
+        // The state omits the joins and leaves of a room where it no longer has any record of the session.
         let has_entered =
             |room| session.entered.contains_key(&room) || session.exited.iter().any(|exit| exit.room == room);
         let has_membership_record =
@@ -418,6 +420,7 @@ impl ModelComparisonRun {
             (0..ROOM_COUNT).flat_map(|room| model.kept_entries(room)).map(|(position, _)| position).collect();
         let is_trimmed = required.iter().any(|entry| !kept.contains(&entry.position));
 
+        // The state keeps only a user's last *spans* from join to leave, and a session's last exits.
         let leaves_to_drop_a_span = if only_messages_matter { 1 } else { 2 };
         let may_have_dropped_span = (0..ROOM_COUNT).any(|room| leaves(room) >= leaves_to_drop_a_span);
         let has_dropped_exit = session.exited.iter().filter(|exit| exit.upto > since).count() > ROOM_EXITS_MAX;
@@ -497,7 +500,7 @@ fn run_model_comparison(seed: u64, commands: u64) -> Coverage {
     }
     run.compare_with_model();
     run.disk.assert_equals(&run.state);
-    // Only some short histories end with a restart, because a restart takes longer than the history itself.
+    // A restart takes longer than a short history, so only some end with one.
     if seed.is_multiple_of(4) {
         run.disk.restart();
         run.disk.assert_equals(&run.state);
@@ -534,7 +537,7 @@ fn random_histories_agree_with_a_naive_model_whatever_happens_to_the_disk() {
     );
 }
 
-/// Prints a history's seed if it is dropped, which happens only when the history panics.
+/// Prints a history's seed if that history panics.
 struct FailedSeedReporter {
     seed: u64,
     commands: u64,

@@ -61,7 +61,7 @@ impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for SuiteStorageBuilde
     }
 }
 
-/// A log that is closed and opened before each step. Readers share it.
+/// Readers share the log, so they reopen it too.
 #[derive(Clone)]
 struct ReopenEachStepLog {
     dir: PathBuf,
@@ -134,7 +134,6 @@ impl RaftLogStorage<TypeConfig> for ReopenEachStepLog {
     }
 }
 
-/// A state machine that is closed and opened before each step.
 struct ReopenEachStepMachine {
     dir: PathBuf,
     open: Option<(StateMachine, ClosedSignal)>,

@@ -239,6 +239,7 @@ fn slot_with_unrelated_leaf(slot_bytes: usize) -> Vec<u8> {
 fn a_start_that_hangs_in_its_first_read_ends_and_the_next_one_recovers() {
     let dir = directory_with_checkpoints();
     for file in list_files_recursively(&dir.path().join("state/1/slabs")) {
+        // sled names each of these files after the size of its slots.
         let slot_bytes: usize = file.file_name().unwrap().to_str().unwrap().parse().unwrap();
         let slots = fs::metadata(&file).unwrap().len() as usize / slot_bytes;
         fs::write(file, Vec::from_iter((0..slots).flat_map(|_| slot_with_unrelated_leaf(slot_bytes)))).unwrap();

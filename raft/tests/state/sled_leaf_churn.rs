@@ -22,7 +22,7 @@ const KV_PAIRS_PER_ROUND: u64 = 1500;
 const KV_PAIR_LIFETIME_ROUNDS: u64 = 3;
 
 fn churn_key(round: u64, n: u64) -> Vec<u8> {
-    // These keys lie between pairs that stay permanently, so that leaves are emptied next to full ones.
+    // The first number cycles, so that leaves are emptied between the full ones of other rounds.
     [&[table::HISTORY][..], &(round % 7).to_be_bytes(), &round.to_be_bytes(), &n.to_be_bytes()].concat()
 }
 

@@ -39,7 +39,8 @@ fn one_step() {
             }
         }
         "pages" => {
-            // Stop the verification, because its scan would make the leaves known to the cache.
+            // Closing stops the background verification, whose scan would interfere with sled's cache. Reads still
+            // work.
             checkpoints.close();
             for page in 0..rows / PAGE_ROWS {
                 let scan = match page % 2 {

@@ -55,7 +55,7 @@ impl ModelledState {
         assert!(self.kv.iter().map(|(key, value)| (key.to_vec(), value.to_vec())).eq(self.model.clone()));
     }
 
-    /// Checks that the first directory was replaced, and that a restart finds the same pairs.
+    /// Checks that sled has moved on from its first directory, `state/1`, and that a restart finds the same pairs.
     fn check_after_restart(self, dir: &Path) {
         drop((self.checkpoints, self.kv));
         assert!(!dir.join("state/1").exists());

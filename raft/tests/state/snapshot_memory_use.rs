@@ -43,7 +43,7 @@ pub fn checkpoint_point(kv: &Kv, index: u64) -> AppliedPoint {
     AppliedPoint { applied: Some(log_id(index)), membership, hash: kv.sum().hash, pairs: kv.sum().pairs }
 }
 
-/// Reads a memory figure of this process, such as `VmRSS`, from the kernel.
+/// Reads a memory figure of this process from the kernel: `VmRSS` is the resident size, and `VmHWM` its peak.
 pub fn process_memory_bytes(field: &str) -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with(field)).unwrap();
@@ -124,7 +124,6 @@ fn write_memory_measurement(dir: &Path, before: u64, grown: u64) {
     fs::write(dir.join("measurement"), format!("{before} {grown}")).unwrap();
 }
 
-/// Runs one step as a child process.
 #[test]
 #[ignore = "a child of other tests"]
 fn one_step() {

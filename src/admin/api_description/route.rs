@@ -74,7 +74,7 @@ impl Route {
         (self.handler)()
     }
 
-    /// Allowed query keys. Empty for a route that allows any key.
+    /// Empty for a route that allows any key.
     pub(in crate::admin) fn query_keys(&self) -> &'static [&'static str] {
         self.query.unwrap_or_default()
     }

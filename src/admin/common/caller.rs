@@ -8,7 +8,6 @@ use crate::{
     node::Node,
 };
 
-/// How the audit log names a caller that needed no token.
 const TOKENLESS_CALLER_NAME: &str = "(no token)";
 
 #[derive(Clone)]
@@ -33,7 +32,7 @@ impl AdminCaller {
         }
     }
 
-    /// True while the caller's token is valid. Streaming responses recheck this before each chunk.
+    /// False once the caller's token is revoked. Streaming responses recheck this before each chunk.
     pub fn has_valid_token(&self, node: &Node) -> bool {
         match self {
             Self::Operator(operator) => node.operators.contains(operator),
@@ -41,7 +40,7 @@ impl AdminCaller {
         }
     }
 
-    /// Role of an admitted caller.
+    /// Role of a caller that has passed [`Self::require_role`], which an unauthenticated one never does.
     pub fn role(&self) -> Role {
         match self {
             Self::Operator(operator) => operator.role,

@@ -51,12 +51,12 @@ impl HandlerWithSchemas {
         Self { router, body: H::body, response: H::response }
     }
 
-    /// Sets the maximum size of the request body.
     pub fn with_body_limit(self, bytes: usize) -> Self {
         Self { router: self.router.layer(DefaultBodyLimit::max(bytes)), ..self }
     }
 }
 
+/// `M` and `A` are inferred: axum's marker for the handler's signature, and the tuple of its arguments.
 pub fn get_route_with_schemas<H: Handler<M, Arc<Node>> + HandlerSchemas<A>, M: 'static, A>(
     handler: H,
 ) -> HandlerWithSchemas {
@@ -75,7 +75,7 @@ pub fn delete_route_with_schemas<H: Handler<M, Arc<Node>> + HandlerSchemas<A>, M
     HandlerWithSchemas::new::<H, A>(routing::delete(handler))
 }
 
-/// Request and response types of a handler with the arguments `A`.
+/// Request and response types of a handler with the arguments `A`. It is implemented for async functions, by arity.
 pub trait HandlerSchemas<A> {
     fn body(schemas: &mut SchemaGenerator) -> Option<ContentSpec>;
     fn response(schemas: &mut SchemaGenerator) -> ContentSpec;
@@ -107,7 +107,6 @@ impl_handler_types!(A1, A2);
 impl_handler_types!(A1, A2, A3);
 impl_handler_types!(A1, A2, A3, A4);
 
-/// Argument of a handler.
 pub trait HandlerArgument {
     /// Describes the request body, if this argument is extracted from it.
     fn body(_: &mut SchemaGenerator) -> Option<ContentSpec> {
@@ -129,7 +128,6 @@ impl<T: BodyWithExample> HandlerArgument for JsonBody<T> {
     }
 }
 
-/// Return type of a handler.
 pub trait HandlerResponse {
     fn content(schemas: &mut SchemaGenerator) -> ContentSpec;
 }
@@ -186,7 +184,6 @@ impl HandlerResponse for HtmlResponse {
     }
 }
 
-/// A response with server-sent events.
 pub struct SseResponse(pub Response);
 
 impl IntoResponse for SseResponse {

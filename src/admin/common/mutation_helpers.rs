@@ -19,7 +19,6 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{empty_values::normalize_empty_values, request_response::AdminFailure};
 use crate::{chat::external::commit_change::ExternalChangeError, node::Node};
 
-/// A type that can be used as a request body.
 pub trait BodyWithExample: DeserializeOwned + JsonSchema + 'static {
     /// A valid body, for error messages and the OpenAPI document.
     const EXAMPLE: &'static str;
@@ -101,8 +100,7 @@ pub fn change_refused_error(why: impl Into<String>) -> AdminFailure {
     AdminFailure::new(StatusCode::CONFLICT, "refused", why)
 }
 
-/// Writes a command to the log and waits until this node has played it, i.e. delivered its effects. Fails if any node
-/// runs a version that does not know the command.
+/// Writes a command to the log and waits until this node has played it. Fails if any node's version lacks the command.
 pub async fn propose_and_await_play(node: &Node, command: Command) -> Result<AppliedCommand, AdminFailure> {
     Ok(node.chat.commit_external_change(command).await?)
 }
@@ -119,6 +117,7 @@ impl From<ExternalChangeError> for AdminFailure {
             ExternalChangeError::Refused(Refusal::TooLarge) => {
                 Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
             }
+            // `NotKnown` lists the nodes that lack the command. It is empty while the cluster is still finding out.
             ExternalChangeError::NotKnown(nodes) if nodes.is_empty() => Self::not_executed(message),
             ExternalChangeError::Refused(_) | ExternalChangeError::NotKnown(_) => change_refused_error(message),
             ExternalChangeError::Unavailable(_) => Self::service_unavailable(message),

@@ -29,7 +29,6 @@ pub const STATE_SCAN_BATCH_ROWS: usize = 100;
 /// Maximum batches scanned for one page. A page that hits this limit is short, and its `next` says where to continue.
 const PAGE_BATCHES_MAX: usize = 100;
 
-/// An error response.
 #[derive(Debug)]
 pub struct AdminFailure {
     pub status: StatusCode,
@@ -129,7 +128,7 @@ impl QueryParams {
         self.get(key).map(|text| parse(text).ok_or_else(|| AdminFailure::bad_request(error_message(text)))).transpose()
     }
 
-    /// Returns the request's namespace, which defaults to `/`.
+    /// The request's namespace, which defaults to `/`.
     pub fn ns(&self) -> Result<Namespace, AdminFailure> {
         Ok(self.parse_name("ns", |text| Namespace::new(text))?.unwrap_or_else(main_namespace))
     }
@@ -215,8 +214,8 @@ pub async fn await_fresh_state(node: &Node) -> Result<(), AdminFailure> {
     node.store.linearizable().await.map_err(|e| AdminFailure::not_executed(e.why()))
 }
 
-/// Refuses a namespace where a write or event would reach nobody. Reads and deletions skip this check, because a worker
-/// namespace may still contain chat data.
+/// Refuses a namespace that workers serve or nobody does, because a write or event would reach no chat client. Reads
+/// and deletions skip this check, because a worker namespace may still contain chat data.
 pub fn require_chat_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
     if node.workers.serves(ns.as_str()) {
         return Err(AdminFailure::bad_request(format!(
@@ -228,9 +227,8 @@ pub fn require_chat_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFa
     require_served_namespace(node, ns)
 }
 
-/// Refuses a namespace that clients cannot connect to.
+/// Refuses a namespace that is not served, unless it still has data in the state.
 fn require_served_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
-    // A namespace that is no longer served may still have data in the state.
     if node.sessions.hub.serves(ns.as_str()) || node.store.read(|state| state.has_namespace(ns)) {
         return Ok(());
     }
@@ -292,7 +290,7 @@ impl AdminReadRequest {
         AdminReadResponse { applied, consistency: self.consistency, data }
     }
 
-    /// Returns the request's namespace, which defaults to `/`. Fails if the node does not serve it.
+    /// Unlike [`QueryParams::ns`], fails if the node does not serve the namespace.
     pub fn ns(&self) -> Result<Namespace, AdminFailure> {
         self.params.served_namespace(&self.node)
     }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::request_response::AdminFailure;
 use crate::node::Node;
 
-/// Ordered from weakest to strongest: each requirement implies those before it.
+/// Ordered from weakest to strongest: each implies those before it. [`Self::description`] defines them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Requirement {
@@ -30,7 +30,7 @@ impl Requirement {
         }
     }
 
-    /// Explains why the node does not currently meet this requirement.
+    /// Why the node does not meet this requirement now. A node *yields* its address to another cluster's member.
     pub fn unmet_reason(self, node: &Node) -> Option<String> {
         let why = if self >= Self::State && node.store.is_removed() {
             "this node was removed from its cluster".to_owned()

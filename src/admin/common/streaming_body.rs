@@ -14,9 +14,8 @@ const QUEUED_BODY_CHUNKS_MAX: usize = 4;
 /// The response is aborted if the caller reads nothing for this long.
 const BODY_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a body that `write` produces on a blocking thread. The thread blocks while the caller reads slowly
-/// (backpressure), and exits once everything is sent or the caller is gone. `what` names the response in the log if it
-/// is aborted.
+/// Returns a body that `write` produces on a blocking thread, which waits while the caller reads slowly. `what` names
+/// the response in the log if it is aborted.
 pub fn body_from_writer(
     what: &'static str,
     write: impl FnOnce(&mut BufWriter<BodyChunkWriter>) -> io::Result<()> + Send + 'static,
@@ -34,7 +33,6 @@ pub fn body_from_writer(
     Body::from_stream(stream::unfold(receiver, async |mut receiver| Some((receiver.recv().await?, receiver))))
 }
 
-/// Sends written bytes to the caller, and blocks while the caller reads slowly.
 pub struct BodyChunkWriter {
     chunks: mpsc::Sender<io::Result<Bytes>>,
     runtime: Handle,

@@ -1,4 +1,4 @@
-//! `GET /v1/events`: streams cluster events as server-sent events.
+//! `GET /v1/events`: streams cluster events as server-sent events. A `gap` event tells a reader that it missed some.
 //!
 //! An event's id is the log position of its command, so `Last-Event-ID` works on every node. If a command has several
 //! events, only the last one carries the id, so a reader that is cut off partway receives them all again.

@@ -1,4 +1,5 @@
-//! `/v1/webhook`: shows the webhook's backlog, and skips an event that the backend cannot process.
+//! `/v1/webhook`: shows the webhook's backlog, and skips an event that the backend cannot process. In place of skipped
+//! or dropped events, the backend receives a *gap*, which can be skipped too.
 
 use std::sync::Arc;
 

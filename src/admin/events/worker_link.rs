@@ -45,7 +45,7 @@ pub async fn open_worker_link(
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
-/// Waits until the worker's token is revoked, or the node has yielded its address.
+/// Waits until the worker's token is revoked, or the node has yielded its address to another cluster's member.
 async fn wait_for_end_of_service(node: &Node, caller: &AdminCaller) {
     tokio::select! {
         () = wait_for_revocation(node, caller) => {}

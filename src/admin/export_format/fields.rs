@@ -20,7 +20,6 @@ impl<'a> Fields<'a> {
         Self { unread: object.members().collect(), id_max }
     }
 
-    /// Fails if any field is still unread.
     pub fn finish(self) -> Result<(), String> {
         match self.unread.first() {
             Some((name, _)) => Err(format!("\"{name:.60}\" is unknown or appears twice")),
@@ -43,7 +42,6 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Reads a list, which is empty if the field is missing.
     pub fn list<T: Deserialize<'a>>(&mut self, field: &str) -> Result<Vec<T>, String> {
         Ok(self.value::<Option<_>>(field)?.unwrap_or_default())
     }
@@ -53,7 +51,7 @@ impl<'a> Fields<'a> {
         self.take(field).map(|json| checked_json(field, json, bytes_max)).transpose()
     }
 
-    /// Reads the members of an object, without its braces.
+    /// Reads the members of an object, without its braces. A missing object has none.
     pub fn members(&mut self, field: &str, bytes_max: usize) -> Result<String, String> {
         let json = self.take(field).unwrap_or("{}");
         let members = json.strip_prefix('{').and_then(|json| json.strip_suffix('}'));
@@ -99,7 +97,6 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Validates and sorts deserialized user names.
 pub fn sorted_users(field: &str, mut users: Vec<User>) -> Result<Vec<User>, String> {
     users.sort_unstable();
     if users.windows(2).any(|pair| pair[0] == pair[1]) {

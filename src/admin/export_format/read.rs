@@ -154,6 +154,7 @@ fn read_room(room: &Room, line: &mut Fields) -> Result<ExportedRoom, String> {
             .push((line.parse_position("imported_ranges", after)?, line.parse_position("imported_ranges", upto)?));
     }
     Ok(ExportedRoom {
+        // The import computes it.
         digest: 0,
         imported_ranges,
         imported: line.value::<Option<u64>>("imported")?.unwrap_or_default().min(COUNT_MAX),
@@ -171,7 +172,7 @@ fn read_message(line: &mut Fields) -> Result<ExportedMessage, String> {
         at: line.value("at")?,
         user: line.author("user")?,
         text: line.json("text", TEXT_BYTES_MAX)?.ok_or_else(|| missing("text"))?,
-        // Earlier versions stored field names that are now reserved. Recipients never see them, so they need no check.
+        // Reserved field names pass, because earlier versions stored them and recipients never see them.
         fields: line.members("fields", TEXT_BYTES_MAX)?,
         mid: checked_mid(line.value("mid")?).map_err(|refusal| refusal.message)?,
         edited: line.value("edited")?,

@@ -122,7 +122,6 @@ impl<W: Write> Line<W> {
         if value.is_some() { self.field(name, value) } else { Ok(self) }
     }
 
-    /// Omits the field if the list is empty.
     fn list(self, name: &str, items: &[impl Serialize]) -> io::Result<Self> {
         if items.is_empty() { Ok(self) } else { self.field(name, items) }
     }
@@ -132,7 +131,7 @@ impl<W: Write> Line<W> {
         Ok(self)
     }
 
-    /// Writes stored JSON as clients receive it, but without line breaks between values.
+    /// Writes stored JSON, if any, on one line. As for clients, values that parsers reject are replaced.
     fn json(mut self, name: &str, json: Option<&str>) -> io::Result<Self> {
         let Some(stored) = json else { return Ok(self) };
         let readable = readable_json(stored);

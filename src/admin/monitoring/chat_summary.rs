@@ -45,7 +45,6 @@ struct WebhookSummary {
 }
 
 impl ChatSummary {
-    /// The history limits currently in force.
     pub(crate) fn history_limits(&self) -> Option<LimitSettings> {
         let Retention { messages, bytes, ttl_ms } = *self.retention.as_ref()?;
         let limits = [(Limit::HistorySize, messages), (Limit::HistoryBytes, bytes), (Limit::HistoryTtl, ttl_ms)];

@@ -24,7 +24,7 @@ pub async fn get_client_count_history(read: AdminReadRequest) -> AdminReadRespon
     read.read_state(|_| history)
 }
 
-/// Collects all nodes' reports every two seconds, for the timeline and the service monitor. Never returns.
+/// Collects all nodes' reports forever, for the timeline and for this node's comparison with the others in a deploy.
 pub async fn record_cluster_timeline(node: &Arc<Node>) {
     let mut tick = interval(TIMELINE_SAMPLE_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -50,12 +50,10 @@ fn origin_host_port(origin: &str, must_be_secure: bool) -> Option<String> {
     Some(if has_port { rest.to_owned() } else { format!("{rest}:{port}") })
 }
 
-/// True for a CORS preflight, which a browser sends to check whether a page may make a request.
 pub fn is_preflight(method: &Method, headers: &HeaderMap) -> bool {
     *method == Method::OPTIONS && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
-/// Allows pages of `origin` to read this response.
 pub fn add_cors_headers(response: &mut Response, origin: HeaderValue) {
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);

@@ -28,8 +28,7 @@ pub struct DeploySummary {
     took_ms: u64,
     /// True while one of the nodes is draining or restarting.
     running: bool,
-    /// Sessions disconnected by a restart of their node, or of the node that proxied them: `recovered` + `lost` +
-    /// `away`.
+    /// Sessions disconnected by a restart of their own or their proxying node: `recovered` + `lost` + `away`.
     pub moved: u64,
     /// Moved sessions whose client is back, even if it could not recover and got a new session.
     pub recovered: u64,

@@ -68,7 +68,7 @@ pub async fn cluster_status(
     // Read the state last, so that it is at least as new as the nodes' reports.
     let response =
         read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
-    // Count only starts during this process's lifetime, because repeated rolling restarts are not a crash loop.
+    // Count only starts since this process began, because repeated rolling restarts are not a crash loop.
     let window = CRASH_LOOP_WINDOW_MS.min(read.node.started_at.elapsed().as_millis() as u64);
     let now = read.node.store.time();
     let start_counts = read.node.store.events().node_starts_since(now.saturating_sub(window));
@@ -89,7 +89,7 @@ pub async fn cluster_status(
     })
 }
 
-/// Adds the stall that a node reports in its probes, which may arrive even when its full report does not.
+/// Adds the stall that a node reports in node-to-node probes, which may arrive when its full report does not.
 fn add_stall(node: &mut NodeStatus, store: &Store) {
     let Some(stall) = node.id.parse().ok().and_then(|id| store.stall_of(id)) else { return };
     let has_full_report = node.warnings.is_some();
@@ -100,7 +100,8 @@ fn add_stall(node: &mut NodeStatus, store: &Store) {
         Some(StallStatus { cause: stall.cause.as_str().into(), ms: stall.age.as_millis() as u64, peers: stall.peers });
 }
 
-/// Reports each running voter that this voter cannot reach. Two followers need their link only once the leader stops.
+/// Reports each running voter that this voter cannot reach. A broken link between two followers would otherwise go
+/// unnoticed until the leader stops.
 fn add_broken_links(node: &mut NodeStatus, status: &StoreStatus, reports: &BTreeMap<NodeId, NodeStatusReport>) {
     if !node.is_voter() {
         return;
@@ -133,7 +134,7 @@ fn warn_of_crash_loops(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) 
     }
 }
 
-/// Returns each member's name and peer address by id. Includes this node even before it is a member.
+/// Includes this node even before it is a member.
 fn cluster_peers_by_id(status: &StoreStatus, this_node: Peer) -> BTreeMap<NodeId, Peer> {
     let mut members: BTreeMap<_, _> = status.peers.iter().cloned().collect();
     members.entry(status.node).or_insert(this_node);

@@ -34,8 +34,7 @@ pub struct ClusterStatus {
     pub drain: Option<DrainHolder>,
     /// The caller's role. The dashboard offers only the actions that it allows.
     pub role: Cow<'static, str>,
-    /// The cluster's format level, which is the lowest `max_level` of its nodes and never decreases. `null` before it
-    /// is first set.
+    /// The cluster's format level: the lowest `max_level` of its nodes, but never decreasing. `null` until first set.
     pub level: Option<u16>,
     /// Set if the nodes' states differ, which is an alarm. Otherwise `null`.
     pub diverged: Option<DivergedStatus>,
@@ -45,8 +44,7 @@ pub struct ClusterStatus {
     /// The last backup that was stored. `null` before the first one.
     pub last_backup: Option<LastBackupStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    /// Why the responding node does not meet the `membership` requirement, in which case another node knows more.
-    /// Omitted for a member.
+    /// Why the responding node does not meet the `membership` requirement, so another knows more. Omitted for a member.
     pub not_member: Option<String>,
     pub nodes: Vec<NodeStatus>,
     /// Index of the enclosing response. Not serialized, because that response has the field itself.
@@ -160,12 +158,11 @@ impl NodeStatus {
         self.role == "voter"
     }
 
-    /// True if the node is ready, or would be if it could admit clients.
+    /// True if the node is ready, or has withdrawn: it runs, but leaves new clients to other nodes.
     pub fn is_operational(&self) -> bool {
         self.ready == Some(true) || self.service.as_ref().is_some_and(|service| service.withdrawn)
     }
 
-    /// Why the node has withdrawn, i.e. leaves new clients to other nodes.
     pub fn withdrawal_reason(&self) -> Option<&String> {
         self.why.iter().flatten().find(|why| why.starts_with(WITHDRAWAL_TEXT))
     }
@@ -175,7 +172,7 @@ impl NodeStatus {
         self.ready.is_none() && self.live == Some(false)
     }
 
-    /// Fingerprint of the node's rules (the keys and settings that admit clients), if reported.
+    /// Fingerprint of the node's rules, if reported.
     pub fn rules(&self) -> Option<&str> {
         self.service.as_ref().map(|service| service.rules.as_str())
     }
@@ -213,8 +210,7 @@ pub struct ListedNode {
     pub peer: String,
     pub role: Cow<'static, str>,
     pub leader: bool,
-    /// True if the leader has had recent contact with the node. Like `silent_ms` and `lag`, this is `null` if there is
-    /// no leader.
+    /// True if the leader has had recent contact with it. Like `silent_ms` and `lag`, it is `null` without a leader.
     pub up: Option<bool>,
     /// True while the node is being taken out of service.
     pub draining: bool,

@@ -16,7 +16,7 @@ pub fn add_voter_warnings(nodes: &mut [NodeStatus]) {
     }
 }
 
-/// Returns the index of each voter that can be replaced, with the command. No learner is used twice.
+/// Returns each replaceable voter's index and command. A learner with a voter's name is reserved for that voter.
 fn plan_replacements(nodes: &[NodeStatus]) -> Vec<(usize, String)> {
     let is_learner = |node: &&NodeStatus| node.role == "learner";
     let responds_and_is_not_draining = |node: &&NodeStatus| node.draining == Some(false);

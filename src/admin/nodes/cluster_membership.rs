@@ -92,8 +92,7 @@ fn is_member_up(member: &Member) -> bool {
     u128::from(member.silent_ms) < NODE_UP_TIMEOUT.as_millis()
 }
 
-/// Returns the leader's view of the members, and the leader's id. Falls back to this node's view if no leader has a
-/// quorum.
+/// Returns the leader's view of the members and its id, or this node's view if no leader has a quorum.
 async fn members_and_leader(node: &Node) -> (Vec<Member>, Option<NodeId>) {
     let from_leader = node.store.members().await;
     let status = node.store.status();
@@ -107,8 +106,7 @@ async fn members_and_leader(node: &Node) -> (Vec<Member>, Option<NodeId>) {
     (local_view.collect(), None)
 }
 
-/// Returns the leader's view of the members, waiting for an election if necessary. This wait plus the membership change
-/// that follows stay below the CLI's timeout.
+/// Waits for an election if necessary. With the membership change that follows, this stays below the CLI's timeout.
 async fn fetch_members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFailure> {
     let deadline = Instant::now() + READY_WITHOUT_LEADER_TIMEOUT;
     loop {
@@ -160,8 +158,7 @@ impl NodeChangeResponse {
     }
 }
 
-/// `POST /v1/nodes`, with `{ name | id, role?: "voter", replace?: name or id }`: promotes a learner to voter. Nodes
-/// join automatically, as learners.
+/// `POST /v1/nodes`: promotes a learner to voter. Nodes join automatically, as learners.
 pub async fn promote_node(
     State(node): State<Arc<Node>>,
     JsonBody(request): JsonBody<PromoteRequest>,
@@ -215,7 +212,7 @@ pub async fn remove_node(
     Ok(MutationResponse::new(NodeChangeResponse::of(member, None)))
 }
 
-/// Lists the forgotten nodes as the learners they used to be.
+/// Lists the learners that the cluster has forgotten for their long silence. They could return, so they can be removed.
 fn forgotten_members(node: &Node) -> Vec<Member> {
     let as_member = |forgotten: state::Node| {
         let peer = Peer { name: forgotten.info.name, addr: forgotten.info.peer };

@@ -55,8 +55,7 @@ pub async fn undrain_node(
     request_node_action(&node, id, PeerRequest::Undrain).await
 }
 
-/// `POST /v1/nodes/{name}/upgrade`: responds when the node's process is about to be replaced. `/v1/cluster` shows the
-/// result.
+/// `POST /v1/nodes/{name}/upgrade`: responds just before the process is replaced. `/v1/cluster` shows the result.
 pub async fn upgrade_node(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
@@ -66,7 +65,7 @@ pub async fn upgrade_node(
     Ok(MutationResponse::new(NodeUpgradeResponse { admin: node.upgrade.next_admin_address() }))
 }
 
-/// `POST /v1/nodes/{name}/check`, with `{ in_place? }`: runs the node's preflight.
+/// `POST /v1/nodes/{name}/check`: runs the node's *preflight*, which checks its next start and returns a plan for it.
 pub async fn check_node_settings(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
@@ -126,7 +125,7 @@ impl BodyWithExample for LeaderTransferRequest {
     const EXAMPLE: &'static str = r#"{ "node": "node2" }"#;
 }
 
-/// `POST /v1/cluster/leader`, with `{ node? }`: transfers leadership to that node, or to the most caught-up voter.
+/// `POST /v1/cluster/leader`
 pub async fn transfer_leadership(
     State(node): State<Arc<Node>>,
     JsonBody(body): JsonBody<LeaderTransferRequest>,

@@ -1,5 +1,5 @@
-//! Tests of the features of level 8 (conversation visibility, user events, replay notices): how they treat data from
-//! earlier levels, and the bounds of their rows.
+//! Tests of the features of level 8 (`ACCESS_RULE`): how they treat *older* data, from earlier levels, and the bounds
+//! of their rows. A *conversation* is the room of two users' direct messages, and has a generated name after `moim:`.
 
 use moim_raft::{
     command::ReactionFilter,
@@ -61,7 +61,8 @@ fn eviction_is_the_same_with_a_warm_cache_and_after_a_restart() {
     let read_mark = ReadMark { ns: test_ns(), user: test_user("desk"), room: room(50), message: newest(50) };
     let leave_and_join =
         vec![Command::Leave { by: desk.clone(), room: room(80) }, Command::Join { by: desk.clone(), room: room(80) }];
-    // The conversation that the next newcomer evicts, and the commands that make it the candidate.
+    // Each row changes which conversation the next newcomer evicts: the first by making conversation 1 recent, the
+    // others by leaving nothing unread in theirs.
     let changes = [
         (2, vec![publish(&customers[1], 1)]),
         (50, vec![Command::Read(vec![read_mark])]),

@@ -5,7 +5,7 @@ use moim_raft::{level, state::replay::ReplayNotices};
 
 use super::*;
 
-/// Eve's two sessions, and that of Ann, who writes all messages.
+/// Eve's sessions `away`, which is replayed, and `other`. Ann writes all messages.
 struct Sessions {
     away: SessionEpoch,
     other: SessionEpoch,
@@ -52,7 +52,6 @@ impl StateTestDriver {
         Sessions { away, other, ann }
     }
 
-    /// Replays Eve's `away` session.
     fn replay_eve(&self, by: &Sessions, offset: Position, seam: Position) -> EvesReplay {
         let session = self.state.session(&by.away.sid).unwrap();
         let with_receipts = true;
@@ -66,7 +65,7 @@ impl StateTestDriver {
 
 #[test]
 fn replay_has_nothing_from_after_the_end_of_access() {
-    // A room above `presence_limit` keeps no spans.
+    // With a `presence_limit` of 1, the room stores no leaves, so the state must find the end in Eve's user events.
     for (presence_limit, is_end_above_seam) in [(1, false), (1, true), (1000, false), (1000, true)] {
         for (nth, Stay { begin, end }) in STAYS.into_iter().enumerate() {
             let mut s = StateTestDriver::at_newest_level(|limits| limits.presence_limit = presence_limit);
@@ -83,6 +82,8 @@ fn replay_has_nothing_from_after_the_end_of_access() {
             s.edit_message(&by.ann, "r", edited_late, "after the end");
             s.react(&by.ann, "r", edited_early, "+1");
             s.edit_message(&by.ann, "kept", elsewhere, "elsewhere");
+
+            // A replay reads each message's current text, so it must omit `edited_late` altogether.
             let seam = if is_end_above_seam { before_end } else { s.state.position() };
             let replay = s.replay_eve(&by, offset, seam);
             let case = format!("stay {nth}, limit {presence_limit}, end above the seam: {is_end_above_seam}");

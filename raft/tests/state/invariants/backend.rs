@@ -1,4 +1,4 @@
-//! Tests of the state that serves the backend: the outbox, rewritten messages, room data and push queries.
+//! Tests of the state that serves the backend: the webhook's outbox, rewritten messages, room data and push queries.
 
 use moim_raft::{
     command::{ClusterEventKind, EventId, MessageEdit, WebhookSubscription},
@@ -29,6 +29,7 @@ fn publish(s: &mut StateTestDriver, by: &SessionEpoch, count: usize) -> Vec<Even
     (0..count).map(|_| EventId { position: s.publish(by, "lobby", "1").position, index: 0 }).collect()
 }
 
+/// A compaction purges deleted data from the files, but not the copies in the outbox, so these need another one.
 #[test]
 fn the_outbox_keeps_deleted_messages_until_their_ack_and_then_asks_for_a_compaction() {
     let (mut s, alice) = lobby_with_alice(|limits| limits.history_size = 2);
@@ -91,6 +92,7 @@ fn the_outbox_lasts_as_long_as_any_node_has_a_webhook() {
     assert_eq!((outbox(&s).len(), s.state.outbox().bytes), (0, 0));
 }
 
+/// The application may rewrite a message before it is stored, and differently for each retry with the same `mid`.
 #[test]
 fn a_retry_is_recognised_by_its_original_however_it_was_changed() {
     let (mut s, alice) = lobby_with_alice(|_| {});
@@ -132,6 +134,7 @@ fn data_keeps_an_empty_room_and_leaves_no_row() {
     }
 }
 
+/// A push is due for a message sent while the user is offline, or still unread when the user goes offline.
 #[test]
 fn each_unread_message_is_found_by_exactly_one_of_the_push_queries() {
     let (mut s, alice) = lobby_with_alice(|limits| limits.presence_limit = 0);

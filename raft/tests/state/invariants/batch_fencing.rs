@@ -103,6 +103,7 @@ fn every_command_takes_one_position_even_if_it_is_refused() {
 fn nothing_is_limited_until_limits_are_stored() {
     assert_eq!(*State::default().limits(), Limits::UNBOUNDED);
     assert_eq!(*reloaded(&State::default()).limits(), Limits::UNBOUNDED);
+    // `StateTestDriver::new` would store limits.
     let mut s = StateTestDriver { state: State::default(), stamp: TEST_START_TIME_MS, nodes: [(0, 0); 4], proposer: 1 };
     s.start_node(1);
     let defaults = Limits::default();

@@ -64,7 +64,6 @@ fn the_mids_of_inactive_users_are_forgotten_after_their_window() {
     assert_eq!(s.apply_for_reply(Command::ForgetMids(both.clone())), Reply::Done);
     assert_eq!(mid_row_counts(&s), [1, 1, 1], "only bob's second one is left");
     assert_eq!(s.publish_with_mid(&bob, "lobby", "2", Some("2")).reply, second.reply, "and it is still recognised");
-    // A late command does not forget `mid`s that were stored in the meantime.
     s.publish_with_mid(&alice, "lobby", "3", Some("3"));
     s.apply(Command::ForgetMids(both.clone()));
     assert_eq!(mid_row_counts(&s), [2, 2, 2], "a late command keeps the `mid`s that were stored meanwhile");
@@ -93,7 +92,7 @@ fn one_command_forgets_a_bounded_number_of_mids_and_the_next_continues() {
     assert_eq!(mid_row_counts(&s), [0, 0, 0]);
 }
 
-/// Number of rows in each of the three `mid` tables.
+/// Rows in the three `mid` tables. The first two have one per `mid`, and the third one per user.
 fn mid_row_counts(s: &StateTestDriver) -> [usize; 3] {
     [table::MIDS, table::MID_ORDER, table::MID_SUMMARIES].map(|table| s.rows_in_tables(&[table]))
 }

@@ -7,6 +7,7 @@ use super::*;
 const YESTERDAY: u64 = TEST_START_TIME_MS - DAY_MS;
 const NO_TOTAL: u64 = 0;
 
+/// Imports a message "i" for each time. `total` announces the size of the whole import, so that it can fail up front.
 fn import(s: &mut StateTestDriver, total: u64, times: impl IntoIterator<Item = u64>) -> ImportOutcome {
     let message =
         |at| ImportedMessage { at, digest: 7, user: test_user("old"), text: "i".into(), fields: String::new() };

@@ -37,6 +37,7 @@ fn backfill(ids: Vec<(Position, ImportId)>, is_last: bool) -> Command {
     Command::BackfillImportIds(Box::new(ImportIdBackfill { ns: test_ns(), room: test_room("r"), ids, is_last }))
 }
 
+/// Messages that were imported before moim recorded ids. `None` if the room needs no backfill of those ids.
 fn positions_to_backfill(driver: &StateTestDriver) -> Option<Vec<Position>> {
     let ns = test_ns();
     let room = test_room("r");
@@ -46,7 +47,7 @@ fn positions_to_backfill(driver: &StateTestDriver) -> Option<Vec<Position>> {
 
 #[test]
 fn files_with_and_without_ids_add_each_message_once() {
-    // `|` separates files that are imported one after another.
+    // `|` separates files that are imported one after another. The second column is the resulting history.
     for (files, expected) in [
         ("1:a 2:b | 1:x 2:b 3:c", "a b c"),
         ("1:a 1:a", "a"),
@@ -105,6 +106,7 @@ fn backfill_records_the_ids_of_imported_messages_only() {
     let bob = driver.open_session("b", "bob");
     driver.join(&bob, "r");
     driver.publish(&bob, "r", "live");
+    // Both kinds of id come from a message's fields. A `Candidate` matches only if the time does too.
     let [one, two, three, four] = ["1", "2", "3", "4"].map(SourceId::new);
     let ids = [ImportId::InFields(one), ImportId::InFields(two), ImportId::Candidate(three), ImportId::InFields(four)];
     for is_last in [false, true] {

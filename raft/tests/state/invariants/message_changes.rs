@@ -29,7 +29,6 @@ impl StateTestDriver {
         self.apply_for_reply(Command::Delete { by: by.clone(), room: test_room(name), message })
     }
 
-    /// Opens a session of this user, and joins the room `r`.
     pub(super) fn open_session_and_join(&mut self, name: &str, user: &str) -> SessionEpoch {
         let by = self.open_session(name, user);
         self.join(&by, "r");
@@ -233,6 +232,7 @@ fn a_message_writes_the_same_rows_whatever_its_readers_have_marked() {
                 message,
             }]));
         }
+        // Resets `changed_keys`.
         s.state.kv_mut().freeze();
         s.publish(&ann, "r", "second");
         let unread = if readers == 0 { 0 } else { 1 };

@@ -1,5 +1,5 @@
-//! Runs seeded random histories of the commands of level 6. Client caches and replays must agree with the state, a
-//! reloaded state must behave identically, and no row may remain once all users are gone.
+//! Runs seeded random histories of edits, reactions, deletions and other chat commands. Client caches and replays must
+//! agree with the state, a reloaded state must behave identically, and no row may remain once all users are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -136,8 +136,8 @@ impl RandomHistoryRun {
         assert_eq!(untrimmed, expected, "{room}");
     }
 
-    /// The messages of `r` that a client holds if it had `before` at `offset` and then applies a replay. `None` if it
-    /// must fetch them again.
+    /// The messages of `r` that ann's client holds if it had `before` at `offset` and then applies a replay. `None` if
+    /// it must fetch them again. A message has the form `text [reactions]`.
     fn messages_after_replay(
         &self,
         session: &SessionEpoch,
@@ -176,7 +176,6 @@ impl RandomHistoryRun {
     }
 }
 
-/// How often each case was checked.
 #[derive(Debug, Default)]
 struct CheckCounts {
     outdated_caches: usize,

@@ -36,6 +36,7 @@ fn conversation(users: &[&str]) -> ExportedRoom {
     ExportedRoom { conversation: Some(conversation), ..ExportedRoom::default() }
 }
 
+/// The room's own record, followed by one record for each item.
 fn export_of(room: &str, about: ExportedRoom, items: &[RoomItem]) -> RecordImport {
     let mut records = vec![ExportRecord::Room { ns: test_ns(), room: test_room(room), about: about.into() }];
     records.extend(items.iter().cloned().map(|item| ExportRecord::InRoom {
@@ -85,6 +86,7 @@ fn import(s: &mut StateTestDriver, export: RecordImport) -> RecordImportOutcome 
 /// A cluster whose positions are above the export's, and where alice has joined the room `r`.
 fn later_cluster(history_size: u64) -> (StateTestDriver, SessionEpoch) {
     let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = history_size);
+    // Even an empty import makes the cluster skip past the export's position.
     import(&mut s, RecordImport { records: Vec::new(), ..export(&[]) });
     let alice = s.open_session("a", "alice");
     assert!(s.join(&alice, "r").position > EXPORT_POSITION);
@@ -127,6 +129,7 @@ fn messages_that_clients_send_during_an_import_come_last_and_are_not_evicted() {
 
 #[test]
 fn room_with_a_history_of_its_own_is_refused_or_skipped() {
+    // Joins alone do not count as a history, but each of these does.
     let uses: [fn(&mut StateTestDriver, &SessionEpoch) -> AppliedCommand; 4] = [
         |s, by| s.publish(by, "r", "own"),
         |s, by| s.leave(by, "r"),
@@ -166,6 +169,7 @@ fn user_stays_out_of_a_conversation_with_somebody_it_has_blocked() {
     assert_eq!(import_and_list_added(&mut s, records), ["room", "103", "eve"]);
 }
 
+/// Adds a *grant*: the record that an operator has made alice a member of `r`.
 fn with_grant(mut export: RecordImport) -> RecordImport {
     export.records.push(ExportRecord::OfUser {
         ns: test_ns(),

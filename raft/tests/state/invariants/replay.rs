@@ -1,5 +1,6 @@
-//! Tests of replays: the entries that a returning client missed between its offset and the *seam* (its resume), or the
-//! refusal if some are gone. `r:+me` is a join in room `r`, `r:-me` a leave, and `r:1` a message.
+//! Tests of replays: the entries that a client missed, or the refusal if some are gone. `r:+me` is a join in room `r`,
+//! `r:-me` a leave, and `r:1` a message. A *span* runs from a join to its leave; a room's *floor* is its last trimmed
+//! entry.
 
 use super::*;
 
@@ -115,6 +116,7 @@ fn a_replay_past_its_limit_is_refused() {
     assert_eq!(replay_within(4, 14), Err(ReplayRefusalReason::TooLong));
 }
 
+/// `enter` and `exit` act on one session, whereas `join` and `leave` act on all sessions of the user.
 #[test]
 fn entries_of_an_entered_room_are_replayed_even_if_the_user_joined_later() {
     let mut s = StateTestDriver::new();

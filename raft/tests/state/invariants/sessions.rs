@@ -1,4 +1,4 @@
-//! Tests of sessions: expiry, takeovers, and many sessions ending at once.
+//! Tests of sessions: expiry, many ending at once, and *takeovers*: resumes of a session that still has a transport.
 
 use super::*;
 
@@ -27,6 +27,7 @@ fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
         }
         s.proposer = 2;
         let elsewhere = s.open_session("b", "bob");
+        // Resets `changed_keys`.
         s.state.kv_mut().freeze();
         if is_restart {
             s.start_node(1);

@@ -6,7 +6,6 @@ use moim_raft::level;
 
 use super::*;
 
-/// Compares the totals with a scan.
 pub fn assert_totals_are_exact(state: &State) {
     let scan = |tables: &[u8]| {
         let names = state.pairs().filter(|(key, _)| tables.contains(&key[0])).map(|(key, _)| key[1..].to_vec());
@@ -32,7 +31,7 @@ fn older_rows_are_counted_while_they_change() {
     s.open_session("a", "u0500");
     s.apply(Command::SetLevel(level::TOTALS));
     assert_eq!((s.state.room_total(), s.state.user_total()), (None, None), "one batch counts only a part");
-    // These rooms are before, at and after the backfill's cursor.
+    // The backfill counts 256 names per batch, so these rooms are before, at and after its cursor.
     s.apply_all([0, 255, 256, 500, 999].map(delete_room).into());
     s.apply_all(vec![add_member(0), delete_room(0), delete_room(1), add_member(1), add_member(2000)]);
     s.apply(Command::Noop);

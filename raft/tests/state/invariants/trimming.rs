@@ -11,6 +11,7 @@ fn an_idle_room_is_swept_when_its_history_expires() {
     let mut s = StateTestDriver::with_limits(|limits| limits.history_ttl_ms = 10_000);
     let me = s.open_session("m", "me");
     let tab = s.open_session("t", "me");
+    // The room "left" is abandoned, "quiet" keeps a member, and only "live" has a recent entry.
     s.enter(&tab, "left");
     let before_last_words = s.join(&me, "left").position;
     s.publish(&me, "left", "last words");
@@ -30,10 +31,12 @@ fn an_idle_room_is_swept_when_its_history_expires() {
     let quiet = s.state.room(&test_ns(), &test_room("quiet")).expect("it has a member");
     assert_eq!((quiet.members, quiet.entries, quiet.bytes), (1, 0, 0));
     assert_eq!(s.state.stale_rooms(None, 100), (vec![], None));
-    // A room whose only session exits after the last entry was swept is deleted too.
+
+    // The room "entered" never has a member, only this session.
     s.enter(&tab, "entered");
     let received = s.publish(&tab, "entered", "hello?").position;
     s.stamp += 10_001;
+    // The state's clock advances only with a command.
     s.enter(&tab, "clock");
     s.apply(Command::Sweep(s.stale_rooms()));
     s.exit(&tab, "entered");
@@ -88,7 +91,8 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
     assert!(newer.len() == 2 && !has_more, "everything after the last trimmed entry is there");
 }
 
-/// The wall clocks are wrong for a while, in either direction, and then correct again.
+/// The wall clocks are wrong for a while, then correct again. A *shift* is the time of day's offset from the state's
+/// clock.
 #[test]
 fn a_shift_of_the_time_of_day_deletes_nothing_early() {
     const HISTORY_TTL_MS: u64 = 7 * DAY_MS;

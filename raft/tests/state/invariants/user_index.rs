@@ -29,6 +29,7 @@ pub fn assert_user_index_is_exact(state: &State) {
     assert_eq!(indexed, name_pairs_in(&user_tables));
 }
 
+/// A key is a table byte, followed by names that each end in a zero byte.
 fn first_two_names(key: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let mut names = key[1..].split(|byte| *byte == 0);
     (names.next().unwrap().to_vec(), names.next().unwrap().to_vec())

@@ -28,7 +28,8 @@ impl StateTestDriver {
         })))
     }
 
-    /// Broadcasts the sequence number as the event's text. Returns true if the operation was applied.
+    /// Broadcasts the sequence number as text, and returns true if that was applied. `confirmed` is the last number
+    /// that the worker knows to be applied.
     fn worker_broadcast(&mut self, worker: WorkerId, sequence: u64, confirmed: u64) -> bool {
         let broadcast =
             Broadcast { rooms: Vec::new(), except: Vec::new(), json: sequence.to_string(), attachments: Vec::new() };
@@ -65,7 +66,7 @@ fn operation_after_a_gap_is_ignored_until_it_is_resent_in_order() {
 
 #[test]
 fn every_interleaving_of_two_proposing_nodes_stores_each_broadcast_once() {
-    // Each of six bits says which node proposes next. Both nodes propose operations 2 to 4.
+    // Nodes 1 and 2 both propose operations 2 to 4. Each of six bits says which of them proposes next.
     for interleaving in (0..64_u64).filter(|bits| bits.count_ones() == 3) {
         let mut s = StateTestDriver::at_newest_level(|_| {});
         s.apply_operation(1, open_on_node(3));
@@ -83,6 +84,7 @@ fn every_interleaving_of_two_proposing_nodes_stores_each_broadcast_once() {
     }
 }
 
+/// A record expires after a day, when a new worker with a lower id comes across it.
 #[test]
 fn worker_continues_after_its_record_has_expired() {
     let mut s = StateTestDriver::at_newest_level(|_| {});

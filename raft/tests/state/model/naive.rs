@@ -1,5 +1,7 @@
-//! A naive model of the state machine: sets and vectors, and the plainest possible code for each command. Users, rooms
-//! and sessions are just numbers.
+//! A naive model of the state machine: sets and vectors, and the plainest possible code for each command.
+//!
+//! A user *joins* and *leaves* a room with all its sessions. A single session *enters* and *exits* it, and an exit
+//! while its user is a member *silences* the room for that session.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,12 +18,12 @@ pub const ROOM_HISTORY_SIZE: usize = 8;
 pub const USER_COUNT: u64 = 5;
 pub const ROOM_COUNT: u64 = 4;
 pub const NODE_COUNT: u64 = 3;
-/// How long `mid`s are recognised, and how many are kept per user.
+/// How long a `mid`, the sender's id for a message, is recognised.
 pub const MID_WINDOW_MS: u64 = 2000;
 pub const MIDS_PER_USER: usize = 3;
 /// A room with more members is not notified of joins, leaves and presence.
 pub const PRESENCE_MEMBERS_MAX: u64 = 4;
-/// At level 3, a stamp this far below the clock sets it back.
+/// At the level `CLOCK_RESET` only, a stamp this far below the clock sets it back.
 const CLOCK_AHEAD_MAX_MS: u64 = 15_000;
 /// Pairs of tables: every key in the first must also be in the second.
 pub const TABLE_DEPENDENCIES: [(u8, u8); 4] = [
@@ -61,6 +63,7 @@ pub struct ModelLeave {
     position: u64,
 }
 
+/// From the clock time `since` on, the time of day is `ms` ahead of the clock.
 pub struct ModelShift {
     pub since: u64,
     ms: i64,
@@ -126,14 +129,13 @@ impl ModelKeptPositions {
     }
 }
 
-/// A room's entry lists. Below level 3, all entries are in `history`.
+/// Joins and leaves are in `events` from the level `MEMBER_EVENTS` on, and in `history` below it.
 #[derive(Clone, Default)]
 struct ModelRoomEntryLists {
     history: ModelKeptPositions,
     events: ModelKeptPositions,
 }
 
-/// A message that was sent with a `mid`.
 pub struct ModelSentMid {
     pub user: u64,
     pub mid: u64,
@@ -219,7 +221,7 @@ impl NaiveModel {
         self.sessions.get_mut(&by.sid).filter(|session| session.generation == by.generation)
     }
 
-    /// Returns true if the session was taken over too often. Otherwise records one more takeover.
+    /// A *takeover* resumes an attached session. Returns true if there were too many, and otherwise records this one.
     pub fn refuse_takeover(&mut self, by: &ModelEpoch) -> bool {
         let Some(session) = self.session_mut(by).cloned() else { return false };
         if !self.is_attached(&session) {
@@ -265,7 +267,7 @@ impl NaiveModel {
         self.mids.push(mid);
     }
 
-    /// Writes a message, unless it is a retry with the same `mid`.
+    /// Writes a message, unless it is a retry with the same `mid`. Returns false if it is refused.
     pub fn publish(&mut self, by: ModelEpoch, room: u64, mid: Option<u64>) -> bool {
         let Some(session) = self.session_mut(&by).cloned() else { return false };
         let sent = self.mids.iter().find(|sent| sent.user == session.user && Some(sent.mid) == mid);
@@ -293,6 +295,7 @@ impl NaiveModel {
         self.leaves.iter().filter(|leave| leave.user == user && leave.room == room && leave.position > since).count()
     }
 
+    /// A guest's last session ends its memberships, and each of those leaves takes a position.
     pub fn end_session(&mut self, sid: u64) {
         let user = self.sessions.remove(&sid).unwrap().user;
         if self.sessions.values().any(|session| session.user == user) {
@@ -341,7 +344,7 @@ impl NaiveModel {
         self.lists.get(&room).map_or(0, |lists| lists.events.floor)
     }
 
-    /// Number of rows in each table, by the table's byte.
+    /// Number of rows that the state must have in each table, by the table's byte.
     pub fn row_counts(&self) -> [(u8, usize); 18] {
         let sessions = || self.sessions.values();
         let is_kept = |leave: &&ModelLeave| self.is_entry_kept(leave.room, leave.position);
@@ -387,7 +390,7 @@ impl NaiveModel {
         self.log.iter().filter(|entry| entry.position > offset && entry.position <= seam).filter(is_due).collect()
     }
 
-    /// Applies a command to the model. Returns true if it took effect.
+    /// Applies a command to the model. Returns false if it is refused.
     pub fn apply(&mut self, node: u64, incarnation: u64, command: ModelCommand) -> bool {
         self.position += 1;
         let position = self.position;
@@ -506,7 +509,6 @@ pub struct ModelEpoch {
     pub generation: u64,
 }
 
-/// A command in the model's terms.
 pub enum ModelCommand {
     Open(SessionNumber, UserNumber),
     Resume(ModelEpoch),

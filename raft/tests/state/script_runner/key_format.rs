@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use moim_raft::state::State;
 
-/// Each table's byte, name and key parts: `t` is a text, `n` a number, and `r` the rest of the key.
+/// Each table's byte, name and key parts: `t` is a zero-terminated text, `n` a number, and `r` the rest of the key.
 const TABLE_KEY_LAYOUTS: &[(u8, &str, &str)] = &[
     (0x01, "meta", "t"),
     (0x02, "nodes", "n"),

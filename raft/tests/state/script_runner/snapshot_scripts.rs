@@ -71,7 +71,7 @@ impl SnapshotScriptRunner {
     }
 }
 
-/// Describes the parts of a snapshot file in order, and the pairs in them.
+/// Describes a snapshot file's parts, and the pairs in them. Each part is `[length][envelope head][body]`.
 fn describe_snapshot_parts(path: &Path) -> ScriptResult<String> {
     let mut lines = Vec::new();
     let bytes = fs::read(path)?;

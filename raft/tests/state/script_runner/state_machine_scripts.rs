@@ -4,7 +4,7 @@
 //! output shows its position and reply, its effects (`»`), and the keys that were added (`+`), changed (`~`) and
 //! deleted (`-`).
 //!
-//! `away` lists the users that are away, and `offline late` proposes `Offline` for those that the last `away` listed.
+//! `away` lists the online users without a transport. `offline late` proposes `Offline` for that list, stale or not.
 
 mod chat;
 
@@ -279,8 +279,7 @@ impl StateScriptRunner {
         let changes = key_format::changed_keys(&before, &key_format::state_kv_pairs(&self.state));
         let is_about_node =
             matches!(batch.commands[..], [Command::Started(_) | Command::Down { .. } | Command::Removed { .. }]);
-        // Every batch changes the position, the clock and its node's row, so these are omitted. The row is shown for
-        // commands about nodes.
+        // Every batch changes the position, the clock and its node's row, so these would be noise.
         let mut omitted_keys = vec!["meta position".to_owned(), "meta clock".to_owned()];
         if !is_about_node {
             omitted_keys.push(format!("nodes {}", batch.node));
