@@ -7,7 +7,7 @@
 //! Invariants:
 //! * Nothing is accepted from a peer before it has proved the cluster's secret and named the node that it wants to
 //!   reach.
-//! * No memory is allocated for a length that a peer has merely declared.
+//! * The length that a peer declares for a frame is checked against a limit before memory is allocated for it.
 //! * Every queue is bounded.
 //!
 //! # Connection security
