@@ -9,7 +9,7 @@
 //!
 //! - A directory holds the old node or the new one, never a mix: renaming `successor.tmp` is the commit point, and each
 //!   step after it is idempotent.
-//! The marker file beside the directory then fences the old node, so that a copy of the old directory is refused.
+//! - The marker file beside the directory then fences the old node, so that a copy of the old directory is refused.
 //! - Everything happens inside the directory, which may be a mount point.
 
 use std::{

@@ -346,7 +346,8 @@ impl Model {
         if !self.is_connected(id) {
             return;
         }
-        // The leader may pick a spare just before it sees its first `Leaving`. A second one follows that swap in the log.
+        // The leader may pick a spare just before it sees its first `Leaving`. A second one follows that swap in the
+        // log.
         let announcements_needed = if takes_votes { 2 } else { 1 };
         if node.is_stopping && times_announced >= announcements_needed {
             if self.may_exit(id) {

@@ -104,7 +104,12 @@ fn nothing_is_limited_until_limits_are_stored() {
     assert_eq!(*State::default().limits(), Limits::UNBOUNDED);
     assert_eq!(*reloaded(&State::default()).limits(), Limits::UNBOUNDED);
     // `StateTestDriver::new` would store limits.
-    let mut s = StateTestDriver { state: State::default(), stamp: TEST_START_TIME_MS, nodes: [(0, 0); 4], proposer: 1 };
+    let mut s = StateTestDriver {
+        state: State::default(),
+        stamp: TEST_START_TIME_MS,
+        counters_by_node: Default::default(),
+        proposer: 1,
+    };
     s.start_node(1);
     let defaults = Limits::default();
     for n in 0..=defaults.sessions_per_user {

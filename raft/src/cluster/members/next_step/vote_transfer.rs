@@ -5,7 +5,7 @@
 //! - A swap changes neither the number of voters nor the set of members, and nothing swaps back.
 //! - A leaving voter counts as up, because it keeps running until the swap is committed (see `local_view`).
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use super::{MembershipStep, MembershipView};
 use crate::{

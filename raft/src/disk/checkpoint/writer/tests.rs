@@ -100,7 +100,8 @@ fn writer_stops_during_a_rewrite_on_a_full_disk() {
 #[ignore = "needs mount"]
 fn a_disk_without_space_for_a_merge_still_gets_a_snapshot() {
     with_rewrite_on_full_disk(|mut writer, kv| {
-        // End the rewrite and empty the ballast. Then claim a state as large as the disk, so that no merge seems to fit.
+        // End the rewrite and empty the ballast. Then claim a state as large as the disk, so that no merge seems to
+        // fit.
         writer.rewrite_next_batch().unwrap();
         File::create(writer.current.parent().with_file_name("ballast")).unwrap();
         writer.health.state_size.record_scan(16 << 20);
