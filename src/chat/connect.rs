@@ -166,16 +166,20 @@ impl Chat {
         if let Some(AdmittedData(data)) = socket.extensions.remove() {
             saved.set_data(data.0);
         }
-        if !self.hub.name(socket, &seat.holder.sid, transport) {
+
+        let is_registered = self.hub.name(socket, &seat.holder.sid, transport);
+        if !is_registered {
             self.release_seat(seat);
             return Err(TransientFailure("its namespace was deleted"));
         }
+
         self.sessions.prepare_connect_reply(connect, &session.attached, &session.reply);
         seat.set_token_expiry_and_key(client.expires, client.signing_key);
         seat.set_user_info(client.info.as_deref());
         if client.guest {
             socket.extensions.insert(self.growth.bind_guest(&seat.user, transport.client_address().ip()));
         }
+
         let writer = self.record_admission(client, &session);
         event_queue::register_socket_handlers(self, socket, transport, seat.clone(), client.rights.clone(), writer);
         AdmissionOutcome::Seat(session).store_in(socket);
@@ -185,10 +189,12 @@ impl Chat {
     /// Records an admitted client as evidence for deploy verdicts, and classifies it as a [`Writer`].
     fn record_admission(&self, client: &IdentifiedClient, session: &SessionAwaitingSocket) -> Writer {
         let AttachedSeat { seat, transport_loss, .. } = &session.attached;
-        if session.reply == ConnectReply::Suppressed {
+        let is_inherited = session.reply == ConnectReply::Suppressed;
+        if is_inherited {
             let is_stale = self.sessions.evidence.lock().inherited_rights_are_stale;
             return if is_stale { Writer::Stale } else { Writer::Returning };
         }
+
         // The seat has only the rooms that the client's rights allow.
         let is_member = || self.store.read(|state| !state.rooms_of_user(&seat.ns, &seat.user).is_empty());
         let is_returning = transport_loss.is_some() || !seat.rooms.is_empty() || is_member();
@@ -231,11 +237,11 @@ impl Chat {
 
     /// The connect handler: claims the seat, runs the application's connect handlers, and sends `ready` and the replay.
     async fn give_seat_its_socket(&self, connected: Arc<Socket<PeerAdapter>>) {
-        let app = SocketHandlers::of(&connected);
-        let keeps_events = app.as_ref().is_some_and(|app| app.of.keeps_events);
-        let has_chat = app.as_ref().is_none_or(|app| !app.of.without_chat);
+        let handlers = SocketHandlers::of(&connected);
+        let keeps_events = handlers.as_ref().is_some_and(|handlers| handlers.of.keeps_events);
+        let is_without_chat = handlers.as_ref().is_some_and(|handlers| handlers.of.without_chat);
         let socket = SocketRef::from(connected.clone());
-        let mut connect_phase = app.and_then(SocketHandlers::begin_connect_phase);
+        let mut connect_phase = handlers.and_then(SocketHandlers::begin_connect_phase);
 
         let SessionAwaitingSocket { attached, reply, former } = match AdmissionOutcome::take_from(&socket) {
             Some(AdmissionOutcome::Seat(session)) => session,
@@ -263,10 +269,12 @@ impl Chat {
 
         let Some(sink) = self.sessions.open_sink(socket.clone()) else { return self.evict_and_release(&seat) };
         self.warn_of_user_pattern_rooms(&seat);
-        let ready = self.ready_event(&seat, transport_loss.is_some());
-        let sends_ready = has_chat && reply != ConnectReply::Suppressed;
+        let is_recovered = transport_loss.is_some();
+        let ready = self.ready_event(&seat, is_recovered);
+        let sends_ready = !is_without_chat && reply != ConnectReply::Suppressed;
         let replayed = replay.len();
-        if seat.attach_socket(sink, sends_ready.then_some(&ready), replay).await == Err(SeatGone) {
+        let attach_result = seat.attach_socket(sink, sends_ready.then_some(&ready), replay).await;
+        if attach_result == Err(SeatGone) {
             return self.end_unseated_socket(&seat, socket);
         }
         if let Some(loss) = transport_loss {

@@ -83,14 +83,15 @@ impl EventWorker {
         if let Some(hooks) = chat.hooks.as_ref().filter(|hooks| hooks.forwards(&name)) {
             return Box::pin(self.forward_to_backend(hooks, &name, ClientEvent { json, is_binary, ack })).await;
         }
+
         let canonical_room = |room| chat.canonical_room(&ns, room);
         let payload = EventPayload::new(&name, payload, &chat.settings.relay, &canonical_room);
-        let original_hashes = original.and_then(|json| {
+        let sent_hashes = original.and_then(|json| {
             let (_, original_payload) = event_name_and_payload(json);
             self.mid_hashes(&EventPayload::new(&name, original_payload, &[], &canonical_room))
         });
         match self.check_event(&payload, is_binary).await {
-            Ok(kind) => self.dispatch_by_kind(kind, &payload, original_hashes, ack).await,
+            Ok(kind) => self.dispatch_by_kind(kind, &payload, sent_hashes, ack).await,
             Err(refused) => self.send_ack(&name, ack, Err(refused)).await,
         }
     }
@@ -141,12 +142,13 @@ impl EventWorker {
 
     /// Proposes a command to the log, if the user's budget allows it. Its ack is written when the command is played.
     async fn propose(&self, command: Command, echoed: AckEchoedFields, event: String, ack: AckHandle) {
-        let slot = self.seat.begin_command().await;
+        let ack_slot = self.seat.begin_command().await;
         let growth = || self.read_state(|state| state.expected_growth(&command));
         let Ok(reservation) = self.budget.reserve(command.size(), growth).await else {
             self.count_budget_refusal();
-            return self.acks.write_ack(slot, &event, ack, Err(BUDGET_EXHAUSTED));
+            return self.acks.write_ack(ack_slot, &event, ack, Err(BUDGET_EXHAUSTED));
         };
+
         let acks = self.acks.clone();
         let ns = self.seat.ns.clone();
         let chat = self.chat.clone();
@@ -166,7 +168,7 @@ impl EventWorker {
             if result.is_ok() {
                 acks.count_accepted(&event);
             }
-            acks.write_ack(slot, &event, ack, result);
+            acks.write_ack(ack_slot, &event, ack, result);
         });
         self.chat.store.propose(command, ticket);
     }

@@ -71,6 +71,11 @@ struct AdminResponse {
     address: Endpoint,
 }
 
+enum EventStreamOutcome {
+    Ended,
+    HttpError { status: StatusCode, why: String },
+}
+
 /// Formats the addresses as a value for `--admin`.
 impl fmt::Display for AdminClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -122,7 +127,8 @@ impl AdminClient {
     }
 
     pub async fn cluster_status(&self) -> Result<ClusterStatus, CliError> {
-        Ok(self.status_and_responder().await?.0)
+        let (status, _) = self.status_and_responder().await?;
+        Ok(status)
     }
 
     /// Reads the status from the first node that belongs to a cluster, falling back to the first that responds.
@@ -130,13 +136,14 @@ impl AdminClient {
         let first = self.request(Method::GET, STATUS_PATH).await?;
         let responder = first.address.clone();
         if is_status_of_non_member(&first.body) {
-            let mut nodes = Failover::new(&self.addresses[self.position_of(&responder)..], ADMIN_REQUEST_TIMEOUT);
+            let later_addresses = &self.addresses[self.position_of(&responder)..];
+            let mut nodes = Failover::new(later_addresses, ADMIN_REQUEST_TIMEOUT);
             while let Some(address) = nodes.next(&mut Vec::new()).await {
-                if address != responder
-                    && let Ok(response) = self.at_address(&address).request(Method::GET, STATUS_PATH).await
-                    && response.status == StatusCode::OK
-                    && !is_status_of_non_member(&response.body)
-                {
+                if address == responder {
+                    continue;
+                }
+                let Ok(response) = self.at_address(&address).request(Method::GET, STATUS_PATH).await else { continue };
+                if response.status == StatusCode::OK && !is_status_of_non_member(&response.body) {
                     return Ok((Self::read_json_response(STATUS_PATH, response)?, address));
                 }
             }
@@ -240,9 +247,8 @@ impl AdminClient {
             Err(CliError::Usage(_)) => Ok(None),
             response => {
                 let mut plan = response?.plan;
-                if let (Some(plan), Some(in_force)) =
-                    (&mut plan, cluster.chat.as_ref().and_then(|chat| chat.history_limits()))
-                {
+                let limits_in_force = cluster.chat.as_ref().and_then(|chat| chat.history_limits());
+                if let (Some(plan), Some(in_force)) = (&mut plan, limits_in_force) {
                     plan.compare_with(&in_force);
                 }
                 Ok(plan)
@@ -271,9 +277,10 @@ impl AdminClient {
             let response = self.send_with_failover(method.clone(), path, body.clone(), MEMBERSHIP_CHANGE_TIMEOUT).await;
             let is_transient =
                 matches!(response, Err(_) | Ok(AdminResponse { status: StatusCode::SERVICE_UNAVAILABLE, .. }));
-            let responder = response.as_ref().map_or(0, |response| self.position_of(&response.address));
+            let responder_index = response.as_ref().map_or(0, |response| self.position_of(&response.address));
             let result = response.and_then(|response| Self::read_change_response(&method, path, response));
-            let next_to_try = if is_transient { responder + 1 } else { responder };
+
+            let next_to_try = if is_transient { responder_index + 1 } else { responder_index };
             self.addresses.rotate_left(next_to_try);
             if !is_transient || tokio::time::Instant::now() >= deadline {
                 return result;
@@ -310,24 +317,24 @@ impl AdminClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<AdminResponse, CliError> {
-        let mut tried = Vec::new();
+        let mut failures = Vec::new();
         let mut has_response = false;
         let options = HttpRequestOptions { body, authorization: self.authorization.clone() };
         let mut nodes = Failover::new(&self.addresses, ADMIN_REQUEST_TIMEOUT);
-        while let Some(address) = nodes.next(&mut tried).await {
+        while let Some(address) = nodes.next(&mut failures).await {
             match fetch_http_with_options(method.clone(), &address, path, options.clone(), timeout).await {
                 Ok((status, body)) if may_fail_over(&method, status, &body) => {
                     has_response = true;
-                    tried.push(format!(
+                    failures.push(format!(
                         "{address} responds to {method} {path} with {}",
                         describe_http_error(status, &body)
                     ));
                 }
                 Ok((status, body)) => return Ok(AdminResponse { status, body, address }),
-                Err(why) => tried.push(why),
+                Err(why) => failures.push(why),
             }
         }
-        Err(all_nodes_failed_error(&tried, has_response))
+        Err(all_nodes_failed_error(&failures, has_response))
     }
 
     /// Passes one node's events to `on_event` until the stream ends, and returns that node's index. Nodes are tried in
@@ -339,12 +346,12 @@ impl AdminClient {
         last_id: &mut String,
         mut on_event: impl FnMut(&ServerSentEvent),
     ) -> Result<usize, CliError> {
-        let mut tried = Vec::new();
+        let mut failures = Vec::new();
         let mut has_response = false;
         for number in (first..).take(self.addresses.len()) {
             let index = number % self.addresses.len();
             let mut nodes = Failover::new(&self.addresses[index..=index], ADMIN_REQUEST_TIMEOUT);
-            while let Some(address) = nodes.next(&mut tried).await {
+            while let Some(address) = nodes.next(&mut failures).await {
                 let path = format!("{path}&after={last_id}");
                 let on_event = |event: &ServerSentEvent| {
                     if !event.id.is_empty() {
@@ -355,24 +362,29 @@ impl AdminClient {
                 let read = async {
                     match start_download(&address, &path, self.authorization.clone(), EVENT_STREAM_HEAD_TIMEOUT).await?
                     {
-                        Ok(response) => server_sent_events::read_event_stream(response, on_event).await.map(|()| None),
-                        Err((status, body)) => Ok(Some((status, describe_http_error(status, &body)))),
+                        Ok(response) => server_sent_events::read_event_stream(response, on_event)
+                            .await
+                            .map(|()| EventStreamOutcome::Ended),
+                        Err((status, body)) => {
+                            Ok(EventStreamOutcome::HttpError { status, why: describe_http_error(status, &body) })
+                        }
                     }
                 };
+
                 match read.await {
-                    Ok(None) => return Ok(number),
-                    Ok(Some((StatusCode::SERVICE_UNAVAILABLE, why))) => {
+                    Ok(EventStreamOutcome::Ended) => return Ok(number),
+                    Ok(EventStreamOutcome::HttpError { status: StatusCode::SERVICE_UNAVAILABLE, why }) => {
                         has_response = true;
-                        tried.push(format!("{address} responds with {why}"));
+                        failures.push(format!("{address} responds with {why}"));
                     }
-                    Ok(Some((_, refused))) => {
-                        return Err(CliError::Usage(format!("{address} responds with {refused}")));
+                    Ok(EventStreamOutcome::HttpError { why, .. }) => {
+                        return Err(CliError::Usage(format!("{address} responds with {why}")));
                     }
-                    Err(why) => tried.push(format!("{address}: {why}")),
+                    Err(why) => failures.push(format!("{address}: {why}")),
                 }
             }
         }
-        Err(all_nodes_failed_error(&tried, has_response))
+        Err(all_nodes_failed_error(&failures, has_response))
     }
 
     /// Returns a client that tries the given addresses first, and then the ones reported in `cluster`.
@@ -396,12 +408,12 @@ impl AdminClient {
         mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Result<Endpoint, CliError> {
         let mut has_received_data = false;
-        let mut tried = Vec::new();
+        let mut failures = Vec::new();
         let mut nodes = Failover::new(&self.addresses, LIVENESS_PROBE_TIMEOUT);
-        while let Some(address) = nodes.next(&mut tried).await {
+        while let Some(address) = nodes.next(&mut failures).await {
             // Probe first, to avoid waiting out the download's long header timeout on a frozen node.
             if let Err(why) = address.probe(LIVENESS_PROBE_TIMEOUT).await {
-                tried.push(why);
+                failures.push(why);
                 continue;
             }
             let write_chunk = |bytes: &[u8]| {
@@ -411,14 +423,13 @@ impl AdminClient {
             match download_body(&address, path, self.authorization.clone(), timeouts, write_chunk).await {
                 Ok((StatusCode::OK, _)) => return Ok(address),
                 // Another node may have a quorum, or more capacity.
-                Ok((status, body)) => {
-                    tried.push(format!("{address} responds to GET {path} with {}", describe_http_error(status, &body)))
-                }
+                Ok((status, body)) => failures
+                    .push(format!("{address} responds to GET {path} with {}", describe_http_error(status, &body))),
                 Err(why) if has_received_data => return Err(CliError::Failed(why)),
-                Err(why) => tried.push(why),
+                Err(why) => failures.push(why),
             }
         }
-        Err(CliError::Failed(tried.join("; ")))
+        Err(CliError::Failed(failures.join("; ")))
     }
 }
 
@@ -433,13 +444,13 @@ fn may_fail_over(method: &Method, status: StatusCode, body: &[u8]) -> bool {
 }
 
 /// The error when all addresses have failed. `has_response` means that a node was up but could not serve the request.
-fn all_nodes_failed_error(tried: &[String], has_response: bool) -> CliError {
+fn all_nodes_failed_error(failures: &[String], has_response: bool) -> CliError {
     if has_response {
-        return CliError::Failed(tried.join("; "));
+        return CliError::Failed(failures.join("; "));
     }
     CliError::failed(format!(
         "no node responds ({}). Start the node, or give a node's address with --admin HOST:PORT",
-        tried.join("; ")
+        failures.join("; ")
     ))
 }
 
@@ -512,6 +523,7 @@ mod tests {
         let [dying, hanging, healthy] = [bind().await, bind().await, bind().await];
         let addresses = [&dying, &hanging, &healthy].map(|node| node.local_addr().unwrap().to_string()).to_vec();
         let admin = AdminClient::for_addresses(addresses);
+
         let mut last_id = "1".to_owned();
         let mut seen = Vec::new();
         let read = admin.stream_events(0, "/v1/events?type=", &mut last_id, |event| seen.push(event.data.clone()));
@@ -523,6 +535,7 @@ mod tests {
             )
         };
         let (node, first, second) = tokio::time::timeout(Duration::from_secs(120), exchange).await.unwrap();
+
         assert_eq!((node.ok(), seen), (Some(2), vec!["a".to_owned(), "b".to_owned()]));
         assert_eq!([first, second], ["1", "2"].map(|id| format!("GET /v1/events?type=&after={id} HTTP/1.1")));
     }
@@ -539,11 +552,13 @@ mod tests {
         assert_eq!(admin.with_discovered_nodes(&distinct).to_string(), "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
         let unspecified = nodes("0.0.0.0:3100", "0.0.0.0:3101");
         assert_eq!(admin.with_discovered_nodes(&unspecified).addresses, admin.addresses, "0.0.0.0 is not added");
+
         let secure = AdminClient::for_address("https://node1:3100".to_owned());
         assert_eq!(
             secure.with_discovered_nodes(&distinct).to_string(),
             "https://node1:3100,https://127.0.0.1:1,https://127.0.0.1:3"
         );
+
         let loopback = nodes("127.0.0.1:3100", "127.0.0.1:3100");
         assert_eq!(admin.with_discovered_nodes(&loopback).addresses, admin.addresses, "a shared address is not added");
     }

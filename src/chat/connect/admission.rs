@@ -24,7 +24,8 @@ impl Chat {
         mut client: IdentifiedClient,
         auth: Option<Box<RawValue>>,
     ) -> Result<IdentifiedClient, ConnectRefusal> {
-        if self.team.is_empty() {
+        let has_no_app_handlers = self.team.is_empty();
+        if has_no_app_handlers {
             return Ok(client);
         }
         let auth = HandshakeAuth(auth.map(Arc::from));
@@ -32,6 +33,7 @@ impl Chat {
         let Some(handlers) = self.team.for_namespace(socket.ns()).filter(|handlers| !handlers.admit.is_empty()) else {
             return Ok(client);
         };
+
         let address = service::transport_of_socket(socket).ok_or(ConnectRefusal::Cut)?.client_address().ip();
         let results = Arc::new(Mutex::new(AdmissionCheckResults::default()));
         for admit in &handlers.admit {
@@ -46,12 +48,14 @@ impl Chat {
             };
             // A panic counts as a transient refusal. Otherwise the client would wait for its CONNECT reply forever.
             let outcome = AssertUnwindSafe(async { admit(handshake).await }).catch_unwind().await;
+
             let mut results = results.lock();
             let refusals = std::mem::take(&mut results.refusals);
             match outcome.unwrap_or(Err(Refusal::ForNow)) {
                 Ok(()) => {}
                 Err(Refusal::Final(message)) => {
-                    let data = refusals.into_iter().rfind(|(created, _)| *created == message).map(|(_, data)| data);
+                    let refusal = refusals.into_iter().rfind(|(created_message, _)| *created_message == message);
+                    let data = refusal.map(|(_, data)| data);
                     return Err(ConnectRefusal::NotAdmitted(message, data));
                 }
                 Err(Refusal::ForNow) => return Err(ConnectRefusal::Cut),

@@ -114,12 +114,12 @@ impl Chat {
 
     /// Waits for the budget of a user with many rooms and charges it, because the new seat is added to every room.
     async fn charge_attach(&self, client: &IdentifiedClient) -> Result<(), AttachError> {
-        let rooms = self.store.read(|state| state.rooms_of_user(&client.ns, &client.user).len());
-        let Some(charged) = rooms.checked_sub(FREE_ROOMS_PER_ATTACH) else { return Ok(()) };
+        let room_count = self.store.read(|state| state.rooms_of_user(&client.ns, &client.user).len());
+        let Some(charged_rooms) = room_count.checked_sub(FREE_ROOMS_PER_ATTACH) else { return Ok(()) };
         let budget = self.budget_of(&client.user);
         let reading = timeout(ATTACH_BUDGET_TIMEOUT, budget.begin_read()).await;
         let _reading = reading.map_err(|_| READS_TOO_MUCH)?;
-        budget.charge_read(charged as u64 * ATTACH_BYTES_PER_ROOM, Instant::now());
+        budget.charge_read(charged_rooms as u64 * ATTACH_BYTES_PER_ROOM, Instant::now());
         Ok(())
     }
 
@@ -131,6 +131,7 @@ impl Chat {
         if self.is_at_user_limit(&client.ns, &client.user) {
             return Err(AttachError::TooManySessions);
         }
+
         let sid = Sid::from_random(random_bytes());
         let pid = random_text::<PID_CHARS>();
         let command = Command::Open {
@@ -140,6 +141,7 @@ impl Chat {
             guest: client.guest,
             pid: if client.recovery { pid_hashes::of_chat(&pid) } else { placeholder_pid_hash(&sid) },
         };
+
         let _pending_attach = self.seats.register_pending_attach(&sid, &client.rights);
         // A new session has generation 1, so its follow-up commands can go in the same batch. If the session is
         // refused, so are they.
@@ -147,6 +149,7 @@ impl Chat {
         let (opened, data_stored) =
             join(self.store.propose_and_wait(command), self.store_session_data(&epoch, &client.user, client)).await;
         let applied = opened.map_err(|_| NO_QUORUM)?;
+
         match applied.reply {
             Reply::Seated { generation, .. } => {
                 let seat = self.bind_seat(&SessionEpoch { sid, generation }, client, transport)?;
@@ -210,15 +213,16 @@ impl Chat {
     async fn end_unrecoverable_session(&self, seat: &Seat) {
         let oldest_lost = |state: &State| {
             let mut sessions = state.sessions_of(&seat.ns, &seat.user);
-            sessions.retain(|session| session.pid == placeholder_pid_hash(&session.sid) && !state.is_attached(session));
+            let is_unrecoverable = |session: &Session| session.pid == placeholder_pid_hash(&session.sid);
+            sessions.retain(|session| is_unrecoverable(session) && !state.is_attached(session));
             sessions.into_iter().min_by_key(|session| session.first)
         };
         for _ in 0..RESUME_ATTEMPTS_MAX {
             let Some(Session { sid, ns, user, pid, generation, .. }) = self.store.read(oldest_lost) else {
                 return self.report_return(seat);
             };
-            let read = SessionEpoch { sid: sid.clone(), generation };
-            let resumed = self.store.propose_and_wait(Command::Resume { read, ns, user, pid }).await;
+            let epoch = SessionEpoch { sid: sid.clone(), generation };
+            let resumed = self.store.propose_and_wait(Command::Resume { read: epoch, ns, user, pid }).await;
             match resumed.map(|applied| applied.reply) {
                 Ok(Reply::Seated { generation, .. }) => {
                     return self.sessions.end_session(SessionEpoch { sid, generation });

@@ -34,30 +34,35 @@ impl Chat {
     ) -> Result<IdentifiedClient, ConnectRefusal> {
         let socket = &connect.socket;
         let request = ConnectRequest::read(socket.ns(), auth.as_deref(), socket.req_parts())?;
-        let pid = request.pid().map(|pid| pid_hashes::of_chat(&pid));
-        let client =
-            self.authenticate(socket, request).await.map_err(|denial| self.count_denial(connect, denial, pid))?;
+        let pid_hash = request.pid().map(|pid| pid_hashes::of_chat(&pid));
+        let authenticated = self.authenticate(socket, request).await;
+        let client = authenticated.map_err(|denial| self.count_denial(connect, denial, pid_hash))?;
+
         // Only authenticated clients count against the rate limit, so nobody else can delay them.
-        self.sessions.throttle_connect(pid).await?;
+        self.sessions.throttle_connect(pid_hash).await?;
+
         let signed_user = client.expires.is_some().then(|| client.user.clone());
         let checked = self.run_admission_checks(socket, client, auth).await;
-        checked.map_err(|refusal| self.count_denial(connect, Denial::from(refusal).with_signed_user(signed_user), pid))
+        checked.map_err(|refusal| {
+            let denial = Denial::from(refusal).with_signed_user(signed_user);
+            self.count_denial(connect, denial, pid_hash)
+        })
     }
 
-    async fn authenticate(&self, socket: &SocketRef, connect: ConnectRequest<'_>) -> Result<IdentifiedClient, Denial> {
+    async fn authenticate(&self, socket: &SocketRef, request: ConnectRequest<'_>) -> Result<IdentifiedClient, Denial> {
         let client = match &self.auth.mode {
             AuthMode::Open => {
-                let is_checked =
+                let has_admission_checks =
                     self.team.for_namespace(socket.ns()).is_some_and(|handlers| !handlers.admit.is_empty());
-                let identity = connect.claimed_identity(&self.auth, is_checked)?;
-                connect.into_client(&self.auth, identity)
+                let identity = request.claimed_identity(&self.auth, has_admission_checks)?;
+                request.into_client(&self.auth, identity)
             }
             AuthMode::Tokens(tokens) => {
-                let identity = connect.token_identity(tokens, self.cluster_time()).await?;
-                connect.into_client(&self.auth, identity)
+                let identity = request.token_identity(tokens, self.cluster_time()).await?;
+                request.into_client(&self.auth, identity)
             }
             // Boxed, because otherwise every task would reserve memory for this future.
-            AuthMode::Hook(hook) => Box::pin(self.authenticate_by_hook(hook, connect, socket)).await,
+            AuthMode::Hook(hook) => Box::pin(self.authenticate_by_hook(hook, request, socket)).await,
         }?;
         Ok(IdentifiedClient { user: self.canonical_user_in(&client.ns, client.user), ..client })
     }
@@ -65,27 +70,28 @@ impl Chat {
     async fn authenticate_by_hook(
         &self,
         hook: &AuthHookClient,
-        connect: ConnectRequest<'_>,
+        request: ConnectRequest<'_>,
         socket: &SocketRef,
     ) -> Result<IdentifiedClient, Denial> {
         let transport = service::transport_of_socket(socket).ok_or(ConnectRefusal::Cut)?;
-        let note = connect.pid().and_then(|pid| {
+        let stored_note = request.pid().and_then(|pid| {
             self.store.read(|state| {
                 let session =
-                    state.session_of_pid(&pid_hashes::of_chat(&pid)).filter(|session| session.ns == connect.ns)?;
+                    state.session_of_pid(&pid_hashes::of_chat(&pid)).filter(|session| session.ns == request.ns)?;
                 state.session_note(&session.sid)
             })
         });
-        let request = connect.hook_request(transport.client_address().ip())?;
+
+        let hook_request = request.hook_request(transport.client_address().ip())?;
         let observe = |outcome, took| self.metrics.record_hook_request(outcome, took);
-        let admitted = hook.admit(&request, note, self.cluster_time(), observe).await;
+        let admitted = hook.admit(&hook_request, stored_note, self.cluster_time(), observe).await;
         let AuthHookAdmission { identity, note } = admitted.map_err(|denied| match denied {
             AuthHookDenial::Final(reason) => {
                 Denial::new(ClientCause::Application, ConnectRefusal::Unauthorized(reason))
             }
             AuthHookDenial::Passing => Denial::new(ClientCause::Hook, ConnectRefusal::Cut),
         })?;
-        Ok(IdentifiedClient { session_note: note, ..connect.into_client(&self.auth, Some(identity))? })
+        Ok(IdentifiedClient { session_note: note, ..request.into_client(&self.auth, Some(identity))? })
     }
 
     /// Stores the backend's note with a session. Without a note, the backend is called again when the client

@@ -92,11 +92,11 @@ impl<'a> ConnectRequest<'a> {
     pub fn claimed_identity(
         &self,
         authenticator: &Authenticator,
-        is_checked: bool,
+        has_admission_checks: bool,
     ) -> Result<Option<Identity>, ConnectRefusal> {
         let user = self.auth_field("user").map(parse_claimed_user).transpose()?;
         if user.is_none()
-            && !is_checked
+            && !has_admission_checks
             && let Some(name) = IGNORED_AUTH_USER_FIELDS.into_iter().find(|name| self.auth_field(name).is_some())
             && IGNORED_USER_LOG_THROTTLE.is_due(name)
         {
@@ -112,22 +112,24 @@ impl<'a> ConnectRequest<'a> {
     pub async fn token_identity(&self, tokens: &TokenVerifier, time: Duration) -> Result<Option<Identity>, Denial> {
         // An empty token counts as none, because pages often send one while no user is logged in. A value that is not a
         // string counts as an invalid token.
-        let given = self.auth_field("token").filter(|token| *token != r#""""#);
-        let given = given.map(|json| self.auth_string("token").unwrap_or_else(|| json.to_owned()));
-        let token = given.as_deref().or_else(|| tokens.bearer(&self.first_request.headers));
-        let why = match tokens.admit(token, time).await {
+        let token_json = self.auth_field("token").filter(|json| *json != r#""""#);
+        let auth_token = token_json.map(|json| self.auth_string("token").unwrap_or_else(|| json.to_owned()));
+        let token = auth_token.as_deref().or_else(|| tokens.bearer(&self.first_request.headers));
+        let refusal = match tokens.admit(token, time).await {
             Ok(identity) => return Ok(identity),
-            Err(why) => why,
+            Err(refusal) => refusal,
         };
+
+        let is_signed = refusal.cause().class() == CauseClass::SignedToken;
         let signed = match token {
             // Boxed, because otherwise every task would reserve memory for this future.
-            Some(token) if why.cause().class() == CauseClass::SignedToken => Box::pin(tokens.signed_token(token)).await,
+            Some(token) if is_signed => Box::pin(tokens.signed_token(token)).await,
             _ => None,
         };
-        let Some(SignedToken { user, kind }) = signed else { return Err(token_denial(why)) };
-        let token_kind = (why.cause() != ClientCause::Claim).then(|| Fingerprint::of(&[&kind]));
+        let Some(SignedToken { user, kind }) = signed else { return Err(token_denial(refusal)) };
+        let token_kind = (refusal.cause() != ClientCause::Claim).then(|| Fingerprint::of(&[&kind]));
         let client = RefusedClient { signed_user: Some(user), token_kind, ..Default::default() };
-        Err(Denial { client: Box::new(client), ..token_denial(why) })
+        Err(Denial { client: Box::new(client), ..token_denial(refusal) })
     }
 
     /// Builds the request to the application's backend about this client.
@@ -171,11 +173,13 @@ impl<'a> ConnectRequest<'a> {
         let Identity { user, expires, rights, key, info } = match identity {
             Some(identity) => identity,
             None => {
-                authenticator.tokenless_identity(parse_user(&format!("guest-{}", random_text::<GUEST_NAME_CHARS>()))?)
+                let guest_name = format!("guest-{}", random_text::<GUEST_NAME_CHARS>());
+                authenticator.tokenless_identity(parse_user(&guest_name)?)
             }
         };
         if !rights.namespaces.matches(self.ns.as_str()) {
-            return Err(token_denial(TokenRefusal::Namespace).with_signed_user(expires.is_some().then_some(user)));
+            let signed_user = expires.is_some().then_some(user);
+            return Err(token_denial(TokenRefusal::Namespace).with_signed_user(signed_user));
         }
         // A client that has not received anything yet omits the offset. A non-string cannot come from this server, so
         // it becomes an empty offset, which no cluster recognizes.
@@ -206,8 +210,9 @@ fn token_denial(why: TokenRefusal) -> Denial {
 
 /// Reads the name of the user that a client claims to be. `user` is JSON.
 fn parse_claimed_user(user: &str) -> Result<User, ConnectRefusal> {
-    let name = json::name_from_json(user);
-    parse_user(&name.map_err(|other| ConnectRefusal::Unauthorized(format!("auth.user is {other} instead of text")))?)
+    let name = json::name_from_json(user)
+        .map_err(|json_type| ConnectRefusal::Unauthorized(format!("auth.user is {json_type} instead of text")))?;
+    parse_user(&name)
 }
 
 pub fn parse_user(name: &str) -> Result<User, ConnectRefusal> {

@@ -34,10 +34,10 @@ impl Chat {
         notices: &ReplayNotices,
     ) -> Vec<EventEncodings> {
         let Replay { entries, changes, marks, broadcasts, skipped, .. } = missed;
-        let mut readable: HashMap<Room, bool> = HashMap::new();
+        let mut readable_cache: HashMap<Room, bool> = HashMap::new();
         let mut may_read = |room: &Room| {
             let is_allowed = || self.access_facts(seat, room).is_some_and(|facts| facts.has_right(Action::Read));
-            *readable.entry(room.clone()).or_insert_with(is_allowed)
+            *readable_cache.entry(room.clone()).or_insert_with(is_allowed)
         };
         // The sort below is stable, so a notice without an offset stays ahead of an event at the same position.
         let mut events: Vec<(Position, EventEncodings)> = Vec::new();
@@ -66,14 +66,14 @@ impl Chat {
             events.push((entry.position, event));
         }
         events.extend(user_events);
+
         for (room, at, change) in changes.iter().filter(|(room, ..)| may_read(room)) {
-            events.push((*at, self.encoder.encode_message_change(room, *at, change, true)));
+            let with_own_reactions = true;
+            events.push((*at, self.encoder.encode_message_change(room, *at, change, with_own_reactions)));
         }
         for (room, mark) in marks.iter().filter(|(room, _)| may_read(room)) {
-            events.push((
-                mark.position,
-                self.encode_with_summary(seat, SummaryEvent::read(room, mark.message, mark.position)),
-            ));
+            let event = self.encode_with_summary(seat, SummaryEvent::read(room, mark.message, mark.position));
+            events.push((mark.position, event));
         }
         for (room, data) in notices.room_data.iter().filter(|(room, _)| may_read(room)) {
             events.push((data.changed, self.encoder.encode_room_data(room, data.changed, data.json.as_deref())));
@@ -84,6 +84,7 @@ impl Chat {
         {
             events.push((at, self.encoder.encode_offset_only(at)));
         }
+
         events.sort_by_key(|(position, _)| *position);
         events.into_iter().map(|(_, event)| event).collect()
     }
@@ -110,17 +111,19 @@ impl Chat {
     /// first.
     fn replay_gap_notices(&self, seat: &Seat, rights: &Rights, missed: &Replay) -> Vec<(Position, EventEncodings)> {
         let is_in_room = |room: &&Room| seat.rooms.binary_search(room).is_ok();
-        let members = missed.untold.iter().filter(is_in_room).filter_map(|room| {
+        let member_gaps = missed.untold.iter().filter(is_in_room).filter_map(|room| {
             let (floor, record) = self.store.read(|state| {
                 // The count is current, and the client may have lost access to the room since it resumed.
                 self.access_facts_in(state, seat, rights, room)?.check(Action::List).ok()?;
                 Some((state.member_events_floor(&seat.ns, room), state.room(&seat.ns, room)))
             })?;
-            Some((floor, server_events::member_count_event(room, record.map_or(0, |record| record.members))))
+            let member_count = record.map_or(0, |record| record.members);
+            Some((floor, server_events::member_count_event(room, member_count)))
         });
-        let changes = missed.missed.iter().filter(is_in_room).map(|room| {
-            (self.store.read(|state| state.changes_floor(&seat.ns, room)), server_events::missed_changes_event(room))
+        let change_gaps = missed.missed.iter().filter(is_in_room).map(|room| {
+            let floor = self.store.read(|state| state.changes_floor(&seat.ns, room));
+            (floor, server_events::missed_changes_event(room))
         });
-        members.chain(changes).map(|(floor, event)| (floor.unwrap_or_default(), event.into())).collect()
+        member_gaps.chain(change_gaps).map(|(floor, event)| (floor.unwrap_or_default(), event.into())).collect()
     }
 }

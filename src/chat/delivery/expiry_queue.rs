@@ -25,11 +25,11 @@ pub(crate) struct ExpiryQueue {
 
 impl ExpiryQueue {
     pub fn push(&mut self, room: RoomName, floor: Position) {
-        let queued = self.floors.entry(room).or_insert_with_key(|room| {
+        let queued_floor = self.floors.entry(room).or_insert_with_key(|room| {
             self.order.push_back(room.clone());
             floor
         });
-        *queued = floor.max(*queued);
+        *queued_floor = floor.max(*queued_floor);
     }
 
     pub fn pop(&mut self) -> Option<(RoomName, Position)> {

@@ -52,10 +52,10 @@ pub async fn play(
     mut feed: mpsc::Receiver<Play>,
     seats: Arc<Seats>,
     observers: &PlayObservers,
-    last: impl Future<Output = Position>,
+    stop_at: impl Future<Output = Position>,
 ) -> Position {
     let mut player = Player::new(&seats, observers);
-    let mut last = pin!(last);
+    let mut stop_at = pin!(stop_at);
     let mut stop_position = None;
     loop {
         if stop_position.is_some_and(|position| player.played >= position) {
@@ -65,7 +65,7 @@ pub async fn play(
         }
         tokio::select! {
             biased;
-            position = &mut last, if stop_position.is_none() => stop_position = Some(position),
+            position = &mut stop_at, if stop_position.is_none() => stop_position = Some(position),
             () = sleep_until_due(player.seat_flush_due) => player.flush_seats().await,
             () = sleep_until_due(player.reactions_due()) => player.flush_reactions().await,
             () = sleep_until_due(player.expiry_due()) => player.announce_expiry().await,
@@ -115,7 +115,8 @@ impl<'a> Player<'a> {
             Play::Commands(commands) => {
                 let count = commands.len();
                 for (index, (applied, ticket)) in commands.into_iter().enumerate() {
-                    self.fanout.may_gather = index + 1 < count || !feed.is_empty();
+                    let has_more_commands = index + 1 < count || !feed.is_empty();
+                    self.fanout.may_gather = has_more_commands;
                     self.play_command(applied, ticket);
                     if let Some(consumer) = &self.observers.consumer {
                         self.fanout.half_full.extend(consumer.take_half_full());

@@ -24,9 +24,15 @@ pub struct ReadBarriers(Mutex<BarrierQueue>);
 struct BarrierQueue {
     played: Position,
     /// Barriers above `played`, in order of position.
-    waiting: VecDeque<(Position, Arc<Seat>, oneshot::Sender<PausedSeat>)>,
+    waiting: VecDeque<WaitingBarrier>,
     /// Tasks waiting for a position above `played`. Dropping a sender wakes its task.
     position_waiters: Vec<(Position, oneshot::Sender<()>)>,
+}
+
+struct WaitingBarrier {
+    position: Position,
+    seat: Arc<Seat>,
+    reached: oneshot::Sender<PausedSeat>,
 }
 
 /// Resolves when the player reaches the barrier. The seat resumes when the receiver or its value is dropped.
@@ -37,7 +43,7 @@ impl ReadBarriers {
     pub fn add(&self, state: &State, seat: &Arc<Seat>) -> ReadBarrier {
         let (reached, barrier) = oneshot::channel();
         let mut queue = self.0.lock();
-        queue.waiting.push_back((state.position(), seat.clone(), reached));
+        queue.waiting.push_back(WaitingBarrier { position: state.position(), seat: seat.clone(), reached });
         queue.pause_reached_seats();
         barrier
     }
@@ -69,9 +75,9 @@ impl ReadBarriers {
 
 impl BarrierQueue {
     fn pause_reached_seats(&mut self) {
-        while let Some((_, seat, reached)) = self.waiting.pop_front_if(|(position, ..)| *position <= self.played) {
+        while let Some(barrier) = self.waiting.pop_front_if(|barrier| barrier.position <= self.played) {
             // An error means that the reader is gone. The seat then resumes at once.
-            _ = reached.send(seat.pause());
+            _ = barrier.reached.send(barrier.seat.pause());
         }
     }
 

@@ -26,9 +26,11 @@ impl Chat {
     /// session is reported as lost, and expires unless its client returns.
     pub fn release_seat(&self, seat: &Seat) {
         let epoch = seat.holder.clone();
-        if epoch.generation > 1 || !seat.is_unclaimed() {
-            return self.losses.report(epoch);
+        let is_new_session = epoch.generation <= 1;
+        if is_new_session && seat.is_unclaimed() {
+            self.sessions.end_session(epoch);
+        } else {
+            self.losses.report(epoch);
         }
-        self.sessions.end_session(epoch);
     }
 }

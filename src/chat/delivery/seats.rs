@@ -158,13 +158,8 @@ impl Seats {
     /// Like [`Seats::rooms`], but also includes the user's rooms that only this session has left.
     pub fn readable_rooms(&self, epoch: &SessionEpoch) -> Vec<Room> {
         let readable = |record: &SeatWithRooms| {
-            record
-                .rooms
-                .member_of
-                .union(&record.rooms.entered)
-                .filter(|room| record.rooms.lists(room))
-                .cloned()
-                .collect()
+            let rooms = &record.rooms;
+            rooms.member_of.union(&rooms.entered).filter(|room| rooms.lists(room)).cloned().collect()
         };
         self.read_seat_rooms(epoch, readable).unwrap_or_default()
     }
@@ -220,10 +215,10 @@ impl Seats {
         sids: &[Sid],
     ) -> Vec<Arc<Seat>> {
         let tables = self.tables.lock();
-        let in_rooms = rooms.iter().filter_map(|room| tables.by_room.get(&(ns.clone(), room.clone())));
-        let of_users = users.iter().filter_map(|user| tables.by_user.get(&(ns.clone(), user.clone()))).flatten();
-        let by_sid = of_users.chain(sids).filter_map(|sid| Some(&tables.seats.get(sid)?.seat));
-        let matching = in_rooms.flat_map(BTreeMap::values).chain(by_sid).filter(|seat| seat.ns == *ns);
+        let room_seats = rooms.iter().filter_map(|room| tables.by_room.get(&(ns.clone(), room.clone())));
+        let user_sids = users.iter().filter_map(|user| tables.by_user.get(&(ns.clone(), user.clone()))).flatten();
+        let sid_seats = user_sids.chain(sids).filter_map(|sid| Some(&tables.seats.get(sid)?.seat));
+        let matching = room_seats.flat_map(BTreeMap::values).chain(sid_seats).filter(|seat| seat.ns == *ns);
         let unique: BTreeMap<&Sid, &Arc<Seat>> = matching.map(|seat| (&seat.holder.sid, seat)).collect();
         unique.into_values().cloned().collect()
     }
@@ -268,7 +263,8 @@ impl Seats {
         if unchecked.is_empty() {
             unchecked.extend(tables.seats.keys().cloned());
         }
-        let batch = unchecked.drain(unchecked.len().saturating_sub(SEAT_SCAN_BATCH)..);
+        let batch_start = unchecked.len().saturating_sub(SEAT_SCAN_BATCH);
+        let batch = unchecked.drain(batch_start..);
         let mut seats: Vec<_> = batch.filter_map(|sid| Some(tables.seats.get(&sid)?.seat.clone())).collect();
         drop(tables);
         seats.retain(|seat| is_abandoned(seat));

@@ -75,7 +75,8 @@ mod tests {
         let start = Instant::now();
         for minute in 0..10 {
             let now = start + Duration::from_secs(60 * minute);
-            assert_eq!((0..500).filter(|n| admit(&mut throttle, "hall", &format!("{minute}-{n}"), now)).count(), 10);
+            let admitted = (0..500).filter(|user| admit(&mut throttle, "hall", &format!("{minute}-{user}"), now));
+            assert_eq!(admitted.count(), 10, "the room's burst");
         }
         assert!(throttle.meters.len() < 1500);
     }

@@ -41,9 +41,9 @@ impl UserPatternScope {
         let non_member_rights = rights.without_user_patterns(room.as_str());
         let membership = membership();
         // A token that can join through a read-only pattern must not gain write access by joining.
-        let may_have_joined = non_member_rights.listed != Right::None && !membership.is_granted;
+        let could_join_by_itself = non_member_rights.listed != Right::None && !membership.is_granted;
         let is_in_room = membership.is_member || membership.has_entered;
-        if is_in_room && !may_have_joined { rights.in_room(room.as_str()) } else { non_member_rights }
+        if is_in_room && !could_join_by_itself { rights.in_room(room.as_str()) } else { non_member_rights }
     }
 
     /// True if the token may give members of the room more rights than non-members.
@@ -74,14 +74,15 @@ impl Default for UserPatternWarnings {
 impl Chat {
     /// Warns if the seat's user is in the room through a user pattern, rather than added by the backend.
     pub(crate) fn warn_of_user_pattern_member(&self, seat: &Seat, rights: &Rights, room: &Room) {
-        let has_joined = || {
-            let facts = self.seats.access_facts(&seat.holder, room);
-            let has_user_pattern = |token| token != rights.without_user_patterns(room.as_str());
-            facts.is_some_and(|facts| has_user_pattern(facts.token) && !facts.membership.is_granted)
-        };
-        if !self.seats.user_patterns.needs_membership(rights, room) || !has_joined() {
+        if !self.seats.user_patterns.needs_membership(rights, room) {
             return;
         }
+        let Some(facts) = self.seats.access_facts(&seat.holder, room) else { return };
+        let uses_user_pattern = facts.token != rights.without_user_patterns(room.as_str());
+        if !uses_user_pattern || facts.membership.is_granted {
+            return;
+        }
+
         let UserPatternWarnings { used, used_log, .. } = &self.user_pattern_warnings;
         if used_log.is_due(&format!("{} {room}", seat.ns)) {
             tracing::warn!("{}", member_warning(&seat.ns, room));

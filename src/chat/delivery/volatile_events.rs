@@ -51,8 +51,11 @@ impl Chat {
 
     /// Sends an event from another node to the room's sockets on this node.
     pub fn receive_volatile(&self, event: VolatileRoomEvent) {
-        if typing_user(&event).is_some_and(|user| !self.seats.admit_typing(&event.ns, &event.room, &user)) {
-            return;
+        if let Some(user) = typing_user(&event) {
+            let is_admitted = self.seats.admit_typing(&event.ns, &event.room, &user);
+            if !is_admitted {
+                return;
+            }
         }
         if let Ok(encoded) = EncodedEvent::from_json(&event.name, event.body) {
             self.seats.send_volatile(&event.ns, &event.room, None, &encoded);

@@ -73,6 +73,7 @@ impl Chat {
         if timeout(CLUSTER_LEVEL_TIMEOUT, level_supported).await.is_err() {
             return Err(ExternalChangeError::NotKnown(self.nodes_without_level(level)));
         }
+
         let timeout_message =
             "the log is not accepting writes; the change will be applied as soon as there is a quorum";
         let applied = timeout(CHANGE_COMMIT_TIMEOUT, self.store.propose_and_wait(command)).await;

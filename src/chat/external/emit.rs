@@ -128,7 +128,7 @@ impl EmitRequest {
     pub(crate) fn for_workers(self) -> Result<WorkerEmit, ChatRefusal> {
         self.check_with(reserved_names::is_reserved_for_workers)?;
         let except = self.except.unwrap_or_default();
-        if !(self.users.is_empty() && except.users.is_empty()) {
+        if !self.users.is_empty() || !except.users.is_empty() {
             return Err(ChatRefusal::invalid_request("the sockets of workers have no users; specify rooms or sids"));
         }
         let recipients = |rooms: &[Room], sids: &[Sid]| Recipients {
@@ -179,15 +179,12 @@ impl EmitRequest {
     pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ChatRefusal> {
         self.check()?;
         self.args = self.args.into_iter().map(|arg| readable_json(arg.get()).unwrap_or(arg)).collect();
-        let excepted = self.except.as_mut().map(|except| (&mut except.rooms, &mut except.users));
-        for (rooms, users) in excepted.into_iter().chain([(&mut self.rooms, &mut self.users)]) {
-            rooms.iter_mut().for_each(|room| *room = chat.canonical_room(&self.ns, room.clone()));
-            users.iter_mut().for_each(|user| *user = chat.canonical_user_in(&self.ns, user.clone()));
-        }
+        self.canonicalize_names(chat);
         // Older nodes forward the arguments unchanged, so append the `null` here.
         if !chat.store.cluster_supports(level::OFFSET_RESTORE) && self.encode_event().with_trailing_null().is_some() {
             self.args.push(server_events::to_raw_json(&()));
         }
+
         let live = chat.store.read(|state| state.nodes()).into_iter().filter(|node| node.live);
         let sends = live.map(|node| {
             let emit = self.clone();
@@ -200,6 +197,7 @@ impl EmitRequest {
                 sockets.ok_or(node.info.name)
             }
         });
+
         let mut sockets = 0;
         let mut unreachable = Vec::new();
         for result in join_all(sends).await {
@@ -209,6 +207,21 @@ impl EmitRequest {
             }
         }
         Ok(EmitResponse { sockets, unreachable })
+    }
+
+    fn canonicalize_names(&mut self, chat: &Chat) {
+        let canonicalize = |rooms: &mut [Room], users: &mut [User]| {
+            for room in rooms {
+                *room = chat.canonical_room(&self.ns, room.clone());
+            }
+            for user in users {
+                *user = chat.canonical_user_in(&self.ns, user.clone());
+            }
+        };
+        if let Some(except) = &mut self.except {
+            canonicalize(&mut except.rooms, &mut except.users);
+        }
+        canonicalize(&mut self.rooms, &mut self.users);
     }
 
     /// Sends the event to the target sockets on another node. Returns their number, or `None` if the node does not
@@ -232,8 +245,10 @@ impl EmitRequest {
             let excepted: HashSet<&Sid> = excepted.iter().map(|seat| &seat.holder.sid).collect();
             seats.retain(|seat| !excepted.contains(&seat.holder.sid));
         }
+
         let plain = self.encode_event();
-        let event = EventEncodings { with_offset: plain.with_trailing_null().unwrap_or_else(|| plain.clone()), plain };
+        let with_offset = plain.with_trailing_null().unwrap_or_else(|| plain.clone());
+        let event = EventEncodings { with_offset, plain };
         for seat in &seats {
             let event = seat.choose_event_encoding(&event);
             if self.volatile {

@@ -30,10 +30,12 @@ impl EventWorker {
         };
         // An event without a valid room is refused later.
         let Ok(room) = payload.room() else { return Ok(()) };
+
         // The token alone decides most events. The exception is a read-only token in a conversation, where it allows
         // less than its patterns say.
         let is_read_only = self.rights.is_read_only();
-        if self.token_allows(action, &room) && !(is_read_only && Conversation::has_room_name_prefix(&room)) {
+        let is_read_only_in_conversation = is_read_only && Conversation::has_room_name_prefix(&room);
+        if self.token_allows(action, &room) && !is_read_only_in_conversation {
             return Ok(());
         }
         // This token may only repeat an existing join. The log does not know that, so wait for any `leave` in flight.
@@ -41,6 +43,7 @@ impl EventWorker {
             drop(self.seat.wait_until_commands_acked().await);
         }
         self.chat.warn_of_user_pattern_member(&self.seat, &self.rights, &room);
+
         let has_user_pattern = || self.rights.allows(action, room.as_str()) && !self.token_allows(action, &room);
         let checked = self.check_facts(&room, |facts| {
             if facts.has_right(action) {
@@ -53,17 +56,18 @@ impl EventWorker {
                 Err(FORBIDDEN_IN_ROOM)
             }
         });
-        checked.await.inspect_err(|refused| {
-            // Many apps rejoin their rooms on each connect and send nothing if that fails, so count it as a refused
-            // write.
-            if action == Action::Join && self.read_state(|state| state.is_member(&self.seat.ns, &self.seat.user, &room))
-            {
-                self.acks.witness.record_refusal(&self.seat.user, refused.code);
-            }
-            if *refused == USER_PATTERN_OPENS_NO_ROOM {
-                self.chat.warn_of_user_pattern_refusal(&self.seat.ns, &room);
-            }
-        })
+        checked.await.inspect_err(|refused| self.record_access_refusal(action, &room, refused))
+    }
+
+    fn record_access_refusal(&self, action: Action, room: &Room, refused: &ChatRefusal) {
+        // Many apps rejoin their rooms on each connect and send nothing if that fails, so count it as a refused write.
+        let is_member = || self.read_state(|state| state.is_member(&self.seat.ns, &self.seat.user, room));
+        if action == Action::Join && is_member() {
+            self.acks.witness.record_refusal(&self.seat.user, refused.code);
+        }
+        if *refused == USER_PATTERN_OPENS_NO_ROOM {
+            self.chat.warn_of_user_pattern_refusal(&self.seat.ns, room);
+        }
     }
 
     /// True if the token allows this action in an ordinary room, even for a non-member.
@@ -74,7 +78,8 @@ impl EventWorker {
 
     /// Returns the room if the session may perform `action` in it.
     pub(super) async fn require_access(&self, room: Room, action: Action) -> Result<Room, ChatRefusal> {
-        self.check_facts(&room, |facts| Ok(facts.check(action)?)).await.map(|()| room)
+        self.check_facts(&room, |facts| Ok(facts.check(action)?)).await?;
+        Ok(room)
     }
 
     /// Runs `check`. Before refusing, waits for the client's earlier commands, because one of them may be a `join`.

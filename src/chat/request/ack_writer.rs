@@ -82,13 +82,14 @@ impl AckWriter {
             self.witness.record_refusal(&self.seat.user, refused.code.as_ref());
         }
         // Never answer `moim:error` with `moim:error`, or a client that echoes every event would loop forever.
-        if !ack.is_requested() && event != server_events::ERROR_EVENT && self.may_send_error() {
+        let needs_error_event = !ack.is_requested() && event != server_events::ERROR_EVENT;
+        if needs_error_event && self.try_count_error_event() {
             _ = self.seat.write_unlogged(&server_events::error(Some(event), refused));
         }
         server_events::refusal_ack(refused)
     }
 
-    fn may_send_error(&self) -> bool {
+    fn try_count_error_event(&self) -> bool {
         let mut errors = self.errors.lock();
         if errors.since.elapsed() >= ERROR_EVENT_RATE_WINDOW {
             *errors = ErrorEventCounter { since: Instant::now(), count: 0 };

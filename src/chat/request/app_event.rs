@@ -56,7 +56,10 @@ impl AppHandlerEvent {
 
     pub(super) fn name(&self) -> String {
         match &self.data {
-            Value::Str(text, _) => event_name_and_payload(&event_name_escapes::strip_event_name_mark(text)).0,
+            Value::Str(text, _) => {
+                let (name, _) = event_name_and_payload(&event_name_escapes::strip_event_name_mark(text));
+                name
+            }
             Value::Bytes(_) => String::new(),
         }
     }
@@ -102,14 +105,13 @@ fn start_app_event_handlers(
         match handler(socket.clone(), data.clone(), id) {
             Ok(run) => {
                 let socket = socket.clone();
-                start_handler_eagerly(
-                    run.map(move |()| SocketStateSaver::save_changes_of(&socket)).boxed(),
-                    jobs.clone(),
-                );
+                let run_and_save = run.map(move |()| SocketStateSaver::save_changes_of(&socket));
+                start_handler_eagerly(run_and_save.boxed(), jobs.clone());
             }
             Err(error) => refusals.push(ChatRefusal::bad_arguments(name, error)),
         }
     }
+
     // The reason is not logged, because it may quote the client's data.
     if !refusals.is_empty() && BAD_ARGUMENTS_LOG_THROTTLE.is_due(&truncate_client_text(name)) {
         tracing::warn!(
@@ -138,23 +140,30 @@ impl EventWorker {
             () = self.wait_for_token_expiry() => return ControlFlow::Break(()),
             handlers = app.event_handlers(&name) => handlers,
         };
+
         let mut original = None;
         if !app.of.middleware.is_empty() {
             let event = middleware::Event { name: name.clone(), data: app_event.data.clone() };
             match app.run_middleware(&app_event.socket, event).await {
-                Ok(changed) => original = changed.map(|data| std::mem::replace(&mut app_event.data, data)),
+                Ok(None) => {}
+                Ok(Some(changed)) => original = Some(std::mem::replace(&mut app_event.data, changed)),
                 Err(why) => {
                     self.send_ack(&name, app_event.ack_handle(), Err(ChatRefusal::by_app_middleware(why))).await;
                     return ControlFlow::Continue(());
                 }
             }
         }
+
         if !handlers.is_empty() {
             let ack = app_event.ack_handle();
             if let Err(refused) = start_app_event_handlers(&name, &handlers, app_event) {
                 self.send_ack(&name, ack, Err(refused)).await;
             }
-        } else if transport.admit_event() {
+            return ControlFlow::Continue(());
+        }
+
+        let is_within_rate_limit = transport.admit_event();
+        if is_within_rate_limit {
             let original = original.as_ref().and_then(Value::as_str).map(|json| &**json);
             self.process_event(app_event.into_client_event(), original).await;
         } else {

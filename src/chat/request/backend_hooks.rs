@@ -108,25 +108,25 @@ impl HookJob {
 pub(super) struct HookState {
     pub address: IpAddr,
     consecutive_timeouts: u8,
-    /// When the last request ended.
-    ended_at: Option<Instant>,
+    last_request_ended_at: Option<Instant>,
     /// True if the current event has waited behind too many timeouts.
     fails_fast: bool,
 }
 
 impl HookState {
     pub fn new(address: IpAddr) -> Self {
-        Self { address, consecutive_timeouts: 0, ended_at: None, fails_fast: false }
+        Self { address, consecutive_timeouts: 0, last_request_ended_at: None, fails_fast: false }
     }
 
     pub fn begin_event(&mut self, job: Option<&HookJob>) {
-        self.fails_fast = self.consecutive_timeouts >= CONSECUTIVE_TIMEOUTS_MAX
-            && job.is_some_and(|job| Some(job.arrived_at) < self.ended_at);
+        let waited_behind_last_request =
+            job.zip(self.last_request_ended_at).is_some_and(|(job, ended_at)| job.arrived_at < ended_at);
+        self.fails_fast = self.consecutive_timeouts >= CONSECUTIVE_TIMEOUTS_MAX && waited_behind_last_request;
     }
 
     fn end_request(&mut self, is_timeout: bool) {
         self.consecutive_timeouts = if is_timeout { self.consecutive_timeouts.saturating_add(1) } else { 0 };
-        self.ended_at = Some(Instant::now());
+        self.last_request_ended_at = Some(Instant::now());
     }
 }
 
@@ -194,6 +194,7 @@ impl EventWorker {
             }
             _ => {}
         }
+
         let body = self.read_state(|state| {
             HookRequest::new(self, state, name).map(|request| request.check_json(state, command))
         })?;
@@ -204,6 +205,7 @@ impl EventWorker {
         };
         let response_bytes_max = text_bytes_max * ESCAPED_CHAR_BYTES + VERDICT_OVERHEAD_BYTES;
         let checked = self.call_backend(hooks, BackendRequestKind::Check, body, response_bytes_max, parse).await;
+
         if name == MESSAGE_EVENT
             && let Err(refused) = &checked
         {
@@ -263,6 +265,7 @@ impl EventWorker {
         if self.hook_state.fails_fast {
             return Err(BACKEND_UNAVAILABLE.into());
         }
+
         let began = Instant::now();
         let id = format!("req_{}", bytes_to_url_safe_chars(&random_bytes::<20>()));
         let is_idempotent = matches!(kind, BackendRequestKind::Check);
@@ -270,8 +273,10 @@ impl EventWorker {
         let user_slots = &self.budget.backend_requests;
         let address = self.hook_state.address;
         let response = hooks.post(&id, user_slots, address, request, || self.chat.cluster_time()).await;
-        self.hook_state.end_request(matches!(response, Err(RequestFailure::Timeout(_) | RequestFailure::Busy(_))));
+        let is_timeout = matches!(response, Err(RequestFailure::Timeout(_) | RequestFailure::Busy(_)));
+        self.hook_state.end_request(is_timeout);
         let result = response.map_err(HookError::Failed).and_then(|(status, body)| parse(status, &body));
+
         let (outcome, failure) = match &result {
             Ok(_) => (BackendOutcome::Ok, None),
             Err(HookError::Refused(_)) => (BackendOutcome::Refused, None),

@@ -74,6 +74,7 @@ impl<'a> HookRequest<'a> {
             vec![("text", text.to_owned()), member("fields", custom_fields_json(fields)), extra]
         };
         let id = |message: &Position| member("id", message.to_string());
+
         let members = match command {
             Command::Publish { room, text, mid, .. } => [in_room(room), content(text, "", member("mid", mid))],
             Command::PublishObject { room, text, fields, mid, .. } => {
@@ -120,6 +121,7 @@ pub(super) fn apply_changes(command: Command, changes: Changes, bytes_max: usize
         }
         command => command,
     };
+
     let change_content = |text: &mut String, fields: &mut String| -> Result<(), ChatRefusal> {
         let changed = IncomingMessage {
             text: changes.text.clone().unwrap_or_else(|| text.clone()),
@@ -131,6 +133,7 @@ pub(super) fn apply_changes(command: Command, changes: Changes, bytes_max: usize
         *fields = checked.fields;
         Ok(())
     };
+
     let changed = match (&mut command, &changes) {
         (Command::Publish { text, .. }, Changes { emoji: None, .. }) => change_content(text, &mut String::new()),
         (

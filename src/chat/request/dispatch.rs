@@ -123,15 +123,18 @@ impl EventWorker {
         let by = self.seat.holder.clone();
         let room = payload.room()?;
         let echoed = AckEchoedFields::Room(room.clone());
-        let command = if !self.is_session_only(payload)? {
+        if !self.is_session_only(payload)? {
             self.chat.marks.discard(ns, user, &room);
-            Command::Leave { by, room }
-        } else if payload.mutes_room()? {
+            return Ok(AcceptedEventAction::Propose(Command::Leave { by, room }, echoed));
+        }
+
+        // `Exit` also mutes the room for this session, whereas `UndoEnter` only undoes a session-only join.
+        let is_member = || self.read_state(|state| state.is_member(ns, user, &room));
+        let command = if payload.mutes_room()? {
             Command::Exit { by, room }
         } else if self.chat.store.cluster_supports(level::ACCESS_RULE) {
             Command::UndoEnter { by, room }
-        } else if Conversation::has_room_name_prefix(&room) || self.read_state(|state| state.is_member(ns, user, &room))
-        {
+        } else if Conversation::has_room_name_prefix(&room) || is_member() {
             // Older nodes cannot undo a member's join without muting the room, so the session stays in it.
             return Ok(AcceptedEventAction::Acknowledge(json!({ "room": room })));
         } else {
@@ -169,8 +172,9 @@ impl EventWorker {
     fn send_direct_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let to = self.parse_other_user(payload, "to")?;
         let IncomingMessage { text, fields, mid } = payload.direct_message(self.message_rules())?;
-        let name = self.rights.may_start_direct_chat(to.as_str()).then(|| Conversation::random_name(random_bytes()));
-        let message = Box::new(DirectMessage { to, name, text, fields, mid });
+        let new_room_name =
+            self.rights.may_start_direct_chat(to.as_str()).then(|| Conversation::random_name(random_bytes()));
+        let message = Box::new(DirectMessage { to, name: new_room_name, text, fields, mid });
         Ok(AcceptedEventAction::Propose(
             Command::Direct { by: self.seat.holder.clone(), message },
             AckEchoedFields::None,
@@ -226,7 +230,8 @@ impl EventWorker {
 
     async fn send_typing(&self, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
         let room = self.require_access(payload.room()?, Action::Write).await?;
-        if !self.chat.seats.admit_typing(&self.seat.ns, &room, &self.seat.user) {
+        let is_admitted = self.chat.seats.admit_typing(&self.seat.ns, &room, &self.seat.user);
+        if !is_admitted {
             return Ok(());
         }
         self.charge_fanout(&room, 0);

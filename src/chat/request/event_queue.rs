@@ -116,6 +116,7 @@ pub fn register_socket_handlers(
         event_began: std::time::Instant::now(),
     };
     chat.tasks.spawn(run_event_worker(worker, jobs, transport.clone()));
+
     socket.on_fallback(EventQueue {
         chat: chat.clone(),
         transport: transport.clone(),
@@ -143,7 +144,8 @@ async fn run_event_worker(
 ) {
     let seat = worker.seat.clone();
     let finish_event = |size| {
-        if seat.end_event(size) {
+        let is_backlog_empty = seat.end_event(size);
+        if is_backlog_empty {
             transport.notify_events_handled();
         }
     };
@@ -209,16 +211,23 @@ impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
                 self.queue_app_event(AppHandlerEvent { socket, data, id, jobs: app.begin_job() })
             };
         }
+
         let event = ClientEvent::new(&socket, data, id);
-        let job = HookJob::begin(&self.chat, &self.transport, || event_name_and_payload(&event.json).0);
-        if job.is_some() && is_too_late() {
-            drop(job);
+        let event_name = || {
+            let (name, _) = event_name_and_payload(&event.json);
+            name
+        };
+        let hook_job = HookJob::begin(&self.chat, &self.transport, event_name);
+        if hook_job.is_some() && is_too_late() {
+            drop(hook_job);
             return self.reject_late_event(event);
         }
-        if !self.reserve(event.size()) || !self.transport.admit_event() {
+        let has_capacity = self.reserve(event.size());
+        let is_admitted = has_capacity && self.transport.admit_event();
+        if !is_admitted {
             return self.reject_event(event);
         }
-        self.push(EventQueueItem::Event(Box::new(QueuedEvent { event, hook_job: job })));
+        self.push(EventQueueItem::Event(Box::new(QueuedEvent { event, hook_job })));
     }
 }
 
@@ -226,7 +235,8 @@ impl EventQueue {
     /// Adds an event's size to the seat's backlog. Returns false if the queue is full, in which case the caller must
     /// subtract it again.
     fn reserve(&self, size: usize) -> bool {
-        self.seat.begin_event(size) <= EVENT_QUEUE_BYTES_MAX && self.queue.len() < EVENT_QUEUE_EVENTS_MAX
+        let backlog_bytes = self.seat.begin_event(size);
+        backlog_bytes <= EVENT_QUEUE_BYTES_MAX && self.queue.len() < EVENT_QUEUE_EVENTS_MAX
     }
 
     fn push(&self, item: EventQueueItem) {
@@ -239,7 +249,8 @@ impl EventQueue {
     fn queue_app_event(&self, event: AppHandlerEvent) {
         let size = event.bytes();
         let hook_job = HookJob::begin(&self.chat, &self.transport, || event.name());
-        if self.reserve(size) {
+        let has_capacity = self.reserve(size);
+        if has_capacity {
             return self.push(EventQueueItem::AppEvent(Box::new(QueuedEvent { event, hook_job })));
         }
         let refused = event.into_client_event();
@@ -299,6 +310,7 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         let chat = self.chat.clone();
         let seat = self.seat.clone();
         let reason = socket_disconnect::corrected_disconnect_reason(&socket, reason);
+
         // The client or a handler called `disconnect()`. Both are permanent, but only for this namespace.
         if matches!(reason, DisconnectReason::ClientNSDisconnect | DisconnectReason::ServerNSDisconnect) {
             seat.vacate();
@@ -307,12 +319,14 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
             if reason == DisconnectReason::ServerNSDisconnect {
                 self.transport.forget_namespace(socket.ns());
             }
-            if self.queue.unbounded_send(EventQueueItem::Close).is_err() {
+            let is_worker_gone = self.queue.unbounded_send(EventQueueItem::Close).is_err();
+            if is_worker_gone {
                 chat.release_seat(&seat);
             }
             self.queue_app_handler(&socket, reason);
             return remove(socket);
         }
+
         if reason == DisconnectReason::HeartbeatTimeout {
             chat.metrics.outcomes.count_refused_client(ClientCause::PingTimeout);
         }

@@ -52,6 +52,7 @@ impl EventWorker {
         if self.seat.has_ended() || self.seat.is_transport_closed() {
             return;
         }
+
         let mut query = Query { worker: self, payload, barrier: None, paused: None };
         let result = match kind {
             QueryKind::Rooms => query.rooms().await,
@@ -63,6 +64,7 @@ impl EventWorker {
             QueryKind::Reactions => query.reactions(),
         };
         drop(reading);
+
         query.reach_barrier().await;
         match result {
             Ok(view) => _ = self.seat.write_large_ack(ack, &view),
@@ -86,7 +88,8 @@ impl Query<'_> {
     fn read<T>(&mut self, read: impl FnOnce(&State) -> T) -> T {
         let worker = self.worker;
         worker.read_state(|state| {
-            if self.barrier.is_none() && self.paused.is_none() {
+            let is_first_read = self.barrier.is_none() && self.paused.is_none();
+            if is_first_read {
                 self.barrier = Some(worker.chat.seats.read_barriers.add(state, &worker.seat));
             }
             read(state)

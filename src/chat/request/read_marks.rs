@@ -85,7 +85,10 @@ impl PendingReadMarks {
     fn remove_if(&self, ns: &Namespace, user: &User, room: &Room, condition: impl Fn(&Position) -> bool) {
         let mut pending = self.pending.lock();
         let key = (ns.clone(), user.clone());
-        let Some(rooms) = pending.get_mut(&key).filter(|rooms| rooms.get(room).is_some_and(condition)) else { return };
+        let Some(rooms) = pending.get_mut(&key) else { return };
+        if !rooms.get(room).is_some_and(condition) {
+            return;
+        }
         rooms.remove(room);
         if rooms.is_empty() {
             pending.remove(&key);

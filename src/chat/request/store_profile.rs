@@ -20,10 +20,10 @@ impl Chat {
     ) {
         let stored = self.store.read(|state| state.profile(ns, user)).map(|profile| profile.info);
         let describe = |info: Option<&str>| Command::Describe { by: by.clone(), info: info.map(str::to_owned) };
-        let has_no_profile = self.auth.info.is_none() || is_guest;
+        let must_have_no_profile = self.auth.info.is_none() || is_guest;
         let command = match (info, stored.as_deref()) {
-            (_, Some(_)) if has_no_profile => Some(describe(None)),
-            (_, None) if has_no_profile => None,
+            (_, Some(_)) if must_have_no_profile => Some(describe(None)),
+            (_, None) if must_have_no_profile => None,
             (Some(_), stored) => (info != stored).then(|| describe(info)),
             (None, Some(_)) => None,
             // Let the log decide, because this node may not yet have applied a profile that another device just stored.

@@ -53,13 +53,14 @@ impl EventWorker {
         if !identity.rights.namespaces.matches(self.seat.ns.as_str()) {
             return Err(ChatRefusal::bad_token(TokenRefusal::Namespace));
         }
+
         self.chat.seats.set_rights(&self.seat.holder, identity.rights.clone());
         self.rights = identity.rights;
         self.seat.set_token_expiry_and_key(identity.expires, identity.key);
         self.seat.set_user_info(identity.info.as_deref());
-        self.chat
-            .store_profile(&self.seat.holder, &self.seat.ns, &self.seat.user, identity.info.as_deref(), false)
-            .await;
+        let is_guest = false;
+        let Seat { holder, ns, user, .. } = &*self.seat;
+        self.chat.store_profile(holder, ns, user, identity.info.as_deref(), is_guest).await;
         Ok(json!({ "expires": identity.expires.map(|expires| expires.as_secs()) }))
     }
 

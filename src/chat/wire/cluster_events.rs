@@ -17,11 +17,14 @@ use super::server_events::{self, BackendMetadata};
 pub const GAP_JSON: &str = r#"{"why":"events between the last one and the next are not kept any more"}"#;
 
 /// Encodes events using the nodes' current names.
-pub struct ClusterEventEncoder(HashMap<NodeId, String>);
+pub struct ClusterEventEncoder {
+    node_names: HashMap<NodeId, String>,
+}
 
 impl ClusterEventEncoder {
     pub fn new(store: &Store) -> Self {
-        Self(store.read(|state| state.nodes()).into_iter().map(|node| (node.id, node.info.name)).collect())
+        let nodes = store.read(|state| state.nodes());
+        Self { node_names: nodes.into_iter().map(|node| (node.id, node.info.name)).collect() }
     }
 
     /// The event's data. Messages and their changes look as they do for clients, with the namespace added in front. A
@@ -32,31 +35,35 @@ impl ClusterEventEncoder {
 
     fn kind_json(&self, event: &ClusterEvent, kind: &Kind, metadata: BackendMetadata) -> String {
         let ClusterEvent { position, at, .. } = event;
-        let node_name = |node: &NodeId| self.0.get(node).cloned().unwrap_or_else(|| node.to_string());
-        let message = |ns, room, entry, reactions: &Reactions| {
+        let node_name = |node: &NodeId| self.node_names.get(node).cloned().unwrap_or_else(|| node.to_string());
+        let message_json = |ns, room, entry, reactions: &Reactions| {
             server_events::encode_message(Some(ns), metadata, room, entry, reactions).to_string()
         };
-        let finish = |mut data: serde_json::Value| {
+        let with_common_fields = |mut data: serde_json::Value| {
             data["at"] = json!(at);
             if !metadata.is_empty() {
                 data["moim"] = json!(metadata);
             }
             data.to_string()
         };
-        finish(match kind {
+
+        let data = match kind {
             Kind::ByOperator(kind) => {
                 return self.kind_json(event, kind, BackendMetadata { by: Some("operator"), ..metadata });
             }
             Kind::Entry { ns, room, entry } if entry.what.message().is_some() => {
-                return message(ns, room, entry, &Reactions::default());
+                return message_json(ns, room, entry, &Reactions::default());
             }
             Kind::Changed { ns, room, change } => match &**change {
-                MessageChange::Edited { message: entry, reactions } => return message(ns, room, entry, reactions),
+                MessageChange::Edited { message: entry, reactions } => return message_json(ns, room, entry, reactions),
                 MessageChange::Reacted { .. } => {
                     // The two objects are joined as text, so that the emojis keep their order.
-                    let head = finish(json!({ "ns": ns }));
-                    let (_, body) = server_events::message_change_event(room, change, false);
-                    return format!("{},{}", &head[..head.len() - 1], &body.get()[1..]);
+                    let head = with_common_fields(json!({ "ns": ns }));
+                    let with_own_reactions = false;
+                    let (_, body) = server_events::message_change_event(room, change, with_own_reactions);
+                    let head_without_closing_brace = &head[..head.len() - 1];
+                    let body_without_opening_brace = &body.get()[1..];
+                    return format!("{head_without_closing_brace},{body_without_opening_brace}");
                 }
             },
             Kind::Membership { ns, user, room: MemberRoom::Conversation { room, with }, id, .. } => {
@@ -92,7 +99,8 @@ impl ClusterEventEncoder {
             },
             Kind::Up(node) | Kind::Down(node) | Kind::Draining(node, _) => json!({ "node": node_name(node) }),
             Kind::Leader { term, node } => json!({ "node": node.as_ref().map(node_name), "term": term }),
-        })
+        };
+        with_common_fields(data)
     }
 }
 

@@ -121,13 +121,18 @@ impl<'a> EventPayload<'a> {
 
     fn names<T>(&self, kind: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<Vec<T>>, ChatRefusal> {
         let Some(json) = self.non_null_field("names") else { return Ok(None) };
-        let names =
-            serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|names| names.len() <= NAMES_PER_QUERY_MAX);
-        let parsed =
-            names.and_then(|names| names.iter().map(|name| parse(&json::name_from_json(name.get()).ok()?)).collect());
-        parsed.map(Some).ok_or_else(|| {
-            self.bad_request(format_args!("names is no array of up to {NAMES_PER_QUERY_MAX} {kind}' names"))
-        })
+        let invalid =
+            || self.bad_request(format_args!("names is no array of up to {NAMES_PER_QUERY_MAX} {kind}' names"));
+        let raw_names: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| invalid())?;
+        if raw_names.len() > NAMES_PER_QUERY_MAX {
+            return Err(invalid());
+        }
+        let mut names = Vec::with_capacity(raw_names.len());
+        for raw_name in raw_names {
+            let name = json::name_from_json(raw_name.get()).map_err(|_| invalid())?;
+            names.push(parse(&name).ok_or_else(invalid)?);
+        }
+        Ok(Some(names))
     }
 
     /// True if the request names a user with `to`, and no room.
@@ -136,12 +141,15 @@ impl<'a> EventPayload<'a> {
     }
 
     pub fn room_and_message_id(&self) -> Result<(Room, Position), ChatRefusal> {
-        Ok((self.room()?, self.message_id("id")?.ok_or_else(|| self.bad_request("id is missing"))?))
+        let room = self.room()?;
+        let id = self.message_id("id")?.ok_or_else(|| self.bad_request("id is missing"))?;
+        Ok((room, id))
     }
 
     pub fn emoji(&self) -> Result<String, ChatRefusal> {
         let json = self.non_null_field("emoji").ok_or_else(|| self.bad_request("emoji is missing"))?;
-        parse_emoji(&serde_json::from_str::<String>(json).unwrap_or_default()).map_err(|wrong| self.bad_request(wrong))
+        let text = serde_json::from_str::<String>(json).unwrap_or_default();
+        parse_emoji(&text).map_err(|problem| self.bad_request(problem))
     }
 
     pub fn message_id(&self, name: &str) -> Result<Option<Position>, ChatRefusal> {
@@ -183,8 +191,8 @@ impl<'a> EventPayload<'a> {
     /// Reads a boolean member. Any other value is refused, because a guess could do the opposite of what the client
     /// wants.
     pub fn strict_bool_field(&self, name: &str) -> Result<bool, ChatRefusal> {
-        let wrong = |_| self.bad_request(format_args!("{name} is neither true nor false"));
-        self.non_null_field(name).map_or(Ok(false), |json| json.parse().map_err(wrong))
+        let Some(json) = self.non_null_field(name) else { return Ok(false) };
+        json.parse().map_err(|_| self.bad_request(format_args!("{name} is neither true nor false")))
     }
 
     /// True if the member `name` exists, even if it is `null`.
@@ -193,7 +201,9 @@ impl<'a> EventPayload<'a> {
     }
 
     pub fn room_message(&self, rules: MessageRules) -> Result<(Room, IncomingMessage), ChatRefusal> {
-        self.object.as_ref().ok_or_else(|| self.bad_request("room and text are missing"))?;
+        if self.object.is_none() {
+            return Err(self.bad_request("room and text are missing"));
+        }
         Ok((self.room()?, self.parse_message(None, rules)?))
     }
 
@@ -207,13 +217,15 @@ impl<'a> EventPayload<'a> {
         self.parse_message(Some("mid"), rules)
     }
 
-    fn parse_message(&self, ignored: Option<&str>, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
+    fn parse_message(&self, ignored_member: Option<&str>, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
         let object = self.object.as_ref().ok_or_else(|| self.bad_request("text is missing"))?;
         let text = object.get("text").ok_or_else(|| self.bad_request("text is missing"))?;
-        let mid =
-            if ignored == Some("mid") { None } else { parse_mid(object).map_err(|wrong| self.bad_request(wrong))? };
-        let members = object.members().filter(|(name, _)| Some(*name) != ignored);
-        let fields = custom_message_fields(members).map_err(|wrong| self.bad_request(wrong))?;
+        let mid = match ignored_member {
+            Some("mid") => None,
+            _ => parse_mid(object).map_err(|problem| self.bad_request(problem))?,
+        };
+        let members = object.members().filter(|(name, _)| Some(*name) != ignored_member);
+        let fields = custom_message_fields(members).map_err(|problem| self.bad_request(problem))?;
         let message = IncomingMessage { text: text.to_owned(), fields, mid }.check_size(rules.bytes_max)?;
         if rules.text_type != TextType::Any && !text.starts_with('"') {
             return Err(self.bad_request("text must be a string on this server (text-type)"));
@@ -236,8 +248,8 @@ impl<'a> EventPayload<'a> {
         json::name_from_json(json).map_err(|other| self.bad_request(format_args!("{name} is {other} instead of text")))
     }
 
-    pub fn bad_request(&self, wrong: impl Display) -> ChatRefusal {
-        ChatRefusal::bad_payload(self.event, self.kind(), wrong)
+    pub fn bad_request(&self, problem: impl Display) -> ChatRefusal {
+        ChatRefusal::bad_payload(self.event, self.kind(), problem)
     }
 }
 

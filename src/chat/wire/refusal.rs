@@ -23,111 +23,91 @@ pub struct ChatRefusal<Code = &'static str> {
     pub retry: bool,
 }
 
-pub const NOT_MEMBER_REFUSAL: ChatRefusal = static_refusal("not_member", "join the room first", false);
-pub const FORBIDDEN_IN_ROOM: ChatRefusal =
-    static_refusal("forbidden", "this client has no right to do this in this room", false);
-pub const FORBIDDEN_CONVERSATION: ChatRefusal = static_refusal(
+pub const NOT_MEMBER_REFUSAL: ChatRefusal = permanent("not_member", "join the room first");
+pub const FORBIDDEN_IN_ROOM: ChatRefusal = permanent("forbidden", "this client has no right to do this in this room");
+pub const FORBIDDEN_CONVERSATION: ChatRefusal = permanent(
     "forbidden",
     "this client has no right to write to this user, or to join this room; a conversation that has ended begins again with a message that has \"to\"",
-    false,
 );
-pub const USER_PATTERN_OPENS_NO_ROOM: ChatRefusal = static_refusal(
+pub const USER_PATTERN_OPENS_NO_ROOM: ChatRefusal = permanent(
     "forbidden",
     "a right that begins with @ is for direct messages, and opens no room; send a message with \"to\" and the user's name instead of \"room\"",
-    false,
 );
-pub const READ_ONLY_TOKEN: ChatRefusal =
-    static_refusal("forbidden", "this client's token is read-only (moim_readonly)", false);
-pub const RECIPIENT_DELETED: ChatRefusal = static_refusal(
-    "not_found",
-    "the other user of this conversation is deleted, so nobody would get the message",
-    false,
-);
-pub const AUTHOR_UNKNOWN: ChatRefusal = static_refusal(
+pub const READ_ONLY_TOKEN: ChatRefusal = permanent("forbidden", "this client's token is read-only (moim_readonly)");
+pub const RECIPIENT_DELETED: ChatRefusal =
+    permanent("not_found", "the other user of this conversation is deleted, so nobody would get the message");
+pub const AUTHOR_UNKNOWN: ChatRefusal = permanent(
     "not_found",
     "this message is no longer kept, and the room cannot prove that this user wrote it; an operator can delete it",
-    false,
 );
-pub const TOO_LARGE_FOR_RECEIPTS: ChatRefusal = static_refusal(
+pub const TOO_LARGE_FOR_RECEIPTS: ChatRefusal = permanent(
     "too_large",
     "only rooms with up to 100 members (or presence.limit, if that is lower) show who has read or reacted",
-    false,
 );
-pub const NOT_AUTHOR_REFUSAL: ChatRefusal =
-    static_refusal("forbidden", "only its author can edit or delete a message", false);
-pub const USER_BLOCKED_REFUSAL: ChatRefusal =
-    static_refusal("blocked", "one of the two users has blocked the other", false);
+pub const NOT_AUTHOR_REFUSAL: ChatRefusal = permanent("forbidden", "only its author can edit or delete a message");
+pub const USER_BLOCKED_REFUSAL: ChatRefusal = permanent("blocked", "one of the two users has blocked the other");
 pub const MESSAGE_NOT_FOUND: ChatRefusal =
-    static_refusal("not_found", "this room has no such message; it may be deleted, or no longer kept", false);
-pub const EDIT_TOO_LARGE: ChatRefusal = static_refusal(
+    permanent("not_found", "this room has no such message; it may be deleted, or no longer kept");
+pub const EDIT_TOO_LARGE: ChatRefusal = permanent(
     "too_large",
     "edits have made this room's history twice as large as history.bytes; send a new message instead",
-    false,
 );
-pub const TOO_MANY_REACTIONS: ChatRefusal = static_refusal(
+pub const TOO_MANY_REACTIONS: ChatRefusal = permanent(
     "too_many_reactions",
     "this message has as many emojis or reactions as it can take, or is too old for them",
-    false,
 );
 pub const TOO_MANY_BLOCKED_USERS: ChatRefusal =
-    static_refusal("too_many_blocks", "this user has blocked 1000 others; remove a block first", false);
+    permanent("too_many_blocks", "this user has blocked 1000 others; remove a block first");
 pub const UNSUPPORTED_BY_CLUSTER: ChatRefusal =
-    static_refusal("unavailable", "this can be used when all nodes of the cluster run a version that knows it", true);
-pub const TOO_MANY_ROOMS: ChatRefusal = static_refusal("too_many_rooms", "leave a room first", false);
+    retryable("unavailable", "this can be used when all nodes of the cluster run a version that knows it");
+pub const TOO_MANY_ROOMS: ChatRefusal = permanent("too_many_rooms", "leave a room first");
 pub const MID_REUSED_REFUSAL: ChatRefusal =
-    static_refusal("mid_reused", "this mid was used for another message; make a new one for each message", false);
+    permanent("mid_reused", "this mid was used for another message; make a new one for each message");
 pub const SESSION_MOVED_REFUSAL: ChatRefusal =
-    static_refusal("unavailable", "another connection has taken over this session", true);
-pub const STORE_UNAVAILABLE: ChatRefusal = static_refusal(
+    retryable("unavailable", "another connection has taken over this session");
+pub const STORE_UNAVAILABLE: ChatRefusal = retryable(
     "unavailable",
     "no quorum responded in time, or the cluster is overloaded or has a full disk; the outcome is not known",
-    true,
 );
 pub const BACKEND_UNAVAILABLE: ChatRefusal =
-    static_refusal("unavailable", "the server's backend is not available now; send this again later", true);
-pub const CONNECTION_CLOSING: ChatRefusal = static_refusal(
-    "unavailable",
-    "this node is about to close the connection; send this again after the reconnect",
-    true,
-);
-pub const SESSION_ONLY_UNSUPPORTED: ChatRefusal = static_refusal(
-    "unavailable",
-    "only: \"session\" can be used when all nodes of the cluster run a version that knows it",
-    true,
-);
-pub const TOO_MANY_SESSIONS: ChatRefusal = static_refusal(
+    retryable("unavailable", "the server's backend is not available now; send this again later");
+pub const CONNECTION_CLOSING: ChatRefusal =
+    retryable("unavailable", "this node is about to close the connection; send this again after the reconnect");
+pub const SESSION_ONLY_UNSUPPORTED: ChatRefusal =
+    retryable("unavailable", "only: \"session\" can be used when all nodes of the cluster run a version that knows it");
+pub const TOO_MANY_SESSIONS: ChatRefusal = retryable(
     "too_many_sessions",
     "this user has as many connections as one user may have (limits.connections-per-user); close some of them",
-    true,
 );
-pub const RATE_LIMITED_REFUSAL: ChatRefusal = static_refusal(
+pub const RATE_LIMITED_REFUSAL: ChatRefusal = retryable(
     "rate_limited",
     "this client sends more events than can be processed; send the next ones when some of them have been acknowledged",
-    true,
 );
-pub const BUDGET_EXHAUSTED: ChatRefusal = static_refusal(
+pub const BUDGET_EXHAUSTED: ChatRefusal = retryable(
     "rate_limited",
     "this user has stored as much as one user may in an hour (limits.history-per-user); send this again later",
-    true,
 );
-pub const UNREADABLE_KEYS_REFUSAL: ChatRefusal = static_refusal(
+pub const UNREADABLE_KEYS_REFUSAL: ChatRefusal = retryable(
     "unavailable",
     "the keys that tokens are signed with cannot be read now; the token before it stays in use",
-    true,
 );
 pub const RELAYED_TOO_LARGE: ChatRefusal =
-    static_refusal("too_large", "a relayed event, which is not stored, must be smaller than 64 KiB", false);
+    permanent("too_large", "a relayed event, which is not stored, must be smaller than 64 KiB");
 
-const fn static_refusal(code: &'static str, message: &'static str, retry: bool) -> ChatRefusal {
-    ChatRefusal { code, message: Cow::Borrowed(message), retry }
+const fn permanent(code: &'static str, message: &'static str) -> ChatRefusal {
+    ChatRefusal { code, message: Cow::Borrowed(message), retry: false }
+}
+
+const fn retryable(code: &'static str, message: &'static str) -> ChatRefusal {
+    ChatRefusal { code, message: Cow::Borrowed(message), retry: true }
 }
 
 impl ChatRefusal {
     /// Refuses a payload that is invalid for `event`. The message includes a valid example for `kind`.
     pub(crate) fn bad_payload(event: &str, kind: Option<EventKind>, problem: impl Display) -> Self {
         let payload = kind.unwrap_or(EventKind::Relayed).spec().example;
-        let example =
-            format!("socket.emit({}{}{payload})", quote_client_text(event), if payload.is_empty() { "" } else { ", " });
+        let comma = if payload.is_empty() { "" } else { ", " };
+        let example = format!("socket.emit({}{comma}{payload})", quote_client_text(event));
         Self::new("bad_request", format!("{problem}; this event is sent like this: {example}"))
     }
 

@@ -34,11 +34,16 @@ fn normalize_admin_address(address: &str) -> Result<String, CliError> {
     if let Ok(port) = address.parse() {
         return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string());
     }
-    let host_port = address.split_once("://").map_or(address, |(_, host_port)| host_port).rsplit_once(':');
-    if host_port.is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err()) {
+    let without_scheme = address.split_once("://").map_or(address, |(_, host_port)| host_port);
+    let has_host_and_port =
+        without_scheme.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    if !has_host_and_port {
         return Err(invalid_address_error(address));
     }
-    Ok(address.parse().map_or_else(|_| address.to_owned(), |listening| reachable_address(listening).to_string()))
+    match address.parse() {
+        Ok(listening) => Ok(reachable_address(listening).to_string()),
+        Err(_) => Ok(address.to_owned()),
+    }
 }
 
 fn invalid_address_error(text: &str) -> CliError {

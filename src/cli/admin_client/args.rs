@@ -73,11 +73,12 @@ impl AdminConnectionArgs {
     }
 
     async fn open(self, purpose: Purpose) -> Result<AdminClient, CliError> {
-        let say = |level: Purpose, text: String| {
-            if purpose >= level {
+        let print_note = |min_purpose: Purpose, text: String| {
+            if purpose >= min_purpose {
                 print_error(&text);
             }
         };
+
         let mut authorization = self.explicit_token()?.as_deref().map(bearer_header).transpose()?;
         let caller = Caller { has_token: authorization.is_some(), changes_cluster: purpose == Purpose::Change };
         let target = self.choose_target(caller).await?;
@@ -86,26 +87,33 @@ impl AdminConnectionArgs {
             _ => (None, None),
         };
         self.trust_certificates(certificates_file)?;
-        let local_node = |url: String| {
-            say(Purpose::Display, format!("using the local node at {url}"));
+
+        let announce_local_node = |url: String| {
+            print_note(Purpose::Display, format!("using the local node at {url}"));
             for dev in running_dev_clusters() {
-                say(Purpose::Display, format!("to use \"moim dev\" instead, add --admin {}", dev.first_address()));
+                print_note(
+                    Purpose::Display,
+                    format!("to use \"moim dev\" instead, add --admin {}", dev.first_address()),
+                );
             }
             vec![url]
         };
         let addresses = match target {
             Target::Flag(addresses) => addresses,
             Target::Variable(addresses) => {
-                say(Purpose::Change, format!("asking {}", addresses.join(",")));
+                print_note(Purpose::Change, format!("asking {}", addresses.join(",")));
                 addresses
             }
-            Target::LocalNode(node, listener) => local_node(node.responding_url(listener, authorization.clone()).await),
-            Target::DefaultAddress => local_node(default_admin_address().to_string()),
+            Target::LocalNode(node, listener) => {
+                announce_local_node(node.responding_url(listener, authorization.clone()).await)
+            }
+            Target::DefaultAddress => announce_local_node(default_admin_address().to_string()),
             Target::Dev(dev) => {
-                say(Purpose::Read, format!("using the \"moim dev\" cluster at {}", dev.first_address()));
+                print_note(Purpose::Read, format!("using the \"moim dev\" cluster at {}", dev.first_address()));
                 dev.admin_addresses
             }
         };
+
         if let (None, Some(file)) = (&authorization, token_file) {
             authorization = Some(bearer_header(&read_local_token(&file)?)?);
         }

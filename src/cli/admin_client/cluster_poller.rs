@@ -58,9 +58,12 @@ impl ClusterPoller {
     /// # Errors
     /// If no node of this cluster responds.
     pub async fn poll(&mut self) -> Result<&ClusterStatus, CliError> {
-        if is_complete(&self.latest) || self.complete_responder.as_ref() == Some(&self.responder) {
-            self.complete_responder = is_complete(&self.latest).then(|| self.responder.clone());
+        if is_complete(&self.latest) {
+            self.complete_responder = Some(self.responder.clone());
+        } else if self.complete_responder.as_ref() == Some(&self.responder) {
+            self.complete_responder = None;
         }
+
         let preferred = self.complete_responder.as_ref().unwrap_or(&self.responder).clone();
         let preferred_status = self.read(&preferred).await;
         let alternative = if preferred_status.as_ref().is_ok_and(ClusterStatus::has_leader) {
@@ -68,6 +71,7 @@ impl ClusterPoller {
         } else {
             self.find(&preferred, |cluster| cluster.has_leader() || preferred_status.is_err()).await
         };
+
         (self.responder, self.latest) = match alternative {
             Some(alternative) => alternative,
             None => (preferred, preferred_status?),
@@ -93,7 +97,8 @@ impl ClusterPoller {
         let port = address.rsplit_once(':').map_or("", |(_, port)| port);
         let hosts = self.given.given_addresses().filter_map(|given| given.rsplit_once(':'));
         let mut expected: Vec<_> = hosts.map(|(host, _)| format!("{host}:{port}")).collect();
-        if !address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
+        let is_unspecified = address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
+        if !is_unspecified {
             expected.push(format!("{scheme}{address}"));
         }
         expected.into_iter().for_each(|address| self.add_with_tls_too(address));
@@ -121,9 +126,9 @@ impl ClusterPoller {
     }
 
     async fn read(&self, address: &Endpoint) -> Result<ClusterStatus, CliError> {
-        let cluster = self.given.at_address(address).cluster_status().await?;
-        if cluster.cluster == self.latest.cluster {
-            Ok(cluster)
+        let status = self.given.at_address(address).cluster_status().await?;
+        if status.cluster == self.latest.cluster {
+            Ok(status)
         } else {
             Err(CliError::failed(format!("the node at {address} is not in this cluster")))
         }

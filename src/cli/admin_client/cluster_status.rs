@@ -21,9 +21,10 @@ pub const ISOLATED_NODE_TABLE_NOTE: &str = "this node cannot reach any of the ot
 /// Explains why writes are blocked, as far as the responding node knows. `None` if there is a leader with a quorum.
 pub fn no_quorum_reason(cluster: &ClusterStatus) -> Option<&'static str> {
     let others = || cluster.nodes.iter().filter(|node| node.name != cluster.node);
+    let is_isolated = || !cluster.node.is_empty() && others().count() > 0 && others().all(|node| node.ready.is_none());
     if cluster.has_leader() {
         None
-    } else if !cluster.node.is_empty() && others().count() > 0 && others().all(|node| node.ready.is_none()) {
+    } else if is_isolated() {
         Some(ISOLATED_NODE_TABLE_NOTE)
     } else {
         Some(NO_LEADER_TABLE_NOTE)

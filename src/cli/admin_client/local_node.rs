@@ -48,7 +48,9 @@ impl LocalNode {
         let config =
             Settings::read_some(settings_file, &READ_SETTINGS).map_err(|problem| unusable(problem.to_string()))?;
         let ip = config.admin.ip();
-        if UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
+        let is_foreign_ip =
+            UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable);
+        if is_foreign_ip {
             let file = settings_file.display();
             let admin = config.admin;
             return Err(unusable(format!("{file} has the admin address {admin}, but this machine is not {ip}")));

@@ -128,7 +128,7 @@ impl Machine {
     /// Chooses the cluster, or explains why the operator must specify one.
     fn choose(&self, caller: Caller) -> Result<Choice, String> {
         let default = default_admin_address();
-        let (node, is_node_expected) = match &self.settings {
+        let (node_choice, is_node_expected) = match &self.settings {
             InstalledSettings::Missing => (Choice::DefaultAddress { warning: None }, false),
             InstalledSettings::Unusable { why, .. } if !self.is_default_in_use => return Err(why.clone()),
             // Not every user may read the file, and a node at the default address can be reached without it.
@@ -146,14 +146,17 @@ impl Machine {
                 ));
             }
             InstalledSettings::Usable { address, .. } => {
-                (Choice::InstalledNode, self.has_state_directory || *address != default)
+                let has_run_or_is_customized = self.has_state_directory || *address != default;
+                (Choice::InstalledNode, has_run_or_is_customized)
             }
         };
-        if is_node_expected || self.is_default_in_use || caller.has_token {
-            return Ok(node);
+
+        let rules_out_dev = is_node_expected || self.is_default_in_use || caller.has_token;
+        if rules_out_dev {
+            return Ok(node_choice);
         }
         match &self.dev_addresses[..] {
-            [] => Ok(node),
+            [] => Ok(node_choice),
             [_] => Ok(Choice::Dev),
             several => {
                 Err(format!("more than one \"moim dev\" is running; choose --admin {}", several.join(" or --admin ")))

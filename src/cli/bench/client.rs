@@ -32,6 +32,14 @@ pub const PACKET_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// default of 128 KiB.
 const WEBSOCKET_READ_BYTES: usize = 16 << 10;
 
+const PING: &str = "2";
+const PONG: &str = "3";
+const CONNECT: &str = "40";
+const DISCONNECT: &str = "41";
+const EVENT: &str = "42";
+const ACK: &str = "43";
+const CONNECT_ERROR: &str = "44";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerUrl {
     pub host: String,
@@ -161,16 +169,19 @@ impl BenchClient {
                 target.url.host, target.url.port
             ))
         };
+
         let started = Instant::now();
         let stream = with_packet_timeout(target.url.connect()).await;
         let stream = stream?.map_err(|e| make_error("cannot connect", &e))?;
         stream.set_nodelay(true).map_err(|e| make_error("cannot connect", &e))?;
         let connected = Instant::now();
+
         let address = format!("ws://{}:{}{}/?EIO=4&transport=websocket", target.url.host, target.url.port, target.path);
         let config = WebSocketConfig::default().read_buffer_size(WEBSOCKET_READ_BYTES);
         let upgraded =
             with_packet_timeout(tokio_tungstenite::client_async_with_config(address, stream, Some(config))).await?;
         let (stream, _) = upgraded.map_err(|e| make_error("no WebSocket", &e))?;
+
         let prefix = if target.ns == "/" { String::new() } else { format!("{},", target.ns) };
         let mut client = Self { stream, prefix, target, pid: None, last_ack_id: 0 };
         let opened = Instant::now();
@@ -192,7 +203,7 @@ impl BenchClient {
                 auth["offset"] = offset.into();
             }
         }
-        self.send_text_frame(format!("40{}{auth}", self.prefix)).await?;
+        self.send_text_frame(format!("{CONNECT}{}{auth}", self.prefix)).await?;
         let ready = first_event_argument(&self.wait_for_event("ready").await?, "ready").unwrap_or_default();
         Ok(serde_json::from_value::<ReadyEventPayload>(ready).unwrap_or_default().recovered)
     }
@@ -220,7 +231,7 @@ impl BenchClient {
     pub async fn emit(&mut self, event: &str, payload: &str) -> Result<u64, CliError> {
         self.last_ack_id += 1;
         let id = self.last_ack_id;
-        self.send_text_frame(format!("42{}{id}[\"{event}\",{payload}]", self.prefix)).await?;
+        self.send_text_frame(format!("{EVENT}{}{id}[\"{event}\",{payload}]", self.prefix)).await?;
         Ok(id)
     }
 
@@ -258,8 +269,8 @@ impl BenchClient {
                 None => return Err(self.connection_error(&"closed")),
             };
             let Message::Text(text) = message else { continue };
-            if text.as_str() == "2" {
-                self.send_text_frame("3".to_owned()).await?;
+            if text.as_str() == PING {
+                self.send_text_frame(PONG.to_owned()).await?;
             } else if let Some(packet) = self.parse_packet(text)? {
                 return Ok(packet);
             }
@@ -270,17 +281,17 @@ impl BenchClient {
         let (kind, rest) = text.split_at_checked(2).unwrap_or((&text, ""));
         let body = rest.strip_prefix(self.prefix.as_str()).unwrap_or(rest);
         match kind {
-            "42" => {
+            EVENT => {
                 let start = text.len() - body.len();
                 Ok(Some(ReceivedBenchPacket::Event(PacketJsonSlice { frame: text, start })))
             }
-            "43" => Ok(parse_ack(body)),
-            "40" => {
+            ACK => Ok(parse_ack(body)),
+            CONNECT => {
                 let reply: Value = serde_json::from_str(body).unwrap_or_default();
                 self.pid = reply["pid"].as_str().map(str::to_owned);
                 Ok(None)
             }
-            "41" | "44" => Err(self.connection_error(&format!("the server sent {text}"))),
+            DISCONNECT | CONNECT_ERROR => Err(self.connection_error(&format!("the server sent {text}"))),
             _ => Ok(None),
         }
     }
@@ -361,11 +372,13 @@ mod tests {
             matches!(parse_ack("17[{\"ok\":true}]"), Some(ReceivedBenchPacket::Ack { id: 17, body }) if body == "[{\"ok\":true}]")
         );
         assert!(parse_ack("[1]").is_none());
+
         let event = "[\"message\",{\"text\":1},\"m1.abcd.00000000007\"]";
         assert_eq!(first_event_argument(event, "message").unwrap()["text"], 1);
         assert!(
             first_event_argument(event, "mess").is_none() && first_event_argument("[\"ready\"]", "ready").is_none()
         );
+
         assert_eq!(event_recovery_offset(event).as_deref(), Some("m1.abcd.00000000007"));
         assert!(
             event_recovery_offset("[\"typing\",{},null]").is_none() && event_recovery_offset("[\"x\",\"y\"]").is_none()

@@ -38,7 +38,8 @@ impl ConnectBench {
         drop(BenchClient::connect(self.common.connect_target(self.sockets), None).await?);
         tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
         let resident_before = servers.resident_kib();
-        let cpu = servers.cpu_seconds();
+        let cpu_before = servers.cpu_seconds();
+
         let total = LatencyHistogram::new();
         let tcp = LatencyHistogram::new();
         let upgrade = LatencyHistogram::new();
@@ -46,6 +47,7 @@ impl ConnectBench {
         let mut clients = Vec::new();
         let started = Instant::now();
         let mut last_progress = Instant::now();
+
         let due = stream::iter(0..self.sockets).then(async |number| {
             if let Some(rate) = self.rate {
                 sleep_until((started + Duration::from_secs(number as u64) / rate).into()).await;
@@ -67,8 +69,9 @@ impl ConnectBench {
             }
         }
         let took = started.elapsed();
-        let cpu = servers.cpu_seconds() - cpu;
+        let cpu = servers.cpu_seconds() - cpu_before;
         tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
+
         let mut report = BenchFigures::new("connect");
         report.add("sockets", self.sockets as f64);
         report.add("connects_per_second", self.sockets as f64 / took.as_secs_f64());

@@ -43,8 +43,10 @@ impl FanoutBench {
         let started = Instant::now();
         let mut clients = self.common.connect_and_join(self.sockets, |number| load.room_of(number)).await?;
         let join_time = started.elapsed();
+
         let servers = self.common.server_processes();
         let outcome = load.run(&mut clients, &servers).await?;
+
         let mut report = BenchFigures::new("fanout");
         report.add("sockets", self.sockets as f64);
         report.add("entered_after_s", join_time.as_secs_f64());

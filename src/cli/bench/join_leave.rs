@@ -34,13 +34,15 @@ impl JoinLeaveBench {
         let latency = LatencyHistogram::new();
         let done = AtomicU64::new(0);
         let started = Instant::now();
-        let cpu = servers.cpu_seconds();
+        let cpu_before = servers.cpu_seconds();
         let end = started + Duration::from_secs(self.seconds);
+
         let work = try_join_all(clients.into_iter().map(|client| run_join_leave_loop(client, end, &latency, &done)));
         let (result, ()) = join(work, print_request_rate(end, &done)).await;
         result?;
+
         let took = started.elapsed().as_secs_f64();
-        let cpu = servers.cpu_seconds() - cpu;
+        let cpu = servers.cpu_seconds() - cpu_before;
         let requests = done.into_inner() as f64;
         let mut report = BenchFigures::new("rooms");
         report.add("sockets", self.sockets as f64);
@@ -77,11 +79,11 @@ async fn run_join_leave_loop(
 }
 
 async fn print_request_rate(end: Instant, done: &AtomicU64) {
-    let mut before = 0;
+    let mut previous_total = 0;
     while Instant::now() + BENCH_PROGRESS_INTERVAL < end {
         tokio::time::sleep(BENCH_PROGRESS_INTERVAL).await;
-        let now = done.load(Ordering::Relaxed);
-        print_progress(&format!("{} requests in the last second", now - before));
-        before = now;
+        let total = done.load(Ordering::Relaxed);
+        print_progress(&format!("{} requests in the last second", total - previous_total));
+        previous_total = total;
     }
 }

@@ -83,7 +83,7 @@ impl MessageLoad {
         clients: &mut Vec<BenchClient>,
         servers: &MeasuredServerPids,
     ) -> Result<LoadOutcome, CliError> {
-        let cpu = servers.cpu_seconds();
+        let cpu_before = servers.cpu_seconds();
         let run = Arc::new(LoadRun {
             load: self,
             start: Instant::now(),
@@ -100,10 +100,12 @@ impl MessageLoad {
             stops.push(stop);
             tasks.spawn(run.clone().send_and_receive(number, client, stopped));
         }
+
         run.report_progress().await;
         let received_in_time = run.received.load(Ordering::Relaxed) as f64;
-        let cpu = servers.cpu_seconds() - cpu;
+        let cpu = servers.cpu_seconds() - cpu_before;
         let deliveries_per_second = received_in_time / run.start.elapsed().as_secs_f64();
+
         while !run.is_complete() && Instant::now() < run.end() + DELIVERY_GRACE_PERIOD {
             sleep(COMPLETION_POLL_INTERVAL).await;
         }
@@ -111,6 +113,7 @@ impl MessageLoad {
         let mut numbered = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
         numbered.sort_by_key(|(number, _)| *number);
         clients.extend(numbered.into_iter().map(|(_, client)| client));
+
         if let Some(refusal) = run.refusal.get() {
             print_progress(&format!(
                 "the server refused messages, which count as missing. The first response: {refusal}"
@@ -203,12 +206,12 @@ impl LoadRun {
 
     /// Prints progress until the run ends.
     async fn report_progress(&self) {
-        let mut before = 0;
+        let mut previous_total = 0;
         while Instant::now() < self.end() {
             sleep(BENCH_PROGRESS_INTERVAL.min(self.end() - Instant::now())).await;
-            let now = self.received.load(Ordering::Relaxed);
-            print_progress(&format!("{} deliveries in the last second", now - before));
-            before = now;
+            let total = self.received.load(Ordering::Relaxed);
+            print_progress(&format!("{} deliveries in the last second", total - previous_total));
+            previous_total = total;
         }
     }
 }
@@ -216,7 +219,8 @@ impl LoadRun {
 /// Returns when a message was due, relative to the start of the run. `None` for any other event.
 fn parse_message_send_time(body: &str) -> Option<Duration> {
     let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
-    Some(Duration::from_micros(rest.split_once(TIMESTAMP_DELIMITER)?.0.parse().ok()?))
+    let (micros, _) = rest.split_once(TIMESTAMP_DELIMITER)?;
+    Some(Duration::from_micros(micros.parse().ok()?))
 }
 
 #[cfg(test)]

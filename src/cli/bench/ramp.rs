@@ -47,6 +47,7 @@ impl RampBench {
         let sockets = rooms.saturating_mul(members);
         let mut clients = self.common.connect_and_join(sockets, |number| load.room_of(number)).await?;
         let servers = self.common.server_processes();
+
         let mut report = BenchFigures::new("ramp");
         report.add("sockets", sockets as f64);
         let mut search = SaturationSearch::new(Duration::from_millis(self.p99_ms));
@@ -59,7 +60,8 @@ impl RampBench {
                 let cpu = outcome.cpu_seconds_per_delivery * members as f64;
                 report.add(format!("at_{rate}_cpu_seconds_per_1000_messages"), cpu * 1000.0);
             }
-            if search.record_step(rate, outcome.latency.quantile(0.99), outcome.missing).is_break() {
+            let next = search.record_step(rate, outcome.latency.quantile(0.99), outcome.missing);
+            if next.is_break() {
                 break;
             }
         }

@@ -41,16 +41,18 @@ impl ReconnectStormBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
         let mut clients = self.common.connect_and_join(self.sockets, storm_room_of).await?;
         let servers = self.common.server_processes();
-        let cpu = servers.cpu_seconds();
+        let cpu_before = servers.cpu_seconds();
         let latency = LatencyHistogram::new();
         let round_duration = LatencyHistogram::new();
         let mut recovered = 0;
         let mut offsets: Vec<Option<String>> = vec![None; self.sockets];
+
         for round in 1..=self.rounds {
             if self.message {
                 send_to_each_room(&mut clients, &mut offsets).await?;
             }
             let disconnected = cut_bench_connections(std::mem::take(&mut clients), &mut offsets).await;
+
             let started = Instant::now();
             let tasks = disconnected
                 .into_iter()
@@ -59,6 +61,7 @@ impl ReconnectStormBench {
             let reconnected = results.collect::<Result<Vec<_>, _>>()?;
             round_duration.record(started.elapsed());
             print_progress(&format!("round {round}: all back after {} ms", started.elapsed().as_millis()));
+
             for (number, (mut client, is_recovered)) in reconnected.into_iter().enumerate() {
                 if is_recovered {
                     recovered += 1;
@@ -69,6 +72,7 @@ impl ReconnectStormBench {
                 clients.push(client);
             }
         }
+
         let connects = (self.sockets * self.rounds) as f64;
         let mut report = BenchFigures::new("storm");
         report.add("sockets", self.sockets as f64);
@@ -76,7 +80,7 @@ impl ReconnectStormBench {
         report.add_percentiles("all_", &round_duration);
         report.add("recovered", recovered as f64 / connects);
         if !servers.is_empty() {
-            report.add("cpu_seconds_per_1000_connects", (servers.cpu_seconds() - cpu) * 1000.0 / connects);
+            report.add("cpu_seconds_per_1000_connects", (servers.cpu_seconds() - cpu_before) * 1000.0 / connects);
         }
         Ok(report)
     }

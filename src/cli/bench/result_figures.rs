@@ -1,6 +1,6 @@
 //! A benchmark's results: named figures that are printed as a table or JSON, and checked against limits.
 
-use std::{str::FromStr, sync::Arc, time::Duration};
+use std::{cmp::Ordering, str::FromStr, sync::Arc, time::Duration};
 
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
@@ -67,17 +67,17 @@ impl BenchFigures {
     /// `Usage` if a limit names an unknown figure. `Failed` lists the violated limits.
     pub fn check_limits(&self, max: &[BenchThreshold], min: &[BenchThreshold]) -> Result<(), CliError> {
         let mut violations = Vec::new();
-        for (limits, direction) in [(max, "above"), (min, "below")] {
-            for limit in limits {
-                let value = self.value_of(&limit.figure)?;
-                if (direction == "above" && value > limit.value) || (direction == "below" && value < limit.value) {
-                    violations.push(format!(
-                        "{} is {}, {direction} {}",
-                        limit.figure,
-                        format_significant_digits(value),
-                        format_significant_digits(limit.value)
-                    ));
-                }
+        let upper_limits = max.iter().map(|limit| (limit, Ordering::Greater, "above"));
+        let lower_limits = min.iter().map(|limit| (limit, Ordering::Less, "below"));
+        for (limit, violating_order, direction) in upper_limits.chain(lower_limits) {
+            let value = self.value_of(&limit.figure)?;
+            if value.partial_cmp(&limit.value) == Some(violating_order) {
+                violations.push(format!(
+                    "{} is {}, {direction} {}",
+                    limit.figure,
+                    format_significant_digits(value),
+                    format_significant_digits(limit.value)
+                ));
             }
         }
         if violations.is_empty() { Ok(()) } else { Err(CliError::failed(violations.join("; "))) }
@@ -126,7 +126,9 @@ pub struct LatencyHistogram(Arc<Mutex<Histogram<u64>>>);
 
 impl LatencyHistogram {
     pub fn new() -> Self {
-        let histogram = Histogram::new_with_bounds(1, HISTOGRAM_LATENCY_MAX_US, 3).expect("valid bounds");
+        let significant_digits = 3;
+        let histogram =
+            Histogram::new_with_bounds(1, HISTOGRAM_LATENCY_MAX_US, significant_digits).expect("valid bounds");
         Self(Arc::new(Mutex::new(histogram)))
     }
 

@@ -71,9 +71,9 @@ impl RollingRestartBench {
     }
 
     async fn measure_rounds(&self, deploying: &Mutex<()>) -> Result<BenchFigures, CliError> {
-        let command = self.restart.clone().map(|command| RestartMethods { in_place: false, command: Some(command) });
+        let by_command = self.restart.clone().map(|command| RestartMethods { in_place: false, command: Some(command) });
         let in_place = self.in_place.then_some(RestartMethods { in_place: true, command: None });
-        let (first, second) = if command.is_some() { (command, in_place) } else { (in_place, None) };
+        let (first, second) = if by_command.is_some() { (by_command, in_place) } else { (in_place, None) };
         let mut report = self.measure_restart_round(first, deploying).await?;
         if second.is_some() {
             report.append_with_prefix("in_place_", self.measure_restart_round(second, deploying).await?);
@@ -102,6 +102,7 @@ impl RollingRestartBench {
         let run = Arc::new(RestartBenchState::new());
         let members = self.start_clients(&run).await?;
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
+
         let started = Instant::now();
         match methods {
             Some(methods) => {
@@ -111,6 +112,7 @@ impl RollingRestartBench {
             None => self.wait_for_manual_restart(&run.gaps).await?,
         }
         let took = started.elapsed();
+
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
         run.stop_sending.cancel();
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
@@ -167,7 +169,7 @@ impl RollingRestartBench {
     }
 
     fn collect_figures(&self, run: &RestartBenchState, members: &[ReconnectingClient], took: Duration) -> BenchFigures {
-        let acked = run.acked.lock();
+        let acked_by_room = run.acked.lock();
         let gaps = &run.gaps;
         let mut due = 0_u64;
         let mut lost = 0_u64;
@@ -177,7 +179,7 @@ impl RollingRestartBench {
             for message in &member.received {
                 *copies.entry(*message).or_default() += 1;
             }
-            for message in acked.get(&member.room_number()).into_iter().flatten() {
+            for message in acked_by_room.get(&member.room_number()).into_iter().flatten() {
                 due += 1;
                 if !copies.contains_key(message) {
                     lost += 1;
@@ -185,11 +187,12 @@ impl RollingRestartBench {
             }
             doubled += copies.values().map(|count| count - 1).sum::<u64>();
         }
+
         let emitted = f64::from(run.emitted.load(Ordering::Relaxed));
-        let acked = acked.values().map(Vec::len).sum::<usize>() as f64;
+        let acked = acked_by_room.values().map(Vec::len).sum::<usize>() as f64;
         let reconnects = gaps.count() as f64;
         let new_sessions = run.new_sessions.load(Ordering::Relaxed) as f64;
-        let mut report = BenchFigures::new("rolling-restart");
+
         // For a client that is still disconnected, the gap and the silence last until now.
         let mut still_away = 0.0;
         for gap in members.iter().filter_map(|member| Some(member.disconnected_at?.elapsed())) {
@@ -198,6 +201,8 @@ impl RollingRestartBench {
             run.silence_ms.fetch_max(gap.as_millis() as u64, Ordering::Relaxed);
         }
         let disconnects = reconnects + still_away;
+
+        let mut report = BenchFigures::new("rolling-restart");
         report.add("sockets", self.sockets as f64);
         report.add("restart_seconds", took.as_secs_f64());
         report.add("disconnects", disconnects);
@@ -242,8 +247,10 @@ mod tests {
                 let member = bench.new_client(run.clone(), number);
                 ReconnectingClient { received, disconnected_at: (number == 1).then_some(a_minute_ago), ..member }
             });
+
         let report: serde_json::Value =
             serde_json::from_str(&bench.collect_figures(&run, &members, Duration::ZERO).to_json()).unwrap();
+
         // Message 2 did not reach the first room's second member. Message 4 was never acknowledged, so it is not due.
         let expected = [
             ("acked", 3.0),

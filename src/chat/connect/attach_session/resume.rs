@@ -88,8 +88,8 @@ impl Recovery for ChatRecovery<'_> {
 impl ChatRecovery<'_> {
     fn read_and_encode(&self, seat: &Seat, offset: Position) -> Result<Vec<EventEncodings>, ReplayFailure> {
         let chat = self.chat;
-        let (missed, notices) = chat
-            .budget_of(&seat.user)
+        let budget = chat.budget_of(&seat.user);
+        let (missed, notices) = budget
             .read_state(&chat.store, |state| chat.sessions.read_replay(state, seat, offset, chat.seats.has_receipts))?;
         Ok(chat.encode_replay_events(seat, self.client, &missed, &notices))
     }

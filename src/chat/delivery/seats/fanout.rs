@@ -108,8 +108,15 @@ impl FanoutWriter {
 
     /// Writes a replayable event without an offset, because handlers written for earlier versions expect one argument.
     pub(super) fn write_without_offset(&mut self, seats: Vec<Arc<Seat>>, event: &EncodedEvent) {
-        self.stale_offsets
-            .extend(seats.iter().filter(|seat| seat.wants_offsets() && seat.mark_offset_stale()).cloned());
+        for seat in &seats {
+            if !seat.wants_offsets() {
+                continue;
+            }
+            let is_newly_stale = seat.mark_offset_stale();
+            if is_newly_stale {
+                self.stale_offsets.push(seat.clone());
+            }
+        }
         let write = if seats.len() >= LARGE_ROOM_SEATS_MIN { Seat::batch_unlogged } else { Seat::write_unlogged };
         self.write_to_seats(seats, |seat| write(seat, event));
     }

@@ -7,6 +7,10 @@ use moim_raft::command::{MessageChange, Namespace, Position, ReadMark, Room, Use
 use super::{CROWDED_ROOM_SEATS_MIN, FanoutWriter, Seats};
 use crate::session::seat::{MergeableReaction, Seat};
 
+/// Whether an event includes `mine`, the emojis that the receiving user has reacted with.
+const WITH_MINE: bool = true;
+const WITHOUT_MINE: bool = false;
+
 impl Seats {
     pub(super) fn play_message_change(
         &self,
@@ -23,22 +27,22 @@ impl Seats {
         let (reactor_seats, others): (Vec<Arc<Seat>>, _) =
             self.in_room(ns, room).into_iter().partition(|seat| Some(&seat.user) == reactor);
         let is_crowded = reactor_seats.len() + others.len() >= CROWDED_ROOM_SEATS_MIN;
-        let encode =
-            |change: &MessageChange, with_mine| self.encoder.encode_message_change(room, at, change, with_mine);
+        let encode = |change: &MessageChange| self.encoder.encode_message_change(room, at, change, WITHOUT_MINE);
         if !reactor_seats.is_empty() {
-            fanout.write_non_message(reactor_seats, &encode(change, true));
+            fanout.write_non_message(reactor_seats, &self.encoder.encode_message_change(room, at, change, WITH_MINE));
         }
         if others.is_empty() {
             return;
         }
         match change {
             MessageChange::Reacted { message, reactions, .. } if is_crowded => {
-                let merged = MessageChange::Reacted { message: *message, reactions: reactions.clone(), cause: None };
-                let single = encode(change, false);
-                let merged = encode(&merged, false);
+                let without_cause =
+                    MessageChange::Reacted { message: *message, reactions: reactions.clone(), cause: None };
+                let single = encode(change);
+                let merged = encode(&without_cause);
                 fanout.merge_reaction(others, &MergeableReaction { message: *message, single, merged });
             }
-            _ => fanout.write_non_message(others, &encode(change, false)),
+            _ => fanout.write_non_message(others, &encode(change)),
         }
     }
 
@@ -59,7 +63,7 @@ impl Seats {
         for (mine, seats) in by_own_emojis {
             let (MessageChange::Reacted { reactions, .. } | MessageChange::Edited { reactions, .. }) = &mut change;
             reactions.mine = mine.cloned();
-            fanout.write_non_message(seats, &self.encoder.encode_message_change(room, at, &change, true));
+            fanout.write_non_message(seats, &self.encoder.encode_message_change(room, at, &change, WITH_MINE));
         }
     }
 

@@ -89,15 +89,18 @@ impl Seats {
         // If no client of this node opened the session, there is no pending attach and the default rights apply.
         let rights =
             self.tables.lock().pending_attaches.get(&sid).map(|pending| pending.rights.clone()).unwrap_or_default();
+
         let [member_of, entered, silenced, granted] =
             [rooms, entered, silenced, granted].map(HashSet::<Room>::from_iter);
         let rooms = SeatRooms { member_of, entered, silenced, granted, rights, user_patterns: self.user_patterns };
         let mut received: Vec<Room> = rooms.received().cloned().collect();
         received.sort_unstable();
+
         let bounds = SeatBounds { queue_bytes_max: self.queue_bytes_max, slow: self.slow_consumers.clone() };
         let mut seat = Seat::new(epoch, ns.clone(), user.clone(), seam, received.clone(), bounds);
         seat.gap = gap_ms.map(Duration::from_millis);
         let seat = Arc::new(seat);
+
         let mut tables = self.tables.lock();
         for room in received {
             tables.by_room.entry((ns.clone(), room)).or_default().insert(sid.clone(), seat.clone());
@@ -202,26 +205,26 @@ impl Seats {
         let mut seats = self.in_room(ns, room);
         if entry.what.is_member_event() {
             // The user's own sessions are notified even if they have silenced the room.
-            seats.extend(
-                self.of_user(ns, &entry.user, |record| {
-                    record.rooms.silenced.contains(room) && record.rooms.lists(room)
-                }),
-            );
+            let has_silenced =
+                |record: &SeatWithRooms| record.rooms.silenced.contains(room) && record.rooms.lists(room);
+            seats.extend(self.of_user(ns, &entry.user, has_silenced));
         }
         message_trace::trace_message_delivered(entry, seats.len());
         if seats.is_empty() {
             return;
         }
-        if entry.what.message().is_some() {
+
+        let is_message = entry.what.message().is_some();
+        if is_message {
             self.delivered.inc_by(seats.len() as u64);
         }
         // The event is encoded once for all seats.
         let event = self.encoder.encode_room_entry(room, entry);
-        match entry.what.message() {
-            Some(_) => {
-                fanout.write_message(seats, &event, event.with_offset.wire_bytes(ns.as_str()), self.queue_bytes_max)
-            }
-            None => fanout.write_non_message(seats, &event),
+        if is_message {
+            let bytes = event.with_offset.wire_bytes(ns.as_str());
+            fanout.write_message(seats, &event, bytes, self.queue_bytes_max);
+        } else {
+            fanout.write_non_message(seats, &event);
         }
     }
 

@@ -31,7 +31,7 @@ impl Seats {
         &self,
         ns: &Namespace,
         event: SummaryEvent,
-        command: Position,
+        command_position: Position,
         fanout: &mut FanoutWriter,
     ) {
         let seats = self.in_room(ns, event.room);
@@ -40,7 +40,9 @@ impl Seats {
                 .as_ref()
                 .is_some_and(|store| store.read(|state| state.has_deletion_after(ns, event.room, event.position)))
         };
-        if event.position < command || (seats.len() >= CROWDED_ROOM_SEATS_MIN && has_later_deletion()) {
+        let is_before_last_of_command = event.position < command_position;
+        let is_crowded = seats.len() >= CROWDED_ROOM_SEATS_MIN;
+        if is_before_last_of_command || (is_crowded && has_later_deletion()) {
             fanout.write_non_message(seats, &self.encoder.encode_summary_event(event, None));
         } else {
             self.write_with_summaries(ns, event, seats, fanout);
@@ -85,20 +87,22 @@ impl Seats {
         let Some(store) = &self.store else {
             return fanout.write_non_message(seats, &self.encoder.encode_summary_event(event, None));
         };
+
         let mut by_unread: BTreeMap<Option<usize>, Vec<Arc<Seat>>> = BTreeMap::new();
-        let mut last = None;
+        let mut last_message = None;
         for batch in seats.chunks(UNREAD_COUNT_BATCH) {
             let users: Vec<&User> = batch.iter().map(|seat| &seat.user).collect();
             let counts = store.read(|state| {
-                last = LastMessage::read(state, ns, room, position);
+                last_message = LastMessage::read(state, ns, room, position);
                 state.unread_counts_at(ns, room, position, &users)
             });
             for (seat, unread) in batch.iter().zip(counts) {
                 by_unread.entry(unread).or_default().push(seat.clone());
             }
         }
+
         for (unread, seats) in by_unread {
-            let summary = unread.map(|unread| RoomSummary { unread, last: last.clone() });
+            let summary = unread.map(|unread| RoomSummary { unread, last: last_message.clone() });
             fanout.write_non_message(seats, &self.encoder.encode_summary_event(event, summary));
         }
     }

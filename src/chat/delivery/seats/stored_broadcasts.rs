@@ -42,6 +42,7 @@ impl Seats {
         let seats = records.map(|record| &record.seat).filter(|seat| seat.ns == *ns).cloned();
         let (skipped, receivers): (Vec<Arc<Seat>>, _) = seats.partition(|seat| except.contains(&seat.holder.sid));
         drop(tables);
+
         if !receivers.is_empty() {
             let event = self.encoder.encode_broadcast(position, broadcast);
             fanout.write_to_seats(receivers, |seat| seat.write_broadcast(&event));

@@ -8,7 +8,9 @@ use super::*;
 #[test]
 fn disconnected_seat_stays_visible_to_a_pending_attach() {
     let metrics = Metrics::default();
-    let seats = Seats::new(1, 1 << 20, EventEncoder::default(), &metrics);
+    let node = 1;
+    let queue_bytes_max = 1 << 20;
+    let seats = Seats::new(node, queue_bytes_max, EventEncoder::default(), &metrics);
     let mut fanout = FanoutWriter::default();
     let epoch = SessionEpoch { sid: Sid::from_random([1; _]), generation: 1 };
     let ns = Namespace::new("/").expect("a name");
@@ -17,7 +19,7 @@ fn disconnected_seat_stays_visible_to_a_pending_attach() {
         Effect::Unseated { holder: epoch.clone(), ns: ns.clone(), user: user.clone(), why: UnseatReason::Disconnected };
     let attached = AttachedSession {
         holder: epoch.clone(),
-        node: 1,
+        node,
         incarnation: 1,
         ns,
         user,
@@ -28,11 +30,13 @@ fn disconnected_seat_stays_visible_to_a_pending_attach() {
         gap_ms: None,
         is_kept: false,
     };
+
     let pending_attach = seats.register_pending_attach(&epoch.sid, &Arc::default());
     seats.play(Position(1), Effect::Seated(attached), &mut fanout);
     seats.play(Position(2), disconnected, &mut fanout);
     assert!(seats.is_empty());
     assert!(seats.get(&epoch).is_some_and(|seat| seat.is_disconnected()));
+
     drop(pending_attach);
     assert!(seats.get(&epoch).is_none());
 }

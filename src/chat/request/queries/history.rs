@@ -64,6 +64,7 @@ impl HistoryRange {
         let id = payload.message_id("id")?;
         let around = payload.message_id("around")?;
         let has_bounds = after.is_some() || before.is_some();
+
         match (id, around, since) {
             (None, None, None) => Ok(Self::Between { after, before }),
             (Some(id), None, None) if !has_bounds => Ok(Self::One(id)),
@@ -156,7 +157,9 @@ impl Query<'_> {
         let range = HistoryRange::parse(self.payload)?;
         // Another tab may have the id from a node that is ahead, so catch up first. An id that is still unknown then
         // belongs to another cluster.
-        if matches!(range, HistoryRange::Since(since) if since > store.read(State::position)) {
+        if let HistoryRange::Since(since) = range
+            && since > store.read(State::position)
+        {
             _ = store.linearizable().await;
         }
         Ok(HistoryRequest { range, limit: self.payload.page_size()? })

@@ -50,11 +50,11 @@ impl RoomCursor {
     }
 
     fn includes(self, activity: Activity) -> bool {
-        activity.position() < self.position
-            && match activity {
-                Activity::Message { at, position } => (at, position) < self.message,
-                Activity::Join { position, .. } => position < self.join,
-            }
+        let is_below_own_bound = match activity {
+            Activity::Message { at, position } => (at, position) < self.message,
+            Activity::Join { position, .. } => position < self.join,
+        };
+        activity.position() < self.position && is_below_own_bound
     }
 
     /// The cursor after a page. `None` if no rooms remain.
@@ -116,8 +116,10 @@ fn newest_first<T>(mut rooms: Vec<(Activity, T)>) -> Vec<(Activity, T)> {
     rooms.sort_unstable_by_key(|(activity, _)| *activity);
     let first_join = rooms.partition_point(|(activity, _)| matches!(activity, Activity::Message { .. }));
     let mut joins = rooms.split_off(first_join);
-    let mut merged = Vec::with_capacity(rooms.len() + joins.len());
-    for (message, room) in rooms.into_iter().rev() {
+    let with_messages = rooms;
+
+    let mut merged = Vec::with_capacity(with_messages.len() + joins.len());
+    for (message, room) in with_messages.into_iter().rev() {
         let is_newer = |join: Activity| join.position() > message.position() || join.time() > message.time();
         while let Some(newer) = joins.pop_if(|(join, _)| is_newer(*join)) {
             merged.push(newer);

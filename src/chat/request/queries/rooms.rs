@@ -118,13 +118,17 @@ impl Query<'_> {
         let worker @ EventWorker { chat, seat, .. } = self.worker;
         chat.marks.flush_user(&chat.store, &seat.ns, &seat.user).await;
         self.pause_seat().await;
-        let mut rooms = chat.seats.readable_rooms(&seat.holder);
-        let listed = rooms.len();
-        rooms.retain(is_requested);
-        worker.budget.charge_read((listed - rooms.len()) as u64 * LISTED_ROOM_BYTES, Instant::now());
+
+        let mut names = chat.seats.readable_rooms(&seat.holder);
+        let readable_count = names.len();
+        names.retain(is_requested);
+        let skipped_count = readable_count - names.len();
+        worker.budget.charge_read(skipped_count as u64 * LISTED_ROOM_BYTES, Instant::now());
+
         let sort_key = |state: &State, room: &Room| Some((worker.room_activity(state, room)?, room.clone()));
-        let unsorted = self.read_in_batches(&rooms, ROOM_SORT_BATCH, sort_key).await;
+        let unsorted = self.read_in_batches(&names, ROOM_SORT_BATCH, sort_key).await;
         let (page, next) = page_of_rooms(unsorted, before.unwrap_or(RoomCursor::START), limit);
+
         let with_session = self.payload.is_field_true("session");
         let describe = |state: &State, room: &Room| worker.describe_room(state, room, with_session);
         let rooms = self.read_in_batches(&page, ROOM_DETAILS_BATCH, describe).await;
@@ -167,14 +171,14 @@ impl EventWorker {
     fn join_position(&self, state: &State, room: &Room) -> Option<Position> {
         let ns = &self.seat.ns;
         let user = &self.seat.user;
-        let entered = || {
+        let session_only_join = || {
             let session = state.session(&self.seat.holder.sid)?;
             if state.conversation(ns, room).is_some() {
                 return None;
             }
             session.entered.into_iter().find(|(entered, _)| entered == room).map(|(_, position)| position)
         };
-        state.joined_at(ns, user, room).or_else(entered)
+        state.joined_at(ns, user, room).or_else(session_only_join)
     }
 
     /// A room's entry in the list. `None` if the client has since lost access to the room.
@@ -184,7 +188,8 @@ impl EventWorker {
         self.access_facts_in(state, room).ok()?.check(Action::List).ok()?;
         let direct = state.conversation(ns, room).map(|conversation| {
             let other = conversation.other_user(user);
-            let view = other.map(|other| self.view_user(state, room, other, false)).unwrap_or_default();
+            let wants_nodes = false;
+            let view = other.map(|other| self.view_user(state, room, other, wants_nodes)).unwrap_or_default();
             ConversationPartner { with: other.cloned(), view }
         });
         Some(RoomListEntry {

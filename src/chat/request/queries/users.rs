@@ -56,11 +56,13 @@ impl Query<'_> {
         let wants_nodes = payload.is_field_true("nodes");
         let requested = payload.user_names()?;
         let room = payload.room()?;
+
         // The first count of a large room is costly, so only a client that may read the room can cause it.
         let facts = worker.read_state(|state| worker.access_facts_in(state, &room));
         if facts.is_ok_and(|facts| facts.check(Action::Read).is_ok()) {
             internal::prepare_online_count(&worker.chat.store, ns, &room).await;
         }
+
         let page = self.read_room(|state, room| {
             let canonical =
                 |names: Vec<User>| names.into_iter().map(|name| state.canonical_user_in(ns, name)).collect();
@@ -100,7 +102,8 @@ impl EventWorker {
             return internal::count_online_members(state, ns, room);
         };
         let members = state.members(ns, room, None, conversation.users.len());
-        members.iter().filter(|user| self.view_user(state, room, user, false).online).count()
+        let wants_nodes = false;
+        members.iter().filter(|user| self.view_user(state, room, user, wants_nodes).online).count()
     }
 
     /// A user's presence and profile as this client sees them in a room. A hidden user appears never to have connected.

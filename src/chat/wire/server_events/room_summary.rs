@@ -35,7 +35,8 @@ impl LastMessage {
         let RoomEntry { position, at, user, what } = entry;
         let content = what.message().filter(|content| content.text.len() <= PREVIEW_BYTES_MAX && !is_later_text);
         let text = content.and_then(|content| readable_json(content.text));
-        Some(Self { id: position.to_string(), user: Some(user).filter(|user| *user != User::SERVER), at, text })
+        let user = (user != User::SERVER).then_some(user);
+        Some(Self { id: position.to_string(), user, at, text })
     }
 }
 
@@ -49,7 +50,7 @@ pub(crate) struct RoomSummary {
 impl RoomSummary {
     /// One user's summary at a position. `None` if the count would take too long.
     pub fn read(state: &State, ns: &Namespace, room: &Room, user: &User, upto: Position) -> Option<Self> {
-        let unread = state.unread_counts_at(ns, room, upto, &[user]).pop()??;
+        let unread = state.unread_counts_at(ns, room, upto, &[user]).pop().flatten()?;
         Some(Self { unread, last: LastMessage::read(state, ns, room, upto) })
     }
 }

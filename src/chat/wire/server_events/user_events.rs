@@ -6,6 +6,9 @@ use serde_json::json;
 use super::{membership_json, to_raw_json};
 use crate::session::offsets::{EventEncoder, EventEncodings};
 
+const LISTED: bool = true;
+const UNLISTED: bool = false;
+
 impl EventEncoder {
     /// Encodes an event for the sessions of `user`. Conversations use a separate event, because older clients display
     /// the room name of every `joined`.
@@ -21,9 +24,11 @@ impl EventEncoder {
             UserChange::Left { room: MemberRoom::Ordinary { room, .. }, .. } | UserChange::Removed { room, .. } => {
                 membership("left", room)
             }
-            UserChange::Joined(MemberRoom::Conversation { room, with }) => conversation(room, with, true),
-            UserChange::Left { room: MemberRoom::Conversation { room, with }, .. } => conversation(room, with, false),
-            UserChange::OtherUserDeleted(room) => conversation(room, &None, true),
+            UserChange::Joined(MemberRoom::Conversation { room, with }) => conversation(room, with, LISTED),
+            UserChange::Left { room: MemberRoom::Conversation { room, with }, .. } => {
+                conversation(room, with, UNLISTED)
+            }
+            UserChange::OtherUserDeleted(room) => conversation(room, &None, LISTED),
             UserChange::Blocked { user, removed } => {
                 ("moim:blocked", to_raw_json(&json!({ "user": user, "removed": removed })))
             }
