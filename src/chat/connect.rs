@@ -6,6 +6,8 @@
 //! handler      (socketioxide has written the reply) ─▶ the seat gets its socket: `ready`, replay, queued events, live
 //! ```
 //!
+//! A command is *played* once its effects have been written to this node's seats.
+//!
 //! Invariants:
 //! - `recovered` is decided before the reply is written, because it cannot be changed afterwards. If the replay is
 //!   incomplete, the client gets a new session.
@@ -110,6 +112,7 @@ impl Admission for Chat {
         match self.attach_client(connect, &client).await {
             Ok(()) => Ok(()),
             Err(AttachError::TooManySessions) => {
+                // The CONNECT succeeds, because a stock client does not retry after a CONNECT_ERROR.
                 self.count_user_limit_refusal(&client.ns, &client.user);
                 connect.set_reply(&Sid::from_random(random_bytes()), None);
                 AdmissionOutcome::Rejected(refusal::TOO_MANY_SESSIONS).store_in(&connect.socket);
@@ -186,7 +189,7 @@ impl Chat {
         Ok(())
     }
 
-    /// Records an admitted client as evidence for deploy verdicts, and classifies it as a [`Writer`].
+    /// Records an admitted client as evidence that this node's deploy works, and classifies it as a [`Writer`].
     fn record_admission(&self, client: &IdentifiedClient, session: &SessionAwaitingSocket) -> Writer {
         let AttachedSeat { seat, transport_loss, .. } = &session.attached;
         let is_inherited = session.reply == ConnectReply::Suppressed;

@@ -1,7 +1,8 @@
 //! Processes a client's events. Each one becomes a command for the log, a read of the state, or an event for other
 //! clients.
 //!
-//! A command is acknowledged when this node plays it, so its ack follows all events that precede it in the log.
+//! A command is acknowledged when this node *plays* it (writes its effects to the sockets), so its ack follows all
+//! events that precede it in the log.
 //!
 //! | file | purpose |
 //! | --- | --- |

@@ -1,4 +1,6 @@
 //! Attaches a client to a session: either its previous one, with a replay of what it missed, or a new one.
+//!
+//! A session's *pid* is the secret that resumes it. A *seat* is the ordered queue in front of a socket.
 
 mod resume;
 
@@ -33,13 +35,14 @@ use crate::{
 /// An attach is charged as this many bytes read for each of the user's rooms beyond `FREE_ROOMS_PER_ATTACH`.
 const ATTACH_BYTES_PER_ROOM: u64 = 2 << 10;
 const FREE_ROOMS_PER_ATTACH: usize = 32;
-/// How long an attach or a replay waits for its user's budget. Shorter than the timeout for claiming a seat.
+/// How long an attach or a replay waits for its user's read budget. Shorter than the timeout for claiming a seat.
 const ATTACH_BUDGET_TIMEOUT: Duration = Duration::from_secs(3);
 const READS_TOO_MUCH: TransientFailure = TransientFailure("its user reads too much");
 
 /// Why a client cannot be attached. Transient reasons must not reach the client as a permanent refusal, because a stock
 /// client would not reconnect.
 pub enum AttachError {
+    /// A transient failure: the transport is cut, so that the client retries.
     Cut(TransientFailure),
     /// The user is at the connection limit. Some of the connections may be dead ones that the server has not noticed
     /// yet.
@@ -112,7 +115,7 @@ impl Chat {
         }
     }
 
-    /// Waits for the budget of a user with many rooms and charges it, because the new seat is added to every room.
+    /// Waits for the read budget of a user with many rooms and charges it, because the new seat is added to every room.
     async fn charge_attach(&self, client: &IdentifiedClient) -> Result<(), AttachError> {
         let room_count = self.store.read(|state| state.rooms_of_user(&client.ns, &client.user).len());
         let Some(charged_rooms) = room_count.checked_sub(FREE_ROOMS_PER_ATTACH) else { return Ok(()) };
@@ -157,7 +160,8 @@ impl Chat {
                     self.release_seat(&seat);
                     return Err(failure);
                 }
-                // Since it was compared, the profile may have been deleted along with the user's last session.
+                // `store_session_data` skips an unchanged profile, but that profile may since have been deleted along
+                // with the user's last session.
                 if self.auth.info.is_some() {
                     self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 }
@@ -173,7 +177,7 @@ impl Chat {
         }
     }
 
-    /// Stores a session's additional data: the request to track its end, the backend's note, and its user's profile.
+    /// Stores a session's additional data: the request to track its end, the auth hook's note, and its user's profile.
     /// All commands are proposed before the first one is awaited, so that they share a commit.
     async fn store_session_data(
         &self,
@@ -240,7 +244,7 @@ impl Chat {
         reason.unwrap_or_else(|| "an operator has banned this user".to_owned())
     }
 
-    /// Looks up the seat that the player created, and binds it to the client's transport.
+    /// Looks up the seat that was created when the attach was played, and binds it to the client's transport.
     fn bind_seat(
         &self,
         epoch: &SessionEpoch,

@@ -67,6 +67,8 @@ impl Chat {
         Ok(IdentifiedClient { user: self.canonical_user_in(&client.ns, client.user), ..client })
     }
 
+    /// Authenticates through the backend. Its decision is kept with the session as a *note*, which can spare the call
+    /// when the client returns.
     async fn authenticate_by_hook(
         &self,
         hook: &AuthHookClient,

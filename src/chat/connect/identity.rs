@@ -87,8 +87,8 @@ impl<'a> ConnectRequest<'a> {
         self.auth_field(name).and_then(|json| serde_json::from_str(json).ok())
     }
 
-    /// The identity that the client claims, trusted without proof. `is_checked` is true if one of the application's
-    /// admission checks may still set the user.
+    /// The identity that the client claims, trusted without proof. If the application has admission
+    /// checks, one of them may still set the user.
     pub fn claimed_identity(
         &self,
         authenticator: &Authenticator,
@@ -220,9 +220,10 @@ pub fn parse_user(name: &str) -> Result<User, ConnectRefusal> {
 }
 
 /// True if a client should be sent a `pid` in its CONNECT reply and an offset with each stored event. It is always both
-/// or neither, as decided by `csr` in its `auth`. Without `csr`, a client whose first request has `transport` before
-/// `EIO` is sent neither. That identifies python-socketio, which cannot recover and would pass the offset to handlers
-/// that take only one argument.
+/// or neither, as decided by `csr` (connection state recovery) in its `auth`.
+///
+/// Without `csr`, a client whose first request has `transport` before `EIO` is sent neither. That identifies
+/// python-socketio, which cannot recover and would pass the offset to handlers that take only one argument.
 fn client_supports_recovery(csr: Option<&str>, first_request: &Uri) -> bool {
     match csr {
         // The Java client's `auth` can hold only strings.

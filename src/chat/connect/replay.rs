@@ -1,4 +1,4 @@
-//! Encodes everything that a returning client missed.
+//! Encodes everything that a returning client missed, in log order.
 
 use std::collections::HashMap;
 
@@ -39,13 +39,16 @@ impl Chat {
             let is_allowed = || self.access_facts(seat, room).is_some_and(|facts| facts.has_right(Action::Read));
             *readable_cache.entry(room.clone()).or_insert_with(is_allowed)
         };
-        // The sort below is stable, so a notice without an offset stays ahead of an event at the same position.
+
+        // Notices go first: the sort below is stable, so one without an offset stays ahead of an event at its position.
         let mut events: Vec<(Position, EventEncodings)> = Vec::new();
         for (at, room, notice) in notices.members.iter().filter(|(_, room, _)| may_read(room)) {
             events.push((*at, self.encode_member_notice(room, *at, notice)));
         }
         let last_notice = events.iter().map(|(at, _)| *at).max();
         events.extend(self.replay_gap_notices(seat, &client.rights, missed));
+
+        // A join or leave that is both a room entry and a user event is sent as the user's event.
         let user_events: HashMap<Position, EventEncodings> = notices
             .user_events
             .iter()
@@ -79,6 +82,8 @@ impl Chat {
             events.push((data.changed, self.encoder.encode_room_data(room, data.changed, data.json.as_deref())));
         }
         events.extend(broadcasts.iter().map(|(at, event)| (*at, self.encoder.encode_broadcast(*at, event))));
+
+        // Move the client's offset past the notices, and past the broadcasts that excluded it.
         if client.recovery
             && let Some(at) = last_notice.max(*skipped)
         {

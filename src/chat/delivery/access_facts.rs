@@ -1,4 +1,6 @@
 //! Collects the facts that the [access rule](moim_raft::access) needs to decide what a seat may do in a room.
+//!
+//! A *grant* admits a user to a room without any right from the token.
 
 use moim_raft::{
     access::{AccessFacts, Action, Membership},

@@ -19,7 +19,7 @@ const PAUSE_PER_SEAT: Duration = Duration::from_millis(5);
 #[derive(Default)]
 pub(crate) struct ExpiryQueue {
     order: VecDeque<RoomName>,
-    /// The newest message that each room has dropped.
+    /// Each room's *floor*: the newest message that it has dropped.
     floors: HashMap<RoomName, Position>,
 }
 

@@ -11,7 +11,7 @@
 //! - A seat that cannot accept a packet is evicted. The player never waits for a client that is not reading; it only
 //!   gives socket writers a moment to catch up (`session::backpressure`).
 //! - In a large room, events other than messages may be held for `SEAT_FLUSH_DELAY`, but are never reordered. In a
-//!   crowded room, reactions may be held and merged for `REACTION_FLUSH_INTERVAL`.
+//!   crowded (even larger) room, reactions may be held and merged for `REACTION_FLUSH_INTERVAL`.
 //! - Consecutive messages in the feed reach a large room as one burst. The burst is written before any other command is
 //!   played, and before a task that is waiting for one of the messages resumes.
 //! - Every seat is evicted if the cluster declares this node down, or a snapshot makes its state skip entries.
@@ -46,8 +46,8 @@ pub struct PlayObservers {
     pub(crate) consumer: Option<Arc<dyn EffectConsumer>>,
 }
 
-/// Plays the feed until the store closes it, or until the position that `last` resolves to has been played. Returns the
-/// position of the last command played.
+/// Plays the feed until the store closes it, or until the position that `stop_at` resolves to has been played. Returns
+/// the position of the last command played.
 pub async fn play(
     mut feed: mpsc::Receiver<Play>,
     seats: Arc<Seats>,

@@ -1,8 +1,8 @@
 //! Read barriers put the result of a read in the right order among a seat's events.
 //!
-//! The state is ahead of the player, and the player continues while the result is being encoded. A read therefore
-//! leaves a barrier at the state's position. When the player reaches it, it pauses the seat, and the reader writes the
-//! result and resumes the seat.
+//! The *player* writes applied commands to each socket's queue, its *seat*. The state is ahead of the player, and the
+//! player continues while the result is being encoded. A read therefore leaves a barrier at the state's position. When
+//! the player reaches it, it pauses the seat, and the reader writes the result and resumes the seat.
 //!
 //! Invariants:
 //! - The result comes after all of the seat's events up to its position, and before all later ones.

@@ -1,4 +1,4 @@
-//! Cleans up seats whose socket is gone, by closing their sessions or reporting them as lost.
+//! Cleans up seats (outgoing queues) whose socket is gone, by closing their sessions or reporting them as lost.
 
 use crate::{chat::Chat, client::Transport, session::seat::Seat};
 

@@ -1,8 +1,8 @@
 //! This node's seats (the ordered queue in front of each socket), indexed by session, user and room.
 //!
 //! Invariants:
-//! - A seat's rooms are exactly those that the state had at the *played* position. They are taken from the effects,
-//!   never from the state, which runs ahead.
+//! - A seat's rooms are exactly those that the state had at the *played* position, the last one whose effects were
+//!   written to the seats. They are taken from the effects, never from the state, which runs ahead.
 //! - Only the [player](crate::chat::delivery::player) adds, moves and removes seats. All other code only reads.
 
 mod fanout;

@@ -16,8 +16,8 @@ use crate::chat::{Chat, delivery::message_trace};
 
 /// Timeout for a change to be committed and played.
 const CHANGE_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for the cluster's level to support a command. The leader of a new cluster needs a moment to learn
-/// that all nodes do.
+/// How long to wait until the cluster supports a command's feature level. The leader of a new cluster needs a moment to
+/// learn that all nodes do.
 const CLUSTER_LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -62,7 +62,7 @@ impl fmt::Display for ExternalChangeError {
 }
 
 impl Chat {
-    /// Writes a command to the log and waits until this node has played it.
+    /// Writes a command to the log, and waits until this node has delivered its effects.
     pub async fn commit_external_change(&self, command: Command) -> Result<AppliedCommand, ExternalChangeError> {
         let level = command.level();
         let level_supported = async {

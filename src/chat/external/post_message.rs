@@ -136,6 +136,7 @@ mod tests {
 
     #[test]
     fn size_and_mid_have_the_same_limits_as_for_clients() {
+        // The text `"hello"` and the field `"a":1` make 12 bytes.
         assert_eq!(sample_post_command(Some(r#"{"a":1}"#), None, 11).unwrap_err().code, "too_large");
         assert!(sample_post_command(Some(r#"{"a":1}"#), None, 12).is_ok());
 

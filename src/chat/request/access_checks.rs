@@ -38,7 +38,9 @@ impl EventWorker {
         if self.token_allows(action, &room) && !is_read_only_in_conversation {
             return Ok(());
         }
-        // This token may only repeat an existing join. The log does not know that, so wait for any `leave` in flight.
+
+        // A read-only token may only repeat an existing join. The log does not know that, so wait for any `leave` in
+        // flight.
         if is_read_only && action == Action::Join {
             drop(self.seat.wait_until_commands_acked().await);
         }

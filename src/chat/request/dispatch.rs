@@ -253,7 +253,7 @@ impl EventWorker {
         self.budget.charge_read(receivers as u64 * (bytes + RECEIVER_OVERHEAD_BYTES) as u64, Instant::now());
     }
 
-    /// Reads the member `name` as a user, who must differ from this client's.
+    /// Reads the payload's field `name` as a user, who must differ from this client's.
     pub(super) fn parse_other_user(&self, payload: &EventPayload, name: &str) -> Result<User, ChatRefusal> {
         let user = payload.user_field(name)?.ok_or_else(|| payload.bad_request(format_args!("{name} is missing")))?;
         let user = self.chat.canonical_user_in(&self.seat.ns, user);

@@ -178,6 +178,8 @@ async fn run_event_worker(
             Some(EventQueueItem::End(end)) => return end.call_disconnect_handlers(),
         }
     }
+
+    // The token has expired. The remaining events are dropped, but a disconnect is still handled.
     Box::pin(worker.close_connection()).await;
     while let Some(job) = jobs.next().await {
         match job {

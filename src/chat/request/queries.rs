@@ -77,8 +77,7 @@ impl EventWorker {
 }
 
 impl Query<'_> {
-    /// Waits until the player has reached the position of the first read. The seat stays paused until the query is
-    /// dropped.
+    /// Waits until the events up to the first read have been written. Later ones are held until the query is dropped.
     async fn reach_barrier(&mut self) {
         if let Some(barrier) = self.barrier.take() {
             self.paused = barrier.await.ok();

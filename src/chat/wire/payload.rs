@@ -43,6 +43,7 @@ pub struct IncomingMessage {
     pub text: String,
     /// The other members of the object, as JSON without its braces.
     pub fields: String,
+    /// The sender's idempotency key.
     pub mid: Option<String>,
 }
 

@@ -72,7 +72,6 @@ impl LocalNode {
         Some(self.settings_file.with_file_name(name)).filter(|file| file.exists())
     }
 
-    /// The configured admin address.
     pub fn address(&self) -> SocketAddr {
         reachable_address(self.config.admin)
     }

@@ -318,7 +318,6 @@ fn parse_ack(body: &str) -> Option<ReceivedBenchPacket> {
     Some(ReceivedBenchPacket::Ack { id: id.parse().ok()?, body: body.to_owned() })
 }
 
-/// True if the body of an ack reports success.
 pub fn is_ok_ack(body: &str) -> bool {
     body.contains("\"ok\":true")
 }

@@ -39,6 +39,7 @@ impl Chat {
         self.sessions.resume_session(request, recovery).await
     }
 
+    /// Resumes a session whose connection survived an upgrade in place. The old process sent its events up to `played`.
     pub(in crate::chat::connect) async fn keep_session(
         &self,
         client: &IdentifiedClient,
@@ -57,7 +58,7 @@ struct ChatRecovery<'a> {
     transport: &'a Transport,
     /// False during an upgrade in place, because the client did not cause that replay.
     waits_for_budget: bool,
-    /// While this is held, the player gives the new seat the client's rights.
+    /// While this is held, the session's new seat is created with the client's rights.
     pending_attach: Option<PendingAttachGuard<'a>>,
 }
 

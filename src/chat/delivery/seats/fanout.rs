@@ -1,4 +1,4 @@
-//! Writes an event to many seats, and tracks the seats that the player must flush or wait for.
+//! Writes an event to many seats (per-socket queues), and tracks those that the player task must flush or wait for.
 //!
 //! Large rooms receive their events in bursts. Messages are batched only while more are waiting to be played, so
 //! batching never delays a message. Other events are held until the player flushes them. In a crowded room, reactions

@@ -83,6 +83,7 @@ impl Seats {
         self.read_barriers.advance(position);
     }
 
+    /// Creates and indexes a session's seat. `seam` is where its replay ends and its live events begin.
     fn add_seat(&self, seam: Position, attached: AttachedSession) {
         let AttachedSession { holder: epoch, ns, user, rooms, entered, silenced, granted, gap_ms, .. } = attached;
         let sid = epoch.sid.clone();

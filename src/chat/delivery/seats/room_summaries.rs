@@ -1,4 +1,4 @@
-//! Plays the events that carry a room's last message and unread count: read marks, deletions and expiries.
+//! Plays read marks, deletions and expiries. Their events carry a *summary*: the room's last message and unread count.
 
 use std::{collections::BTreeMap, iter, sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ impl Seats {
         self.write_with_summaries(ns, event, seats, fanout);
     }
 
-    /// Plays one of the deletions made by the command at `command`. Only the last deletion in a series carries
+    /// Plays one of the deletions made by the command at `command_position`. Only the last deletion in a series carries
     /// summaries, because they cost a read per seat.
     pub(super) fn play_deletion(
         &self,

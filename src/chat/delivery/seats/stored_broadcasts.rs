@@ -1,4 +1,6 @@
 //! Plays the application's stored broadcasts to the seats that are in the target rooms at that point in the log.
+//!
+//! The targets are *socket rooms*: Socket.IO's own rooms, which handlers add sockets to, as opposed to chat rooms.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -64,6 +64,8 @@ impl RoomCursor {
         if self.is_position() && highest_remaining < lowest_listed {
             return Some(Self::before(lowest_listed));
         }
+
+        // No single position separates the listed rooms from the rest, so bound each list separately.
         let mut next = Self { position: Position(highest_remaining.0 + 1), ..self };
         for (activity, _) in page {
             match *activity {
