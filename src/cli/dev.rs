@@ -103,12 +103,16 @@ impl DevClusterCommand {
             Some(data) => data_directory::current_generation(data, self.nodes)?,
             None => Generation::first(self.nodes.unwrap_or(NODES_DEFAULT)),
         };
-        let dashboards = generation.numbers().map(|number| node_ports(self.port, number)[1]);
+        let dashboards = generation.numbers().map(|number| {
+            let [_, admin_port, _] = node_ports(self.port, number);
+            admin_port
+        });
         for port in iter::once(self.port).chain(dashboards).filter(|port| is_browser_blocked_port(*port)) {
             print_stdout(&format!(
                 "Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"
             ));
         }
+
         let listener = bind_loopback_port(self.port).await?;
         check_ports(self.port, generation).await?;
         let _lock = self.data.as_deref().map(|data| data_directory::lock(data, generation)).transpose()?;
@@ -124,17 +128,20 @@ impl DevClusterCommand {
             None => None,
         };
 
-        let balancer = CancellationToken::new();
+        let stop_balancer = CancellationToken::new();
         let buttons = page_buttons::dev_node_control_routes(cluster.clone(), self.port);
         let path = self.path.as_ref().unwrap_or(&config.path);
-        let pages = worker.as_ref().map(|worker| ProgramRoute { state: worker.state(), except: ClientPath::new(path) });
+        let app_route =
+            worker.as_ref().map(|worker| ProgramRoute { state: worker.state(), except: ClientPath::new(path) });
         let backends = cluster.client_addresses();
-        let balancer_task = tokio::spawn(balancer::run_balancer(listener, backends, pages, buttons, balancer.clone()));
+        let balancer_task =
+            tokio::spawn(balancer::run_balancer(listener, backends, app_route, buttons, stop_balancer.clone()));
 
         let outcome = tokio::select! {
             outcome = run_dev_until_stopped(&cluster, worker.as_mut(), self.port, directory.path()) => outcome,
             () = stop.recv() => Ok(()),
         };
+
         if let Some(worker) = &worker {
             worker.print_totals();
         }
@@ -145,7 +152,7 @@ impl DevClusterCommand {
             _ = exits => {}
             () = stop.recv() => {} // Children die with their handles.
         }
-        balancer.cancel();
+        stop_balancer.cancel();
         let _ = balancer_task.await;
         remove_dev_data_directory(directory, outcome.is_err());
         outcome
@@ -236,6 +243,7 @@ async fn run_dev_until_stopped(
     let started = Instant::now();
     cluster.start().await?;
     let (enter, replace) = keyboard::watch_keys().map(|keys| (keys.enter, keys.replace)).unzip();
+    let has_keys = enter.is_some();
     let replacements = async {
         let Some(mut replace) = replace else { return };
         while replace.recv().await.is_some() {
@@ -244,15 +252,16 @@ async fn run_dev_until_stopped(
         }
     };
     if let Some(worker) = worker {
-        print_stdout(&dev_worker_instructions(&cluster.nodes(), worker, port, directory, enter.is_some()));
+        print_stdout(&dev_worker_instructions(&cluster.nodes(), worker, port, directory, has_keys));
         join(worker.supervise(enter), replacements).await;
         return Ok(());
     }
+
     // The balancer refuses clients until its health check has found a ready node.
     while !is_node_ready(port).await {
         sleep(READY_POLL_INTERVAL).await;
     }
-    print_stdout(&dev_cluster_instructions(cluster, started.elapsed(), port, directory, enter.is_some()).await);
+    print_stdout(&dev_cluster_instructions(cluster, started.elapsed(), port, directory, has_keys).await);
     join(OptionFuture::from(enter.map(|enter| upgrade_at_each_enter(cluster, enter))), replacements).await;
     std::future::pending().await
 }
@@ -315,7 +324,7 @@ fn dev_worker_instructions(
     worker: &DevWorker,
     port: u16,
     directory: &Path,
-    has_enter: bool,
+    has_keys: bool,
 ) -> String {
     let sources = worker.directory().display();
     let directory = directory.display();
@@ -326,8 +335,8 @@ fn dev_worker_instructions(
         ),
         None => format!("Then change a source file in {sources}.\nSaving it deploys the app."),
     };
-    let enter = if has_enter { " Enter deploys it too." } else { "" };
-    let replace = replace_key_instructions(nodes, has_enter);
+    let enter = if has_keys { " Enter deploys it too." } else { "" };
+    let replace = replace_key_instructions(nodes, has_keys);
     let dashboard = nodes.first().map_or(0, |node| node.admin_port);
     format!(
         "\
@@ -347,7 +356,7 @@ async fn dev_cluster_instructions(
     took: Duration,
     port: u16,
     directory: &Path,
-    has_enter: bool,
+    has_keys: bool,
 ) -> String {
     let nodes = cluster.nodes();
     let program = program_name();
@@ -361,16 +370,16 @@ async fn dev_cluster_instructions(
     let can_restart = can_spare_voter(nodes.len());
     let can_upgrade = check_system_support().is_ok();
     let rolling = if can_restart { format!("  {program} rolling-restart{admin}\n") } else { String::new() };
-    let enter = if has_enter && can_upgrade {
+    let enter = if has_keys && can_upgrade {
         "Enter upgrades all nodes in place: after a build they run the new binary, and no tab reconnects.\n"
-    } else if has_enter && can_restart {
+    } else if has_keys && can_restart {
         "Enter restarts the nodes one by one: after a build they run the new binary, and each tab recovers.\n"
     } else {
         ""
     };
     let last = nodes.last().map_or("node1", |node| &node.name);
     let other_buttons = if can_upgrade { ", kill it, or upgrade it in place" } else { " or kill it" };
-    let replace = replace_key_instructions(&nodes, has_enter);
+    let replace = replace_key_instructions(&nodes, has_keys);
     let data = match cluster.kept_data() {
         Some(kept) => format!("Data: kept in {}", kept.display()),
         None => "Data: deleted on exit; --data DIR keeps it".to_owned(),

@@ -11,7 +11,9 @@ use super::{
     },
     socket::{ListedSocket, format_sockets},
 };
-use crate::cli::{CliError, format_table, pluralize, print_stdout, terminal::output::sanitize_for_terminal};
+use crate::cli::{
+    CliError, admin_client::AdminClient, format_table, pluralize, print_stdout, terminal::output::sanitize_for_terminal,
+};
 
 /// Longer texts are truncated for display.
 const TEXT_CHARS_MAX: usize = 200;
@@ -131,20 +133,23 @@ async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliEr
     if page.json {
         return print_json(&admin, &details_path).await;
     }
+
     let missing = || CliError::failed(format!("the namespace {} has no such room; see \"moim room list\"", page.ns));
     let RoomDetails { room, members, entries, online, direct, data, users, sids, next, sockets, unreachable } =
         admin.get_json_if_found(&details_path).await?.ok_or_else(missing)?;
+
     if let Some(sockets) = sockets {
         let count = pluralize(sockets, "socket");
         print_stdout(&format!("{} has {count}.\n\n{}", sanitize_for_terminal(&room), format_sockets(sids)));
         warn_of_unreachable(&unreachable);
-        // The room can still have members and entries if the chat served this namespace before the workers did.
-        if members + entries == 0 {
+        // The room can still have members and entries if the built-in chat served this namespace before the workers.
+        if members == 0 && entries == 0 {
             print_next_page_hint(next);
             return Ok(());
         }
         print_stdout("\n");
     }
+
     print_stdout(&format!(
         "{} has {}.\n",
         sanitize_for_terminal(room_label(room, direct)),
@@ -159,20 +164,26 @@ async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliEr
     let rows: Vec<_> = users.into_iter().map(|Member { user, online }| [user, presence_word(online)]).collect();
     print_stdout(&format!("\n{}", format_table(["MEMBER", "STATE"], &rows)));
     print_next_page_hint(next);
+
     if messages > 0 {
-        let path = format!("{room_path}/messages?ns={}&limit={messages}", percent_encode(&page.ns));
-        // Nodes before 0.3.0 reject `what`, so their page also contains joins and leaves.
-        let history: History = admin.get_json_with_fallback(&format!("{path}&what=message"), &path).await?;
-        let row = |Entry { id, at, user, what, text }| {
-            let text = match what.as_str() {
-                "message" => excerpt(text.as_deref().unwrap_or(RawValue::NULL)),
-                _ => format!("({what})"),
-            };
-            [id, format_utc(at), user.unwrap_or_default(), text]
-        };
-        let rows: Vec<_> = history.messages.into_iter().map(row).collect();
-        print_stdout(&format!("\n{}", format_table(["MESSAGE", "TIME", "USER", "TEXT"], &rows)));
+        print_newest_messages(&admin, &room_path, &page.ns, messages).await?;
     }
+    Ok(())
+}
+
+async fn print_newest_messages(admin: &AdminClient, room_path: &str, ns: &str, limit: u8) -> Result<(), CliError> {
+    let path = format!("{room_path}/messages?ns={}&limit={limit}", percent_encode(ns));
+    // Nodes before 0.3.0 reject `what`, so their page also contains joins and leaves.
+    let history: History = admin.get_json_with_fallback(&format!("{path}&what=message"), &path).await?;
+    let row = |Entry { id, at, user, what, text }| {
+        let text = match what.as_str() {
+            "message" => excerpt(text.as_deref().unwrap_or(RawValue::NULL)),
+            _ => format!("({what})"),
+        };
+        [id, format_utc(at), user.unwrap_or_default(), text]
+    };
+    let rows: Vec<_> = history.messages.into_iter().map(row).collect();
+    print_stdout(&format!("\n{}", format_table(["MESSAGE", "TIME", "USER", "TEXT"], &rows)));
     Ok(())
 }
 

@@ -60,13 +60,13 @@ impl WebhookCommand {
                 let body = json!({ "id": id, "gap": gap });
                 let outcome: SkipOutcome =
                     admin.send_change_request(Method::POST, "/v1/webhook/skip", Some(&body)).await?;
-                print_wrapped(match (outcome.skipped, gap) {
-                    (true, false) => "The event was skipped. The backend gets a gap in its place.\n",
-                    (true, true) => "The gap was skipped. The backend will not learn that it missed events.\n",
-                    (false, _) => {
-                        "Nothing was skipped: the event is no longer in the backlog. \"moim webhook show\" shows the \
-                         oldest one.\n"
-                    }
+                print_wrapped(if !outcome.skipped {
+                    "Nothing was skipped: the event is no longer in the backlog. \"moim webhook show\" shows the \
+                     oldest one.\n"
+                } else if gap {
+                    "The gap was skipped. The backend will not learn that it missed events.\n"
+                } else {
+                    "The event was skipped. The backend gets a gap in its place.\n"
                 });
             }
         }

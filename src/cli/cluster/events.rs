@@ -43,29 +43,34 @@ pub struct EventsCommand {
 impl EventsCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let admin = self.admin.open_client().await?;
-        let show = if self.json { format_event_json as fn(&ServerSentEvent) -> String } else { format_event_line };
+        let format_event: fn(&ServerSentEvent) -> String =
+            if self.json { format_event_json } else { format_event_line };
         let print = |event: &ServerSentEvent| {
             if !event.data.is_empty() {
-                print_or_exit_if_closed(&show(event));
+                print_or_exit_if_closed(&format_event(event));
             }
         };
-        let path = |follow: bool| format!("/v1/events?type={}&follow={follow}", self.types.join(","));
+        let types = self.types.join(",");
+        let retained_path = format!("/v1/events?type={types}&follow=false");
+        let follow_path = format!("/v1/events?type={types}&follow=true");
+
         // With an empty id, the first request returns all retained events.
         let mut last_id = String::new();
-        admin.stream_events(0, &path(false), &mut last_id, print).await?;
+        let mut first_node = 0;
+        admin.stream_events(first_node, &retained_path, &mut last_id, print).await?;
         if !self.follow {
             return Ok(());
         }
+
         // A restarting node ends its stream, but the other nodes have the same events.
         let all_nodes = admin.with_discovered_nodes(&admin.cluster_status().await?);
         let mut is_outage_reported = false;
-        let mut first = 0;
         loop {
-            match all_nodes.stream_events(first, &path(true), &mut last_id, print).await {
+            match all_nodes.stream_events(first_node, &follow_path, &mut last_id, print).await {
                 // A node that ended its stream is not ready, so start with the next one.
                 Ok(node_index) => {
                     is_outage_reported = false;
-                    first = node_index + 1;
+                    first_node = node_index + 1;
                 }
                 Err(CliError::Failed(why)) if !is_outage_reported => {
                     is_outage_reported = true;

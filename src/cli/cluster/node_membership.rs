@@ -159,12 +159,13 @@ fn render_node_table(nodes: &NodeList) -> String {
     for (node, note) in nodes.nodes.iter().filter_map(|node| Some((node, node.note.as_ref()?))) {
         text += &format!("{} ({}): {note}\n", node.name, node.role);
     }
-    text + &match nodes.voters {
+    let footer = match nodes.voters {
         0 => "this node has not joined a cluster yet; \"moim status\" shows what it is waiting for\n".to_owned(),
         // Without a quorum, it would be misleading to say how many voters may fail.
         _ if !nodes.nodes.iter().any(|node| node.leader) => NO_LEADER_TABLE_NOTE.to_owned(),
         _ => format!("{}\n", voter_summary(nodes)),
-    }
+    };
+    text + &footer
 }
 
 /// Summarizes how many voters there are and how many may fail now. A voter that is down or draining counts as failed.
@@ -208,7 +209,7 @@ fn mark_node_as_voter(mut nodes: NodeList, id: &str) -> NodeList {
     nodes
 }
 
-async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) -> Result<(), CliError> {
+async fn add_node(admin: &AdminClient, name: &str, must_vote: bool, wait: Duration) -> Result<(), CliError> {
     let before = fetch_node_list(admin).await?;
     let known_ids: Vec<String> = before.nodes.iter().map(|node| node.id.clone()).collect();
     if before.nodes.iter().any(|node| node.name == name && node.up == Some(true)) {
@@ -223,9 +224,10 @@ async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) 
         join.join(","),
         wait.as_secs()
     ));
+
     let deadline = Instant::now() + wait;
     let mut has_joined = false;
-    let mut reported = Instant::now();
+    let mut reported_at = Instant::now();
     let mut why = format!("{name} has not joined; its log says what it is waiting for");
     loop {
         let nodes = fetch_node_list(admin).await?;
@@ -238,7 +240,7 @@ async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) 
                 print_wrapped(&format!("{name} votes: {}.\n", voter_summary(&nodes)));
                 return Ok(());
             }
-            if !voter {
+            if !must_vote {
                 let note = node.note.clone().unwrap_or_default();
                 print_wrapped(&format!("It serves clients as a learner: {note}\n"));
                 return Ok(());
@@ -253,9 +255,9 @@ async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) 
         if Instant::now() >= deadline {
             return Err(CliError::failed(format!("{why}. \"moim node list\" shows its state")));
         }
-        if reported.elapsed() >= WAIT_REASON_PRINT_INTERVAL {
-            reported = Instant::now();
-            print_wrapped(&format!("Still waiting, for up to {} s: {why}.\n", (deadline - reported).as_secs()));
+        if reported_at.elapsed() >= WAIT_REASON_PRINT_INTERVAL {
+            reported_at = Instant::now();
+            print_wrapped(&format!("Still waiting, for up to {} s: {why}.\n", (deadline - reported_at).as_secs()));
         }
         sleep(NODE_LIST_POLL_INTERVAL).await;
     }
@@ -297,8 +299,8 @@ fn find_replaced_voter<'a>(nodes: &'a NodeList, old: &str, by: &str) -> Option<&
     nodes.nodes.iter().find(|node| is_called(node, old) && node.role == VOTER_ROLE)
 }
 
-async fn request_promotion(admin: &AdminClient, wanted: Value) -> Result<NodeChangeResponse, CliError> {
-    admin.send_change_request(Method::POST, "/v1/nodes", Some(&wanted)).await
+async fn request_promotion(admin: &AdminClient, body: Value) -> Result<NodeChangeResponse, CliError> {
+    admin.send_change_request(Method::POST, "/v1/nodes", Some(&body)).await
 }
 
 async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
@@ -328,9 +330,9 @@ async fn retire_node(
     poller.prefer_newer_version().await;
     let Some(node) = poller.latest().node_by_id(id).cloned() else { return request.await };
     warn_if_removal_irreversible(poller.latest(), id).await;
-    let is_drained = drain_node_and_wait(admin, &mut poller, &node).await;
+    let is_drain_started = drain_node_and_wait(admin, &mut poller, &node).await;
     let response = request.await;
-    if response.is_err() && is_drained {
+    if response.is_err() && is_drain_started {
         // The node stays, so let it accept clients again. If this fails too, `moim status` shows it as drained.
         _ = admin.post(&format!("/v1/nodes/{}/undrain", node.name)).await;
     }
@@ -401,17 +403,21 @@ b (learner): it waits
 3 voters; without b, none of the others may fail
 ";
         assert_eq!(render_node_table(&nodes), expected);
+
         let remaining = drop_node_from_list(NodeList { nodes: nodes.nodes.clone(), ..nodes }, "22");
         assert_eq!(super::voter_summary(&remaining), "1 voter, 3 were expected; none of them may fail");
         assert_eq!(
             super::voter_summary(&mark_node_as_voter(remaining, "33")),
             "2 voters, 3 were expected; none of them may fail"
         );
+
         let leaderless = nodes.nodes.iter().map(|node| ListedNode { leader: false, ..node.clone() }).collect();
         let text = render_node_table(&NodeList { nodes: leaderless, ..nodes });
         assert!(text.contains("\nthere is no leader with a quorum now: ") && !text.contains("3 voters"), "{text}");
+
         let text = render_node_table(&NodeList { expected: None, voters: 0, nodes: Vec::new() });
         assert!(text.contains("\nthis node has not joined a cluster yet") && !text.contains("leader"), "{text}");
+
         let summary = |voters, expected| super::voter_summary(&NodeList { expected, voters, nodes: Vec::new() });
         assert_eq!(summary(2, Some(3)), "2 voters, 3 were expected; none of them may fail");
         assert_eq!(summary(5, None), "5 voters; can tolerate losing 2 of them");

@@ -59,8 +59,11 @@ fn read_addresses(file: String) -> Option<Config> {
     read.inspect_err(|problem| print_error(&format!("the settings file is ignored: {problem}"))).ok()
 }
 
-/// Returns the local address of a port, preferring `given` over `configured` unless it is empty.
-fn address_of(given: Option<String>, configured: SocketAddr) -> Result<String, CliError> {
-    let listener = given.filter(|text| !text.is_empty()).map_or(Ok(configured), |text| public_address::parse(&text));
-    Ok(reachable_address(listener.map_err(CliError::Usage)?).to_string())
+/// Returns the local address of a port. A non-empty `flag` overrides the `configured` address.
+fn address_of(flag: Option<String>, configured: SocketAddr) -> Result<String, CliError> {
+    let listener = match flag {
+        Some(text) if !text.is_empty() => public_address::parse(&text).map_err(CliError::Usage)?,
+        _ => configured,
+    };
+    Ok(reachable_address(listener).to_string())
 }

@@ -58,15 +58,16 @@ impl RecoverClusterCommand {
             ));
             return Ok(());
         }
-        let up = node.reachable_nodes().await;
-        print_stdout(&describe_surviving_node(&node, &up));
+
+        let reachable = node.reachable_nodes().await;
+        print_stdout(&describe_surviving_node(&node, &reachable));
         node.others.iter().for_each(|other| warn_of_unknown_name(&other.peer.addr));
-        let voters: Vec<&OldClusterPeer> = up.iter().filter(|other| other.voter).collect();
-        if !voters.is_empty() {
+        let reachable_voters: Vec<&OldClusterPeer> = reachable.iter().filter(|other| other.voter).collect();
+        if !reachable_voters.is_empty() {
             return Err(CliError::Unsafe(format!(
                 "{} is up and is a voter. If most voters can come back, start them, and nothing is lost. If not, \
                  choose the node with the newest entry, and stop the others permanently first",
-                format_node_names(&voters)
+                format_node_names(&reachable_voters)
             )));
         }
         check_no_learner_has_leader(&node).await.map_err(|refused| CliError::Unsafe(refused.why().to_owned()))?;
@@ -77,6 +78,7 @@ impl RecoverClusterCommand {
                     .to_owned(),
             ));
         }
+
         let others = format_node_names(&node.others.iter().collect::<Vec<_>>());
         let (_, newest_entry_at) = node.last;
         let recovered = node.recover().await?;
@@ -95,13 +97,13 @@ impl RecoverClusterCommand {
 }
 
 /// Describes the surviving node, its peers, and what may be lost.
-fn describe_surviving_node(node: &SurvivingNode, up: &[OldClusterPeer]) -> String {
+fn describe_surviving_node(node: &SurvivingNode, reachable: &[OldClusterPeer]) -> String {
     let (index, at) = node.last;
     #[expect(clippy::disallowed_methods, reason = "the age is only shown")]
     let age = format_duration(wall_clock().saturating_sub(at) / 1000);
     let row = |other: &OldClusterPeer| {
         let role = if other.voter { "voter" } else { "learner" };
-        let responds = if up.contains(other) { "yes" } else { "no" };
+        let responds = if reachable.contains(other) { "yes" } else { "no" };
         [other.peer.name.clone(), role.to_owned(), responds.to_owned(), other.peer.addr.clone()]
     };
     let rows: Vec<_> = node.others.iter().map(row).collect();

@@ -86,6 +86,7 @@ impl StatusCommand {
             let before = self.since.as_deref().map(read_saved_status).transpose()?;
             return check_all_nodes(ClusterPoller::open(admin).await?, before, self.allow_refusals).await;
         }
+
         let (response, _) = admin.status_and_responder::<Value>().await?;
         if self.json {
             print_stdout(&format!("{response:#}\n"));
@@ -98,6 +99,7 @@ impl StatusCommand {
         {
             return Err(CliError::failed(why.trim_end()));
         }
+
         if !self.json && !self.check {
             print_cluster_status(&cluster);
             if let Some(names) = ForgottenNode::names(&forgotten) {
@@ -163,6 +165,7 @@ const STATUS_TABLE_HEADINGS: [&str; 9] =
 fn render_status_table(cluster: &ClusterStatus) -> String {
     let rows: Vec<_> = cluster.nodes.iter().map(node_status_row).collect();
     let mut text = format_table(STATUS_TABLE_HEADINGS, &rows);
+
     // Reasons are whole sentences, so they go below the table.
     for node in &cluster.nodes {
         if let Err(why) = node_readiness(node) {
@@ -183,6 +186,7 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
     {
         text += why;
     }
+
     if let Some(diverged) = &cluster.diverged {
         let hashes: Vec<String> = diverged.hashes.iter().map(|(name, hash)| format!("{name} {hash}")).collect();
         let wrong = if diverged.wrong.is_empty() { "unknown".to_owned() } else { diverged.wrong.join(", ") };
@@ -196,8 +200,8 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
     if let Some(backup) = &cluster.last_backup {
         text += &format!("last backup {} ago\n", format_duration(backup.ago / 1000));
     }
-    text + &format!("term {}, applied {}\n", cluster.term, cluster.applied)
-        + &worker_table::render_worker_table(cluster)
+    text += &format!("term {}, applied {}\n", cluster.term, cluster.applied);
+    text + &worker_table::render_worker_table(cluster)
 }
 
 /// Explains how to avoid proxied WebSockets, if there are many.
@@ -220,7 +224,10 @@ fn describe_recent_outcomes(node: &NodeStatus) -> Option<String> {
             (!causes.is_empty()).then(|| format!(", {} refused ({})", outcomes.refused_count(), causes.join(", ")));
         format!("{} {verb}{}", pluralize(outcomes.accepted, noun), refused.unwrap_or_default())
     };
-    let recent = Some(&node.service.as_ref()?.recent).filter(|recent| **recent != NodeOutcomes::default())?;
+    let recent = &node.service.as_ref()?.recent;
+    if *recent == NodeOutcomes::default() {
+        return None;
+    }
     let clients = describe(&recent.clients, "client", "admitted");
     let events = describe(&recent.events, "event", "accepted");
     Some(format!("last minute on {}: {clients}; {events}\n", node.name))
@@ -249,12 +256,12 @@ fn node_status_row(node: &NodeStatus) -> [String; 9] {
 }
 
 /// Formats a number of seconds in at most two units, such as `3d 4h` or `12m 5s`.
-pub fn format_duration(s: u64) -> String {
-    match s {
-        0..60 => format!("{s}s"),
-        60..3_600 => format!("{}m {}s", s / 60, s % 60),
-        3_600..86_400 => format!("{}h {}m", s / 3_600, s % 3_600 / 60),
-        _ => format!("{}d {}h", s / 86_400, s % 86_400 / 3_600),
+pub fn format_duration(seconds: u64) -> String {
+    match seconds {
+        0..60 => format!("{seconds}s"),
+        60..3_600 => format!("{}m {}s", seconds / 60, seconds % 60),
+        3_600..86_400 => format!("{}h {}m", seconds / 3_600, seconds % 3_600 / 60),
+        _ => format!("{}d {}h", seconds / 86_400, seconds % 86_400 / 3_600),
     }
 }
 
@@ -313,9 +320,11 @@ last minute on node1: 1 client admitted, 4 refused (expired 1, issuer 3); 0 even
 term 3, applied 90
 ";
         assert_eq!(text, expected);
+
         let leaderless = ClusterStatus { nodes: cluster.nodes[1..].to_vec(), ..cluster };
         let text = render_status_table(&leaderless);
         assert!(text.contains("\nthere is no leader with a quorum now: "), "{text}");
+
         let cut_off = ClusterStatus { node: "node2".to_owned(), ..leaderless };
         let text = render_status_table(&cut_off);
         assert!(text.contains("\nthis node cannot reach any of the others: "), "{text}");

@@ -61,10 +61,15 @@ impl BackupCommand {
                 "{name} is a directory; specify a file, or add --keep N to keep the last N backups in it"
             )));
         }
+
         let directory = self.keep.map(|keep| BackupDirectory::open(&self.file, keep)).transpose()?;
-        let mut path = directory.as_ref().map_or(Ok(self.file.clone()), BackupDirectory::provisional_path)?;
+        let mut path = match &directory {
+            Some(directory) => directory.provisional_path()?,
+            None => self.file.clone(),
+        };
         let output = Output::open(&path, refuse_non_backup);
         let mut output = output.map_err(|error| CliError::Usage(format!("cannot write {name}: {error}")))?;
+
         let from = download_backup(&admin, self.stale, output.draft(), &output.draft_name()).await?;
         let about = verify_download(&output)?;
         if let Some(directory) = &directory {
@@ -73,6 +78,7 @@ impl BackupCommand {
         }
         let name = output_name(&path).display();
         output.commit().map_err(|error| CliError::failed(format!("cannot write {name}: {error}")))?;
+
         let size = output.draft().metadata().map_or(0, |file| file.len());
         output.print_summary(&format!(
             "{name} contains {}, up to position {} of cluster {}: {}, from {from}.\n{}{}",
@@ -83,6 +89,7 @@ impl BackupCommand {
             omitted_sessions_text(&about.counts),
             stale_backup_warning(&about),
         ));
+
         if let Some(directory) = &directory {
             directory.delete_oldest(&about.cluster)?;
         }

@@ -49,7 +49,7 @@ impl CompactionReport {
         admin.send_idempotent(Method::GET, "/v1/compact?consistency=linearizable", Default::default()).await
     }
 
-    fn names(&self, has_state: impl Fn(&str) -> bool) -> String {
+    fn node_names(&self, has_state: impl Fn(&str) -> bool) -> String {
         let names: Vec<_> =
             self.nodes.iter().filter(|node| has_state(&node.state)).map(|node| node.name.as_str()).collect();
         sanitize_for_terminal(names.join(", "))
@@ -67,9 +67,10 @@ impl CompactCommand {
         if report.position == 0 {
             return Err(CliError::failed("this cluster has never been compacted; run \"moim compact\""));
         }
+
         let mut shown = String::new();
         loop {
-            let running = report.names(|state| state == "running");
+            let running = report.node_names(|state| state == "running");
             if running.is_empty() {
                 break;
             }
@@ -80,6 +81,7 @@ impl CompactCommand {
             sleep(COMPACTION_POLL_INTERVAL).await;
             report = CompactionReport::fetch(&mut admin).await?;
         }
+
         let row = |node: &NodeCompaction| {
             let state = node.why.as_ref().map_or(node.state.clone(), |why| format!("{}: {why}", node.state));
             [node.name.clone(), state].map(sanitize_for_terminal)
@@ -96,7 +98,7 @@ impl CompactCommand {
             return Err(CliError::failed(format!(
                 "deleted data may still be on {}. A node compacts automatically as soon as it can; check with \"moim \
                  compact --status\"",
-                report.names(|state| state != "done")
+                report.node_names(|state| state != "done")
             )));
         }
         if let Some(warning) = report.warning {

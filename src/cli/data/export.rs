@@ -78,12 +78,14 @@ impl ExportCommand {
             None => self.download().await?,
         };
         let source = ExportSource::open(&backup)?;
+
         for selection in self.selections() {
             let mut writer = ExportWriter::new(&output, &backup.about, selection.clone());
             let withheld = internal::write_records(&source, &selection, &mut |record| {
                 writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
             })?;
-            if writer.records > 0 || selection == ExportSelection::default() {
+            let is_everything = selection == ExportSelection::default();
+            if writer.records > 0 || is_everything {
                 writer.finish().map_err(write_error).map_err(CliError::Failed)?;
                 output.print_summary(&self.summary(writer.counts, withheld, &backup.about));
                 return Ok(());
@@ -113,7 +115,8 @@ impl ExportCommand {
         let admin = self.admin.clone().open_client().await?;
         let mut file = temporary_file().map_err(CliError::failed)?;
         let name = temporary_file_name();
-        download_backup(&admin, false, &file, &name).await?;
+        let stale = false;
+        download_backup(&admin, stale, &file, &name).await?;
         file.rewind().map_err(|error| CliError::failed(format!("cannot read {name}: {error}")))?;
         Ok(Backup::from_file(BufReader::new(file), Path::new("the download"))?)
     }

@@ -113,6 +113,7 @@ impl Output {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(_) | Err(_) => {}
         }
+
         let mut draft_path = path.clone().into_os_string();
         draft_path.push(DRAFT_SUFFIX);
         let draft = File::options().create(true).truncate(true).read(true).write(true).mode(0o600).open(&draft_path)?;

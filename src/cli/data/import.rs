@@ -108,6 +108,7 @@ impl ImportCommand {
         let mut admin = self.admin.clone().open_client_for_change().await?;
         // Report a wrong address or token before reading a large file.
         admin.cluster_status().await?;
+
         let mut objects =
             Objects::open(input, &self.source.options.map).map_err(|error| self.source.read_error(error))?;
         if let Some((_, Ok(first))) = objects.peek().map_err(|error| self.source.read_error(error))?
@@ -116,6 +117,7 @@ impl ImportCommand {
             let is_superseded = own_export::is_superseded(&mut admin, first).await?;
             return self.import_own_export(&mut admin, objects, is_superseded).await;
         }
+
         if self.export != ExportOptions::default() {
             let why = "--allow-expired, --skip-existing and --replace apply only to files written by \"moim export\"";
             return Err(CliError::Usage(why.to_owned()));
@@ -125,9 +127,11 @@ impl ImportCommand {
         if let Some(warning) = warning {
             print_error(&format!("warning: {warning}"));
         }
+
         if self.dry_run {
             return dry_run::check(&mut admin, records).await;
         }
+
         let records = order.order_ties(records, SORT_BUFFER_BYTES).map_err(sort_error)?;
         let rooms = pluralize(totals.rooms, "room");
         let ImportCounts { imported, skipped, out_of_order, .. } = send(&mut admin, records, totals).await?;
@@ -184,9 +188,11 @@ impl ImportSource {
             }
             progress.show(|| format!("read up to {location}"));
         }
+
         objects.notices().iter().for_each(|notice| print_error(notice));
         bad_lines.into_result()?;
-        if location.line == 0 {
+        let has_no_objects = location.line == 0;
+        if has_no_objects {
             print_error(&format!("warning: {} has no messages", input_name(&self.file).display()));
         } else if let Err(why) = parser.check_fields_matched() {
             return Err(CliError::Usage(format!("nothing was imported; {why}")));

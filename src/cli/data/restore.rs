@@ -49,6 +49,7 @@ impl RestoreCommand {
         })?;
         self.join.iter().for_each(|address| warn_of_unknown_name(address));
         directory_owner::chown_data_directory(&self.data)?;
+
         let about = &restored.about;
         let data = self.data.display();
         let quoted_data = output::shell_quote(&data.to_string());

@@ -23,12 +23,12 @@ enum RetentionAction {
 }
 
 #[derive(Deserialize)]
-struct AppliedFall {
-    limits: Vec<LimitFall>,
+struct AppliedLimits {
+    limits: Vec<LoweredLimit>,
 }
 
 #[derive(Deserialize)]
-struct LimitFall {
+struct LoweredLimit {
     setting: String,
     from: String,
     to: String,
@@ -38,8 +38,8 @@ impl RetentionCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let RetentionAction::Apply(admin) = self.action;
         let admin = admin.open_client_for_change().await?;
-        let AppliedFall { limits } = admin.send_change_request(Method::POST, "/v1/retention/apply", None).await?;
-        for LimitFall { setting, from, to } in &limits {
+        let AppliedLimits { limits } = admin.send_change_request(Method::POST, "/v1/retention/apply", None).await?;
+        for LoweredLimit { setting, from, to } in &limits {
             print_wrapped(&(sanitize_for_terminal(format!("{setting} has fallen from {from} to {to}.")) + "\n"));
         }
         print_wrapped(if limits.is_empty() {

@@ -45,6 +45,7 @@ pub async fn check_all_nodes(
         return Err(CliError::Usage("--since contains the status of another cluster".to_owned()));
     }
     poller.prefer_newer_version().await;
+
     let mut gate = Gate::new(before.as_ref().map(Cluster::from), allows_refusals);
     let judge = |now: &ClusterStatus, at| {
         let cluster = now.into();
@@ -56,6 +57,7 @@ pub async fn check_all_nodes(
         warn_of_stopped_learners(poller.latest());
         return missing_votes(poller.latest()).map_or(Ok(()), |why| Err(CliError::failed(why)));
     };
+
     let are_ready = poller.latest().nodes.iter().all(|node| node.ready == Some(true) || is_stopped_learner(node));
     let expected_state = if are_ready { "well" } else { "ready" };
     Err(CliError::failed(format!("not every node is {expected_state} ({why})")))
@@ -82,8 +84,14 @@ pub fn missing_votes(cluster: &ClusterStatus) -> Option<String> {
     if can_spare_voter(voters.len()) || !can_spare_voter(count) {
         return None;
     }
-    let needed = learners.iter().zip(voters.len()..).take_while(|(_, voters)| !can_spare_voter(*voters));
-    let commands: Vec<_> = needed.map(|(node, _)| format!("\"moim node promote {}\"", node.name)).collect();
+
+    let mut commands = Vec::new();
+    for learner in learners {
+        if can_spare_voter(voters.len() + commands.len()) {
+            break;
+        }
+        commands.push(format!("\"moim node promote {}\"", learner.name));
+    }
     Some(format!(
         "the cluster has {count} nodes but only {}, so stopping a voter blocks all writes: run {}",
         pluralize(voters.len() as u64, "voter"),
@@ -144,8 +152,8 @@ impl UpgradeGate {
         let judge = |now: &ClusterStatus, at| {
             let [old, new] =
                 [&self.before, now].map(|status| status.node_by_id(&self.id).and_then(|node| node.service.as_ref()));
-            let may_refuse = old.zip(new).is_some_and(|(old, new)| !old.can_admit() || old.rules != new.rules);
-            let awaits_verdict = may_refuse && at < FIRST_VERDICT_DELAY;
+            let may_refuse_clients = old.zip(new).is_some_and(|(old, new)| !old.can_admit() || old.rules != new.rules);
+            let awaits_verdict = may_refuse_clients && at < FIRST_VERDICT_DELAY;
             let awaits_clients = moves_since(&self.before, now).returned < closed && at < RETURN_TIMEOUT;
             match self.gate.judge(&now.into(), Step::of_cluster(Phase::End), at) {
                 Decision::Continue if awaits_verdict || awaits_clients => Decision::Wait(String::new()),

@@ -20,7 +20,7 @@ pub struct DrainProgress {
     /// The lowest connection count so far, and when it was reached.
     fewest: usize,
     fewest_at: Instant,
-    lines: Progress,
+    throttle: Progress,
     /// Warnings that predate the drain or have already been shown.
     known_warnings: Vec<String>,
 }
@@ -33,7 +33,7 @@ impl DrainProgress {
             started: now,
             fewest: connections(node).unwrap_or(usize::MAX),
             fewest_at: now,
-            lines: Progress::delayed(),
+            throttle: Progress::delayed(),
             known_warnings: node.warnings.clone().unwrap_or_default(),
         }
     }
@@ -42,16 +42,17 @@ impl DrainProgress {
     ///
     /// # Errors
     /// If the drain takes too long.
-    pub fn observe(&mut self, node: &NodeStatus, now: Instant, say: impl Fn(&str)) -> Result<bool, CliError> {
+    pub fn observe(&mut self, node: &NodeStatus, now: Instant, report: impl Fn(&str)) -> Result<bool, CliError> {
         for warning in node.warnings.iter().flatten() {
             if !self.known_warnings.contains(warning) {
                 self.known_warnings.push(warning.clone());
-                say(&sanitize_for_terminal(format!("{}: warning: {warning}", node.name)));
+                report(&sanitize_for_terminal(format!("{}: warning: {warning}", node.name)));
             }
         }
         if node.sockets == Some(0) {
             return Ok(true);
         }
+
         let left = connections(node);
         let describe = || left.map_or("it does not respond".to_owned(), |left| pluralize(left as u64, "socket"));
         if let Some(left) = left
@@ -59,10 +60,11 @@ impl DrainProgress {
         {
             self.fewest = left;
             self.fewest_at = now;
-            if self.lines.is_due() {
-                say(&format!("{}: draining ({} left)", node.name, describe()));
+            if self.throttle.is_due() {
+                report(&format!("{}: draining ({} left)", node.name, describe()));
             }
         }
+
         match self.timeout {
             Some(timeout) if now >= self.started + timeout => {
                 Err(CliError::failed(format!("it is not empty after {} s ({})", timeout.as_secs(), describe())))

@@ -97,7 +97,10 @@ impl RollingRestartCommand {
             progress: if self.json { print_progress } else { |text| print_stdout(&format!("{text}\n")) },
         };
         let mut report = DeployReport::default();
-        let result = async { run_deploy(self.admin.open_client_for_change().await?, options, &mut report).await }.await;
+        let result = match self.admin.open_client_for_change().await {
+            Ok(admin) => run_deploy(admin, options, &mut report).await,
+            Err(failure) => Err(failure),
+        };
         print_stdout(&if self.json { report.to_json(&result) } else { report.to_text(result.is_ok()) });
         result
     }
@@ -178,7 +181,8 @@ async fn run_deploy(admin: AdminClient, mut options: DeployOptions, report: &mut
         prepared = Deploy::prepare(admin, options) => prepared?,
         () = &mut interrupt => return Err(CliError::failed("it was interrupted. No node was restarted")),
     };
-    deploy.say(&plan.to_string());
+
+    deploy.print_progress(&plan.to_string());
     let plan = report.plan.insert(plan);
     if !deploy.options.methods.in_place {
         check_spare_voter(&deploy.before)?;
@@ -186,6 +190,7 @@ async fn run_deploy(admin: AdminClient, mut options: DeployOptions, report: &mut
     if deploy.options.is_dry_run {
         return Ok(());
     }
+
     let result = deploy.restart_nodes(plan, interrupt).await;
     report.versions = NodeVersions::new(&deploy.before, deploy.poller.latest(), &deploy.done);
     report.steps = deploy.reports;
@@ -235,7 +240,7 @@ impl Deploy {
         ))
     }
 
-    fn say(&self, text: &str) {
+    fn print_progress(&self, text: &str) {
         (self.options.progress)(text);
     }
 
@@ -258,7 +263,7 @@ impl Deploy {
             cursor = step.end_cursor();
         }
         for warning in stopped_learner_warnings(self.poller.latest()).filter(|warning| !plan.has_warning(warning)) {
-            self.say(&format!("warning: {warning}"));
+            self.print_progress(&format!("warning: {warning}"));
         }
         Ok(())
     }
@@ -266,7 +271,8 @@ impl Deploy {
 
 /// Waits briefly for the gate. The current status is also the baseline, so only readiness is checked.
 async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), CliError> {
-    let mut gate = Gate::new(Some(poller.latest().into()), false);
+    let allows_refusals = false;
+    let mut gate = Gate::new(Some(poller.latest().into()), allows_refusals);
     let judge = |now: &ClusterStatus, at| gate.judge(&now.into(), Step::of_cluster(Phase::Begin), at);
     let Some(why) = wait_for_gate(poller, BEGIN_TIMEOUT, judge).await? else { return Ok(()) };
     Err(CliError::Unsafe(format!("not every node is ready ({why}); fix that first, then run the command again")))

@@ -56,6 +56,7 @@ impl UpgradeCommand {
         // An older node may not know which levels the others support.
         poller.prefer_newer_version().await;
         warn_of_stopped_learners(poller.latest());
+
         let mut gate = UpgradeGate::new(poller.latest(), &node.id, self.allow_refusals);
         if let Some(why) = gate.check_before(&mut poller).await? {
             return Err(CliError::Unsafe(format!(
@@ -64,9 +65,11 @@ impl UpgradeCommand {
                 node.name
             )));
         }
+
         // Ignore a failed preflight here, because the upgrade itself reports it.
-        let plan =
-            poller.client().request_plan(poller.latest(), &node.name, true).await.ok().flatten().unwrap_or_default();
+        let in_place = true;
+        let preflight = poller.client().request_plan(poller.latest(), &node.name, in_place).await;
+        let plan = preflight.ok().flatten().unwrap_or_default();
         if !self.allow_refusals {
             check_certificate(&node.name, &plan)?;
         }
@@ -78,6 +81,7 @@ impl UpgradeCommand {
             print_error(&sanitize_for_terminal(format!("warning: {warning}")));
         }
         warn_if_upgrade_irreversible(poller.latest(), &node.id, plan.base.max_level, print_error).await;
+
         print_stdout(&format!("{}\n", upgrade_and_describe(poller, &node, gate).await?));
         Ok(())
     }
@@ -86,8 +90,10 @@ impl UpgradeCommand {
 /// Upgrades the node at this admin address as `moim upgrade` does, and returns the summary line.
 pub async fn upgrade_at_address(address: String) -> Result<String, CliError> {
     let poller = ClusterPoller::open(AdminClient::for_address(address)).await?;
-    let node = choose_node_to_upgrade(poller.latest(), None, true)?.clone();
-    let gate = UpgradeGate::new(poller.latest(), &node.id, false);
+    let has_one_address = true;
+    let node = choose_node_to_upgrade(poller.latest(), None, has_one_address)?.clone();
+    let allows_refusals = false;
+    let gate = UpgradeGate::new(poller.latest(), &node.id, allows_refusals);
     upgrade_and_describe(poller, &node, gate).await
 }
 
@@ -161,6 +167,7 @@ pub async fn upgrade_node(
     if node.ready.is_none() {
         return Err(CliError::failed(format!("{name} does not respond: see its log, and start it if it is down")));
     }
+
     let request_error = match poller.client().request_upgrade(name).await {
         Ok(response) => {
             if let Some(address) = response["admin"].as_str() {
@@ -178,6 +185,18 @@ pub async fn upgrade_node(
         Err(CliError::Unsafe(why)) => return Err(CliError::Unsafe(format!("{name}: {why}"))),
         Err(failure) => return Err(failure),
     };
+
+    wait_for_upgrade(poller, node, timeout, request_error).await
+}
+
+/// Polls for the upgrade's outcome. `request_error` is set if the request failed but may still have arrived.
+async fn wait_for_upgrade(
+    poller: &mut ClusterPoller,
+    node: &NodeStatus,
+    timeout: Duration,
+    request_error: Option<String>,
+) -> Result<(String, UpgradeClientImpact), CliError> {
+    let name = &node.name;
     let mut progress_at = Instant::now();
     let mut ready_since = None;
     loop {
@@ -211,6 +230,7 @@ pub async fn upgrade_node(
                 return Err(CliError::failed(why));
             }
         }
+
         if ready_since.is_some_and(|since: Instant| since.elapsed() > UPGRADE_OUTCOME_TIMEOUT) {
             return Err(CliError::failed(format!(
                 "{name} is ready again, but its process was restarted: its clients have reconnected. See its log for \
@@ -261,14 +281,15 @@ pub async fn warn_if_removal_irreversible(cluster: &ClusterStatus, id: &str) {
 /// exists: without it the cluster's level rises, and the older version can no longer read the data.
 fn no_rollback_warning(cluster: &ClusterStatus, id: &str, next_level: Option<Level>, change: &str) -> Option<String> {
     let level = cluster.level?;
-    let (last, others): (Vec<&NodeStatus>, Vec<&NodeStatus>) = cluster.nodes.iter().partition(|node| node.id == id);
     // An unknown binary is assumed to be the one running this command.
     let mut next = next_level.unwrap_or(KNOWN.max);
-    for other in others {
+    for other in cluster.nodes.iter().filter(|node| node.id != id) {
         next = next.min(other.max_level?);
     }
-    let NodeStatus { name, max_level, .. } = last.first()?;
-    ((*max_level)? <= level && level < next).then(|| {
+    let node = cluster.nodes.iter().find(|node| node.id == id)?;
+    let name = &node.name;
+    let holds_level_back = node.max_level? <= level;
+    (holds_level_back && level < next).then(|| {
         format!(
             "{name}: the last node with the older version. Once it {change}, no node can go back to the older \
              one (level {level} becomes {next}). Press Ctrl-C to cancel"

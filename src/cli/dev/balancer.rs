@@ -148,7 +148,7 @@ async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Re
         });
     }
     let mut response = match balancer.connect_to_backend(requested_node(request.uri())).await {
-        Some((backend, node)) => balancer.forward_to_node(backend, node, request).await.unwrap_or_else(|error| {
+        Some((backend, stream)) => balancer.forward_to_node(backend, stream, request).await.unwrap_or_else(|error| {
             (StatusCode::BAD_GATEWAY, format!("the node did not respond: {error}")).into_response()
         }),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no node is ready yet").into_response(),
@@ -159,13 +159,15 @@ async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Re
 
 /// Extracts the node id from a request's sid.
 fn requested_node(uri: &Uri) -> Option<u64> {
-    Some(parse_polling_id(query_param(uri, "sid")?)?.0)
+    let (node, _secret) = parse_polling_id(query_param(uri, "sid")?)?;
+    Some(node)
 }
 
 /// Extracts the node id from the sid in a handshake response.
 fn responding_node(handshake: &[u8]) -> Option<u64> {
     let open: serde_json::Value = serde_json::from_slice(handshake.strip_prefix(b"0")?).ok()?;
-    Some(parse_polling_id(open.get("sid")?.as_str()?)?.0)
+    let (node, _secret) = parse_polling_id(open.get("sid")?.as_str()?)?;
+    Some(node)
 }
 
 impl DevLoadBalancer {
@@ -224,12 +226,12 @@ impl DevLoadBalancer {
     async fn forward_to_node(
         &self,
         backend: Arc<BalancerBackend>,
-        node: TcpStream,
+        stream: TcpStream,
         request: Request,
     ) -> Result<Response, axum::BoxError> {
         let uri = request.uri();
         let is_handshake = query_param(uri, "transport") == Some("polling") && query_param(uri, "sid").is_none();
-        let response = self.proxy_request(Some(backend.clone()), node, request).await?;
+        let response = self.proxy_request(Some(backend.clone()), stream, request).await?;
         if !is_handshake {
             return Ok(response);
         }
@@ -242,31 +244,32 @@ impl DevLoadBalancer {
     }
 
     async fn forward_to_program(&self, address: Option<SocketAddr>, request: Request) -> Option<Response> {
-        let program = timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(address?)).await.ok()?.ok()?;
-        self.proxy_request(None, program, request).await.ok()
+        let stream = timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(address?)).await.ok()?.ok()?;
+        self.proxy_request(None, stream, request).await.ok()
     }
 
     /// Proxies a request, and tunnels it if it becomes a WebSocket. `backend` counts tunnels; the app has none.
     async fn proxy_request(
         &self,
         backend: Option<Arc<BalancerBackend>>,
-        node: TcpStream,
+        stream: TcpStream,
         mut request: Request,
     ) -> hyper::Result<Response> {
-        _ = node.set_nodelay(true);
-        let (mut sender, connection) = handshake::<_, Body>(TokioIo::new(node)).await?;
+        _ = stream.set_nodelay(true);
+        let (mut sender, connection) = handshake::<_, Body>(TokioIo::new(stream)).await?;
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(connection.with_upgrades()));
-        let client = upgrade::on(&mut request);
+        let client_upgrade = upgrade::on(&mut request);
         let mut response = sender.send_request(request).await?;
+
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let node = upgrade::on(&mut response);
+            let server_upgrade = upgrade::on(&mut response);
             if let Some(backend) = &backend {
                 backend.websockets.fetch_add(1, Ordering::Relaxed);
             }
             let tunnel = async move {
-                if let (Ok(client), Ok(node)) = tokio::join!(client, node) {
+                if let (Ok(client), Ok(server)) = tokio::join!(client_upgrade, server_upgrade) {
                     // An error closes the connection, which both ends will notice.
-                    _ = copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(node)).await;
+                    _ = copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await;
                 }
             };
             let shutdown = self.shutdown.clone();

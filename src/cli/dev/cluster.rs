@@ -100,6 +100,7 @@ impl NodePlan {
             }
         }
         flags.extend(self.shared_flags.iter().cloned());
+
         let node = |number| {
             let [client_port, admin_port, peer_port] = node_ports(self.port, number);
             DevNode {
@@ -252,14 +253,15 @@ impl DevCluster {
 
         print_stdout(&format!("Stopping {}, which hand over their votes and clients.\n", old.names()));
         old.stop().await;
-        let has_moved = timeout(VOTES_TIMEOUT, new.wait_for_all_votes()).await;
-        let saved = has_moved
-            .map_err(|_| CliError::failed(format!("not all votes have moved, so {} run again", old.names())))
-            .and_then(|()| data_directory::save_generation(&self.plan.data, new.generation));
-        if saved.is_err() {
+        let votes_moved = timeout(VOTES_TIMEOUT, new.wait_for_all_votes()).await;
+        let switched = match votes_moved {
+            Ok(()) => data_directory::save_generation(&self.plan.data, new.generation),
+            Err(_) => Err(CliError::failed(format!("not all votes have moved, so {} run again", old.names()))),
+        };
+        if let Err(failure) = switched {
             self.supervise(old);
+            return Err(failure);
         }
-        saved?;
 
         let summary = format!(
             "{} have replaced {} in {:.1} s. Dashboard and admin HTTP: http://{}",

@@ -28,13 +28,16 @@ pub fn current_generation(data: &Path, requested: Option<u16>) -> Result<Generat
     }
     let infer_from_directories =
         || (1..=NODES_MAX).rfind(|number| has_node(data, (*number).into())).map(Generation::first);
-    match (read_generation(data)?.or_else(infer_from_directories), requested) {
-        (Some(existing), Some(requested)) if existing.size != requested => Err(CliError::Usage(format!(
+    let Some(existing) = read_generation(data)?.or_else(infer_from_directories) else {
+        return Ok(Generation::first(requested.unwrap_or(NODES_DEFAULT)));
+    };
+    if requested.is_some_and(|requested| requested != existing.size) {
+        return Err(CliError::Usage(format!(
             "{shown} holds a cluster of {}; leave out --nodes, or choose another --data",
             pluralize(existing.size.into(), "node")
-        ))),
-        (existing, _) => Ok(existing.unwrap_or(Generation::first(requested.unwrap_or(NODES_DEFAULT)))),
+        )));
     }
+    Ok(existing)
 }
 
 fn read_generation(data: &Path) -> Result<Option<Generation>, CliError> {

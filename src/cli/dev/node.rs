@@ -90,7 +90,9 @@ impl DevNode {
                 }
                 Err(error) => Err(error),
             };
-            if matches!(&ended, Ok(status) if status.success()) && started.elapsed() > CRASH_UPTIME_THRESHOLD {
+
+            let is_clean_exit = matches!(&ended, Ok(status) if status.success());
+            if is_clean_exit && started.elapsed() > CRASH_UPTIME_THRESHOLD {
                 print_stdout(&format!("{} stopped cleanly; starting it again\n", self.name));
                 continue;
             }

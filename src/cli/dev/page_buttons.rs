@@ -77,6 +77,7 @@ async fn handle_node_control_button(
         "upgrade" => None,
         _ => return error(StatusCode::NOT_FOUND, "restart, kill or upgrade?"),
     };
+
     let all_ready = async {
         for node in &nodes {
             wait_for_readiness(node, true).await;
@@ -85,6 +86,7 @@ async fn handle_node_control_button(
     if timeout(PREVIOUS_NODE_READY_TIMEOUT, all_ready).await.is_err() {
         return error(StatusCode::SERVICE_UNAVAILABLE, "another node is not back yet; its log says why");
     }
+
     let Some(stop_trigger) = stop_trigger else {
         let upgraded = upgrade_at_address(format!("127.0.0.1:{}", node.admin_port)).await;
         return upgraded.map_err(|failure| (StatusCode::CONFLICT, failure.to_string()));

@@ -55,7 +55,8 @@ impl Registration {
 /// Returns the current user's clusters, ordered by port.
 pub fn running_dev_clusters() -> Vec<RunningDevCluster> {
     let entries = fs::read_dir(env::temp_dir()).into_iter().flatten().flatten();
-    let mut clusters: Vec<_> = entries.filter(is_own_dev_directory).filter_map(|entry| read(entry.path())).collect();
+    let mut clusters: Vec<_> =
+        entries.filter(is_own_dev_directory).filter_map(|entry| read_if_running(entry.path())).collect();
     clusters.sort_by(|a, b| a.admin_addresses.cmp(&b.admin_addresses));
     clusters
 }
@@ -67,9 +68,10 @@ fn is_own_dev_directory(entry: &DirEntry) -> bool {
     entry.file_name().to_string_lossy().starts_with(DEV_DIRECTORY_PREFIX) && entry.metadata().is_ok_and(is_own)
 }
 
-fn read(directory: PathBuf) -> Option<RunningDevCluster> {
+fn read_if_running(directory: PathBuf) -> Option<RunningDevCluster> {
     let file = File::open(directory.join(ADDRESSES_FILE)).ok()?;
-    if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+    let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+    if !is_running {
         return None;
     }
     let admin_addresses = io::read_to_string(file).ok()?.lines().map(str::to_owned).collect();

@@ -207,7 +207,8 @@ fn parse_bench_message(body: &str) -> Option<(u32, u64)> {
         return None;
     }
     let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
-    let (message, sent_ms) = rest.split_once(TIMESTAMP_DELIMITER)?.0.split_once(' ')?;
+    let (marked_text, _) = rest.split_once(TIMESTAMP_DELIMITER)?;
+    let (message, sent_ms) = marked_text.split_once(' ')?;
     Some((message.parse().ok()?, sent_ms.parse().ok()?))
 }
 

@@ -89,6 +89,7 @@ pub async fn show_user(admin: &AdminClient, name: &str) -> Result<(), CliError> 
         let reason = if reason.is_empty() { ".".to_owned() } else { format!(": {}", sanitize_for_terminal(reason)) };
         print_stdout(&format!("Banned until {until}{reason}\n"));
     }
+
     let mut sessions = Vec::new();
     let mut rooms = Vec::new();
     for UserInNamespace { ns, sids } in namespaces {

@@ -9,12 +9,13 @@ pub fn describe_level_holders(cluster: &ClusterStatus) -> Option<String> {
     let next = members().filter_map(|node| node.max_level).filter(|max| *max > level).min()?;
     // A member that has never started has announced no level (`None`), so it also holds the level back.
     let holders = members().filter(|node| node.max_level <= Some(level));
-    let (stopped, others): (Vec<_>, Vec<_>) = holders.partition(|node| is_stopped_learner(node));
+    let (stopped_learners, to_upgrade): (Vec<_>, Vec<_>) = holders.partition(|node| is_stopped_learner(node));
+
     let mut remedies = Vec::new();
-    if !others.is_empty() {
-        remedies.push(format!("upgrade {}", names(&others)));
+    if !to_upgrade.is_empty() {
+        remedies.push(format!("upgrade {}", names(&to_upgrade)));
     }
-    for node in &stopped {
+    for node in &stopped_learners {
         let is_ambiguous = cluster.nodes.iter().filter(|other| other.name == node.name).count() > 1;
         let argument = if is_ambiguous { &node.id } else { &node.name };
         remedies.push(format!("remove the stopped learner with \"moim node remove {argument}\""));
@@ -24,7 +25,7 @@ pub fn describe_level_holders(cluster: &ClusterStatus) -> Option<String> {
     }
     Some(format!(
         "format level {level} is held by {}. To raise it to {next}, which cannot be undone, {}\n",
-        names(&[others, stopped].concat()),
+        names(&[to_upgrade, stopped_learners].concat()),
         remedies.join(", and ")
     ))
 }

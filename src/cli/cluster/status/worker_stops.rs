@@ -39,9 +39,11 @@ pub fn last_deploy(reports: &[&WorkersStatus]) -> Vec<StoppedWorker> {
     }
     let mut stops: Vec<_> = by_worker.values().filter_map(|stops| sum_over_nodes(stops)).collect();
     stops.sort_by_key(|stop| Reverse(stop.age_ms));
+
     let links = reports.iter().flat_map(|report| &report.connected);
     let ready: BTreeSet<_> = links.filter(|link| link.phase == WorkerPhase::Ready).map(|link| link.id).collect();
-    stops.split_off(stops.len().saturating_sub(ready.len().max(1)))
+    let stops_per_deploy = ready.len().max(1);
+    stops.split_off(stops.len().saturating_sub(stops_per_deploy))
 }
 
 /// Takes the age from the newest report, because a node may have lost its link to the worker long before the stop.

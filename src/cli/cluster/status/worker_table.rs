@@ -19,11 +19,11 @@ pub fn render_worker_table(cluster: &ClusterStatus) -> String {
     if reports.is_empty() {
         return String::new();
     }
-    let mut links: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut links_by_worker: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for link in reports.iter().flat_map(|report| &report.connected) {
-        links.entry((&link.name, link.id)).or_default().push(link);
+        links_by_worker.entry((&link.name, link.id)).or_default().push(link);
     }
-    let rows: Vec<_> = links.values().filter_map(|links| worker_row(links, cluster.nodes.len())).collect();
+    let rows: Vec<_> = links_by_worker.values().filter_map(|links| worker_row(links, cluster.nodes.len())).collect();
     let table = if rows.is_empty() {
         "no worker is connected\n".to_owned()
     } else {

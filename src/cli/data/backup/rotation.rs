@@ -50,6 +50,7 @@ impl BackupDirectory {
         {
             return Err(unusable(error));
         }
+
         let lock = File::open(path).map_err(unusable)?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => {
@@ -57,9 +58,11 @@ impl BackupDirectory {
             }
             TryLockError::Error(error) => unusable(error),
         })?;
+
         let files = list_regular_files(path).map_err(unusable)?;
-        for draft in files.iter().filter(|file| file.starts_with(ROTATION_DRAFT_PREFIX) && file.ends_with(DRAFT_SUFFIX))
-        {
+        let drafts =
+            files.iter().filter(|file| file.starts_with(ROTATION_DRAFT_PREFIX) && file.ends_with(DRAFT_SUFFIX));
+        for draft in drafts {
             delete_file(&path.join(draft))?;
         }
         let mut earlier: Vec<_> = files.iter().filter_map(|file| BackupName::parse(file)).collect();
@@ -84,8 +87,9 @@ impl BackupDirectory {
 
     /// Deletes `cluster`'s surplus backups. Call this only once the new backup is verified and on disk.
     pub fn delete_oldest(&self, cluster: &str) -> Result<(), CliError> {
-        let (own, foreign): (Vec<_>, Vec<_>) = self.earlier.iter().partition(|name| name.cluster == cluster);
-        for name in own.iter().rev().skip(self.keep.get() - 1) {
+        let (of_cluster, foreign): (Vec<_>, Vec<_>) = self.earlier.iter().partition(|name| name.cluster == cluster);
+        let earlier_to_keep = self.keep.get() - 1;
+        for name in of_cluster.iter().rev().skip(earlier_to_keep) {
             delete_file(&self.path.join(&name.file))?;
             print_stdout(&format!("Deleted {}.\n", name.file));
         }

@@ -38,6 +38,7 @@ impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
             };
             let Some(record) = self.records.next_if(fits).transpose()? else { break };
             bytes += record.bytes();
+
             let name = record.room.clone();
             let is_same_room = self.last.as_ref().is_some_and(|(last, _)| *last == name);
             let message = self.number_message(record)?;

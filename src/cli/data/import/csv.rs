@@ -126,6 +126,7 @@ impl Header {
         if let Some(header) = candidates().filter(|row| row.missing(map).is_empty()).min_by_key(|row| row.line) {
             return Ok(header);
         }
+
         let closest = candidates().min_by_key(|row| (row.missing(map).len(), row.line, Reverse(row.names.len())));
         // A header in a legacy encoding is never a candidate, so report the encoding instead. Ignore a character that
         // is merely cut off at the end of `start`.
@@ -205,6 +206,7 @@ impl<R: BufRead> Rows<R> {
             self.lines.count(&[line_end]);
             self.input.consume(1);
         }
+
         let line = self.lines.line;
         let mut cells = Vec::new();
         let mut row_bytes = 0;
@@ -220,12 +222,14 @@ impl<R: BufRead> Rows<R> {
             self.lines.count(&buffer[..read]);
             self.input.consume(read);
             row_bytes += read;
+
             if row_bytes >= OBJECT_BYTES_MAX {
                 return Err(too_large("the row in line", line, "look for a quote that is not closed"));
             }
             if cells.len() >= CELLS_MAX {
                 return Err(io::Error::other(format!("the row in line {line} is over the limit of {CELLS_MAX} cells")));
             }
+
             match result {
                 ReadFieldResult::InputEmpty | ReadFieldResult::OutputFull => {}
                 ReadFieldResult::End => return Ok(None),
@@ -249,7 +253,8 @@ impl<R: BufRead> Rows<R> {
 /// Rejects malformed quoting. The parser accepts it, but would drop quotes from the text or swallow later rows.
 fn checked_cell(raw: &[u8], cell: Vec<u8>) -> Result<String, String> {
     let quoted_length = || cell.len() + cell.iter().filter(|byte| **byte == b'"').count() + 2;
-    if raw.starts_with(b"\"") && !(raw.ends_with(b"\"") && raw.len() == quoted_length()) {
+    let is_well_quoted = || raw.ends_with(b"\"") && raw.len() == quoted_length();
+    if raw.starts_with(b"\"") && !is_well_quoted() {
         return Err("a cell that begins with a quote must end with one; write each quote inside it as \"\", without \
                     a backslash"
             .to_owned());

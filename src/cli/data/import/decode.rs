@@ -1,7 +1,10 @@
 //! Decodes an import file to UTF-8 by unpacking gzip and converting UTF-16. Both are detected from the content rather
 //! than the file name, so pipes work too.
 
-use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
+use std::{
+    io::{self, BufRead, BufReader, Cursor, ErrorKind, Read},
+    ops::Range,
+};
 
 use flate2::bufread::MultiGzDecoder;
 
@@ -9,6 +12,8 @@ use crate::cli::data::file_argument::refuse_compressed;
 
 /// How many leading bytes are examined to detect the file type.
 const MAGIC_BYTES: usize = 16;
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+const HIGH_SURROGATES: Range<u16> = 0xd800..0xdc00;
 const UTF16_CHUNK_BYTES: u64 = 8 << 10;
 /// A byte that never occurs in UTF-8. It replaces invalid UTF-16, so that the affected line is reported.
 const INVALID_UTF8: u8 = 0xff;
@@ -18,9 +23,10 @@ pub type Input = Box<dyn BufRead>;
 /// Returns the decoded stream, unvalidated. Readers call [`text`] on each line, so that errors have a line number.
 pub fn decode(input: Input) -> io::Result<Input> {
     let (mut magic, mut input) = peek(input, MAGIC_BYTES)?;
-    if magic.starts_with(b"\x1f\x8b") {
+    if magic.starts_with(GZIP_MAGIC) {
         (magic, input) = peek(Box::new(BufReader::new(Gzip(MultiGzDecoder::new(input)))), MAGIC_BYTES)?;
     }
+
     let refuse = |why| Err(io::Error::other(why));
     if let Some([b'0'..=b'9', ..]) = magic.strip_prefix(b"moim backup ") {
         return refuse("it is a backup, so use \"moim restore\", or convert it with \"moim export --from\"");
@@ -83,7 +89,7 @@ impl Utf16 {
         let mut decoded = Vec::new();
         self.input.by_ref().take(UTF16_CHUNK_BYTES).read_to_end(&mut bytes)?;
         // A chunk must not end between the halves of a surrogate pair.
-        if bytes.last_chunk().is_some_and(|last| (0xd800..0xdc00).contains(&(self.unit_from_bytes)(*last))) {
+        if bytes.last_chunk().is_some_and(|last| HIGH_SURROGATES.contains(&(self.unit_from_bytes)(*last))) {
             self.input.by_ref().take(2).read_to_end(&mut bytes)?;
         }
         let (units, odd_byte) = bytes.as_chunks();

@@ -22,9 +22,11 @@ impl DeletionCheck {
             let spans_batches = self.sent > 0;
             self.sent += messages.len() as u64;
             self.imported += (messages.len() as u64).saturating_sub(skipped);
-            if total.is_some_and(|total| self.sent < total) {
+            let has_more_batches = total.is_some_and(|total| self.sent < total);
+            if has_more_batches {
                 continue;
             }
+
             let Self { imported, .. } = std::mem::take(self);
             // Ignore errors, so that a restarting node does not fail the import.
             if spans_batches

@@ -59,6 +59,7 @@ pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Res
     if !has_node_check {
         print_error("warning: namespaces and limits.text are not checked until all nodes are upgraded");
     }
+
     let mut run = DryRun { admin, chat, accepted: None, rooms: 0, messages: 0, refusals: Vec::new() };
     let mut current: Option<RoomSummary> = None;
     for record in sorted {
@@ -120,6 +121,7 @@ impl DryRun<'_> {
             let line = format!("{name} in {ns}: {}, {from} to {to}", pluralize(room.messages, "message"));
             print_wrapped(&(sanitize_for_terminal(line) + "\n"));
         }
+
         if self.has_too_many_refusals() {
             return Ok(());
         }
@@ -127,7 +129,10 @@ impl DryRun<'_> {
         #[expect(clippy::disallowed_methods, reason = "a dry run only predicts, and the status has no time")]
         let now = wall_clock();
         self.refusals.extend(room.refusals(retention, now).into_iter().map(CliError::Unsafe));
-        if self.chat.rooms == Some(0) || room.messages > retention.messages {
+
+        let is_cluster_empty = self.chat.rooms == Some(0);
+        let is_already_refused = room.messages > retention.messages;
+        if is_cluster_empty || is_already_refused {
             return Ok(());
         }
         let entries = room_entries(self.admin, ns.as_str(), name.as_str()).await?;

@@ -48,6 +48,7 @@ impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
             writer.write_all(b"\n")?;
         }
         let length = writer.into_inner()?.stream_position()? - offset;
+
         let lines = BufReader::new(FileCursor { file, offset }.take(length)).lines();
         self.runs.push(Box::new(lines.map(|line| Ok(serde_json::from_str(&line?)?))));
         self.bytes = 0;
@@ -59,19 +60,21 @@ impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
         let Self { mut buffer, mut runs, .. } = self;
         buffer.sort_unstable();
         runs.push(Box::new(buffer.into_iter().map(Ok)));
-        let count = runs.len();
+
+        let run_count = runs.len();
         let mut heads = BinaryHeap::new();
         let mut next_from_run =
             move |run: usize| runs[run].next().transpose().map(|head| head.map(|item| Reverse((item, run))));
-        for run in 0..count {
+        for run in 0..run_count {
             heads.extend(next_from_run(run)?);
         }
         Ok(iter::from_fn(move || {
             let Reverse((item, run)) = heads.pop()?;
-            Some(next_from_run(run).map(|next| {
-                heads.extend(next);
-                item
-            }))
+            match next_from_run(run) {
+                Ok(next) => heads.extend(next),
+                Err(error) => return Some(Err(error)),
+            }
+            Some(Ok(item))
         }))
     }
 }

@@ -110,13 +110,17 @@ fn find_path<'a>(object: &'a RawJsonObject, path: &str) -> Option<Member<'a>> {
 
 /// Returns a member's name, its JSON and how its case matched. Among duplicates the last one wins, as in `JSON.parse`.
 fn find_member<'a, 'json>(object: &'a RawJsonObject<'json>, wanted: &str) -> Option<(&'a str, &'json str, Case)> {
-    let members = object.members().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
-    members.fold(None, |best, (name, json)| match best {
-        _ if name == wanted => Some((name, json, Case::Exact)),
-        None => Some((name, json, Case::Other)),
-        Some((_, _, Case::Exact)) => best,
-        Some(_) => Some((name, json, Case::Ambiguous)),
-    })
+    let mut best = None;
+    for (name, json) in object.members().filter(|(name, _)| name.eq_ignore_ascii_case(wanted)) {
+        let case = match best {
+            _ if name == wanted => Case::Exact,
+            Some((_, _, Case::Exact)) => continue,
+            Some(_) => Case::Ambiguous,
+            None => Case::Other,
+        };
+        best = Some((name, json, case));
+    }
+    best
 }
 
 fn parse_mapping(text: &str) -> Result<(Field, String), &'static str> {

@@ -61,6 +61,7 @@ impl JsonStream {
             }
         }
         self.line += scanner.line_feeds;
+
         // After an unbalanced quote, there is no way to find the next object.
         if scanner.is_in_string {
             let cause = if backslashes::has_doubled_quote_escape(&String::from_utf8_lossy(&bytes)) {

@@ -75,7 +75,8 @@ impl FileOrder {
     /// Yields the deciding steps for each room that has ties.
     fn steps_of_ties(&self) -> impl Iterator<Item = Steps> {
         let tracked = self.rooms.iter().filter(|(_, (_, steps))| steps.ties > 0).map(|(room, _)| self.steps_of(room));
-        tracked.chain((self.has_forgotten_rooms && self.file.ties > 0).then_some(self.file))
+        let forgotten = (self.has_forgotten_rooms && self.file.ties > 0).then_some(self.file);
+        tracked.chain(forgotten)
     }
 
     /// Tells the operator how ties are ordered, unless all rooms are clearly oldest first.
@@ -102,8 +103,8 @@ impl FileOrder {
         let mut sort = ExternalSort::new(bytes_max);
         for record in records {
             let record = record?;
-            let reversed = self.steps_of(&record.room).is_newest_first().then(|| Reverse(record.location()));
-            sort.push(record.bytes(), (record.room.clone(), record.micros, reversed, record))?;
+            let tie_breaker = self.steps_of(&record.room).is_newest_first().then(|| Reverse(record.location()));
+            sort.push(record.bytes(), (record.room.clone(), record.micros, tie_breaker, record))?;
         }
         Ok(Box::new(sort.into_sorted()?.map(|item| item.map(|(.., record)| record))))
     }

@@ -117,6 +117,7 @@ impl ExportImporter<'_> {
         if !all_nodes_support(self.admin, level::RECORD_IMPORTS).await? {
             return Err(CliError::Unsafe("some nodes are too old to import an export; upgrade all of them".to_owned()));
         }
+
         let needs = ImportNeeds {
             oldest: if allow_expired { None } else { self.export.survey.needs.oldest },
             rooms_per_user: self.export.rooms.rooms_per_user,
@@ -129,6 +130,7 @@ impl ExportImporter<'_> {
             existing.extend(response.result.existing);
             incomplete.extend(response.incomplete);
         }
+
         for room in &existing {
             let name = describe_room(room);
             print_error(&if replace {
@@ -141,18 +143,22 @@ impl ExportImporter<'_> {
                 format!("{name} has another history here")
             });
         }
-        match pluralize(existing.len() as u64, "room") {
-            _ if existing.is_empty() => {}
-            rooms if skip_existing => print_error(&format!("--skip-existing leaves {rooms} out")),
-            rooms if replace => print_error(&format!("--replace deletes {rooms}")),
-            rooms => {
-                let or_replace =
-                    if is_single_user { "" } else { ", or --replace to delete them and import the exported ones" };
-                return Err(CliError::Unsafe(format!(
-                    "the cluster already has {rooms} from the export, and histories cannot be merged. Add --skip-existing to \
-                     keep the cluster's rooms{or_replace}"
-                )));
-            }
+        if existing.is_empty() {
+            return Ok(());
+        }
+
+        let rooms = pluralize(existing.len() as u64, "room");
+        if skip_existing {
+            print_error(&format!("--skip-existing leaves {rooms} out"));
+        } else if replace {
+            print_error(&format!("--replace deletes {rooms}"));
+        } else {
+            let or_replace =
+                if is_single_user { "" } else { ", or --replace to delete them and import the exported ones" };
+            return Err(CliError::Unsafe(format!(
+                "the cluster already has {rooms} from the export, and histories cannot be merged. Add --skip-existing to \
+                 keep the cluster's rooms{or_replace}"
+            )));
         }
         Ok(())
     }
@@ -212,7 +218,8 @@ impl ExportImporter<'_> {
             Err(error) => error,
         };
         let is_room_gone = error.to_string().contains(ROOM_DELETED_MESSAGE);
-        if !(is_room_gone && self.options.allow_expired && self.has_expired(newest_sent).await?) {
+        let can_continue = is_room_gone && self.options.allow_expired && self.has_expired(newest_sent).await?;
+        if !can_continue {
             return Err(error);
         }
         print_error(&format!("warning: {error}; continuing, because all of its messages so far had expired"));
@@ -256,11 +263,12 @@ fn describe_room(ExistingRoom { ns, room, users }: &ExistingRoom) -> String {
 }
 
 fn summary(all: ExportCounts, imported: ExportCounts) -> String {
-    let skipped = all.with_nouns().into_iter().zip(imported.with_nouns());
-    let skipped: Vec<String> = skipped
-        .filter(|((all, _), (new, _))| all > new)
-        .map(|((all, noun), (new, _))| pluralize(all - new, noun))
-        .collect();
+    let mut skipped = Vec::new();
+    for ((all_count, noun), (imported_count, _)) in all.with_nouns().into_iter().zip(imported.with_nouns()) {
+        if all_count > imported_count {
+            skipped.push(pluralize(all_count - imported_count, noun));
+        }
+    }
     let mut text = format!("Imported {}.\n", describe_counts(imported));
     if !skipped.is_empty() {
         text += &format!("Skipped {}.\n", skipped.join(", "));

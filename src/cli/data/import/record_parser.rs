@@ -67,29 +67,33 @@ impl<'a> RecordParser<'a> {
         self.backslashes.observe(line, json, self.is_csv);
         let options = self.options;
         let is_csv = self.is_csv;
+
         let ns = self.find(Field::Ns, line, &object)?;
         let room = self.find(Field::Room, line, &object)?;
         let user = self.find(Field::User, line, &object)?;
         let text = self.find(Field::Text, line, &object)?;
         let time = self.find(Field::Time, line, &object)?;
         let id = self.find(Field::Id, line, &object)?;
+
         let missing = |field| describe_missing(field, &options.map, &object);
-        let name = |field, member, default: Option<&str>| match non_null_json(member) {
+        let name_of = |field, member, default: Option<&str>| match non_null_json(member) {
             Some(json) if is_csv && let Some(id) = cells::object_id(json) => Ok(id.to_owned()),
             Some(json) => parse_name(field, json),
             None => default.map(str::to_owned).ok_or_else(|| missing(field)),
         };
         let ns = ns.filter(|ns| ns.json != "null" || ns.name == Some("ns"));
-        // Ids, including Slack's `ts`, are also kept as extra fields, because replies refer to them.
-        let used_names = [ns, room, user, text, time.filter(|time| time.name != Some("ts"))].map(|member| member?.name);
+        // Unused members become extra fields. So do ids, including Slack's `ts`, because replies refer to them.
+        let used_time = time.filter(|time| time.name != Some("ts"));
+        let used_names = [ns, room, user, text, used_time].map(|member| member?.name);
+
         let record = Record {
             room: (
-                checked_name(Field::Ns, name(Field::Ns, ns, Some(&options.ns))?, Namespace::new)?,
-                checked_name(Field::Room, name(Field::Room, room, options.room.as_deref())?, Room::new)?,
+                checked_name(Field::Ns, name_of(Field::Ns, ns, Some(&options.ns))?, Namespace::new)?,
+                checked_name(Field::Room, name_of(Field::Room, room, options.room.as_deref())?, Room::new)?,
             ),
             user: match user {
                 Some(Member { json: "null", .. }) => User::SERVER,
-                _ => checked_name(Field::User, name(Field::User, user, None)?, User::new)?,
+                _ => checked_name(Field::User, name_of(Field::User, user, None)?, User::new)?,
             },
             text: minify_json(non_null_json(text).unwrap_or("\"\"")),
             micros: self.parse_time(line, non_null_json(time).ok_or_else(|| missing(Field::Time))?)?,
@@ -130,6 +134,7 @@ impl<'a> RecordParser<'a> {
     fn find<'o>(&mut self, field: Field, line: u64, object: &'o RawJsonObject) -> Result<Option<Member<'o>>, String> {
         let Some(member) = self.options.map.find(field, object) else { return Ok(None) };
         self.unmatched.retain(|unmatched| *unmatched != field);
+
         let has_default = field == Field::Ns || (field == Field::Room && self.options.room.is_some());
         if has_default && !self.options.map.is_mapped(field) {
             // Slack's `room` describes a call.
@@ -144,6 +149,7 @@ impl<'a> RecordParser<'a> {
                 return Ok(None);
             }
         }
+
         if self.is_csv
             && let Some(warning) = cells::doubt(field, member.json)
         {
@@ -191,7 +197,8 @@ fn non_null_json(member: Option<Member<'_>>) -> Option<&str> {
 
 /// Rejects a message that no cluster would accept.
 fn check_record(record: &Record) -> Result<(), &'static str> {
-    check_imported_room(&record.room.1)?;
+    let (_, room) = &record.room;
+    check_imported_room(room)?;
     if record.bytes() > TEXT_BYTES_MAX {
         Err("the message is too large for any limits.text; shorten it")
     } else if is_nested_too_deep(&record.text) || is_nested_too_deep(record.field_members()) {
@@ -224,12 +231,15 @@ fn other_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool)
     let mut members = distinct_members(object);
     members.retain(|(name, json)| !is_omitted(name, json) && (*name != "fields" || nested.is_none()));
     members.extend(nested.iter().flat_map(distinct_members));
-    let names: HashSet<&str> = members.iter().map(|(name, _)| *name).collect();
+
+    // Assign the keys in reverse, so that in a conflict the nested member keeps its name.
+    let original_names: HashSet<&str> = members.iter().map(|(name, _)| *name).collect();
     let mut keys = HashSet::new();
     let mut written = Vec::new();
     for (name, json) in members.into_iter().rev() {
         let mut key = name.to_owned();
-        while is_reserved_field(&key.to_lowercase()) || keys.contains(&key) || (key != name && names.contains(&*key)) {
+        let is_name_of_another = |key: &str| key != name && original_names.contains(key);
+        while is_reserved_field(&key.to_lowercase()) || keys.contains(&key) || is_name_of_another(&key) {
             key.insert_str(0, FIELD_ESCAPE);
         }
         written.push(format!("\"{key}\":{}", minify_json(json)));

@@ -65,7 +65,8 @@ impl<'a> BatchSender<'a> {
                 self.deletion_check.after_batch(self.admin, &batch, counts.skipped).await;
                 return Ok(counts);
             }
-            if batch.resume.is_some_and(|cursor| cursor.room.is_none()) {
+            let is_search_start = batch.resume.is_some_and(|cursor| cursor.room.is_none());
+            if is_search_start {
                 print_progress("reading the ids of messages imported by an older version");
             }
             batch.resume = counts.resume;

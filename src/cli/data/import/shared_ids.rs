@@ -87,6 +87,7 @@ impl RecordSort {
             }
             previous = Some(current);
         }
+
         let warning = first_lines.map(|(first, second)| {
             format!(
                 "different messages in one room have the same id, such as {first} and {second}; such messages are \
@@ -107,8 +108,10 @@ fn remove_ids(
     let mut ids = Vec::new();
     records.map(move |record| {
         let mut record = record?;
-        let matches_record = |next: &io::Result<SharedId>| {
-            next.as_ref().map_or(true, |(room, micros, _)| (room, *micros) == (&record.room, record.micros))
+        // An error also matches, so that the loop below returns it.
+        let matches_record = |next: &io::Result<SharedId>| match next {
+            Ok((room, micros, _)) => *room == record.room && *micros == record.micros,
+            Err(_) => true,
         };
         if shared.peek().is_some_and(matches_record) {
             ids.clear();
@@ -158,6 +161,7 @@ mod tests {
                     Record { room, micros, line, index: 0, id, user: User::SERVER, text: text.into(), fields: None };
                 sort.push(record.bytes(), record).unwrap();
             }
+
             let (records, warning) = sort.into_sorted().unwrap();
             let with_id: Vec<_> =
                 records.map(Result::unwrap).filter(|record| record.id.is_some()).map(|record| record.line).collect();

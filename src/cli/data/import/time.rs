@@ -57,6 +57,7 @@ impl TimeOptions {
         if let Some(micros) = epoch_micros(text).or_else(|| date_micros(text)) {
             return from_micros(micros);
         }
+
         let leading_digits = text.bytes().take_while(u8::is_ascii_digit).count();
         match LOCAL_FORMATS.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok()) {
             Some(local) if leading_digits == 4 => self.resolve(local),

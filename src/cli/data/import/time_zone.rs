@@ -28,7 +28,8 @@ impl TimeZone {
 fn utc_offsets(zone: &TimeZoneRef, local: NaiveDateTime) -> Vec<i64> {
     let [month, day, hour, minute, second] =
         [local.month(), local.day(), local.hour(), local.minute(), local.second()].map(|field| field as u8);
-    let found = DateTime::find(local.year(), month, day, hour, minute, second, 0, *zone).unwrap_or_default();
+    let nanosecond = 0;
+    let found = DateTime::find(local.year(), month, day, hour, minute, second, nanosecond, *zone).unwrap_or_default();
     let offset = |kind| match kind {
         FoundDateTimeKind::Normal(time) => Some(time.local_time_type().ut_offset().into()),
         FoundDateTimeKind::Skipped { .. } => None,

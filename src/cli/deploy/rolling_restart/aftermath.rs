@@ -35,13 +35,14 @@ impl Deploy {
         let Some(now) = cluster.node_by_id(&before.id).cloned() else {
             return format!("{} is no longer in the cluster", before.name);
         };
-        let NodeStatus { name, .. } = &now;
-        if step.is_drained && now.incarnation == before.incarnation && !now.is_down() {
+        let name = &now.name;
+        let is_old_process = now.incarnation == before.incarnation;
+        if step.may_be_draining && is_old_process && !now.is_down() {
             let admin = self.poller.client();
             return match self.poller.send_node_action(name, "undrain").await {
                 Ok(()) => format!("{name} is in service again"),
-                Err(CliError::Unsafe(why)) if step.is_stopped => format!("{name} is not in service: {why}"),
-                Err(_) if now.ready.is_none() && step.is_stopped => not_in_service(name),
+                Err(CliError::Unsafe(why)) if step.may_be_stopped => format!("{name} is not in service: {why}"),
+                Err(_) if now.ready.is_none() && step.may_be_stopped => not_in_service(name),
                 Err(_) => format!(
                     "{name} is still draining, as far as this command knows: restart it by hand, or put it back into \
                      service with \"moim undrain {name} --admin {admin}\""
@@ -49,7 +50,7 @@ impl Deploy {
             };
         }
         match node_readiness(&now) {
-            Ok(()) if step.is_stopped && now.incarnation == before.incarnation => {
+            Ok(()) if step.may_be_stopped && is_old_process => {
                 format!("{name} is in service, and its upgrade may still be under way")
             }
             Ok(()) => format!("{name} is in service"),
@@ -64,11 +65,12 @@ impl Deploy {
             self.poller.latest().node_by_id(&before.id).is_some_and(|now| now.incarnation > before.incarnation)
         };
         let is_touched =
-            |before: &&NodeStatus| self.done.contains(&before.id) || (before.id == step.node.id && step.is_stopped);
+            |before: &&NodeStatus| self.done.contains(&before.id) || (before.id == step.node.id && step.may_be_stopped);
         let names =
             |nodes: Vec<&NodeStatus>| nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
         let restarted = names(self.before.nodes.iter().filter(is_touched).filter(has_restarted).collect());
         let untouched = names(self.before.nodes.iter().filter(|node| !is_touched(node)).collect());
+
         let mut sentences = Vec::new();
         if !restarted.is_empty() {
             sentences.push(format!("Restarted: {restarted}"));
@@ -83,6 +85,7 @@ impl Deploy {
                  again"
                 .to_owned()
         });
+
         let takes_clients = |before: &&NodeStatus| {
             self.poller.latest().node_by_id(&before.id).is_some_and(|now| now.ready == Some(true))
         };

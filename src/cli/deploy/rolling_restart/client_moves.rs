@@ -108,13 +108,15 @@ impl MoveCursor {
     /// this cursor. `expected` is how many clients the node had.
     pub async fn read(&self, poller: &ClusterPoller, expected: u64) -> Result<Option<(ClientMoves, Self)>, CliError> {
         match self {
-            Self::Deploy { position, record } => match poller.latest() {
-                ClusterStatus { position: now, deploy: Some(deploy), .. } if now >= position => Ok(Some((
-                    ClientMoves::between(record.as_ref(), deploy),
-                    Self::Deploy { position: *now, record: Some(deploy.clone()) },
-                ))),
-                _ => Ok(None),
-            },
+            Self::Deploy { position, record } => {
+                let cluster = poller.latest();
+                let Some(deploy) = &cluster.deploy else { return Ok(None) };
+                if cluster.position < *position {
+                    return Ok(None);
+                }
+                let moves = ClientMoves::between(record.as_ref(), deploy);
+                Ok(Some((moves, Self::Deploy { position: cluster.position, record: Some(deploy.clone()) })))
+            }
             Self::Gaps { position } => {
                 let response: SessionGapsResponse =
                     poller.client().get_json(&format!("/v1/gaps?after={position}")).await?;

@@ -93,15 +93,17 @@ impl DeployPlan {
             limits: next.limits,
         };
         let nodes: Vec<_> = running_nodes(cluster).zip(plans).map(planned).collect();
-        let warnings = [
-            level_warning(cluster, &nodes),
-            mixed_versions_warning(&nodes),
-            unreported_refusals_warning(cluster),
-            admin_tls_warning(&nodes),
-        ];
+
+        let mut warnings = Vec::new();
+        warnings.extend(level_warning(cluster, &nodes));
+        warnings.extend(mixed_versions_warning(&nodes));
+        warnings.extend(unreported_refusals_warning(cluster));
+        warnings.extend(admin_tls_warning(&nodes));
+        warnings.extend(config_warnings(&nodes));
         let limits = nodes.iter().filter_map(|node| Some((node.id.as_str(), node.limits.as_ref()?))).collect();
-        let warnings = warnings.into_iter().flatten().chain(config_warnings(&nodes)).chain(forecast_limits(&limits));
-        Self { in_place, warnings: warnings.chain(stopped_learner_warnings(cluster)).collect(), nodes }
+        warnings.extend(forecast_limits(&limits));
+        warnings.extend(stopped_learner_warnings(cluster));
+        Self { in_place, nodes, warnings }
     }
 
     pub fn has_warning(&self, warning: &str) -> bool {
@@ -203,9 +205,9 @@ impl fmt::Display for DeployPlan {
                 Some(same) if same == version => format!("  {node}: {version}, with changed settings"),
                 other => format!("  {node}: {version} -> {}", other.unwrap_or("?")),
             });
-            let stays_open = self.in_place && next.needs_restart.is_none();
+            let keeps_connections = self.in_place && next.needs_restart.is_none();
             for change in &next.changes {
-                let effect = if stays_open { effect_note(change) } else { "" };
+                let effect = if keeps_connections { effect_note(change) } else { "" };
                 lines.push(format!("    {}{effect}", describe_change(change)));
             }
             if self.in_place

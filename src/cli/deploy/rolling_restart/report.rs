@@ -201,8 +201,11 @@ fn sum_restart_reports<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeR
 fn reconnect_gap_percentiles(moves: &ClientMoves) -> Option<ReconnectGapPercentiles> {
     let mut sorted = moves.gaps_ms.clone();
     sorted.sort_unstable();
-    let rank = |percent: usize| sorted.get((sorted.len() * percent).div_ceil(100).max(1) - 1).copied();
-    Some(ReconnectGapPercentiles { p50: rank(50)?, p99: rank(99)?, max: moves.longest_gap_ms? })
+    let percentile = |percent: usize| {
+        let rank = (sorted.len() * percent).div_ceil(100).max(1);
+        sorted.get(rank - 1).copied()
+    };
+    Some(ReconnectGapPercentiles { p50: percentile(50)?, p99: percentile(99)?, max: moves.longest_gap_ms? })
 }
 
 #[cfg(test)]

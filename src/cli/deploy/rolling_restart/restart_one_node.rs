@@ -40,10 +40,10 @@ const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(1500);
 pub struct CurrentStep {
     /// The node's status before the step.
     pub node: NodeStatus,
-    /// True once a drain has been requested.
-    pub is_drained: bool,
-    /// True once the node may have been stopped.
-    pub is_stopped: bool,
+    /// True once a drain has been requested, unless the cluster refused it.
+    pub may_be_draining: bool,
+    /// True once the node's process may have been stopped or replaced.
+    pub may_be_stopped: bool,
     began: Instant,
     /// Number of clients that are expected to move.
     expected: u64,
@@ -58,8 +58,8 @@ impl CurrentStep {
     pub fn new(node: NodeStatus, start: MoveCursor) -> Self {
         Self {
             node,
-            is_drained: false,
-            is_stopped: false,
+            may_be_draining: false,
+            may_be_stopped: false,
             began: Instant::now(),
             expected: 0,
             moves: ClientMoves::default(),
@@ -81,41 +81,45 @@ impl Deploy {
         let id = step.node.id.clone();
         let cluster = self.poller.latest();
         warn_if_upgrade_irreversible(cluster, &id, plan.next_level(&id, cluster), self.options.progress).await;
+
         let upgraded = if self.options.methods.in_place { self.try_upgrade(step).await? } else { None };
         if upgraded.is_none() {
             self.drain_and_restart(step).await?;
         }
+
         let took_ms = step.began.elapsed().as_millis() as u64;
         let node = self.poller.latest().node_by_id(&id).cloned().unwrap_or_default();
         self.gate.record_restart(&(&node).into());
         self.done.push(id);
         if node.client != step.node.client {
             let address = node.client.as_deref().unwrap_or_default();
-            self.say(&format!("{}: now serves clients at {address}; update the load balancer", node.name));
+            self.print_progress(&format!("{}: now serves clients at {address}; update the load balancer", node.name));
         }
+
         let watched = self.watch(step).await;
         let report =
             NodeRestartReport::new(&node.name, step.moves.clone(), step.unrecovered, took_ms).in_place(upgraded);
-        self.say(&report.to_string());
+        self.print_progress(&report.to_string());
         self.reports.push(report);
         watched
     }
 
     /// Upgrades a node in place. Returns `None` if it has to be restarted instead.
     async fn try_upgrade(&mut self, step: &mut CurrentStep) -> Result<Option<UpgradeClientImpact>, CliError> {
-        self.pass_gate(step, Phase::BeforeUpgrade, |_, _| Ok(true)).await?;
-        self.say(&format!("{}: upgrading in place", step.node.name));
+        self.wait_until_safe(step, Phase::BeforeUpgrade).await?;
+        self.print_progress(&format!("{}: upgrading in place", step.node.name));
         step.began = Instant::now();
-        step.is_stopped = true;
+        // Set first, because a signal may cancel the request.
+        step.may_be_stopped = true;
         let result = upgrade_node(&mut self.poller, &step.node, self.options.timeout).await;
-        step.is_stopped = !matches!(result, Err(CliError::NeedsRestart(_) | CliError::Unsafe(_)));
+        step.may_be_stopped = !matches!(result, Err(CliError::NeedsRestart(_) | CliError::Unsafe(_)));
         match result {
             Ok((_, upgraded)) => {
                 step.expected = upgraded.closed as u64;
                 Ok(Some(upgraded))
             }
             Err(CliError::NeedsRestart(why)) if self.options.methods.command.is_some() => {
-                self.say(&format!("{why}; restarting it instead"));
+                self.print_progress(&format!("{why}; restarting it instead"));
                 check_spare_voter(self.poller.latest()).map(|()| None)
             }
             Err(failure) => Err(self.find_cause(step, Phase::BeforeUpgrade, failure).await),
@@ -126,25 +130,30 @@ impl Deploy {
         let name = step.node.name.clone();
         let timeout = self.options.timeout;
         let command = shell_command_for(self.options.methods.command.as_deref().unwrap_or_default(), &name)?;
-        self.pass_gate(step, Phase::BeforeDrain, |_, _| Ok(true)).await?;
+        self.wait_until_safe(step, Phase::BeforeDrain).await?;
+
         let node = self.poller.latest().node_by_id(&step.node.id).unwrap_or(&step.node);
         let sockets = node.sockets.unwrap_or(0) as u64;
         let mut progress = DrainProgress::new(node, self.options.drain_timeout, Instant::now());
-        self.say(&format!("{name}: draining ({})", pluralize(connections(node).unwrap_or(0) as u64, "socket")));
+        self.print_progress(&format!(
+            "{name}: draining ({})",
+            pluralize(connections(node).unwrap_or(0) as u64, "socket")
+        ));
         step.began = Instant::now();
         step.expected = sockets;
-        step.is_drained = true;
+        step.may_be_draining = true;
         let drained = self.poller.send_node_action(&name, "drain").await;
-        step.is_drained = !matches!(drained, Err(CliError::Unsafe(_)));
+        step.may_be_draining = !matches!(drained, Err(CliError::Unsafe(_)));
         if let Err(failure) = drained {
             return Err(self.find_cause(step, Phase::Draining, failure).await);
         }
-        let say = self.options.progress;
-        self.pass_gate(step, Phase::Draining, |node, _| progress.observe(node, Instant::now(), say)).await?;
-        self.pass_gate(step, Phase::BeforeStop, |_, _| Ok(true)).await?;
+        let report = self.options.progress;
+        self.wait_until_done_and_safe(step, Phase::Draining, |node, _| progress.observe(node, Instant::now(), report))
+            .await?;
+        self.wait_until_safe(step, Phase::BeforeStop).await?;
 
-        self.say(&format!("{name}: restarting"));
-        step.is_stopped = true;
+        self.print_progress(&format!("{name}: restarting"));
+        step.may_be_stopped = true;
         run_shell_command(&command, timeout, self.options.is_json).await?;
         self.wait_for_return(&step.node).await
     }
@@ -194,12 +203,16 @@ impl Deploy {
             Ok(began.elapsed() >= duration)
         };
         let is_last = next_node_to_restart(&self.before, self.poller.latest(), &self.done).is_none();
-        self.pass_gate(step, if is_last { Phase::End } else { Phase::Watch }, is_done).await
+        self.wait_until_done_and_safe(step, if is_last { Phase::End } else { Phase::Watch }, is_done).await
+    }
+
+    async fn wait_until_safe(&mut self, step: &mut CurrentStep, phase: Phase) -> Result<(), CliError> {
+        self.wait_until_done_and_safe(step, phase, |_, _| Ok(true)).await
     }
 
     /// Polls the cluster until `is_done` returns true and the gate lets the deploy continue. A finished drain does not
     /// wait for the gate, which is asked again before the node is stopped.
-    async fn pass_gate(
+    async fn wait_until_done_and_safe(
         &mut self,
         step: &mut CurrentStep,
         phase: Phase,
@@ -207,38 +220,39 @@ impl Deploy {
     ) -> Result<(), CliError> {
         let mut responded_at = Instant::now();
         let mut gate_last_open_at = Instant::now();
-        let mut has_said_why = false;
+        let mut has_printed_reason = false;
         loop {
-            match self.poll_moves(step).await {
+            if let Err(failure) = self.poll_moves(step).await {
                 // A node may briefly stop responding, for example during a leadership transfer.
-                Err(failure) if responded_at.elapsed() >= self.options.timeout => return Err(failure),
-                Err(_) => {}
-                Ok(()) => {
-                    responded_at = Instant::now();
-                    let decision = self.judge(step, phase);
-                    let node = self.poller.latest().node_by_id(&step.node.id);
-                    let is_done = match node {
-                        Some(node) if !matches!(decision, Decision::Stop { .. }) => is_done(node, &step.moves)?,
-                        _ => false,
-                    };
-                    match decision {
-                        Decision::Stop { why, may_be_intended } => {
-                            self.may_be_intended = may_be_intended;
-                            return Err(CliError::Failed(why));
-                        }
-                        Decision::Continue if is_done => return Ok(()),
-                        Decision::Continue => gate_last_open_at = Instant::now(),
-                        Decision::Wait(_) if is_done && phase == Phase::Draining => return Ok(()),
-                        Decision::Wait(why)
-                            if gate_last_open_at.elapsed() >= self.options.timeout.max(GATE_TIMEOUT) =>
-                        {
-                            return Err(CliError::failed(format!("the cluster did not become stable ({why})")));
-                        }
-                        Decision::Wait(why) if !has_said_why && gate_last_open_at.elapsed() >= WAIT_NOTICE_DELAY => {
-                            has_said_why = true;
-                            self.say(&format!("waiting: {why}"));
-                        }
-                        Decision::Wait(_) => {}
+                if responded_at.elapsed() >= self.options.timeout {
+                    return Err(failure);
+                }
+                sleep(STATUS_POLL_INTERVAL).await;
+                continue;
+            }
+            responded_at = Instant::now();
+
+            let decision = self.judge(step, phase);
+            let is_done = match self.poller.latest().node_by_id(&step.node.id) {
+                Some(node) if !matches!(decision, Decision::Stop { .. }) => is_done(node, &step.moves)?,
+                _ => false,
+            };
+            match decision {
+                Decision::Stop { why, may_be_intended } => {
+                    self.may_be_intended = may_be_intended;
+                    return Err(CliError::Failed(why));
+                }
+                Decision::Continue if is_done => return Ok(()),
+                Decision::Continue => gate_last_open_at = Instant::now(),
+                Decision::Wait(_) if is_done && phase == Phase::Draining => return Ok(()),
+                Decision::Wait(why) => {
+                    let waited = gate_last_open_at.elapsed();
+                    if waited >= self.options.timeout.max(GATE_TIMEOUT) {
+                        return Err(CliError::failed(format!("the cluster did not become stable ({why})")));
+                    }
+                    if !has_printed_reason && waited >= WAIT_NOTICE_DELAY {
+                        has_printed_reason = true;
+                        self.print_progress(&format!("waiting: {why}"));
                     }
                 }
             }
@@ -249,13 +263,16 @@ impl Deploy {
     /// Returns the gate's explanation for a failed request if it has one, or else `failure`. This polls briefly,
     /// because a dying node makes requests fail before the gate notices.
     async fn find_cause(&mut self, step: &mut CurrentStep, phase: Phase, failure: CliError) -> CliError {
-        if self.done.is_empty() && !matches!(failure, CliError::Failed(_)) {
+        let is_refused_at_first_node = self.done.is_empty() && !matches!(failure, CliError::Failed(_));
+        if is_refused_at_first_node {
             return failure;
         }
         let began = Instant::now();
         while began.elapsed() < CAUSE_TIMEOUT && self.poll_moves(step).await.is_ok() {
             let node = self.poller.latest().node_by_id(&step.node.id);
-            if !node.is_some_and(|node| node.ready.is_some() && node.incarnation == step.node.incarnation) {
+            let is_old_process_up =
+                node.is_some_and(|node| node.ready.is_some() && node.incarnation == step.node.incarnation);
+            if !is_old_process_up {
                 break;
             }
             match self.judge(step, phase) {

@@ -28,7 +28,8 @@ pub async fn run_shell_command(command: &str, time: Duration, keeps_stdout_clean
     let run = async {
         let child =
             Command::new("sh").arg("-c").arg(command).stdin(Stdio::null()).stdout(output).kill_on_drop(true).spawn()?;
-        RunningShell(child).0.wait().await
+        let mut shell = RunningShell(child);
+        shell.0.wait().await
     };
     let why = match timeout(time, run).await {
         Ok(Ok(status)) if status.success() => return Ok(()),

@@ -47,13 +47,14 @@ impl CheckedExport {
         let header_line =
             objects.next_object().map_err(&read_error)?.and_then(|(_, json)| json.ok()).unwrap_or_default();
         let header = read_header(&header_line).map_err(|why| refuse(format!("in its header, {why}")))?;
+
         let mut survey = Survey::default();
         let mut rooms = RoomIndexer::new();
         let mut last_ns = None;
         let mut lines = Spool::new().map_err(CliError::failed)?;
         let mut outline = Spool::new().map_err(CliError::failed)?;
         let mut restrictions = RestrictionFilter::new(&header, is_superseded);
-        let mut keep = |record: ExportRecord, line: u64, json: String| {
+        let mut spool_record = |record: ExportRecord, line: u64, json: String| {
             if !restrictions.admit(&record) {
                 return Ok(());
             }
@@ -71,6 +72,7 @@ impl CheckedExport {
             rooms.add(line, &record)?;
             lines.push(&record, numbered)
         };
+
         let mut bad_lines = BadLines::default();
         let mut progress = Progress::delayed();
         while !bad_lines.are_too_many()
@@ -82,7 +84,7 @@ impl CheckedExport {
                 Ok((parsed, json))
             });
             match checked {
-                Ok((ExportLine::Record(record), json)) => keep(record, line, json).map_err(spool_error)?,
+                Ok((ExportLine::Record(record), json)) => spool_record(record, line, json).map_err(spool_error)?,
                 Ok((ExportLine::End { .. }, _)) => {}
                 Err(why) => {
                     survey.add_bad_line();
@@ -91,6 +93,7 @@ impl CheckedExport {
             }
             progress.show(|| format!("read up to line {line}"));
         }
+
         if !bad_lines.are_too_many() && !survey.has_ended() {
             return Err(refuse("the export is cut short: its final \"end\" line is missing".to_owned()));
         }

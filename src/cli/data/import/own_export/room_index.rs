@@ -79,6 +79,7 @@ impl RoomIndexer {
     /// Completes the index, and reports each room that appears twice, as can happen after a rename.
     pub fn finish(mut self, bad_lines: &mut BadLines) -> io::Result<RoomIndex> {
         self.end_room();
+
         let mut previous = None;
         for room in self.rooms.into_sorted()? {
             let (name, line) = room?;
@@ -87,13 +88,14 @@ impl RoomIndexer {
             }
             previous = Some(name);
         }
+
         let mut previous = None;
-        let mut rooms = 0;
+        let mut run_length = 0;
         let mut rooms_per_user = 0;
         for member in self.members.into_sorted()? {
             let member = Some(member?);
-            rooms = if member == previous { rooms + 1 } else { 1 };
-            rooms_per_user = rooms_per_user.max(rooms);
+            run_length = if member == previous { run_length + 1 } else { 1 };
+            rooms_per_user = rooms_per_user.max(run_length);
             previous = member;
         }
         Ok(RoomIndex { digests: self.digests, rooms_per_user })

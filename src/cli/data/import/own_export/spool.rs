@@ -74,6 +74,7 @@ impl Spool {
         let is_item = matches!(record, ExportRecord::InRoom { .. });
         let is_member = matches!(record, ExportRecord::InRoom { item: RoomItem::Member { .. }, .. });
         let bytes = line.record.get().len();
+
         let is_full =
             self.open.len() + INSEPARABLE_MEMBERS >= IMPORT_MESSAGES_MAX || self.open_bytes + bytes > REQUEST_BYTES_MAX;
         let is_inseparable = is_member && self.members_in_room < INSEPARABLE_MEMBERS;
@@ -82,11 +83,13 @@ impl Spool {
                 // A room without items would be deleted immediately, so move its line to the next batch.
                 self.open.pop();
             }
-            self.close_batch(is_item && self.items_in_room > 0)?;
+            let continues = is_item && self.items_in_room > 0;
+            self.close_batch(continues)?;
             if is_item {
                 self.open.extend(self.room.clone());
             }
         }
+
         if let ExportRecord::Room { .. } = record {
             self.room = Some(line.clone());
             self.items_in_room = 0;
@@ -104,6 +107,7 @@ impl Spool {
         if is_member {
             self.members_in_room += 1;
         }
+
         self.open.push(line);
         self.open_bytes += bytes;
         self.pushed += 1;
@@ -128,7 +132,8 @@ impl Spool {
 
     /// Reads back all batches. Call this after pushing the last line.
     pub fn take_batches(&mut self) -> io::Result<impl Iterator<Item = io::Result<Batch>> + use<>> {
-        self.close_batch(false)?;
+        let continues = false;
+        self.close_batch(continues)?;
         self.file.rewind()?;
         let mut file = self.file.try_clone()?;
         Ok(mem::take(&mut self.lengths).into_iter().map(move |length| {

@@ -72,7 +72,8 @@ impl Survey {
                 self.room = Some(RoomSurvey::new((ns.clone(), room.clone()), about));
             }
             ExportRecord::InRoom { ns, room, item } => {
-                match self.room.as_mut().filter(|current| current.name.0 == *ns && current.name.1 == *room) {
+                let is_same_room = |(current_ns, current_room): &RoomName| current_ns == ns && current_room == room;
+                match self.room.as_mut().filter(|current| is_same_room(&current.name)) {
                     Some(current) => current.add(item, &mut self.needs)?,
                     // The room's line may have been one of the bad lines.
                     None if self.has_bad_lines => {}
@@ -149,13 +150,13 @@ impl RoomSurvey {
                 return Err("this member is not among the users of the conversation");
             }
             RoomItem::Message(message) => {
-                let content = message.content().bytes();
+                let content_bytes = message.content().bytes();
+                let unedited_content_bytes = if message.edited.is_none() { content_bytes as u64 } else { 0 };
                 self.last_id = message.id;
                 self.messages += 1;
-                self.bytes += HISTORY_ENTRY_OVERHEAD_BYTES + content as u64;
-                self.unedited_bytes +=
-                    HISTORY_ENTRY_OVERHEAD_BYTES + if message.edited.is_none() { content as u64 } else { 0 };
-                needs.message_bytes = needs.message_bytes.max(content);
+                self.bytes += HISTORY_ENTRY_OVERHEAD_BYTES + content_bytes as u64;
+                self.unedited_bytes += HISTORY_ENTRY_OVERHEAD_BYTES + unedited_content_bytes;
+                needs.message_bytes = needs.message_bytes.max(content_bytes);
                 // The last message may be exempt from expiry, so each one counts only once another follows.
                 needs.oldest = earlier(needs.oldest, self.last_message_at);
                 self.last_message_at = Some(message.at);
