@@ -247,7 +247,7 @@ async fn run_dev_until_stopped(
     let replacements = async {
         let Some(mut replace) = replace else { return };
         while replace.recv().await.is_some() {
-            // It prints its outcome.
+            // The replacement prints its own outcome.
             _ = cluster.replace_all_nodes().await;
         }
     };

@@ -188,9 +188,8 @@ fn voter_summary(nodes: &NodeList) -> String {
     }
 }
 
-/// Finds the node called `name` once it has joined. An id in `known_ids` normally belongs to a dead node that is being
-/// replaced, so it counts only if it comes up. In that case it had joined just before the command started, and the
-/// leader had not reached it yet.
+/// Finds the node called `name` once it has joined. `known_ids` were listed before the command started. Such a node is
+/// usually the dead one being replaced, so it counts only once it is up, which means that it had only just joined.
 fn find_added_node<'a>(nodes: &'a NodeList, name: &str, known_ids: &[String]) -> Option<&'a ListedNode> {
     nodes.nodes.iter().find(|node| node.name == name && (node.up == Some(true) || !known_ids.contains(&node.id)))
 }
@@ -318,7 +317,7 @@ async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Drains `node` and then sends `request`, which removes it. Warns first if the removal would raise the format level.
+/// Drains `node` and then sends `request`, which removes it. Warns first if the removal would rule out a rollback.
 async fn retire_node(
     admin: &AdminClient,
     node: Option<&ListedNode>,

@@ -150,6 +150,7 @@ async fn watch_cluster_status(admin: AdminClient) -> Result<(), CliError> {
 
 /// Returns the colour for a line of [`render_status_table`]. Only nodes that accept no clients are coloured.
 fn status_line_colour(cluster: &ClusterStatus, line: usize) -> Option<TerminalColour> {
+    // Line 0 contains the headings.
     let node = cluster.nodes.get(line.checked_sub(1)?)?;
     match (node.ready, node.draining) {
         (_, Some(true)) => Some(TerminalColour::Yellow),

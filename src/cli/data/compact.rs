@@ -33,6 +33,7 @@ struct CompactionReport {
     done: bool,
     warning: Option<String>,
     nodes: Vec<NodeCompaction>,
+    /// Learners that were dropped after a long silence.
     #[serde(default)]
     forgotten: Vec<ForgottenNode>,
 }

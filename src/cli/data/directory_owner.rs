@@ -10,8 +10,9 @@ use moim_raft::{
 
 use crate::cli::CliError;
 
-/// Gives the directory, its contents and its marker to their [`intended_owner`]. Does nothing unless this process is
-/// root and the directory contains a node. If root owns the parent too, systemd sets the owner at the first start.
+/// Gives the directory, its contents and the marker file beside it to their [`intended_owner`]. Does nothing unless
+/// this process is root and the directory contains a node. If root also owns the parent directory, systemd sets the
+/// owner at the first start.
 pub fn chown_data_directory(data: &Path) -> Result<(), CliError> {
     if !rustix::process::geteuid().is_root() || !data.join(identity::IDENTITY_FILE).exists() {
         return Ok(());

@@ -132,7 +132,7 @@ impl Output {
         Ok(Self { draft: temporary_file()?, target: Target::Stream(stream) })
     }
 
-    /// True if the target is a named file rather than a stream, whose reader may still lose the data.
+    /// True if the target is a named file. Otherwise it is a stream, whose reader may still lose the data.
     pub fn is_file(&self) -> bool {
         matches!(self.target, Target::File { .. })
     }

@@ -1,5 +1,6 @@
-//! Health checks that use the deploy [gate](crate::deploy::gate) outside of a rolling restart's steps: before a deploy
-//! begins, in `moim status --check-all`, and around a single `moim upgrade`.
+//! Health checks outside of a rolling restart's steps: before a deploy begins, in `moim status --check-all`, and around
+//! a single `moim upgrade`. They poll the cluster, and ask the [gate](crate::deploy::gate) whether it is safe to
+//! continue, wait or stop.
 
 use std::{
     path::Path,
@@ -22,7 +23,7 @@ use crate::{
 
 /// How long to wait for clients that an upgrade disconnected.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node with changed settings needs to hear from the others and judge its first clients.
+/// How long a node with changed settings needs to hear from the others and to admit or refuse its first clients.
 const FIRST_VERDICT_DELAY: Duration = Duration::from_secs(1);
 
 /// Reads a file written by `moim status --json`.

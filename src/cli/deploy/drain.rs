@@ -118,6 +118,7 @@ impl UndrainCommand {
         admin.post(&format!("/v1/nodes/{name}/undrain")).await?;
         let status = admin.cluster_status().await?;
         let now = find_node(&status, name)?;
+        // A withdrawn node has taken itself out of service.
         let is_withdrawn = |node: &NodeStatus| node.service.as_ref().is_some_and(|service| service.withdrawn);
         let outcome = match node_readiness(now) {
             Ok(()) if is_withdrawn(&before) => {

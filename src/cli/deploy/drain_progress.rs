@@ -38,7 +38,7 @@ impl DrainProgress {
         }
     }
 
-    /// Reports progress and any new warnings through `say`. Returns true once the node has no sockets.
+    /// Passes progress and any new warnings to `report`. Returns true once the node has no sockets.
     ///
     /// # Errors
     /// If the drain takes too long.

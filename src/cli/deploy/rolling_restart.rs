@@ -280,11 +280,13 @@ async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), C
 
 /// Chooses the next node, and returns its status from the start of the deploy.
 ///
-/// Nodes that admit nobody go first, followed by those whose rules differ from the oldest node's after an aborted
-/// deploy. That way, no clients are moved to a node that is still misconfigured. Of the rest, the leader goes last,
-/// because each leadership transfer stalls writes and this order needs only one. Stopped learners are skipped.
+/// Nodes that admit nobody go first. Next come those whose admission rules differ from the longest-running node's, as
+/// after an aborted deploy. That way, no clients are moved to a node that is still misconfigured. Of the rest, the
+/// leader goes last, because each leadership transfer stalls writes and this order needs only one. Stopped learners are
+/// skipped.
 fn next_node_to_restart<'a>(before: &'a ClusterStatus, now: &ClusterStatus, done: &[String]) -> Option<&'a NodeStatus> {
     let oldest_rules = before.nodes.iter().max_by_key(|node| node.uptime).and_then(NodeStatus::rules);
+    // `false` sorts first.
     let order = |node: &&NodeStatus| {
         let can_admit = node.service.as_ref().is_none_or(|service| service.can_admit());
         let has_old_rules = oldest_rules.is_none() || node.rules() == oldest_rules;

@@ -198,6 +198,7 @@ async fn wait_for_upgrade(
 ) -> Result<(String, UpgradeClientImpact), CliError> {
     let name = &node.name;
     let mut progress_at = Instant::now();
+    // Set while the new process is ready but has reported no outcome.
     let mut ready_since = None;
     loop {
         // Polls may fail briefly, because the polled node may be the one being replaced. Look it up by id, since its

@@ -165,6 +165,7 @@ fn requested_node(uri: &Uri) -> Option<u64> {
 
 /// Extracts the node id from the sid in a handshake response.
 fn responding_node(handshake: &[u8]) -> Option<u64> {
+    // `0` is the type of Engine.IO's OPEN packet.
     let open: serde_json::Value = serde_json::from_slice(handshake.strip_prefix(b"0")?).ok()?;
     let (node, _secret) = parse_polling_id(open.get("sid")?.as_str()?)?;
     Some(node)

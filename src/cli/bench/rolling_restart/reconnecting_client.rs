@@ -40,6 +40,7 @@ pub struct RestartBenchState {
     pub new_sessions: AtomicU64,
     /// The acknowledged messages of each room.
     pub acked: Mutex<HashMap<usize, Vec<u32>>>,
+    /// How long each reconnecting client was disconnected.
     pub gaps: LatencyHistogram,
     /// Ack latencies. An emit whose connection was lost has none.
     pub acks: LatencyHistogram,

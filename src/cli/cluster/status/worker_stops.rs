@@ -1,5 +1,5 @@
-//! Summarizes what happened to the clients of stopped workers. Each node reports only its own clients, so the counts
-//! are summed across nodes.
+//! Summarizes what happened to the clients of stopped workers, the application processes that connect to the nodes.
+//! Each node reports only its own clients, so the counts are summed across nodes.
 //!
 //! The dashboard's `workers.js` applies the same rules.
 

@@ -63,6 +63,7 @@ fn worker_row(links: &[&WorkerStatus], node_count: usize) -> Option<[String; 6]>
     ])
 }
 
+/// An empty string means that the option is set without a version.
 fn handover_cell(worker: &WorkerStatus) -> String {
     match (worker.handover_version.as_deref(), worker.move_version.as_deref()) {
         (Some(""), _) => "yes".to_owned(),

@@ -1,8 +1,7 @@
 //! Detects import files whose backslashes were doubled by PostgreSQL's `COPY` or by `mysql`.
 //!
-//! The importer reports this but never undoes it, because a correct file can look the same: `"C:\
-//! ew"` may be a path, or two lines with a doubled `
-//! `.
+//! The importer reports this but never undoes it, because a correct file can look the same: `"C:\\new"` may be a path,
+//! or two lines with a doubled `\n`.
 
 pub const CAUSE: &str = "the backslashes look doubled, as by PostgreSQL's COPY or by mysql without --raw; export JSON \
                          with \"psql -At\" or \"mysql --raw\"";
@@ -29,11 +28,12 @@ impl Backslashes {
         if *self == Self::Intact {
             return;
         }
+        // Valid escapes in a database dump, or in JSON.
         let escapes = if is_csv { "0Nbfnrtv" } else { "/bfnrtu" };
         for (length, next) in runs(json) {
-            // A backslash that escapes a quote was added by the CSV reader, so it does not count.
+            // The CSV reader added one backslash before each quote when it encoded the row as JSON. Ignore that one.
             let length = if is_csv && next == '"' { length - length % 2 } else { length };
-            // Halving the run must leave a whole number of backslashes, and valid escapes.
+            // Halving the run must leave either pairs of backslashes, or pairs and then one valid escape.
             let is_explained_by_doubling = length % 4 == 0 || (length % 4 == 2 && escapes.contains(next));
             if !is_explained_by_doubling {
                 *self = Self::Intact;

@@ -211,6 +211,7 @@ impl<R: BufRead> Rows<R> {
         let mut cells = Vec::new();
         let mut row_bytes = 0;
         let mut has_quotes = false;
+        // The current cell, with and without its quoting.
         let mut raw = Vec::new();
         let mut cell = Vec::new();
         let mut output = [0; 1024];

@@ -39,6 +39,7 @@ pub fn decode(input: Input) -> io::Result<Input> {
         [b'P', b'K', ..] => return Ok(input),
         [0xd0, 0xcf, 0x11, 0xe0, ..] => return refuse("it is a workbook, so save it as \"CSV UTF-8\""),
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return refuse("it is UTF-32, so save it as UTF-8"),
+        // UTF-16 starts with a byte order mark, or with zero-padded ASCII.
         [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
         _ => return refuse_compressed(&mut &magic[..]).map(|()| input),

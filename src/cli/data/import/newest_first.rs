@@ -72,7 +72,7 @@ impl FileOrder {
         room_steps.filter(|steps| steps.rises + steps.falls > 0).unwrap_or(self.file)
     }
 
-    /// Yields the deciding steps for each room that has ties.
+    /// Yields the deciding steps for each room that has ties. The whole file's steps stand in for forgotten rooms.
     fn steps_of_ties(&self) -> impl Iterator<Item = Steps> {
         let tracked = self.rooms.iter().filter(|(_, (_, steps))| steps.ties > 0).map(|(room, _)| self.steps_of(room));
         let forgotten = (self.has_forgotten_rooms && self.file.ties > 0).then_some(self.file);

@@ -167,6 +167,7 @@ impl ExportImporter<'_> {
     async fn delete_rooms_of(&mut self, batch: &Batch, deleted: &mut Vec<ExistingRoom>) -> Result<(), CliError> {
         // A batch that resumes a room repeats that room's line first.
         let new_lines = batch.records.iter().skip(if batch.resumes { 1 } else { 0 });
+        // Only a room's first line has a digest.
         let records: Vec<_> =
             new_lines.filter(|record| self.export.rooms.digest_at(record.line).is_some()).cloned().collect();
         if records.is_empty() {
@@ -236,6 +237,7 @@ impl ExportImporter<'_> {
         }
     }
 
+    /// With `check`, this is only a dry run.
     async fn post(&mut self, batch: &Batch, check: Option<ImportNeeds>) -> Result<RecordImportResponse, CliError> {
         let mut records = batch.records.clone();
         for record in &mut records {

@@ -169,8 +169,9 @@ impl<'a> RecordParser<'a> {
         }
     }
 
-    /// True if a JSON line is a complete message without case-insensitive matching or Extended JSON. Every release can
-    /// import such a line, so its room must not change, or a second import would duplicate it.
+    /// True if a JSON line is a complete message without case-insensitive matching or Extended JSON. Releases that
+    /// lacked those features could already import such a line. It must still go to the same room, or a second import
+    /// would duplicate it.
     fn is_complete_with_exact_names(&self, object: &RawJsonObject) -> bool {
         let exact = |field| self.options.map.find(field, object).filter(|member| member.case == Case::Exact);
         let is_plain = |field| exact(field).is_some_and(|member| !member.json.starts_with('{'));
@@ -225,7 +226,7 @@ fn checked_name<T>(field: Field, name: String, new: fn(String) -> Option<T>) -> 
 }
 
 /// Collects the members that are not omitted into a JSON object with unique keys. A nested `fields` object is
-/// flattened, because the admin API writes messages in that form, and its members keep their names in a conflict.
+/// flattened, because the admin API writes messages in that form.
 fn other_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool) -> Option<String> {
     let nested = object.get("fields").and_then(RawJsonObject::read);
     let mut members = distinct_members(object);

@@ -15,8 +15,8 @@ use crate::{
 /// How many ids of changed messages are listed in the warning.
 const EXAMPLES_MAX: usize = 5;
 
-/// True if the cluster supports a feature or is about to. Its level rises shortly after the last node is upgraded, and
-/// requests are retried until then.
+/// True if the cluster's format level includes a feature, or is about to. The level rises shortly after the last node
+/// is upgraded, and requests are retried until then.
 pub async fn all_nodes_support(admin: &AdminClient, feature: level::Level) -> Result<bool, CliError> {
     let status = admin.cluster_status().await?;
     let supported_by_all = status.nodes.iter().map(|node| node.max_level).min().flatten();
@@ -54,6 +54,8 @@ impl<'a> BatchSender<'a> {
         } else {
             self.drop_ids(&mut batch);
         }
+
+        // While the cluster searches older imports for ids, it returns only a cursor to resend the batch with.
         loop {
             let body = serde_json::to_string(&batch).map_err(CliError::failed)?;
             let counts: ImportCounts = self.admin.send_idempotent(Method::POST, "/v1/import", body.into()).await?;

@@ -1,7 +1,8 @@
 //! Measures how each restart affected clients: how many moved to another node, and their reconnect *gaps*.
 //!
-//! The numbers are deltas of the cluster's deploy record, so they agree with the dashboard. Each measurement starts
-//! where the last one ended: a client that returns late is counted for the next node, and the total stays exact.
+//! The numbers are deltas of the *deploy record*, the cluster's totals for its latest deploy, so they agree with the
+//! dashboard. Each measurement starts where the last one ended: a client that returns late is counted for the next
+//! node, and the total stays exact.
 
 use std::iter;
 
@@ -45,6 +46,8 @@ impl ClientMoves {
     pub fn between(before: Option<&DeploySummary>, now: &DeploySummary) -> Self {
         let before = before.filter(|before| before.at == now.at);
         let growth = |count: fn(&DeploySummary) -> u64| count(now).saturating_sub(before.map_or(0, count));
+
+        // `gaps` is a histogram. Expand each bucket's growth into one gap per client.
         let clients_before = |ms| {
             let mut buckets = before.iter().flat_map(|before| &before.gaps);
             buckets.find(|[bucket_ms, _]| *bucket_ms == ms).map_or(0, |[_, clients]| *clients)

@@ -116,6 +116,7 @@ impl NodeVersions {
             |node: &NodeStatus| before.node_by_id(&node.id).is_some_and(|old| old.version != node.version);
         let nodes_with_same_version =
             |node: &NodeStatus| now.nodes.iter().filter(|other| other.version == node.version).count();
+        // Infer the deployed version. Prefer one that changed, then the highest format level, then the most common.
         let newest =
             now.nodes.iter().max_by_key(|node| (has_changed(node), node.max_level, nodes_with_same_version(node)));
         let is_behind = |node: &&NodeStatus| {

@@ -169,7 +169,7 @@ impl Deploy {
         let began = Instant::now();
         loop {
             let status = self.poller.poll().await;
-            // The node releases the drain token a moment after it is ready, and the next drain needs it.
+            // The drain token lets only one node drain at a time. The node releases it a moment after it is ready.
             let has_token = status
                 .as_ref()
                 .is_ok_and(|cluster| cluster.drain.as_ref().is_some_and(|held| held.node == before.name));

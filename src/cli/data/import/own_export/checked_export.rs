@@ -31,13 +31,12 @@ pub struct CheckedExport {
     pub survey: Survey,
     pub rooms: RoomIndex,
     pub lines: Spool,
-    /// The lines that the cluster checks in advance: each room's header_line line, and the header_line line of each
-    /// namespace.
+    /// The lines that the cluster checks in advance: each room's first line, and the first line of each namespace.
     pub outline: Spool,
 }
 
 impl CheckedExport {
-    /// Reads all lines, and reports each bad one. `is_superseded` is the result of [`super::is_superseded`].
+    /// Reads all lines, and reports each bad one. `is_superseded` means the export is an earlier state of this cluster.
     pub fn read(
         mut objects: Objects,
         is_superseded: bool,

@@ -25,6 +25,7 @@ pub struct Survey {
     room: Option<RoomSurvey>,
     has_bad_lines: bool,
     is_past_rooms: bool,
+    /// Reactions to messages that are not in the export.
     lone_reactions: u64,
     /// The record count stated in the export's last line.
     exported_records: Option<u64>,
@@ -34,7 +35,7 @@ struct RoomSurvey {
     name: RoomName,
     /// The participants, if this is a direct conversation.
     users: Option<Vec<User>>,
-    /// The latest message's id, initially the room's floor.
+    /// The latest message's id, initially that of the last trimmed one.
     last_id: Position,
     messages: u64,
     bytes: u64,
