@@ -25,9 +25,9 @@ pub async fn fetch_http_response(
     method: Method,
     address: &str,
     path: &str,
-    duration: Duration,
+    request_timeout: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    fetch_http_with_options(method, &address.into(), path, HttpRequestOptions::default(), duration).await
+    fetch_http_with_options(method, &address.into(), path, HttpRequestOptions::default(), request_timeout).await
 }
 
 #[derive(Clone, Default)]
@@ -44,18 +44,19 @@ pub async fn fetch_http_with_options(
     node: &Endpoint,
     path: &str,
     options: HttpRequestOptions,
-    duration: Duration,
+    request_timeout: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
     wait_for_first_lookup(&node.address).await;
     let exchange = async { read_status_and_body(start_http_request(method, node, path, options).await?).await };
-    let on_timeout = |_| {
-        if resolver::is_unresolved(without_scheme(&node.address)) {
-            Err("its name resolution has timed out; check DNS".to_owned())
-        } else {
-            Err(format!("no response within {} ms", duration.as_millis()))
+    let why = match timeout(request_timeout, exchange).await {
+        Ok(Ok(response)) => return Ok(response),
+        Ok(Err(why)) => why,
+        Err(_) if resolver::is_unresolved(without_scheme(&node.address)) => {
+            "its name resolution has timed out; check DNS".to_owned()
         }
+        Err(_) => format!("no response within {} ms", request_timeout.as_millis()),
     };
-    timeout(duration, exchange).await.unwrap_or_else(on_timeout).map_err(|why| format!("{node}: {why}"))
+    Err(format!("{node}: {why}"))
 }
 
 /// Timeouts for a download's response headers, and for each chunk of its body.
@@ -134,7 +135,9 @@ async fn start_http_request(
     let request = request.header(header::CONTENT_TYPE, "application/json").body(Full::new(options.body));
     let mut request = request.map_err(|error| error.to_string())?;
     request.headers_mut().extend(options.authorization.map(|value| (header::AUTHORIZATION, value)));
-    HttpClient::for_ip(request.uri(), *ip, trusted_certs::cli_tls_config())?.send(request).await.map_err(|error| {
+
+    let client = HttpClient::for_ip(request.uri(), *ip, trusted_certs::cli_tls_config())?;
+    client.send(request).await.map_err(|error| {
         if error.is_tls_handshake_failure() {
             format!("{error}; use --admin-ca FILE to trust its certificate")
         } else if error.is_non_http_response() {

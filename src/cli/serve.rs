@@ -62,18 +62,21 @@ impl ServeCommand {
             print_stdout(&serde_json::to_string(&capabilities).map_err(CliError::failed)?);
             return Ok(());
         }
+
         let inherited = self.take_over.map(InheritedState::open).transpose().map_err(CliError::failed)?;
         if let (Some(inherited), Some(file)) = (&inherited, self.settings.file()) {
             inherited.note_settings_file(file);
         }
-        let mut format = self.settings.log_format();
-        let mut log = None;
-        let Err(failure) = self.serve(inherited.clone(), &mut format, &mut log).await else { return Ok(()) };
+        let mut log_format = self.settings.log_format();
+        let mut log_guard = None;
+        let Err(failure) = self.serve(inherited.clone(), &mut log_format, &mut log_guard).await else { return Ok(()) };
+
+        // A failed upgrade in place returns to the previous binary, if it still can.
         let Some(inherited) = inherited.filter(InheritedState::can_roll_back) else {
-            return Err(log_setup::log_final_error(failure, format));
+            return Err(log_setup::log_final_error(failure, log_format));
         };
         // Flush the log before the previous binary replaces this process.
-        drop(log);
+        drop(log_guard);
         let error = inherited.roll_back(&failure.to_string());
         Err(CliError::failed(format!("{failure}; the previous binary could not resume: {error}")))
     }
@@ -82,36 +85,35 @@ impl ServeCommand {
     async fn serve(
         &mut self,
         inherited: Option<InheritedState>,
-        format: &mut LogFormat,
-        log: &mut Option<WorkerGuard>,
+        log_format: &mut LogFormat,
+        log_guard: &mut Option<WorkerGuard>,
     ) -> Result<(), CliError> {
-        let unread = self.settings.unread_file_warning();
+        let unread_file_warning = self.settings.unread_file_warning();
         let (config, defaults) = match self.take_over_settings {
             Some(fd) => (read_predecessor_settings(fd).map_err(CliError::failed)?, Default::default()),
             None => std::mem::take(&mut self.settings).node_config().map_err(missing_file_as_transient)?,
         };
-        *format = config.log.format;
+        *log_format = config.log.format;
         let in_place = InPlaceUpgradeContext {
             program: UpgradableProgram::of_this_process().map_err(CliError::failed)?,
             legacy: inherited,
         };
         let Signals { stop, hurry } = catch_stop_signals(self.parent_stdin)
             .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
-        *log = Some(log_setup::start_logging(&config.log)?);
-        if let Some(warning) = unread {
+        *log_guard = Some(log_setup::start_logging(&config.log)?);
+        if let Some(warning) = unread_file_warning {
             tracing::warn!("{warning}");
         }
+
         let ended =
             server::run_with_explicit_defaults(config, defaults, Handlers::default(), stop, hurry, Some(in_place))
                 .await;
         let exit = match ended {
             Ok(Ended::Upgrade(leaving)) => {
                 // Flush the log before the new binary replaces this process.
-                drop(log.take());
-                return Err(CliError::failed(format!(
-                    "the new binary could not be started: {}",
-                    leaving.exec_successor()
-                )));
+                drop(log_guard.take());
+                let error = leaving.exec_successor();
+                return Err(CliError::failed(format!("the new binary could not be started: {error}")));
             }
             Ok(Ended::Exit(reason)) => Ok(reason),
             Err(error) => Err(error),

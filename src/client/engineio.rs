@@ -134,6 +134,7 @@ where
         else {
             return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
+
         let (id, node, secret, operation) = match parse_engineio_request(&parts) {
             Err(refusal) => {
                 if refusal == BAD_PROTOCOL_VERSION_ERROR {
@@ -164,27 +165,23 @@ where
         let session =
             self.transports.find_polling_session(secret).filter(|(_, transport)| !is_remote && !transport.is_closed());
         // A request that another node forwarded is never forwarded again.
-        if session.is_none() && (!is_remote || proxied) {
+        let may_forward = is_remote && !proxied;
+        if session.is_none() && !may_forward {
             return UNKNOWN_SID_ERROR.response();
         }
         if let Some((_, transport)) = &session {
-            transport.wait_until_restored(operation == EngineIoOperation::Wait).await;
+            if operation == EngineIoOperation::Wait {
+                transport.wait_until_unpaused().await;
+            } else {
+                transport.wait_until_restored().await;
+            }
         }
 
         // This guard marks the session as busy until the post has been answered.
         let _posting = match &session {
             Some((_, transport)) if operation == EngineIoOperation::Post => match transport.begin_post() {
                 Ok(posting) => Some(posting),
-                Err(PollingError::Paused) if proxied => return empty_response(NODE_UPGRADING_HTTP_STATUS),
-                // A client does not retry a post, and later packets would follow a gap.
-                Err(why) => {
-                    transport.cut();
-                    return if why == PollingError::Paused {
-                        UNKNOWN_SID_ERROR.response()
-                    } else {
-                        empty_response(StatusCode::BAD_REQUEST)
-                    };
-                }
+                Err(why) => return refuse_post(transport, why, proxied),
             },
             _ => None,
         };
@@ -204,14 +201,15 @@ where
             | EngineIoOperation::Wait => Bytes::new(),
         };
 
-        let Some((sid, transport)) = session else {
+        let Some((internal_sid, transport)) = session else {
             return self.proxy.forward(node, &id, Request::from_parts(parts, Full::new(body)), client).await;
         };
-        if operation == EngineIoOperation::Upgrade && !transport.is_websocket() {
+
+        let is_upgrade = operation == EngineIoOperation::Upgrade;
+        if is_upgrade && !transport.is_websocket() {
             transport.outbound_editor().set_needs_close_frame(needs_close_frame(&parts.uri, &parts.headers));
         }
-        parts.uri =
-            engineio_session_uri(if operation == EngineIoOperation::Upgrade { "websocket" } else { "polling" }, sid);
+        parts.uri = engineio_session_uri(if is_upgrade { "websocket" } else { "polling" }, internal_sid);
         match operation {
             EngineIoOperation::Poll => {
                 self.handle_poll(transport, Request::from_parts(parts, Full::default()), &connection, proxied).await
@@ -220,7 +218,7 @@ where
             EngineIoOperation::Upgrade => self.handle_websocket_upgrade(
                 transport,
                 Request::from_parts(parts, Full::default()),
-                sid,
+                internal_sid,
                 connection,
                 client,
                 proxied,
@@ -239,13 +237,17 @@ where
         let Some((response, upgrade)) = accept_websocket(&mut parts, connection) else {
             return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
+
         let transport =
             self.transports.open(InitialTransport::WebSocket, client, self.max_payload, self.close_session.clone());
         transport.set_address_slot(parts.extensions.remove());
         transport.outbound_editor().add_substitution(PacketSubstitution::MaxPayload(self.max_payload));
         parts.extensions.insert(TransportGuard::new(transport.clone()));
         transport.outbound_editor().set_needs_close_frame(needs_close_frame(&parts.uri, &parts.headers));
-        transport.attach_websocket(connection, client, false);
+        // Nodes never forward a request that opens a session.
+        let proxied = false;
+        transport.attach_websocket(connection, client, proxied);
+
         let mut inner = self.inner;
         // A failure in this task drops the request, whose guard ends the transport.
         self.transports.spawn_websocket_upgrade(async move {
@@ -260,6 +262,7 @@ where
         let Some(permit) = self.transports.try_admit_polling(client.ip()) else {
             return empty_response(StatusCode::SERVICE_UNAVAILABLE);
         };
+
         let cors = match &self.cors_check {
             Some(check) if is_cross_origin_handshake(&parts) => check(&parts, client).await,
             _ => None,
@@ -276,6 +279,7 @@ where
         if let Err(refusal) = self.check_handshake(&mut parts, client).await {
             return with_cors(refusal.into_response());
         }
+
         let transport =
             self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
         transport.set_pending_session_permit(permit);
@@ -288,12 +292,12 @@ where
         };
         let secret = Sid::new();
         let id = polling_id::encode_polling_id(self.proxy.node_id(), secret);
-        let Some((internal, open)) = rewrite_open_packet(&body, self.max_payload, |_| id.clone()) else {
+        let Some((internal, open_packet)) = rewrite_open_packet(&body, self.max_payload, |_| id.clone()) else {
             return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
         transport.register_polling_ids(PollingIds { secret, internal });
-        let length = open.len();
-        with_cors(long_poll::uncached_text_response(Body::from(open), length))
+        let length = open_packet.len();
+        with_cors(long_poll::uncached_text_response(Body::from(open_packet), length))
     }
 
     /// Rejects a WebSocket for a transient reason, in a way that makes the client retry.
@@ -306,6 +310,17 @@ where
             .spawn_websocket_upgrade(websocket_handshake::open_and_close_websocket(upgrade, with_close_frame));
         response
     }
+}
+
+fn refuse_post(transport: &Transport, why: PollingError, proxied: bool) -> Response<Body> {
+    let is_paused = why == PollingError::Paused;
+    // The proxying node retries after this node's upgrade in place.
+    if is_paused && proxied {
+        return empty_response(NODE_UPGRADING_HTTP_STATUS);
+    }
+    // A client does not retry a post, and later packets would follow a gap.
+    transport.cut();
+    if is_paused { UNKNOWN_SID_ERROR.response() } else { empty_response(StatusCode::BAD_REQUEST) }
 }
 
 /// Ends the transport, because later packets would follow a gap. `transport` is `None` if another node holds it.

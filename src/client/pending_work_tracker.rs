@@ -53,18 +53,18 @@ impl JobTracker {
 
     /// Waits for the jobs that are running now, ignoring any that begin later.
     pub fn wait_for_current_jobs(&self) -> impl Future<Output = ()> + Send + Sync + use<> {
-        self.clone().wait_for_jobs_before_id(self.0.jobs.lock().next_number)
+        self.clone().wait_for_jobs_below(self.0.jobs.lock().next_number)
     }
 
     /// Waits until no job is running.
     pub async fn wait_until_idle(&self) {
-        self.clone().wait_for_jobs_before_id(u64::MAX).await;
+        self.clone().wait_for_jobs_below(u64::MAX).await;
     }
 
-    async fn wait_for_jobs_before_id(self, below: u64) {
+    async fn wait_for_jobs_below(self, number: u64) {
         loop {
             let ended = self.0.ended.notified();
-            if self.0.jobs.lock().running.first().is_none_or(|first| *first >= below) {
+            if self.0.jobs.lock().running.first().is_none_or(|oldest| *oldest >= number) {
                 return;
             }
             ended.await;
@@ -74,12 +74,12 @@ impl JobTracker {
 
 impl Drop for JobGuard {
     fn drop(&mut self) {
-        let Self(JobTracker(work), number) = self;
-        let mut jobs = work.jobs.lock();
+        let Self(JobTracker(tracker), number) = self;
+        let mut jobs = tracker.jobs.lock();
         jobs.running.remove(number);
-        work.is_busy.store(!jobs.running.is_empty(), Release);
+        tracker.is_busy.store(!jobs.running.is_empty(), Release);
         drop(jobs);
-        work.ended.notify_waiters();
+        tracker.ended.notify_waiters();
     }
 }
 

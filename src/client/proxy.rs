@@ -177,8 +177,8 @@ impl Proxy {
         self.count_in_flight_by_kind(|kind| kind == ProxiedTrafficKind::TlsWebSocket)
     }
 
-    fn count_in_flight_by_kind(&self, counts: impl Fn(ProxiedTrafficKind) -> bool) -> usize {
-        self.0.in_flight.lock().values().filter(|in_flight| counts(in_flight.kind)).count()
+    fn count_in_flight_by_kind(&self, is_counted: impl Fn(ProxiedTrafficKind) -> bool) -> usize {
+        self.0.in_flight.lock().values().filter(|in_flight| is_counted(in_flight.kind)).count()
     }
 
     /// True if the cluster considers a node down, unless it is upgrading in place and so keeps its sessions.
@@ -291,9 +291,8 @@ impl Proxy {
         let watch = watched.entry(to).or_insert_with(|| {
             let watch_ended = CancellationToken::new();
             let stop = self.0.stop.clone();
-            self.0
-                .tasks
-                .spawn(stop.run_until_cancelled_owned(self.clone().watch_node_liveness(to, watch_ended.clone())));
+            let probing = self.clone().watch_node_liveness(to, watch_ended.clone());
+            self.0.tasks.spawn(stop.run_until_cancelled_owned(probing));
             WatchedProxyTarget { in_flight_count: 0, watch_ended }
         });
         watch.in_flight_count += 1;

@@ -108,7 +108,8 @@ struct TransportInner {
     closed: CancellationToken,
     /// Mirrors `closed`, and is set just before it. Every packet reads this flag, because the token would take a lock.
     is_closed: AtomicBool,
-    registry: WeakTransportTables,
+    /// The node's table of transports, which holds this one until it ends.
+    tables: WeakTransportTables,
 }
 
 impl TransportInner {
@@ -169,7 +170,7 @@ impl Transport {
         rates: ClientRateLimits,
         namespaces: DynamicNamespaces,
         close_session: CloseSessionFn,
-        registry: WeakTransportTables,
+        tables: WeakTransportTables,
     ) -> Self {
         Self(Arc::new(TransportInner {
             id,
@@ -210,7 +211,7 @@ impl Transport {
             closing: CancellationToken::new(),
             closed: CancellationToken::new(),
             is_closed: AtomicBool::new(false),
-            registry,
+            tables,
         }))
     }
 
@@ -276,10 +277,14 @@ impl Transport {
     /// Counts and logs a packet that cannot be parsed. One that ends the transport counts once, although each of the
     /// client's sockets reports it.
     pub(crate) fn report_malformed_packet(&self, part: MalformedPacket) {
-        if part != MalformedPacket::Auth && self.0.is_malformed.swap(true, Relaxed) {
-            return;
+        let ends_transport = part != MalformedPacket::Auth;
+        if ends_transport {
+            let was_reported = self.0.is_malformed.swap(true, Relaxed);
+            if was_reported {
+                return;
+            }
         }
-        if let Some(tables) = self.0.registry.upgrade()
+        if let Some(tables) = self.0.tables.upgrade()
             && let Some(counter) = &tables.lock().malformed_packets
         {
             counter.inc();
@@ -391,8 +396,8 @@ impl Transport {
 
     /// Registers the ids of a session that began with long-polling, so that later requests find it.
     pub(super) fn register_polling_ids(&self, ids: PollingIds) {
-        let Some(registry) = self.0.registry.upgrade() else { return };
-        let mut tables = table::lock_transport_tables(&registry);
+        let Some(tables) = self.0.tables.upgrade() else { return };
+        let mut tables = tables.lock();
         let mut state = self.lock();
         if !state.ended {
             state.ids = Some(ids);
@@ -455,9 +460,10 @@ impl Transport {
     fn mark_ended_and_unregister(&self) -> bool {
         let ids = {
             let mut state = self.lock();
-            if std::mem::replace(&mut state.ended, true) {
+            if state.ended {
                 return false;
             }
+            state.ended = true;
             state.address_slot = None;
             state.pending_permit = None;
             state.handshake_permit = None;
@@ -472,8 +478,8 @@ impl Transport {
                 self.packet_bytes_max(),
             );
         }
-        if let Some(registry) = self.0.registry.upgrade() {
-            table::lock_transport_tables(&registry).remove(self.0.id, ids);
+        if let Some(tables) = self.0.tables.upgrade() {
+            tables.lock().remove(self.0.id, ids);
         }
         self.0.close();
         self.0.progress.notify_waiters();
@@ -519,7 +525,8 @@ impl TransportGuard {
     }
 
     pub fn transport(&self) -> &Transport {
-        &self.0.0
+        let EndTransportOnDrop(transport) = &*self.0;
+        transport
     }
 }
 

@@ -61,14 +61,16 @@ impl FullConfig {
 
     fn check_event_hooks(&self) -> Result<(), String> {
         let Backend { url, check, forward, .. } = &self.backend;
-        if url.is_empty() != (check.is_empty() && forward.is_empty()) {
+        let has_url = !url.is_empty();
+        let has_events = !check.is_empty() || !forward.is_empty();
+        if has_url != has_events {
             return Err(
                 "--backend-url must be set together with the events to send to it: --backend-check, --backend-forward \
                  or both"
                     .to_owned(),
             );
         }
-        if !url.is_empty() && self.hook.timeout.is_zero() {
+        if has_url && self.hook.timeout.is_zero() {
             return Err("hook.timeout must be longer than 0s, or your backend could never respond".to_owned());
         }
         if let Some(name) = check.iter().find(|name| !CHECKABLE_EVENTS.contains(&name.as_str())) {

@@ -9,19 +9,24 @@ use crate::client::AllowedOrigins;
 
 /// Parses a URL setting. The error completes a sentence that starts with the setting's name.
 pub fn parse_url_setting(text: &str) -> Result<Uri, String> {
-    let uri: Uri = text.parse().map_err(|_| "is not a valid URL; use https://HOST/PATH".to_owned())?;
+    const INVALID: &str = "is not a valid URL; use https://HOST/PATH";
+    let uri: Uri = text.parse().map_err(|_| INVALID.to_owned())?;
     let is_http = uri.scheme() == Some(&Scheme::HTTP) || uri.scheme() == Some(&Scheme::HTTPS);
-    match uri.authority() {
-        Some(authority) if is_http && authority.as_str().contains('@') => {
-            Err("has a user or password before the host, which would not be sent; use a query such as ?key=… instead"
-                .to_owned())
-        }
-        Some(authority) if is_http && authority.port_u16().is_none() && authority.as_str() != authority.host() => {
-            Err("has a port that is not a number up to 65535".to_owned())
-        }
-        Some(_) if is_http => Ok(uri),
-        _ => Err("is not a valid URL; use https://HOST/PATH".to_owned()),
+    if !is_http {
+        return Err(INVALID.to_owned());
     }
+    let Some(authority) = uri.authority() else { return Err(INVALID.to_owned()) };
+    if authority.as_str().contains('@') {
+        return Err(
+            "has a user or password before the host, which would not be sent; use a query such as ?key=… instead"
+                .to_owned(),
+        );
+    }
+    let has_port = authority.as_str() != authority.host();
+    if has_port && authority.port_u16().is_none() {
+        return Err("has a port that is not a number up to 65535".to_owned());
+    }
+    Ok(uri)
 }
 
 /// Validates the `hook` settings, and returns the URL and the headers to forward. The error says how to fix them.

@@ -109,13 +109,13 @@ impl FullConfig {
         let explicit = self.limit_settings(defaults);
         let unset = unset_values(cluster);
         let difference = |(name, key)| {
-            let here = explicit.get(key);
-            let there = cluster.get(key);
-            if here.unwrap_or(unset.get(key)) == there || cluster.pending_value(key).is_some() {
+            let node_value = explicit.get(key);
+            let cluster_value = cluster.get(key);
+            if node_value.unwrap_or(unset.get(key)) == cluster_value || cluster.pending_value(key).is_some() {
                 return None;
             }
-            let here = here.map_or("not set".to_owned(), |here| show_value(key, here));
-            Some(format!("{name} is {here} here and {} there", show_value(key, there)))
+            let here = node_value.map_or("not set".to_owned(), |number| show_value(key, number));
+            Some(format!("{name} is {here} here and {} there", show_value(key, cluster_value)))
         };
         limit_keys().filter_map(difference).collect()
     }

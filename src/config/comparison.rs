@@ -33,7 +33,8 @@ pub struct SettingChange {
 pub(crate) fn rules_fingerprint(config: &FullConfig) -> String {
     let line = |key: &FullKey| {
         let value = (key.show)(config);
-        format!("{}={}\n", key.name, if names_files(key) { value.is_empty().to_string() } else { value })
+        let compared = if names_files(key) { value.is_empty().to_string() } else { value };
+        format!("{}={compared}\n", key.name)
     };
     fingerprint(&FULL_KEYS.iter().filter(|key| key.has_role(Role::Rule)).map(line).collect::<String>())
 }

@@ -65,8 +65,8 @@ impl DerefMut for FullConfig {
 impl FullConfig {
     /// Fails if a setting would be lost, because a node must not run without checks that its operator asked for.
     pub(crate) fn into_base(self) -> Result<Config, Problem> {
-        let without = Self::from(self.base.clone());
-        match FULL_KEYS.iter().find(|key| (key.show)(&self) != (key.show)(&without)) {
+        let base_only = Self::from(self.base.clone());
+        match FULL_KEYS.iter().find(|key| (key.show)(&self) != (key.show)(&base_only)) {
             None => Ok(self.base),
             Some(key) => Err(Problem::new(format!(
                 "this app cannot use {}: it has to read its settings into a moim::FullConfig instead of a Config",

@@ -178,6 +178,7 @@ impl DevWorker {
             self.stopping = self.current.take();
             self.stop_old_process().await;
         }
+
         let new = match self.start_process(&name).await {
             Ok(new) => new,
             Err(why) => return self.report_failure(&name, &why),
@@ -187,10 +188,15 @@ impl DevWorker {
                 "{name} does not listen on process.env.PORT at 127.0.0.1, so its pages are not served.\n"
             ));
         }
+
         self.state.send_replace(ProgramState::Running(new.address));
         self.stopping = self.current.replace(new);
         self.stop_old_process().await;
-        let Some(old) = self.predecessor.take() else { return print_stdout(&format!("{name} is ready.\n")) };
+
+        let Some(old) = self.predecessor.take() else {
+            print_stdout(&format!("{name} is ready.\n"));
+            return;
+        };
         let outcome = self.count_clients_of(&old).await;
         self.totals.done += 1;
         let seconds = started.elapsed().as_secs_f64();
@@ -230,16 +236,19 @@ impl DevWorker {
     /// Waits until all nodes know the outcome for each of a process's clients, and returns their reports. After
     /// [`MOVES_TIMEOUT`], returns the latest reports instead.
     async fn wait_for_moves(&self, name: &str) -> Option<Vec<WorkerStop>> {
-        let mut last = None;
+        let mut latest_stops = None;
         let polling = async {
             loop {
                 if let Ok(cluster) = self.cluster.admin().cluster_status().await {
                     let reports: Vec<_> = cluster.nodes.iter().flat_map(|node| &node.workers).collect();
-                    let is_linked = reports.iter().flat_map(|report| &report.connected).any(|link| link.name == name);
+                    let is_connected =
+                        reports.iter().flat_map(|report| &report.connected).any(|link| link.name == name);
                     // An app that forks has several workers with this name.
                     let stops = reports.iter().flat_map(|report| &report.stops).filter(|stop| stop.name == name);
-                    let stops: &Vec<_> = last.insert(stops.cloned().collect());
-                    if reports.len() == cluster.nodes.len() && !is_linked && stops.iter().all(|stop| stop.moving == 0) {
+                    let stops: &Vec<_> = latest_stops.insert(stops.cloned().collect());
+                    let all_nodes_reported = reports.len() == cluster.nodes.len();
+                    let all_clients_settled = stops.iter().all(|stop| stop.moving == 0);
+                    if all_nodes_reported && !is_connected && all_clients_settled {
                         return;
                     }
                 }
@@ -247,17 +256,19 @@ impl DevWorker {
             }
         };
         _ = timeout(MOVES_TIMEOUT, polling).await;
-        last
+        latest_stops
     }
 
     /// Starts a process and waits until it is ready. The error completes a sentence that starts with `name`.
     async fn start_process(&self, name: &str) -> Result<WorkerProcess, String> {
         let address = bind_loopback_port(0).await.ok().and_then(|listener| listener.local_addr().ok());
         let address = address.ok_or("found no free port")?;
+
         let mut command = self.program.command();
         command.env("MOIM_NODES", self.cluster.admin().to_string()).env("MOIM_WORKER_NAME", name);
         // An inherited `MOIM_TOKEN` is meant for another cluster, and `MOIM_ENABLED` for the app's unit tests.
         command.env("PORT", address.port().to_string()).env_remove("MOIM_TOKEN").env_remove("MOIM_ENABLED");
+
         let mut group = ProcessGroup::spawn(command).map_err(|error| describe_exit_status(&Err(error)))?;
         tokio::select! {
             ended = group.wait() => Err(describe_exit_status(&ended)),
@@ -291,8 +302,11 @@ async fn wait_for_phase(cluster: &DevCluster, name: &str, phase: Option<WorkerPh
     loop {
         let nodes = cluster.admin().cluster_status().await.unwrap_or_default().nodes;
         let reports = nodes.iter().filter(|node| node.ready == Some(true)).flat_map(|node| &node.workers);
-        let mut links = reports.map(|report| report.connected.iter().find(|link| link.name == name)).peekable();
-        if links.peek().is_some() && links.all(|link| link.map(|link| link.phase) == phase) {
+        let mut phases = reports
+            .map(|report| report.connected.iter().find(|link| link.name == name).map(|link| link.phase))
+            .peekable();
+        let has_reports = phases.peek().is_some();
+        if has_reports && phases.all(|reported| reported == phase) {
             return;
         }
         sleep(WORKER_POLL_INTERVAL).await;

@@ -18,14 +18,14 @@ use crate::tls::crypto_provider;
 static CLI_TLS_CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
 
 /// Sets the TLS configuration for all later connections.
-pub fn set_cli_tls_config(given: Arc<ClientConfig>) {
+pub fn set_cli_tls_config(config: Arc<ClientConfig>) {
     // A second call can be ignored, because its value comes from the same command line.
-    _ = CLI_TLS_CONFIG.set(given);
+    _ = CLI_TLS_CONFIG.set(config);
 }
 
 /// Returns the configuration set from the command line, or `None` to use the system's certificates.
 pub fn cli_tls_config() -> Option<ClientConfig> {
-    CLI_TLS_CONFIG.get().map(|given| ClientConfig::clone(given))
+    CLI_TLS_CONFIG.get().map(|config| ClientConfig::clone(config))
 }
 
 /// Builds a TLS configuration that trusts only the certificates in `file`.
@@ -35,15 +35,16 @@ pub fn cli_tls_config() -> Option<ClientConfig> {
 pub fn read_tls_config(file: &str) -> Result<Arc<ClientConfig>, String> {
     let provider = crypto_provider();
     let pem = user_file::read(file.as_ref()).and_then(|content| user_file::pem(&content))?;
-    let given: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let given = given.map_err(|error| error.to_string())?;
+    let pinned: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let pinned = pinned.map_err(|error| error.to_string())?;
     let mut roots = RootCertStore::empty();
-    let (added, _) = roots.add_parsable_certificates(given.iter().cloned());
+    let (added, _) = roots.add_parsable_certificates(pinned.iter().cloned());
     if added == 0 {
         return Err("it contains no PEM certificate, which begins with -----BEGIN CERTIFICATE-----".to_owned());
     }
+
     let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
-    let verifier = Arc::new(PinnedCertVerifier { pinned: given, webpki: webpki.map_err(|error| error.to_string())? });
+    let verifier = Arc::new(PinnedCertVerifier { pinned, webpki: webpki.map_err(|error| error.to_string())? });
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     Ok(Arc::new(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))

@@ -32,37 +32,45 @@ enum ConfigSubcommand {
 impl ConfigCommand {
     pub fn run(self) -> Result<(), CliError> {
         match self.what {
-            ConfigSubcommand::Check(settings) => {
-                let warn = |warning: &str| print_wrapped(&format!("warning: {warning}\n"));
-                let unread = settings.unread_file_warning();
-                let (config, defaults) = settings.node_config()?;
-                let warnings = crate::node::config_warnings(&config, &defaults);
-                warnings.iter().map(String::as_str).chain(unread.as_deref()).for_each(warn);
-                print_wrapped(match unread {
-                    Some(_) => "The configuration is valid without that file.\n",
-                    None => "The configuration is valid.\n",
-                });
-                for line in crate::node::config_summary(&config, &defaults) {
-                    print_wrapped(&format!("{line}\n"));
-                }
-            }
-            ConfigSubcommand::Show(settings) => {
-                if let Some(warning) = settings.unread_file_warning() {
-                    print_error(&warning);
-                }
-                let sources = settings.merge_sources()?;
-                let defaults = sources.explicit_defaults();
-                let (mut config, origins) = sources.explain_full()?;
-                config.history.bytes = config.history_bytes(&defaults);
-                let line = |(key, origin): &(&FullKey, Origin)| {
-                    format!("{:26} {:28} {origin}\n", key.name, without_pasted_secret(key, &(key.show)(&config)))
-                };
-                print_stdout(&origins.iter().map(line).collect::<String>());
-            }
+            ConfigSubcommand::Check(settings) => check_settings(settings)?,
+            ConfigSubcommand::Show(settings) => show_settings(settings)?,
             ConfigSubcommand::Init => print_stdout(&default_config_toml()),
         }
         Ok(())
     }
+}
+
+fn check_settings(settings: SettingsArgs) -> Result<(), CliError> {
+    let unread_file_warning = settings.unread_file_warning();
+    let (config, defaults) = settings.node_config()?;
+    let warnings = crate::node::config_warnings(&config, &defaults);
+    for warning in warnings.iter().chain(&unread_file_warning) {
+        print_wrapped(&format!("warning: {warning}\n"));
+    }
+    print_wrapped(match unread_file_warning {
+        Some(_) => "The configuration is valid without that file.\n",
+        None => "The configuration is valid.\n",
+    });
+    for line in crate::node::config_summary(&config, &defaults) {
+        print_wrapped(&format!("{line}\n"));
+    }
+    Ok(())
+}
+
+fn show_settings(settings: SettingsArgs) -> Result<(), CliError> {
+    if let Some(warning) = settings.unread_file_warning() {
+        print_error(&warning);
+    }
+    let sources = settings.merge_sources()?;
+    let defaults = sources.explicit_defaults();
+    let (mut config, origins) = sources.explain_full()?;
+    // Unless it is set, `history.bytes` follows `history.size`.
+    config.history.bytes = config.history_bytes(&defaults);
+    let line = |(key, origin): &(&FullKey, Origin)| {
+        format!("{:26} {:28} {origin}\n", key.name, without_pasted_secret(key, &(key.show)(&config)))
+    };
+    print_stdout(&origins.iter().map(line).collect::<String>());
+    Ok(())
 }
 
 /// Returns every default as a commented-out line. Keys are dotted, as in the manual, because a table header would
@@ -83,10 +91,11 @@ fn default_config_toml() -> String {
 }
 
 fn setting_default_as_toml(key: &FullKey) -> String {
+    let is_number = key.kind == "N" && !key.default.is_empty();
     if key.many {
         let items = key.default.split(',').filter(|item| !item.is_empty());
         format!("[{}]", items.map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", "))
-    } else if key.is_switch() || (key.kind == "N" && !key.default.is_empty()) {
+    } else if key.is_switch() || is_number {
         key.default.into()
     } else {
         format!("\"{}\"", key.default)

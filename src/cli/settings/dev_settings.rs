@@ -38,9 +38,10 @@ impl DevMode {
             Self::Workers => ("workers.namespaces", "*"),
         };
         // The drain settings depend on each other, so their defaults apply together or not at all.
-        let groups: [&[_]; 3] = [&[service], &[("can", "all")], &QUICK_DRAIN];
-        let unset = groups.into_iter().filter(|group| group.iter().all(|(name, _)| settings.origin(name).is_none()));
-        let defaults: Vec<_> = unset
+        let groups: [&[(&str, &str)]; 3] = [&[service], &[("can", "all")], &QUICK_DRAIN];
+        let unset_groups =
+            groups.into_iter().filter(|group| group.iter().all(|(name, _)| settings.origin(name).is_none()));
+        let defaults: Vec<_> = unset_groups
             .flatten()
             .filter_map(|(name, value)| Some((keys::find_full(name).ok()?, (*value).to_owned())))
             .collect();

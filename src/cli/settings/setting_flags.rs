@@ -42,7 +42,10 @@ impl SettingsArgs {
 
     /// Merges the file, the environment and the flags. Later ones override earlier ones.
     pub fn merge_sources(self) -> Result<Settings, Problem> {
-        let settings = self.file.map_or_else(|| Ok(Settings::default()), |file| Settings::default().open(&file))?;
+        let settings = match self.file {
+            Some(file) => Settings::default().open(&file)?,
+            None => Settings::default(),
+        };
         let mut settings = settings.environment_of(std::env::vars_os())?;
         if let Some(mode) = self.dev {
             settings = mode.complete(settings)?;
@@ -59,21 +62,22 @@ impl SettingsArgs {
 
     /// Loads the settings and checks that a node could start with them. Used by `moim serve` and `moim config check`.
     pub fn node_config(self) -> Result<(FullConfig, ExplicitDefaults), CliError> {
-        let is_missing = self.file.as_ref().is_some_and(|file| !file.exists());
+        let is_settings_file_missing = self.file.as_ref().is_some_and(|file| !file.exists());
         let is_dev = self.dev.is_some();
         let to_error = |problem: Problem, is_file_missing| {
             let why = if is_dev { rewrite_flags_as_variables(&problem.to_string()) } else { problem.to_string() };
             if is_file_missing { CliError::FileMissing(why) } else { CliError::Usage(why) }
         };
-        let unread = self.unread_file_warning().map(|warning| format!("; {warning}")).unwrap_or_default();
-        let (defaults, config) = self
-            .merge_sources()
-            .and_then(|settings| Ok((settings.explicit_defaults(), settings.explain_full()?.0)))
-            .map_err(|problem| to_error(problem, is_missing))?;
+        let unread_file_hint = self.unread_file_warning().map(|warning| format!("; {warning}")).unwrap_or_default();
+
+        let settings = self.merge_sources().map_err(|problem| to_error(problem, is_settings_file_missing))?;
+        let defaults = settings.explicit_defaults();
+        let (config, _) = settings.explain_full().map_err(|problem| to_error(problem, is_settings_file_missing))?;
+
         if config.auth.is_none() && config.has_chat() {
             return Err(CliError::Usage(format!(
                 "choose how to authenticate users: --auth open trusts every client (for development), --auth jwt \
-                 checks signed tokens, --auth hook calls your backend{unread}"
+                 checks signed tokens, --auth hook calls your backend{unread_file_hint}"
             )));
         }
         crate::node::check_config_and_files(&config)
@@ -130,13 +134,13 @@ fn clap_arg_for_setting(key: &'static FullKey) -> Arg {
 
 impl FromArgMatches for SettingsArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = FULL_KEYS
+        let flags = FULL_KEYS
             .iter()
             .filter(|key| matches.value_source(key.name) == Some(ValueSource::CommandLine))
             .filter_map(|key| Some((key, matches.get_one::<String>(key.name)?.clone())))
             .collect();
         let file = matches.get_one::<PathBuf>("config").cloned().or_else(file_from_environment);
-        Ok(Self { file, flags: given, dev: matches.get_one("dev").copied() })
+        Ok(Self { file, flags, dev: matches.get_one("dev").copied() })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -127,7 +127,9 @@ impl CreateTokenCommand {
                 claims[name] = value.into();
             }
         }
-        let only_reads = self.rooms.is_none() && self.read.iter().flatten().any(|pattern| !pattern.is_empty());
+
+        let has_read_patterns = self.read.iter().flatten().any(|pattern| !pattern.is_empty());
+        let only_reads = self.rooms.is_none() && has_read_patterns;
         if self.readonly || only_reads {
             claims[auth::READ_ONLY_CLAIM] = true.into();
         }
@@ -141,13 +143,14 @@ impl CreateTokenCommand {
                 claims[name] = patterns.into_iter().filter(|pattern| !pattern.is_empty()).collect();
             }
         }
-        let token =
-            read_token_keys(&self.key)?.iter().find_map(|key| token::create(key, &claims)).ok_or_else(|| {
-                CliError::Usage(format!(
-                    "--key {} contains no signing key: expected a PEM private key or a secret",
-                    self.key.display()
-                ))
-            })?;
+
+        let keys = read_token_keys(&self.key)?;
+        let Some(token) = keys.iter().find_map(|key| token::create(key, &claims)) else {
+            return Err(CliError::Usage(format!(
+                "--key {} contains no signing key: expected a PEM private key or a secret",
+                self.key.display()
+            )));
+        };
         print_stdout(&format!("{token}\n"));
         Ok(())
     }

@@ -87,7 +87,9 @@ pub fn wrap_lines(text: &str, columns: usize) -> String {
         let mut width = 0;
         let mut is_quoted = false;
         let is_word_end = |c: char| {
-            is_quoted ^= c == '"';
+            if c == '"' {
+                is_quoted = !is_quoted;
+            }
             c == ' ' && !is_quoted
         };
         for word in line.split_inclusive(is_word_end) {
@@ -123,10 +125,11 @@ pub fn pad_right(text: &str, fill: char, width: usize) -> String {
 pub fn format_table<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -> String {
     let headings = headings.map(str::to_string);
     let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(sanitize_for_terminal)).collect();
-    let all = || std::iter::once(&headings).chain(&rows);
-    let widths: Vec<usize> = (0..N).map(|i| all().map(|row| row[i].width()).max().unwrap_or(0)).collect();
+    let all_rows = || std::iter::once(&headings).chain(&rows);
+    let widths: Vec<usize> =
+        (0..N).map(|column| all_rows().map(|row| row[column].width()).max().unwrap_or(0)).collect();
     let mut text = String::new();
-    for row in all() {
+    for row in all_rows() {
         let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| pad_right(cell, ' ', *width)).collect();
         text += cells.join("  ").trim_end();
         text.push('\n');

@@ -7,6 +7,15 @@ use std::{
 
 use super::output::{print_or_exit_if_closed, print_stdout, terminal_line_width, wrap_lines};
 
+const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h";
+const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?1049l";
+const HIDE_CURSOR: &str = "\x1b[?25l";
+const SHOW_CURSOR: &str = "\x1b[?25h";
+const CURSOR_HOME: &str = "\x1b[H";
+const ERASE_REST_OF_LINE: &str = "\x1b[K";
+const ERASE_REST_OF_SCREEN: &str = "\x1b[J";
+const RESET_COLOUR: &str = "\x1b[0m";
+
 /// The discriminants are ANSI colour codes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TerminalColour {
@@ -22,7 +31,7 @@ impl AlternateScreen {
     pub fn open() -> Option<Self> {
         let is_supported = stdout().is_terminal() && env::var_os("TERM").is_some_and(|term| term != "dumb");
         is_supported.then(|| {
-            print_stdout("\x1b[?1049h\x1b[?25l");
+            print_stdout(&format!("{ENTER_ALTERNATE_SCREEN}{HIDE_CURSOR}"));
             Self(())
         })
     }
@@ -37,7 +46,7 @@ impl AlternateScreen {
 
 impl Drop for AlternateScreen {
     fn drop(&mut self) {
-        print_stdout("\x1b[?25h\x1b[?1049l");
+        print_stdout(&format!("{SHOW_CURSOR}{LEAVE_ALTERNATE_SCREEN}"));
     }
 }
 
@@ -48,7 +57,8 @@ fn crop_to_terminal(text: &str, columns: usize, rows: usize) -> String {
 
 /// Returns escape sequences that overwrite the previous frame line by line, to avoid flicker.
 fn terminal_redraw_sequence(text: &str) -> String {
-    format!("\x1b[H{}\x1b[K\x1b[J", text.replace('\n', "\x1b[K\r\n"))
+    let lines = text.replace('\n', &format!("{ERASE_REST_OF_LINE}\r\n"));
+    format!("{CURSOR_HOME}{lines}{ERASE_REST_OF_LINE}{ERASE_REST_OF_SCREEN}")
 }
 
 /// Colours each line according to its index, unless `NO_COLOR` is set.
@@ -58,8 +68,8 @@ pub fn colour_lines(text: &str, colour: impl Fn(usize) -> Option<TerminalColour>
     }
     let paint = |(nth, line): (usize, &str)| match (colour(nth), line.strip_suffix('\n')) {
         (None, _) => line.to_owned(),
-        (Some(colour), Some(line)) => format!("\x1b[{}m{line}\x1b[0m\n", colour as u8),
-        (Some(colour), None) => format!("\x1b[{}m{line}\x1b[0m", colour as u8),
+        (Some(colour), Some(line)) => format!("\x1b[{}m{line}{RESET_COLOUR}\n", colour as u8),
+        (Some(colour), None) => format!("\x1b[{}m{line}{RESET_COLOUR}", colour as u8),
     };
     text.split_inclusive('\n').enumerate().map(paint).collect()
 }

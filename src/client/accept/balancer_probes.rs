@@ -62,9 +62,11 @@ impl BalancerProbes {
 
     /// Records that a drain rejected a client whose balancer does not retry. Warns once if no balancer probes either.
     pub(super) fn record_rejection(&self) {
-        if self.time_to_detect_unready().is_zero()
-            && self.rejections.fetch_add(1, Relaxed) + 1 == REJECTIONS_BEFORE_WARNING
-        {
+        if !self.time_to_detect_unready().is_zero() {
+            return;
+        }
+        let rejections = self.rejections.fetch_add(1, Relaxed) + 1;
+        if rejections == REJECTIONS_BEFORE_WARNING {
             tracing::warn!("{IGNORED_DRAIN_WARNING}");
         }
     }

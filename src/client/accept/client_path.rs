@@ -54,8 +54,9 @@ impl ClientPath {
     /// may have pages there: at `/chat` beside `/chat/`, or anywhere if the path is `/`.
     fn suffix<'a>(&self, uri: &'a Uri) -> Option<&'a str> {
         let suffix = uri.path().strip_prefix(&*self.0)?;
+        let is_root_path = self.0.is_empty();
         let is_match = match suffix {
-            "/" if !self.0.is_empty() => true,
+            "/" if !is_root_path => true,
             "" | "/" => query_param(uri, "EIO").is_some(),
             _ => suffix.starts_with("/socket.io.") || suffix.starts_with("/moim-store.") || suffix == "/moim.d.ts",
         };

@@ -62,17 +62,17 @@ pub(super) struct ReadyConnection {
 /// Fails if the client has disconnected, sent invalid data, or has too many connections.
 pub(super) async fn accept_proxy_header_and_tls(
     stream: ByteStream,
-    slot: Option<OwnedSemaphorePermit>,
+    capacity_slot: Option<OwnedSemaphorePermit>,
     setup_token: TaskTrackerToken,
     is_tunnel: bool,
     tls_queue: &TlsQueue,
     ClientPortLimits { proxies, address_limit, tls, outcomes, .. }: &ClientPortLimits,
 ) -> io::Result<ReadyConnection> {
-    let peer = stream.peer_addr()?;
+    let mut peer = stream.peer_addr()?;
     let mut tcp = match stream {
         ByteStream::Tcp(tcp) if !is_tunnel => tcp,
         tunnel => {
-            let stream = ClientStream::new(MaybeTlsSocket::plain(tunnel), peer, Bytes::new(), slot)?;
+            let stream = ClientStream::new(MaybeTlsSocket::plain(tunnel), peer, Bytes::new(), capacity_slot)?;
             return Ok(ReadyConnection {
                 stream,
                 peer_kind: ConnectionOpenerKind::Node,
@@ -81,31 +81,38 @@ pub(super) async fn accept_proxy_header_and_tls(
             });
         }
     };
-    let (peer, peer_kind, read) = if proxies.proxy_protocol && proxies.trusts(peer.ip()) {
-        match read_proxy_header(&mut tcp).await? {
-            (Preamble::ProxyHeader { client }, read) => {
+
+    let mut peer_kind = ConnectionOpenerKind::Client;
+    // Bytes that were read from `tcp`, but belong to the next layer.
+    let mut read_ahead = Bytes::new();
+    if proxies.proxy_protocol && proxies.trusts(peer.ip()) {
+        let (preamble, rest) = read_proxy_header(&mut tcp).await?;
+        read_ahead = rest;
+        match preamble {
+            Preamble::ProxyHeader { client } => {
                 // The balancer was reconfigured together with this node.
                 outcomes.handshakes().dismiss(&HandshakeProperty::NoProxyHeader);
-                (client.unwrap_or(peer), ConnectionOpenerKind::Client, read)
+                peer = client.unwrap_or(peer);
             }
-            (Preamble::Missing, read) => (peer, ConnectionOpenerKind::HeaderlessBalancer, read),
+            Preamble::Missing => peer_kind = ConnectionOpenerKind::HeaderlessBalancer,
         }
-    } else {
-        (peer, ConnectionOpenerKind::Client, Bytes::new())
-    };
+    }
+
     let address_slot = match peer_kind {
-        ConnectionOpenerKind::Client => {
-            Some(address_limit.try_acquire(peer.ip(), proxies).map_err(|AddressLimitReached| {
+        ConnectionOpenerKind::Client => match address_limit.try_acquire(peer.ip(), proxies) {
+            Ok(slot) => Some(slot),
+            Err(AddressLimitReached) => {
                 outcomes.count_refused_client(ClientCause::AddressLimit);
                 if tls.is_none() {
                     tcp.try_write(FULL_RESPONSE).ok();
                 }
-                io::Error::other("its address has too many")
-            })?)
-        }
+                return Err(io::Error::other("its address has too many"));
+            }
+        },
         ConnectionOpenerKind::HeaderlessBalancer | ConnectionOpenerKind::Node => None,
     };
-    let (socket, read) = match tls {
+
+    let socket = match tls {
         Some(tls) => {
             // Only invalid data counts, because a connection that closes without a byte is a balancer's check.
             let count_refusal = |error: &io::Error| {
@@ -114,25 +121,29 @@ pub(super) async fn accept_proxy_header_and_tls(
                     outcomes.handshakes().count_refusal(&HandshakeProperty::NoTls);
                 }
             };
-            reject_plain_http(&tcp, &read).await.inspect_err(count_refusal)?;
+            reject_plain_http(&tcp, &read_ahead).await.inspect_err(count_refusal)?;
             tls_queue.wait(peer.ip()).await;
             // The client may have given up meanwhile. A new connection is writable, so this does not wait.
             if tcp.ready(Interest::READABLE | Interest::WRITABLE).await?.is_read_closed() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            let socket = MaybeTlsSocket::accept_tls(tcp, &read, tls.config.clone()).await.inspect_err(count_refusal)?;
+            let socket =
+                MaybeTlsSocket::accept_tls(tcp, &read_ahead, tls.config.clone()).await.inspect_err(count_refusal)?;
             outcomes.handshakes().dismiss(&HandshakeProperty::NoTls);
-            (socket, Bytes::new())
+            // TLS has consumed them.
+            read_ahead = Bytes::new();
+            socket
         }
-        None => (MaybeTlsSocket::plain(tcp), read),
+        None => MaybeTlsSocket::plain(tcp),
     };
-    Ok(ReadyConnection { stream: ClientStream::new(socket, peer, read, slot)?, peer_kind, address_slot, setup_token })
+    let stream = ClientStream::new(socket, peer, read_ahead, capacity_slot)?;
+    Ok(ReadyConnection { stream, peer_kind, address_slot, setup_token })
 }
 
 /// Rejects a client that speaks plain HTTP on a TLS port. The response says why, as other servers do.
-async fn reject_plain_http(tcp: &TcpStream, read: &[u8]) -> io::Result<()> {
+async fn reject_plain_http(tcp: &TcpStream, read_ahead: &[u8]) -> io::Result<()> {
     let mut first = [0; 8];
-    match read.first() {
+    match read_ahead.first() {
         Some(byte) => first[0] = *byte,
         None => {
             tcp.peek(&mut first).await?;
@@ -160,13 +171,16 @@ async fn read_proxy_header(tcp: &mut TcpStream) -> io::Result<(Preamble, Bytes)>
     let mut read = BytesMut::with_capacity(256);
     loop {
         match parse_proxy_header(&read) {
-            Ok(Some((client, length))) => {
+            ParsedHeader::Complete { client, length } => {
                 return Ok((Preamble::ProxyHeader { client }, read.split_off(length).freeze()));
             }
-            Ok(None) if read.len() >= PROXY_HEADER_BYTES_MAX => return Err(InvalidData.into()),
-            Ok(None) => {}
-            Err(()) if read.starts_with(b"PROXY ") || read.starts_with(b"\r\n") => return Err(InvalidData.into()),
-            Err(()) => return Ok((Preamble::Missing, read.freeze())),
+            ParsedHeader::Incomplete if read.len() >= PROXY_HEADER_BYTES_MAX => return Err(InvalidData.into()),
+            ParsedHeader::Incomplete => {}
+            // It begins like a header of version 1 or 2, so it is malformed rather than missing.
+            ParsedHeader::Invalid if read.starts_with(b"PROXY ") || read.starts_with(b"\r\n") => {
+                return Err(InvalidData.into());
+            }
+            ParsedHeader::Invalid => return Ok((Preamble::Missing, read.freeze())),
         }
         if tcp.read_buf(&mut read).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -174,13 +188,21 @@ async fn read_proxy_header(tcp: &mut TcpStream) -> io::Result<(Preamble, Bytes)>
     }
 }
 
-/// Parses the PROXY header at the start of `bytes`. Returns the client and the length of the header, or `None` if more
-/// bytes are needed. An error means that `bytes` do not begin with a valid header.
-fn parse_proxy_header(bytes: &[u8]) -> Result<Option<(Option<SocketAddr>, usize)>, ()> {
+#[derive(Debug, PartialEq, Eq)]
+enum ParsedHeader {
+    Complete { client: Option<SocketAddr>, length: usize },
+    Incomplete,
+    Invalid,
+}
+
+/// Parses the PROXY header at the start of `bytes`.
+fn parse_proxy_header(bytes: &[u8]) -> ParsedHeader {
     match ProxyHeader::parse(bytes, ParseConfig { include_tlvs: false, ..ParseConfig::default() }) {
-        Ok((header, length)) => Ok(Some((header.proxied_address().map(|address| address.source), length))),
-        Err(BufferTooShort) => Ok(None),
-        Err(_) => Err(()),
+        Ok((header, length)) => {
+            ParsedHeader::Complete { client: header.proxied_address().map(|address| address.source), length }
+        }
+        Err(BufferTooShort) => ParsedHeader::Incomplete,
+        Err(_) => ParsedHeader::Invalid,
     }
 }
 
@@ -204,9 +226,10 @@ mod tests {
         ];
         for (header, client) in headers {
             for length in 0..header.len() {
-                assert_eq!(parse_proxy_header(&header[..length]), Ok(None), "{length} of {header:?}");
+                assert_eq!(parse_proxy_header(&header[..length]), ParsedHeader::Incomplete, "{length} of {header:?}");
             }
-            assert_eq!(parse_proxy_header(&[&header[..], b"GET /"].concat()), Ok(Some((client, header.len()))));
+            let complete = ParsedHeader::Complete { client, length: header.len() };
+            assert_eq!(parse_proxy_header(&[&header[..], b"GET /"].concat()), complete);
         }
     }
 
@@ -214,7 +237,7 @@ mod tests {
     fn invalid_header_is_rejected_without_panic() {
         for wrong in [&b"GET / HTTP/1.1\r\n"[..], b"PROXY TCP5 1.1.1.1 2.2.2.2 1 2\r\n", b"\x16\x03\x01", &[b'P'; 200]]
         {
-            assert_eq!(parse_proxy_header(wrong), Err(()), "{wrong:?}");
+            assert_eq!(parse_proxy_header(wrong), ParsedHeader::Invalid, "{wrong:?}");
         }
         let mut seed = 7_u32;
         let starts = [

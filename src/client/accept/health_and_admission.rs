@@ -48,20 +48,26 @@ impl AdmissionGate {
         from: IpAddr,
         proxies: &TrustedProxies,
     ) -> Option<Response<Body>> {
-        match request.uri().path() {
-            "/livez" => return Some(health_response((self.live)(), "live")),
-            _ if self.is_full => return Some(health_response(Err("full"), "")),
-            "/readyz" => {
-                self.balancers.record_probe(from);
-                return Some(health_response((self.ready)(), "ready"));
-            }
-            _ if opens_session(request.uri()) => {}
-            // A draining node has the fewest connections, so it would attract the WebSocket upgrades of the clients it
-            // has just moved, and have to move them again.
-            _ if is_retryable_upgrade(request) && (self.ready)() == Err(DRAINING) => {}
-            _ => return None,
+        let path = request.uri().path();
+        if path == "/livez" {
+            return Some(health_response((self.live)(), "live"));
         }
-        let reason = (self.admit)().err()?;
+        if self.is_full {
+            return Some(unavailable_response("full"));
+        }
+        if path == "/readyz" {
+            self.balancers.record_probe(from);
+            return Some(health_response((self.ready)(), "ready"));
+        }
+
+        // A draining node also rejects WebSocket upgrades that can be retried. It has the fewest connections, so it
+        // would attract those of the clients it has just moved, and have to move them again.
+        let needs_admission =
+            opens_session(request.uri()) || (is_retryable_upgrade(request) && (self.ready)() == Err(DRAINING));
+        if !needs_admission {
+            return None;
+        }
+        let Err(reason) = (self.admit)() else { return None };
         let headers = request.headers();
         if reason == DRAINING && proxies.is_behind_balancer(headers) && !headers.contains_key(BALANCER_RETRY_HEADER) {
             self.balancers.record_rejection();
@@ -90,11 +96,17 @@ pub(super) fn session_rejection_response<B>(request: &mut Request<B>, reason: &'
         request.extensions_mut().insert(RejectedHandshakeMarker);
         return None;
     }
-    Some(health_response(Err(reason), ""))
+    Some(unavailable_response(reason))
 }
 
 fn health_response(check: Result<(), &'static str>, ok_body: &'static str) -> Response<Body> {
-    let Err(reason) = check else { return Response::new(Body::from(Bytes::from_static(ok_body.as_bytes()))) };
+    match check {
+        Ok(()) => Response::new(Body::from(Bytes::from_static(ok_body.as_bytes()))),
+        Err(reason) => unavailable_response(reason),
+    }
+}
+
+fn unavailable_response(reason: &'static str) -> Response<Body> {
     let mut response = Response::new(Body::from(reason));
     *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));

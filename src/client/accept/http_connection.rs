@@ -102,6 +102,7 @@ where
         gate,
         service: TowerToHyperService::new(service),
     };
+
     let http = http1::Builder::new()
         .timer(TokioTimer::new())
         .keep_alive(keep_alive)
@@ -110,6 +111,7 @@ where
         .max_buf_size(limits.header_bytes.max(8 * 1024))
         .serve_connection(TokioIo::new(stream), service_fn(move |request| handler.handle(request)))
         .with_upgrades();
+
     let mut http = pin!(http);
     let serving = async {
         let result = tokio::select! {
@@ -134,7 +136,8 @@ where
 /// Completes at `deadline`, unless a request has taken the setup token by then.
 async fn first_request_timeout(deadline: Instant, setup_token: &Mutex<Option<TaskTrackerToken>>) {
     sleep_until(deadline).await;
-    if setup_token.lock().is_none() {
+    let has_had_request = setup_token.lock().is_none();
+    if has_had_request {
         std::future::pending::<()>().await;
     }
 }
@@ -180,6 +183,7 @@ where
             self.limits.outcomes.count_unserved_clients(cause::PATH, 1);
             self.limits.outcomes.handshakes().count_refusal(&HandshakeProperty::Path(path_of(request.uri())));
         }
+
         let setup_token = self.take_setup_token(&request);
         self.idle_state.mark_busy();
         let client = self.identify_client(&mut request);
@@ -297,7 +301,7 @@ fn is_for_application(request: &Request<Incoming>) -> bool {
 }
 
 fn add_cors_headers(response: &mut Response<Body>, mut headers: HeaderMap) {
-    origins::apply_program_decision(response, &mut headers);
+    origins::apply_worker_decision(response, &mut headers);
     // `Vary` is a list, and the response may have one already.
     if let Some(vary) = headers.remove(VARY) {
         response.headers_mut().append(VARY, vary);

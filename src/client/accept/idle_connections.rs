@@ -64,33 +64,34 @@ impl IdleConnections {
 
 /// The idle state of one connection, which is idle from each response until the next request.
 pub(super) struct ConnectionIdleState {
-    idle: IdleConnections,
+    pool: IdleConnections,
+    /// This connection's key in `pool` when it was last idle.
     key: AtomicU64,
     close_signal: Arc<Notify>,
 }
 
 impl ConnectionIdleState {
-    pub fn new(idle: IdleConnections) -> Self {
-        Self { idle, key: AtomicU64::new(0), close_signal: Arc::default() }
+    pub fn new(pool: IdleConnections) -> Self {
+        Self { pool, key: AtomicU64::new(0), close_signal: Arc::default() }
     }
 
     pub fn mark_idle(&self) {
-        let key = self.idle.0.last_key.fetch_add(1, Relaxed) + 1;
+        let key = self.pool.0.last_key.fetch_add(1, Relaxed) + 1;
         self.key.store(key, Relaxed);
-        let mut connections = self.idle.0.connections.lock();
+        let mut connections = self.pool.0.connections.lock();
         connections.insert(key, IdleConnection { since: Instant::now(), close_signal: self.close_signal.clone() });
-        if self.idle.0.closes_all.load(Relaxed) {
+        if self.closes_when_idle() {
             self.close_signal.notify_one();
         }
     }
 
     /// True if the connection will be closed as soon as it is idle.
     pub fn closes_when_idle(&self) -> bool {
-        self.idle.0.closes_all.load(Relaxed)
+        self.pool.0.closes_all.load(Relaxed)
     }
 
     pub fn mark_busy(&self) {
-        self.idle.0.connections.lock().remove(&self.key.load(Relaxed));
+        self.pool.0.connections.lock().remove(&self.key.load(Relaxed));
     }
 
     /// Completes when the connection is evicted and has to close.
@@ -129,10 +130,12 @@ mod tests {
         assert_eq!(evicted(), [true, false, false], "the others have a request");
         states[2].mark_idle();
         assert_eq!(evicted(), [false, false, true]);
+
         idle.set_close_all(false);
         states[0].mark_busy();
         states[0].mark_idle();
         assert_eq!(evicted(), [false; 3]);
+
         drop(states);
         assert!(idle.0.connections.lock().is_empty());
     }

@@ -158,6 +158,12 @@ pub struct AppRouteRequestTracker {
     pub(crate) close: CancellationToken,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConnectionKind {
+    Client,
+    Tunnel,
+}
+
 /// Serves `service` on connections from `sources` until `token` is cancelled. It then stops accepting, cuts the open
 /// connections, and returns once all are closed. Each request carries its [`Connection`](crate::client::Connection) in
 /// its extensions.
@@ -182,56 +188,63 @@ pub async fn serve_client_port<S>(
         mut inherited,
     } = sources;
     let tasks = TaskTracker::new();
-    let overflow = AddressQuota::new(EXCESS_CONNECTIONS_MAX);
+    let excess_quota = AddressQuota::new(EXCESS_CONNECTIONS_MAX);
     let idle = IdleConnections::default();
     let tls_queue = TlsQueue::new(gate.balancers.clone());
     let client_limits = limits.clone();
-    let overflow_limits = ClientPortLimits { header_timeout: EXCESS_CONNECTION_TIMEOUT, ..limits.clone() };
+    let excess_limits = ClientPortLimits { header_timeout: EXCESS_CONNECTION_TIMEOUT, ..limits.clone() };
     let tunnel_limits = ClientPortLimits {
         header_timeout: INBOUND_TUNNEL_IDLE_TIMEOUT,
         idle_timeout: INBOUND_TUNNEL_IDLE_TIMEOUT,
         ..limits.clone()
     };
 
-    // Tunnels wait like clients until the predecessor's sessions are known.
-    let mut has_opened = false;
+    // Tunnels wait only until accepting is first enabled, when the predecessor's sessions are known.
+    let mut accepts_tunnels = false;
     loop {
-        let is_open = *accept_control.enabled.borrow_and_update();
-        has_opened |= is_open;
-        let (stream, is_tunnel) = tokio::select! {
+        let accepts_clients = *accept_control.enabled.borrow_and_update();
+        accepts_tunnels |= accepts_clients;
+        let (stream, kind) = tokio::select! {
             () = token.cancelled() => break,
             () = routes.close.cancelled() => {
                 idle.set_close_all(true);
                 break;
             }
-            Some(tcp) = async { accepted.pop() }, if is_open => (ByteStream::Tcp(tcp), false),
+            Some(tcp) = async { accepted.pop() }, if accepts_clients => (ByteStream::Tcp(tcp), ConnectionKind::Client),
             Ok(()) = accept_control.enabled.changed() => {
                 idle.set_close_all(!*accept_control.enabled.borrow());
                 continue;
             }
-            tcp = accept_connection(&listener, localhost.as_ref()), if is_open => (ByteStream::Tcp(tcp), false),
-            Some(tcp) = tunnels.recv(), if has_opened => (ByteStream::Tcp(tcp), true),
-            Some(pipe) = tunnel_pipes.recv(), if has_opened => (ByteStream::Pipe(pipe), true),
+            tcp = accept_connection(&listener, localhost.as_ref()), if accepts_clients => {
+                (ByteStream::Tcp(tcp), ConnectionKind::Client)
+            }
+            Some(tcp) = tunnels.recv(), if accepts_tunnels => (ByteStream::Tcp(tcp), ConnectionKind::Tunnel),
+            Some(pipe) = tunnel_pipes.recv(), if accepts_tunnels => (ByteStream::Pipe(pipe), ConnectionKind::Tunnel),
             Some(task) = inherited.recv() => {
                 tasks.spawn(task.with_cancellation_token_owned(token.clone()));
                 continue;
             }
         };
+        let is_tunnel = kind == ConnectionKind::Tunnel;
 
         let slot = if is_tunnel { None } else { stream.tcp().and_then(|tcp| limits.capacity.try_admit(tcp)) };
-        let is_admitted = slot.is_some() || (is_tunnel && limits.capacity.admit_tunnel(&stream));
-        let overflow_permit =
-            if is_admitted { None } else { stream.peer_addr().ok().and_then(|peer| overflow.try_acquire(peer.ip())) };
-        if !is_admitted && overflow_permit.is_none() {
+        let is_admitted = if is_tunnel { limits.capacity.admit_tunnel(&stream) } else { slot.is_some() };
+        let excess_permit = if is_admitted {
+            None
+        } else {
+            stream.peer_addr().ok().and_then(|peer| excess_quota.try_acquire(peer.ip()))
+        };
+        if !is_admitted && excess_permit.is_none() {
             stream.try_write(FULL_RESPONSE).ok();
             continue;
         }
+
         // A pipe needs no timeout, because the node that holds the client's connection closes the tunnel.
         if let Some(tcp) = stream.tcp() {
             set_tcp_stall_timeout(tcp, limits.stall_timeout);
         }
-        let limits = match &overflow_permit {
-            Some(_) => &overflow_limits,
+        let limits = match &excess_permit {
+            Some(_) => &excess_limits,
             None if is_tunnel => &tunnel_limits,
             None => &client_limits,
         };
@@ -239,7 +252,7 @@ pub async fn serve_client_port<S>(
             idle.close_oldest();
         }
 
-        let gate = AdmissionGate { is_full: overflow_permit.is_some(), ..gate.clone() };
+        let gate = AdmissionGate { is_full: excess_permit.is_some(), ..gate.clone() };
         let service = service.clone();
         let limits = limits.clone();
         let token = token.clone();
@@ -272,7 +285,7 @@ pub async fn serve_client_port<S>(
             }
         });
         let connection = async move {
-            let _overflow_permit = overflow_permit;
+            let _excess_permit = excess_permit;
             let Some(served) = requests.await else { return };
             served.ended().await;
         };

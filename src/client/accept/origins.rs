@@ -101,18 +101,22 @@ fn normalize_origin(text: &str) -> Result<String, String> {
     if lower.trim_end_matches('/') == FILE_ORIGIN.trim_end_matches('/') {
         return Ok(FILE_ORIGIN.to_owned());
     }
-    let parts = lower.split_once("://").filter(|(scheme, _)| ORIGIN_URL_SCHEMES.contains(scheme));
-    let parts = parts.map(|(scheme, rest)| (scheme, rest.strip_suffix('/').unwrap_or(rest)));
-    match parts {
-        Some((_, authority)) if !authority.is_ascii() => Err(format!(
+    let not_an_origin =
+        || format!("{text:?} is not an origin; use the form https://chat.example or http://localhost:5173");
+    let Some((scheme, rest)) = lower.split_once("://").filter(|(scheme, _)| ORIGIN_URL_SCHEMES.contains(scheme)) else {
+        return Err(not_an_origin());
+    };
+    let authority = rest.strip_suffix('/').unwrap_or(rest);
+    if !authority.is_ascii() {
+        return Err(format!(
             "{text:?} has letters that browsers send as xn--…: open the page, and copy `location.origin` from the \
              browser's console"
-        )),
-        Some((scheme, authority)) if is_url_authority(authority) => {
-            Ok(format!("{scheme}://{}", strip_default_port(scheme, authority)))
-        }
-        _ => Err(format!("{text:?} is not an origin; use the form https://chat.example or http://localhost:5173")),
+        ));
     }
+    if !is_url_authority(authority) {
+        return Err(not_an_origin());
+    }
+    Ok(format!("{scheme}://{}", strip_default_port(scheme, authority)))
 }
 
 /// Replaces a `ws` or `wss` scheme with `http` or `https`. Some non-browser clients, such as Swift's, send their
@@ -158,7 +162,7 @@ fn is_same_origin(origin: &str, headers: &HeaderMap, context: SameOriginCheckCon
 }
 
 /// Restricts a response's CORS headers according to the worker application's decision, if there is one.
-pub(super) fn apply_program_decision<B>(response: &Response<B>, headers: &mut HeaderMap) {
+pub(super) fn apply_worker_decision<B>(response: &Response<B>, headers: &mut HeaderMap) {
     let Some(decision) = response.extensions().get::<CorsDecision>() else { return };
     if !decision.origin {
         let advice = "allow it in your app's cors option, or in the origins setting";

@@ -62,7 +62,11 @@ impl Limit {
     pub fn next(self, Load { delay, handshakes, handshake_time, threads }: Load) -> Self {
         // A node that is saturated by other work still admits clients.
         let min = threads as f64 + 1.0;
-        let scaled_min = min * handshake_time.div_duration_f64(delay * DELAYS_PER_NEARBY_HANDSHAKE);
+        // How many times longer than a nearby client's the handshakes take.
+        let slowness = handshake_time.div_duration_f64(delay * DELAYS_PER_NEARBY_HANDSHAKE);
+        let scaled_min = min * slowness;
+
+        // Steer towards the target delay, but not below `scaled_min`.
         let gradient = TARGET_DELAY.div_duration_f64(delay).max(scaled_min / self.permits);
         let mut permits = self.permits * gradient.clamp(GRADIENT_MIN, GRADIENT_MAX);
 

@@ -41,8 +41,10 @@ impl CorsDecision {
 pub fn is_cross_origin_handshake(Parts { uri, headers, .. }: &Parts) -> bool {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let Some(origin) = text("origin") else { return false };
-    let names_server = origin.split_once("://").is_some_and(|(_, authority)| Some(authority) == text("host"));
-    let is_foreign = text("sec-fetch-site").map_or(!names_server, |site| site != "same-origin");
+    let is_foreign = match text("sec-fetch-site") {
+        Some(site) => site != "same-origin",
+        None => origin.split_once("://").is_none_or(|(_, authority)| Some(authority) != text("host")),
+    };
     is_foreign && query_param(uri, "transport") != Some("websocket")
 }
 

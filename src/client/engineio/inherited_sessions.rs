@@ -71,6 +71,7 @@ where
         let stream = ClientStream::from_inherited(MaybeTlsSocket::plain(stream), peer, packets.into(), unread, slot)?;
         let connection = stream.connection();
         let _cut = CutConnectionOnDrop(&connection);
+
         let transport: Transport =
             self.transports.open(InitialTransport::Inherited, client, self.max_payload, self.close_session.clone());
         transport.set_address_slot(Some(address_slot));
@@ -84,6 +85,7 @@ where
             // socketioxide's internal id is not known here, and only a polling session needs it.
             transport.register_polling_ids(PollingIds { secret, internal: Sid::new() });
         }
+
         request.extensions_mut().insert(TransportGuard::new(transport.clone()));
         // The result is not needed, because the stream is dropped if socketioxide does not take it.
         _ = self.inner.call((stream, request)).await;
@@ -92,6 +94,7 @@ where
         if !transport.is_closed() {
             on_resumed(transport);
         }
+
         tokio::select! {
             () = connection.closed() => {}
             () = connection.close_when_rejected() => {}

@@ -74,6 +74,7 @@ where
             transport.cut();
             return UNKNOWN_SID_ERROR.response();
         }
+
         let is_binary = |packet: &[u8]| packet.starts_with(b"b");
         if is_binary(&body) && transport.outbound_editor().connects.is_empty() {
             protocol_mismatch_warnings::warn_wrong_socketio_parser(transport.client_address());
@@ -81,6 +82,7 @@ where
         if polling_body::body_packets(&body).any(|packet| !is_binary(packet) && is_foreign_packet(packet)) {
             transport.report_malformed_packet(MalformedPacket::Protocol);
         }
+
         if !transport.is_websocket() {
             for packet in polling_body::body_packets(&body) {
                 let is_allowed = transport.record_inbound(packet_start_for_tracker(packet));
@@ -90,6 +92,7 @@ where
                 }
             }
         }
+
         let has_close = polling_body::body_packets(&body).any(|packet| packet == polling_body::CLOSE_PACKET);
         let delay = transport.count_received(polling_body::body_packets(&body).count(), body.len());
         let acks = polling_body::body_packets(&body).filter(|packet| is_ack_packet(packet)).count();
@@ -100,13 +103,14 @@ where
             transport.set_final_poll_packet(polling_body::NOOP_PACKET);
             transport.mark_ended();
         }
+
         match response.status() {
             StatusCode::OK => {
                 // Backpressure: the client posts again only after this response, so a delay slows it down.
                 if let Some(delay) = delay {
                     _ = timeout(delay, transport.closed()).await;
                 }
-                long_poll::uncached_text_response(Body::from("ok"), 2)
+                long_poll::uncached_text_response(Body::from("ok"), "ok".len())
             }
             // The session is a WebSocket by now, so this post is not from its client and must not end it.
             _ if transport.is_websocket() => ENGINEIO_BAD_REQUEST_ERROR.response(),
@@ -131,17 +135,16 @@ where
             return UNKNOWN_SID_ERROR.response();
         }
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
-        let (response, upgrade, guard) = match (
-            websocket_handshake::websocket_accept_response(request.headers()),
-            upgrade,
-            transport.begin_websocket_upgrade(),
-        ) {
-            (Some(response), Some(upgrade), Ok(guard)) => (response, upgrade, guard),
-            (_, _, Err(PollingError::Paused)) if proxied => return empty_response(NODE_UPGRADING_HTTP_STATUS),
-            _ => return ENGINEIO_BAD_REQUEST_ERROR.response(),
+        let response = websocket_handshake::websocket_accept_response(request.headers());
+        let upgrade_guard = match transport.begin_websocket_upgrade() {
+            Ok(guard) => guard,
+            Err(PollingError::Paused) if proxied => return empty_response(NODE_UPGRADING_HTTP_STATUS),
+            Err(_) => return ENGINEIO_BAD_REQUEST_ERROR.response(),
         };
+        let (Some(response), Some(upgrade)) = (response, upgrade) else { return ENGINEIO_BAD_REQUEST_ERROR.response() };
+
         let mut inner = self.inner.clone();
-        let probe = self.transports.begin_websocket_probe();
+        let probe_guard = self.transports.begin_websocket_probe();
         self.transports.spawn_websocket_upgrade(async move {
             let websocket = async {
                 let io = tokio::select! {
@@ -158,7 +161,7 @@ where
                 transport.attach_websocket(&connection, client, proxied).then_some(probed)
             }
             .await;
-            drop((guard, probe));
+            drop((upgrade_guard, probe_guard));
             if let Some(websocket) = websocket {
                 let mut request = Request::new(());
                 *request.uri_mut() = engineio_session_uri("websocket", sid);

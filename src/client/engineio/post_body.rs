@@ -116,10 +116,10 @@ mod tests {
     #[tokio::test]
     async fn slow_post_is_read_within_the_idle_and_total_timeouts() {
         let step = Duration::from_millis(100);
-        let send_bytes = async |steps_per_byte: u32, count| {
-            let piece = move |n| async move {
+        let send_bytes = async |steps_per_byte: u32, byte_count| {
+            let piece = move |sent| async move {
                 tokio::time::sleep(step * steps_per_byte).await;
-                (n < count).then(|| (Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"0"))), n + 1))
+                (sent < byte_count).then(|| (Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"0"))), sent + 1))
             };
             let timeouts = PostTimeouts { idle: step * 3, total: step * 10 };
             read_post_body(StreamBody::new(stream::unfold(0, piece)), 100, timeouts).await.map(|body| body.len())

@@ -24,6 +24,7 @@ use crate::packet::frame::{CLOSE_RESTART_FRAME, text_frame};
 
 /// How long a rejected client has to close the connection.
 const REJECTED_WEBSOCKET_TIMEOUT: Duration = Duration::from_secs(5);
+const DISCARDED_BYTES_MAX: u64 = 1 << 20;
 /// Engine.IO's OPEN packet with a placeholder for the id, because no session is created.
 const PLACEHOLDER_OPEN_PACKET: &[u8] =
     br#"0{"sid":"none","upgrades":[],"pingInterval":25000,"pingTimeout":20000,"maxPayload":1000000}"#;
@@ -58,7 +59,7 @@ pub(super) async fn open_and_close_websocket(upgrade: OnUpgrade, with_close_fram
         io.write_all(&[&text_frame(PLACEHOLDER_OPEN_PACKET), close_frame].concat()).await.ok()?;
         io.shutdown().await.ok()?;
         // Discard input until the client closes. Closing first would reset the connection and might lose the response.
-        copy(&mut io.take(1 << 20), &mut sink()).await.ok()
+        copy(&mut io.take(DISCARDED_BYTES_MAX), &mut sink()).await.ok()
     };
     timeout(REJECTED_WEBSOCKET_TIMEOUT, close).await.ok();
 }

@@ -67,6 +67,7 @@ where
             transport.end_poll_with_noop();
             return Ok(());
         }
+
         let record_late_poll = async {
             sleep(WEBSOCKET_UPGRADE_TIMEOUT / 2).await;
             late_poll = Some(transport.next_poll_to_respond());
@@ -91,6 +92,7 @@ where
         }
         switched
     });
+
     let Ok(result) = upgrade.await else {
         if late_poll == Some(transport.next_poll_to_respond()) {
             transport.cut();
@@ -98,6 +100,7 @@ where
         return Err(io::ErrorKind::TimedOut.into());
     };
     result?;
+
     let received = [UPGRADE_PROBE_PING, UPGRADE_PACKET].map(frame::masked_text_frame).concat();
     Ok(ProbeReplayingWebSocket::new(io, received.into(), frame::text_frame(UPGRADE_PROBE_PONG).len()))
 }
@@ -134,25 +137,28 @@ async fn answer_probe<I: AsyncRead + AsyncWrite + Unpin>(io: &mut I, transport: 
 
 /// Reads exactly one message, which must be one of the `expected` packets.
 async fn read_packet<I: AsyncRead + Unpin>(io: &mut I, expected: &[&'static [u8]]) -> io::Result<&'static [u8]> {
+    const HEADER_BYTES: usize = frame::masked_frame_bytes(0);
+    const PACKET_BYTES_MAX: usize = UPGRADE_PROBE_PING.len();
+
     let mut packet = Vec::new();
-    for fragment in 0..FRAGMENTS_MAX {
-        let mut frame = vec![0; frame::masked_frame_bytes(0)];
-        io.read_exact(&mut frame).await?;
-        let header = frame::parse_text_fragment_header([frame[0], frame[1]], fragment == 0);
-        let Some((bytes, is_last)) = header.filter(|(bytes, _)| packet.len() + bytes <= UPGRADE_PROBE_PING.len())
-        else {
+    for index in 0..FRAGMENTS_MAX {
+        let mut fragment = vec![0; HEADER_BYTES];
+        io.read_exact(&mut fragment).await?;
+        let is_first = index == 0;
+        let header = frame::parse_text_fragment_header([fragment[0], fragment[1]], is_first);
+        let Some((payload_bytes, is_last)) = header else { break };
+        if packet.len() + payload_bytes > PACKET_BYTES_MAX {
             break;
-        };
-        frame.resize(frame::masked_frame_bytes(bytes), 0);
-        io.read_exact(&mut frame[frame::masked_frame_bytes(0)..]).await?;
-        frame[0] = frame::TEXT_FRAME_FIRST_BYTE;
-        packet.extend(frame::unmask_text_frame(&frame).unwrap_or_default());
+        }
+
+        fragment.resize(frame::masked_frame_bytes(payload_bytes), 0);
+        io.read_exact(&mut fragment[HEADER_BYTES..]).await?;
+        // Relabel the fragment as a whole text frame, because only those can be unmasked.
+        fragment[0] = frame::TEXT_FRAME_FIRST_BYTE;
+        packet.extend(frame::unmask_text_frame(&fragment).unwrap_or_default());
         if is_last {
-            return expected
-                .iter()
-                .copied()
-                .find(|candidate| *candidate == packet)
-                .ok_or(io::ErrorKind::InvalidData.into());
+            let matching = expected.iter().copied().find(|candidate| *candidate == packet);
+            return matching.ok_or(io::ErrorKind::InvalidData.into());
         }
     }
     Err(io::ErrorKind::InvalidData.into())

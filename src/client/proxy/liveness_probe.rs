@@ -36,27 +36,28 @@ impl Proxy {
     /// Probes a node until `watch_ended` is cancelled, and cancels that token itself if the node does not respond. A
     /// node need not respond during its upgrade in place.
     pub(super) async fn watch_node_liveness(self, node: u64, watch_ended: CancellationToken) {
-        let mut failed = 0;
-        let mut busy = 0;
+        let mut failed_probes = 0;
+        let mut busy_probes = 0;
         while watch_ended.run_until_cancelled(sleep(PROXY_PROBE_INTERVAL)).await.is_some() {
             let result = self.probe(node).await;
             if self.is_upgrading(node) {
                 tracing::debug!("ignoring a liveness probe of a node that is upgrading in place");
-                failed = 0;
-                busy = 0;
+                failed_probes = 0;
+                busy_probes = 0;
                 continue;
             }
             match result {
                 ProbeResult::Alive => {
-                    failed = 0;
-                    busy = 0;
+                    failed_probes = 0;
+                    busy_probes = 0;
                 }
-                ProbeResult::Busy => busy += 1,
-                ProbeResult::Failed => failed += 1,
+                ProbeResult::Busy => busy_probes += 1,
+                ProbeResult::Failed => failed_probes += 1,
             }
-            let gone = failed == PROXY_FAILED_PROBES_MAX || busy == PROXY_BUSY_PROBES_MAX || self.is_down(node);
+            let is_gone =
+                failed_probes == PROXY_FAILED_PROBES_MAX || busy_probes == PROXY_BUSY_PROBES_MAX || self.is_down(node);
             let mut watched = self.0.watched.lock();
-            if gone && !watch_ended.is_cancelled() {
+            if is_gone && !watch_ended.is_cancelled() {
                 tracing::info!(
                     node = %format_args!("{node:016x}"),
                     "a node does not respond. Connections that this node proxies to it are closed"
@@ -78,7 +79,8 @@ impl Proxy {
         if !self.0.store_responds.get().is_some_and(|responds| responds(node)) {
             return ProbeResult::Failed;
         }
-        let (large_passed, small_passed) = tokio::join!(large(), self.is_live(node, 0));
+        let small = || self.is_live(node, 0);
+        let (large_passed, small_passed) = tokio::join!(large(), small());
         if large_passed {
             ProbeResult::Alive
         } else if small_passed {

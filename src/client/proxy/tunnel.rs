@@ -135,14 +135,20 @@ pub(super) fn strip_tunnel_headers(mut parts: http::response::Parts) -> http::re
 /// A response body that returns its tunnel to the pool once it has been read to the end.
 pub(super) struct TunnelBody<P> {
     body: Incoming,
-    lease: Option<(TunnelPool, u64, PeerHttpTunnel)>,
+    lease: Option<TunnelLease>,
     /// Keeps the request in the proxy's count until the response is read.
     _in_flight: P,
 }
 
+struct TunnelLease {
+    pool: TunnelPool,
+    node: u64,
+    tunnel: PeerHttpTunnel,
+}
+
 impl<P> TunnelBody<P> {
     pub fn new(body: Incoming, tunnels: TunnelPool, to: u64, tunnel: PeerHttpTunnel, in_flight: P) -> Self {
-        Self { body, lease: Some((tunnels, to, tunnel)), _in_flight: in_flight }
+        Self { body, lease: Some(TunnelLease { pool: tunnels, node: to, tunnel }), _in_flight: in_flight }
     }
 }
 
@@ -157,8 +163,8 @@ impl<P: Unpin> http_body::Body for TunnelBody<P> {
             Some(Ok(_)) => self.body.is_end_stream(),
             Some(Err(_)) => false,
         };
-        if is_complete && let Some((tunnels, to, tunnel)) = self.lease.take() {
-            tunnels.put_back(to, tunnel);
+        if is_complete && let Some(TunnelLease { pool, node, tunnel }) = self.lease.take() {
+            pool.put_back(node, tunnel);
         }
         Poll::Ready(frame)
     }

@@ -55,11 +55,11 @@ impl Proxy {
                 kind: ProxiedTrafficKind::Request,
             });
             if has_to_wait {
-                let waited = in_flight
-                    .watch_ended
-                    .run_until_cancelled(timeout(TUNNEL_RESUME_TIMEOUT, self.wait_for_session(to, id)))
-                    .await;
-                waited.ok_or("its node does not respond")??;
+                let session_ready = timeout(TUNNEL_RESUME_TIMEOUT, self.wait_for_session(to, id));
+                let Some(in_time) = in_flight.watch_ended.run_until_cancelled(session_ready).await else {
+                    return Err("its node does not respond".into());
+                };
+                in_time?;
             }
             let response = self.forward_once(in_flight, request.clone(), client).await?;
             if response.status() != NODE_UPGRADING_HTTP_STATUS {

@@ -43,13 +43,13 @@ impl Proxy {
         upstream: Upgraded,
         in_flight: ProxiedRequestGuard,
     ) -> io::Result<()> {
-        let (mut client, up) = downcast_upgraded::<ClientStream>(downstream)?;
-        let (mut tunnel, down) = downcast_upgraded::<ByteStream>(upstream)?;
-        tunnel.write_all(&up).await?;
-        client.write_all(&down).await?;
+        let (mut client, from_client) = downcast_upgraded::<ClientStream>(downstream)?;
+        let (mut tunnel, from_node) = downcast_upgraded::<ByteStream>(upstream)?;
+        tunnel.write_all(&from_client).await?;
+        client.write_all(&from_node).await?;
         client.flush().await?;
         // Even if they are empty, these keep hyper's read buffers alive.
-        drop((up, down));
+        drop((from_client, from_node));
         self.serve_websocket(client, tunnel, in_flight).await;
         Ok(())
     }
@@ -96,12 +96,12 @@ impl Proxy {
     }
 
     async fn serve_websocket(&self, mut client: ClientStream, tunnel: ByteStream, in_flight: ProxiedRequestGuard) {
-        let has_stopped = tokio::select! {
+        let stopped_for_detach = tokio::select! {
             has_stopped = copy_both_ways(&mut client, &tunnel, &self.0.detach_signal) => has_stopped,
             () = in_flight.watch_ended.cancelled() => false,
         };
         let connection = client.connection();
-        if has_stopped
+        if stopped_for_detach
             && let Some(detached_tx) = self.0.detached_tx.get()
             && let Some(client) = connection.detach_proxied()
         {

@@ -11,9 +11,8 @@ use super::{Transport, table::Transports};
 
 impl Transport {
     pub(crate) fn record_arrival(&self) {
-        if !self.0.has_arrived.swap(true, Relaxed)
-            && let Some(tables) = self.0.registry.upgrade()
-        {
+        let had_arrived = self.0.has_arrived.swap(true, Relaxed);
+        if !had_arrived && let Some(tables) = self.0.tables.upgrade() {
             tables.lock().arrivals.insert(self.id(), Instant::now());
         }
     }
@@ -25,7 +24,7 @@ impl Transport {
         }
         // A client can be refused before it arrives, for example from a namespace that the node does not serve.
         self.0.has_arrived.store(true, Relaxed);
-        if let Some(tables) = self.0.registry.upgrade() {
+        if let Some(tables) = self.0.tables.upgrade() {
             tables.lock().arrivals.remove(&self.id());
         }
     }

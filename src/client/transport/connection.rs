@@ -158,7 +158,9 @@ impl Connection {
     /// this future is dropped.
     pub async fn close_gracefully(&self) {
         let needs_frame = self.transport().is_some_and(|transport| transport.outbound_editor().needs_close_frame());
-        if self.begin_close(if needs_frame { &CLOSE_RESTART_FRAME } else { &[] }) {
+        let close_frame: &[u8] = if needs_frame { &CLOSE_RESTART_FRAME } else { &[] };
+        let has_begun = self.begin_close(close_frame);
+        if has_begun {
             self.finish_close().await;
         }
     }
@@ -166,7 +168,8 @@ impl Connection {
     /// Starts closing a WebSocket with code 1009, because its client sent a packet of more than `max` bytes. The
     /// connection's task finishes the close: see [`close_when_rejected`](Self::close_when_rejected).
     pub(super) fn reject_oversized(&self, max: usize) {
-        if self.begin_close(&close_too_big_frame(max)) {
+        let has_begun = self.begin_close(&close_too_big_frame(max));
+        if has_begun {
             self.0.rejected.notify_one();
         }
     }

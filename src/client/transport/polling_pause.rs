@@ -56,14 +56,14 @@ impl Transport {
         self.0.progress.notify_waiters();
     }
 
-    /// Waits while the session is being restored. If `until_resumed` is true, also waits while it is detaching.
-    pub(in crate::client) async fn wait_until_restored(&self, until_resumed: bool) {
-        self.wait_until(|| match self.lock().pause {
-            None => true,
-            Some(PollingPauseReason::Detaching) => !until_resumed,
-            Some(PollingPauseReason::Restoring) => false,
-        })
-        .await;
+    /// Waits while the session is being restored.
+    pub(in crate::client) async fn wait_until_restored(&self) {
+        self.wait_until(|| self.lock().pause != Some(PollingPauseReason::Restoring)).await;
+    }
+
+    /// Waits while the session is paused for either reason.
+    pub(in crate::client) async fn wait_until_unpaused(&self) {
+        self.wait_until(|| self.lock().pause.is_none()).await;
     }
 
     pub(in crate::client) fn socketioxide_sid(&self) -> Option<Sid> {

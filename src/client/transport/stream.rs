@@ -42,8 +42,7 @@ pub struct ClientStream {
     buffered: Bytes,
     /// Delay before the next read, because the client exceeds its rate limit.
     throttle: Option<Pin<Box<Sleep>>>,
-    /// A write that is waiting for the log.
-    held: Option<WriteAwaitingCommit>,
+    pending_write: Option<WriteAwaitingCommit>,
     /// This connection's slot in the listener's capacity. Released when the descriptor is closed.
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -77,7 +76,7 @@ impl ClientStream {
             is_new,
             buffered: read,
             throttle: None,
-            held: None,
+            pending_write: None,
             _permit: permit,
         })
     }
@@ -140,16 +139,17 @@ impl ClientStream {
     /// that the writer added during the wait.
     fn poll_pending_commits(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<usize> {
         let commits = self.connection.transport().map(|transport| &transport.app_work().commits);
-        if self.held.is_none()
+        if self.pending_write.is_none()
             && let Some(commits) = commits
             && !commits.is_idle()
         {
-            self.held = Some(WriteAwaitingCommit { bytes, committed: Box::pin(commits.wait_for_current_jobs()) });
+            self.pending_write =
+                Some(WriteAwaitingCommit { bytes, committed: Box::pin(commits.wait_for_current_jobs()) });
         }
-        if let Some(held) = &mut self.held {
-            ready!(held.committed.as_mut().poll(cx));
+        if let Some(write) = &mut self.pending_write {
+            ready!(write.committed.as_mut().poll(cx));
         }
-        Poll::Ready(self.held.take().map_or(bytes, |held| held.bytes.min(bytes)))
+        Poll::Ready(self.pending_write.take().map_or(bytes, |write| write.bytes.min(bytes)))
     }
 
     /// Does the work of `poll_write`. The caller holds the lock.
@@ -163,19 +163,23 @@ impl ClientStream {
             return Poll::Ready(Ok(bytes.len()));
         }
         ready!(self.poll_flush_unsent(cx, state))?;
+
         let edited = self.connection.transport().and_then(|transport| transport.edit_outbound_frames(bytes));
         if edited.is_none() && state.handshake == UpgradeResponseState::Done {
             let taken = ready!(self.poll_write_socket(cx, bytes))?;
             state.unsent.extend_from_slice(&bytes[taken..]);
-        } else {
-            match edited {
-                Some(edited) if state.unsent.is_empty() => state.unsent = edited,
-                edited => state.unsent.extend_from_slice(edited.as_deref().unwrap_or(bytes)),
-            }
-            state.handshake = state.handshake.after_write();
-            if let Poll::Ready(Err(e)) = self.poll_flush_unsent(cx, state) {
-                return Poll::Ready(Err(e));
-            }
+            return Poll::Ready(Ok(bytes.len()));
+        }
+
+        match edited {
+            Some(edited) if state.unsent.is_empty() => state.unsent = edited,
+            Some(edited) => state.unsent.extend_from_slice(&edited),
+            None => state.unsent.extend_from_slice(bytes),
+        }
+        state.handshake = state.handshake.after_write();
+        // The bytes are buffered now, so the write succeeds even if the flush is pending.
+        if let Poll::Ready(Err(e)) = self.poll_flush_unsent(cx, state) {
+            return Poll::Ready(Err(e));
         }
         Poll::Ready(Ok(bytes.len()))
     }

@@ -214,7 +214,7 @@ impl Transports {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, TransportTables> {
-        lock_transport_tables(&self.tables)
+        self.tables.lock()
     }
 }
 
@@ -232,10 +232,6 @@ impl TransportTables {
             self.by_secret.remove(&ids.secret);
         }
     }
-}
-
-pub(super) fn lock_transport_tables(tables: &Mutex<TransportTables>) -> MutexGuard<'_, TransportTables> {
-    tables.lock()
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ use tokio::{
 use super::{stream::ClientStream, tls_stream::MaybeTlsSocket, *};
 use crate::workarounds::outbound_packet_editor::PacketSubstitution;
 
+const NOT_PROXIED: bool = false;
+
 /// Returns a WebSocket transport, the stream that socketioxide writes to, and the client's end.
 async fn websocket_transport() -> (Transport, ClientStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -19,7 +21,7 @@ async fn websocket_transport() -> (Transport, ClientStream, TcpStream) {
     let stream = ClientStream::new(MaybeTlsSocket::plain(tcp), peer, Bytes::new(), None).unwrap();
     let connection = stream.connection();
     let transport = table::Transports::default().open_for_test();
-    assert!(transport.attach_websocket(&connection, peer, false));
+    assert!(transport.attach_websocket(&connection, peer, NOT_PROXIED));
     (transport, stream, client)
 }
 
@@ -73,7 +75,7 @@ async fn a_transport_ends_if_its_new_websocket_has_ended_already() {
     let connection = stream.connection();
     let transport = table::Transports::default().open_for_test();
     connection.cut();
-    transport.attach_websocket(&connection, connection.peer(), false);
+    transport.attach_websocket(&connection, connection.peer(), NOT_PROXIED);
     assert!(transport.is_closed());
 }
 

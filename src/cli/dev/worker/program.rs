@@ -48,19 +48,15 @@ impl WorkerProgram {
         if path.is_dir() && package_directory != Some(&path) {
             return Err(explain("it has no package.json"));
         }
+
         let package = package_directory.map(read_package_json).transpose()?.unwrap_or_default();
         let directory = package_directory.or(path.parent()).unwrap_or(&path).to_owned();
-        let entry = match package.scripts.start {
-            _ if !path.is_dir() => EntryPoint::File(path),
-            Some(script) => EntryPoint::StartScript(script),
-            None => {
-                let names = package.main.as_deref().into_iter().chain(["server.js", "index.js"]);
-                let file = names.map(|name| directory.join(name)).find(|file| file.exists());
-                let why = || {
-                    format!("{} has no \"start\" script and no \"main\" file; specify the script", directory.display())
-                };
-                EntryPoint::File(file.ok_or_else(why)?)
-            }
+        let entry = if !path.is_dir() {
+            EntryPoint::File(path)
+        } else if let Some(script) = package.scripts.start {
+            EntryPoint::StartScript(script)
+        } else {
+            EntryPoint::File(find_main_file(&directory, package.main.as_deref())?)
         };
         Ok(Self { directory, dependencies: package.dependencies.into_keys().collect(), entry })
     }
@@ -76,6 +72,14 @@ impl WorkerProgram {
         command.args(arguments).current_dir(&self.directory);
         command
     }
+}
+
+fn find_main_file(directory: &Path, package_main: Option<&str>) -> Result<PathBuf, String> {
+    let names = package_main.into_iter().chain(["server.js", "index.js"]);
+    let file = names.map(|name| directory.join(name)).find(|file| file.exists());
+    file.ok_or_else(|| {
+        format!("{} has no \"start\" script and no \"main\" file; specify the script", directory.display())
+    })
 }
 
 fn read_package_json(directory: &Path) -> Result<PackageJson, String> {

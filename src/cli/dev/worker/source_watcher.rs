@@ -69,9 +69,7 @@ fn scan_sources(directory: &Path) -> ModificationTimes {
             }
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 directories.push(path);
-            } else if path
-                .extension()
-                .is_some_and(|extension| SOURCE_EXTENSIONS.iter().any(|source| extension == *source))
+            } else if has_source_extension(&path)
                 && let Ok(time) = path.metadata().and_then(|metadata| metadata.modified())
             {
                 times.insert(path, time);
@@ -79,6 +77,10 @@ fn scan_sources(directory: &Path) -> ModificationTimes {
         }
     }
     times
+}
+
+fn has_source_extension(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| SOURCE_EXTENSIONS.iter().any(|source| extension == *source))
 }
 
 fn digest_contents(files: &ModificationTimes) -> u64 {

@@ -51,13 +51,13 @@ where
         let mut engine = self.inner.clone();
         let internal = transport.socketioxide_sid()?;
         // The poll completes at once if there are any packets.
-        let queued = unconstrained(send_to_socketioxide(
-            &mut engine,
-            synthetic_polling_request(Method::GET, internal, Bytes::new()),
-        ))
-        .now_or_never();
+        let poll = synthetic_polling_request(Method::GET, internal, Bytes::new());
+        let polled = unconstrained(send_to_socketioxide(&mut engine, poll)).now_or_never();
         let backlog = transport.take_backlog().unwrap_or_default();
-        let queued = queued.unwrap_or(Ok(Bytes::new())).ok()?;
+        let queued = match polled {
+            Some(result) => result.ok()?,
+            None => Bytes::new(),
+        };
         let body = polling_body::join_packets([&backlog[..], &queued[..]].into_iter());
         let is_open = !transport.is_closed()
             && polling_body::body_packets(&body).all(|packet| packet != polling_body::CLOSE_PACKET);
@@ -113,12 +113,12 @@ where
         let connects = polling_body::join_packets(connects.iter().map(Vec::as_slice));
         send_to_socketioxide(&mut self.inner, synthetic_polling_request(Method::POST, internal, connects.into()))
             .await?;
+
         // An empty body would count as one packet.
-        transport.add_queued_bytes(if unpolled.is_empty() {
-            0
-        } else {
-            polling_body::body_size_as_frames(unpolled.as_bytes())
-        });
+        let unpolled_bytes =
+            if unpolled.is_empty() { 0 } else { polling_body::body_size_as_frames(unpolled.as_bytes()) };
+        transport.add_queued_bytes(unpolled_bytes);
+
         // The CONNECT replies are polled here, and become empty packets. Events may come with them.
         let mut bodies = vec![unpolled.into_bytes()];
         while editor.has_pending_edits() {
@@ -130,9 +130,8 @@ where
             }
             bodies.push(transport.edit_poll_response_body(&body).unwrap_or_else(|| body.into()));
         }
-        transport.set_poll_backlog(
-            polling_body::join_packets(bodies.iter().flat_map(|body| polling_body::body_packets(body))).into(),
-        );
+        let packets = bodies.iter().flat_map(|body| polling_body::body_packets(body));
+        transport.set_poll_backlog(polling_body::join_packets(packets).into());
         Ok(())
     }
 }

@@ -67,14 +67,14 @@ impl Connection {
 
     fn detach_with_unread_bytes(
         &self,
-        unread: impl FnOnce(&mut ConnectionWriteState) -> Option<Vec<u8>>,
+        take_unread: impl FnOnce(&mut ConnectionWriteState) -> Option<Vec<u8>>,
     ) -> Option<DetachedConnection> {
         let socket = self.0.socket.upgrade().filter(|socket| socket.is_plain())?;
         let mut state = self.lock();
         if !state.unsent.is_empty() {
             return None;
         }
-        let unread = unread(&mut state)?;
+        let unread = take_unread(&mut state)?;
         state.phase = ConnectionPhase::Detached;
         Some(DetachedConnection { socket, unread })
     }

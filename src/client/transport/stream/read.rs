@@ -117,19 +117,21 @@ impl ClientStream {
     fn process_incoming(&mut self, bytes: &[u8]) -> Option<Bytes> {
         if !bytes.is_empty() {
             self.connection.record_read();
-            if std::mem::take(&mut self.is_new) {
+            if self.is_new {
+                self.is_new = false;
                 warn_if_proxy_header(self.connection.peer(), bytes);
             }
         }
+
         let transport = self.connection.transport()?;
         let mut is_valid = true;
         let is_paused = self.phase() == ConnectionPhase::Paused;
         let is_early = |head: &[u8]| is_paused || transport.outbound_editor().connects.precedes_connect_reply(head);
         let on_packet = |head: &[u8]| is_valid &= transport.record_inbound(head);
         let filtered = self.incoming.filter_bytes(bytes, transport.packet_bytes_max() as u64, is_early, on_packet);
-        self.throttle = transport
-            .count_received(self.incoming.take_packet_count(), bytes.len())
-            .map(|delay| Box::pin(sleep(delay)));
+
+        let delay = transport.count_received(self.incoming.take_packet_count(), bytes.len());
+        self.throttle = delay.map(|delay| Box::pin(sleep(delay)));
         transport.app_work().record_acks(self.incoming.take_ack_count());
         if !is_valid {
             self.connection.cut();
@@ -140,6 +142,7 @@ impl ClientStream {
         if self.incoming.has_foreign_text() {
             transport.report_malformed_packet(MalformedPacket::Protocol);
         }
+
         match filtered {
             FilteredInboundBytes::Unchanged => None,
             FilteredInboundBytes::Replace(replacement) => Some(replacement.into()),
@@ -160,6 +163,7 @@ impl ClientStream {
                 self.copy_buffered(buf);
                 return Poll::Ready(Ok(()));
             }
+
             ready!(self.poll_rate_limit_delay(cx));
             let phase = self.phase();
             if phase == ConnectionPhase::Paused && self.incoming.is_between_packets() {
@@ -169,14 +173,13 @@ impl ClientStream {
             if phase == ConnectionPhase::Open && self.incoming.holds_early_packet() {
                 self.register_waker(cx);
                 self.buffered = self.process_incoming(&[]).unwrap_or_default();
-                if self.incoming.holds_early_packet()
-                    && self.buffered.is_empty()
-                    && self.phase() == ConnectionPhase::Open
-                {
+                let is_still_held = self.incoming.holds_early_packet() && self.buffered.is_empty();
+                if is_still_held && self.phase() == ConnectionPhase::Open {
                     return Poll::Pending;
                 }
                 continue;
             }
+
             let result = match self.phase() {
                 ConnectionPhase::Cut => Ok(()),
                 _ => ready!(self.poll_read_socket(cx, buf)),
@@ -193,6 +196,7 @@ impl ClientStream {
                 }
                 continue;
             }
+
             // Reading nothing into a buffer that is not full means that the stream has ended.
             if result.is_err() || buf.remaining() > 0 {
                 self.connection.mark_ended();

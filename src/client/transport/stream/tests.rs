@@ -14,11 +14,13 @@ use crate::{
     workarounds::outbound_packet_editor::PacketSubstitution,
 };
 
+const NOT_PROXIED: bool = false;
+
 /// Returns the server's end of a WebSocket, the client's end, and the transport.
 async fn websocket_pair() -> (ClientStream, TcpStream, Transport) {
     let (stream, client) = stream_pair().await;
     let transport = Transports::default().open_for_test();
-    assert!(transport.attach_websocket(&stream.connection(), transport.client_address(), false));
+    assert!(transport.attach_websocket(&stream.connection(), transport.client_address(), NOT_PROXIED));
     (stream, client, transport)
 }
 
@@ -114,6 +116,7 @@ async fn handshake_response_is_sent_with_the_first_frame_or_not_at_all() {
             stream.write_all(&text_frame(b"0{}")).await.unwrap();
             expected = [b"101", &text_frame(b"0{}")[..]].concat();
         }
+
         let mut seen = Vec::new();
         let reads = async {
             client.read_to_end(&mut seen).await.unwrap();
@@ -178,12 +181,13 @@ async fn expect_stream_bytes(stream: &mut ClientStream, wanted: &[u8]) {
 }
 
 #[tokio::test]
+const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
 async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let (mut stream, mut client, transport) = websocket_pair().await;
     let connection = stream.connection();
     let event = masked_text_frame(br#"451-["file",{"_placeholder":true,"num":0}]"#);
     let mut attachment = masked_text_frame(b"bytes");
-    attachment[0] = 0x82;
+    attachment[0] = BINARY_FRAME_FIRST_BYTE;
     let next = [masked_text_frame(br#"42["a"]"#), masked_text_frame(br#"42["b"]"#)].concat();
 
     // The predecessor finishes reading the event and its attachment, and then detaches.
@@ -219,7 +223,7 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let peer = connection.peer();
     let mut stream = ClientStream::from_inherited(socket, peer, connects.clone(), next[..10].to_vec(), None).unwrap();
     let connection = stream.connection();
-    assert!(transport.attach_websocket(&connection, peer, false));
+    assert!(transport.attach_websocket(&connection, peer, NOT_PROXIED));
     expect_stream_bytes(&mut stream, &connects).await;
     client.write_all(&next[10..]).await.unwrap();
     let early = tokio::time::timeout(std::time::Duration::from_millis(20), stream.read_u8()).await;
