@@ -81,7 +81,7 @@ impl ServeCommand {
         Err(CliError::failed(format!("{failure}; the previous binary could not resume: {error}")))
     }
 
-    /// Runs the node. Sets `format` and `log` as soon as the settings are known.
+    /// Runs the node. Sets `log_format` and `log_guard` once the settings are known, for reporting a failure.
     async fn serve(
         &mut self,
         inherited: Option<InheritedState>,

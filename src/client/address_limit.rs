@@ -159,6 +159,8 @@ mod tests {
         assert!(acquire(&limit, "203.0.113.8", &proxies).is_ok());
         drop(first);
         assert!(acquire(&limit, "203.0.113.9", &proxies).is_ok());
+
+        // The addresses of one IPv6 network share a limit.
         let _same_network =
             ["2001:db8::1", "2001:db8::ffff:2"].map(|client| acquire(&limit, client, &proxies).unwrap());
         assert!(acquire(&limit, "2001:db8::3", &proxies).is_err());

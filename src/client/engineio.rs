@@ -160,6 +160,7 @@ where
             Ok(EngineIoRequest::Existing { id, node, sid, operation }) => (id.to_owned(), node, sid, operation),
         };
 
+        // Find the session. Without one on this node, the request is forwarded or refused.
         let proxied = parts.extensions.get::<ProxiedMarker>().is_some();
         let is_remote = node != self.proxy.node_id();
         let session =
@@ -290,6 +291,8 @@ where
         let Ok(body) = response.into_body().collect().await.map(|body| body.to_bytes()) else {
             return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
+
+        // Give the client a secret id in place of socketioxide's.
         let secret = Sid::new();
         let id = polling_id::encode_polling_id(self.proxy.node_id(), secret);
         let Some((internal, open_packet)) = rewrite_open_packet(&body, self.max_payload, |_| id.clone()) else {

@@ -83,7 +83,9 @@ struct ProxyInner {
     is_up: IsNodeUpFn,
     close_transport: CloseTransportFn,
     tunnels: TunnelPool,
+    /// Indexed by a key from `next_key`.
     in_flight: Mutex<HashMap<u64, ProxiedRequest>>,
+    /// Indexed by node id.
     watched: Mutex<HashMap<u64, WatchedProxyTarget>>,
     next_key: AtomicU64,
     tasks: TaskTracker,
@@ -109,6 +111,7 @@ struct WatchedProxyTarget {
 #[derive(Clone)]
 struct ProxiedRequest {
     target_node: u64,
+    /// The session id in the client's requests.
     id: String,
     kind: ProxiedTrafficKind,
 }
@@ -225,6 +228,8 @@ impl Proxy {
             let body = TunnelBody::new(body, self.0.tunnels.clone(), to, tunnel, in_flight);
             return Ok(Response::from_parts(strip_tunnel_headers(parts), Body::new(body)));
         }
+
+        // The node has accepted a WebSocket. `downstream` is the client's side, and `upstream` the tunnel.
         let downstream = downstream.ok_or("it was not an upgrade")?;
         let upstream = hyper::upgrade::on(&mut response);
         let proxy = self.clone();
@@ -283,6 +288,7 @@ impl Proxy {
         self.0.tasks.wait().await;
     }
 
+    /// Adds a request to the table, and starts probing its node unless that is already watched.
     fn register_in_flight(&self, in_flight: ProxiedRequest) -> ProxiedRequestGuard {
         let key = self.0.next_key.fetch_add(1, Relaxed);
         let to = in_flight.target_node;

@@ -90,6 +90,7 @@ struct TransportInner {
     has_arrived: AtomicBool,
     /// Counts what the client sends, and limits its rate.
     rate_limiter: ClientRateLimiter,
+    /// Rewrites outgoing packets, and tracks the client's CONNECTs.
     editor: OutboundEditor,
     namespaces: DynamicNamespaces,
     queue: SendQueueSize,
@@ -104,6 +105,7 @@ struct TransportInner {
     proxied: AtomicBool,
     /// Ends a waiting poll with a noop, because the client is about to upgrade or its proxying node is draining.
     poll_released: Notify,
+    /// Cancelled when a graceful close of a polling session begins.
     closing: CancellationToken,
     closed: CancellationToken,
     /// Mirrors `closed`, and is set just before it. Every packet reads this flag, because the token would take a lock.
@@ -136,6 +138,7 @@ struct TransportState {
     ids: Option<PollingIds>,
     /// Weak, because the connection holds its transport.
     websocket: Option<WeakConnection>,
+    /// True while a poll is in progress.
     is_polling: bool,
     /// Number of polls that have begun.
     polls: u64,

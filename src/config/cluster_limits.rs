@@ -14,6 +14,7 @@ use super::{
     value,
 };
 
+/// The delay before a lower history limit takes effect. The cluster shares it too, although it is not a [`Limit`].
 const GRACE_SETTING: &str = "history.grace";
 
 /// Yields each limit with its setting's name, sorted by limit.

@@ -48,7 +48,7 @@ fn names_files(key: &FullKey) -> bool {
 }
 
 /// Lists the settings that differ between `now` and `next`, which is another binary's [`FullConfig::written`] output.
-/// `next_given` names its non-default settings, and `connections` is how many the node's clients need.
+/// `next_given` names its non-default settings. `connections` is the capacity that the node's clients need.
 pub(crate) fn setting_changes(
     now: &FullConfig,
     next: &BTreeMap<String, String>,

@@ -63,7 +63,8 @@ impl DerefMut for FullConfig {
 }
 
 impl FullConfig {
-    /// Fails if a setting would be lost, because a node must not run without checks that its operator asked for.
+    /// Converts to a plain [`Config`]. Fails if a setting would be lost, because a node must not run without checks
+    /// that its operator asked for.
     pub(crate) fn into_base(self) -> Result<Config, Problem> {
         let base_only = Self::from(self.base.clone());
         match FULL_KEYS.iter().find(|key| (key.show)(&self) != (key.show)(&base_only)) {

@@ -58,6 +58,7 @@ impl ClientPath {
         let is_match = match suffix {
             "/" if !is_root_path => true,
             "" | "/" => query_param(uri, "EIO").is_some(),
+            // The files of the client library.
             _ => suffix.starts_with("/socket.io.") || suffix.starts_with("/moim-store.") || suffix == "/moim.d.ts",
         };
         is_match.then_some(suffix)

@@ -56,7 +56,8 @@ pub(super) struct ReadyConnection {
     pub setup_token: TaskTrackerToken,
 }
 
-/// Reads everything that precedes the first request, and acquires the connection's slot in the per-address limit.
+/// Reads everything that precedes the first request, and acquires the connection's slot in the per-address limit. A
+/// tunnel, which is a connection from another node, skips all of this.
 ///
 /// # Errors
 /// Fails if the client has disconnected, sent invalid data, or has too many connections.
@@ -150,6 +151,7 @@ async fn reject_plain_http(tcp: &TcpStream, read_ahead: &[u8]) -> io::Result<()>
             warn_if_proxy_header(tcp.peer_addr()?, &first);
         }
     }
+    // An HTTP method begins with a capital letter, and a TLS record never does.
     if first[0].is_ascii_uppercase() {
         tcp.try_write(TLS_REQUIRED_RESPONSE).ok();
         return Err(io::Error::new(InvalidData, "it speaks HTTP on a port with TLS"));
@@ -239,6 +241,8 @@ mod tests {
         {
             assert_eq!(parse_proxy_header(wrong), ParsedHeader::Invalid, "{wrong:?}");
         }
+
+        // Fuzz the parser with valid beginnings followed by pseudo-random bytes.
         let mut seed = 7_u32;
         let starts = [
             b"PROXY TCP4 ".as_slice(),

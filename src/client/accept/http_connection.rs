@@ -1,4 +1,6 @@
 //! Serves the HTTP requests on one connection, after determining each one's client address and checking its origin.
+//!
+//! Paths other than Socket.IO's and the health probes belong to the *application*, which may add its own routes.
 
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -162,7 +164,8 @@ struct RequestHandler<'a, S> {
     /// Counts the connection as new. The first request takes it.
     setup_token: &'a Mutex<Option<TaskTrackerToken>>,
     idle_state: &'a Arc<ConnectionIdleState>,
-    /// Held if the latest request was for the application, until the next one arrives or hyper drops this handler.
+    /// Makes a planned stop wait if the latest request was for the application. Held until the next request arrives or
+    /// hyper drops this handler.
     app_request: Mutex<Option<JobGuard>>,
     app_requests: JobTracker,
     gate: AdmissionGate,
@@ -295,7 +298,6 @@ where
     }
 }
 
-/// True for every path except those of Socket.IO and the health probes.
 fn is_for_application(request: &Request<Incoming>) -> bool {
     !request.uri().path().starts_with(SOCKET_IO_PATH) && !is_health_probe(request.uri())
 }

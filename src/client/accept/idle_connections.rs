@@ -28,6 +28,7 @@ struct IdleConnectionsInner {
     last_key: AtomicU64,
     /// True while every connection is closed as soon as it is idle.
     closes_all: AtomicBool,
+    /// Keys increase in the order in which the connections became idle.
     connections: Mutex<BTreeMap<u64, IdleConnection>>,
 }
 
@@ -125,6 +126,8 @@ mod tests {
         assert_eq!(evicted(), [false; 3], "none has been idle long enough");
         idle.close_oldest_at(Instant::now() + EVICTION_IDLE_TIME_MIN);
         assert_eq!(evicted(), [false, true, false]);
+
+        // `set_close_all` evicts each connection as soon as it is idle.
         states[2].mark_busy();
         idle.set_close_all(true);
         assert_eq!(evicted(), [true, false, false], "the others have a request");

@@ -111,7 +111,7 @@ pub struct ConnectionSources {
     pub(crate) listener: Arc<TcpListener>,
     /// The same port on `::1`.
     pub(crate) localhost: Option<TcpListener>,
-    /// Connections that the predecessor accepted but did not read.
+    /// Connections that the predecessor in an upgrade in place accepted but did not read.
     pub(crate) accepted: Vec<TcpStream>,
     pub(crate) accept_control: AcceptControl,
     pub(crate) routes: AppRouteRequestTracker,
@@ -227,6 +227,7 @@ pub async fn serve_client_port<S>(
         };
         let is_tunnel = kind == ConnectionKind::Tunnel;
 
+        // Admit the connection within the capacity, or else as an excess connection, or refuse it.
         let slot = if is_tunnel { None } else { stream.tcp().and_then(|tcp| limits.capacity.try_admit(tcp)) };
         let is_admitted = if is_tunnel { limits.capacity.admit_tunnel(&stream) } else { slot.is_some() };
         let excess_permit = if is_admitted {

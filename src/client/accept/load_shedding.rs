@@ -1,4 +1,5 @@
-//! Applies [admission control](crate::client::admission) to the requests of the client port.
+//! Applies [admission control](crate::client::admission) to the requests of the client port: a handshake waits for a
+//! permit, and is *shed* (rejected, so that its client retries) if it gets none in time.
 //!
 //! Invariant: a client that disconnects while it waits costs nothing more, because hyper drops its request.
 
@@ -51,6 +52,8 @@ impl LoadShedding {
         })
     }
 
+    /// Returns the reason if the request must be rejected. Requests of open sessions always pass, and carry a proxying
+    /// node's queueing delay to the session's node.
     async fn check_request(&self, request: &mut Request<Incoming>) -> Result<(), &'static str> {
         if !is_engineio_path(request.uri()) || request.extensions().get::<RejectedHandshakeMarker>().is_some() {
             return Ok(());

@@ -207,6 +207,7 @@ mod tests {
 
     use super::*;
 
+    /// Returns the allowed origin and the credentials flag, with `-` for a missing header. `None` if refused.
     fn cors_headers_for_origin(setting: &[&str], origin: Option<&'static str>) -> Option<String> {
         let origins =
             AllowedOrigins::new(&setting.iter().map(ToString::to_string).collect::<Vec<_>>()).expect("a setting");

@@ -1,8 +1,8 @@
 //! Measures the queueing delay: how long a ready task waits before it runs.
 //!
-//! A polling handshake loads three runtimes: the clients', the store's (which accepts tunnels), and that of any node
-//! that proxies one of its requests. A proxying node reports its delay in a header, so that a fast node cannot overload
-//! a slow one. A node that proxies nothing to this one never slows it down.
+//! Admission control steers by this delay. A polling handshake loads three runtimes: the clients', the store's (which
+//! accepts tunnels), and that of any node that proxies one of its requests. A proxying node reports its delay in a
+//! header, so that a fast node cannot overload a slow one. A node that proxies nothing to this one never slows it down.
 //!
 //! A starved machine delays tasks even while the node is idle, and admitting fewer clients would not help. The delay is
 //! therefore capped at the time that the node's own threads were busy.
@@ -44,6 +44,7 @@ impl QueueingDelay {
             _ = store.spawn(yield_now()).await;
             probes += 1;
         }
+        // The probes do no work, so any time beyond their sleeps was spent in queues.
         let waited = began.elapsed().saturating_sub(PROBE_INTERVAL * probes);
         let delay = waited.min(busy_time().saturating_sub(busy_before)) / probes;
         self.own.set(delay);

@@ -66,6 +66,8 @@ where
         on_resumed: impl FnOnce(Transport),
     ) -> io::Result<()> {
         let InheritedWebSocket { stream, peer, client, unread, namespaces, mut request, proxied_id } = websocket;
+
+        // The stream yields the CONNECTs first, as if the client had sent them.
         let connects: Vec<Vec<u8>> = namespaces.iter().map(|ns| connect_packet(ns)).collect();
         let packets: Vec<u8> = connects.iter().flat_map(|packet| frame::masked_text_frame(packet)).collect();
         let stream = ClientStream::from_inherited(MaybeTlsSocket::plain(stream), peer, packets.into(), unread, slot)?;

@@ -34,7 +34,7 @@ use crate::{
     workarounds::outbound_packet_editor::strip_close_packet,
 };
 
-/// Responds to a poll with the response of `inner`, unless something else ends the wait first.
+/// Responds to a poll with the response of `inner` (socketioxide), unless something else ends the wait first.
 pub(super) async fn respond_to_long_poll<B>(
     mut guard: PollGuard,
     connection: &Connection,
@@ -62,6 +62,7 @@ where
                 guard.done();
                 return rejected_poll_response(&transport);
             }
+            // Packets must not overtake changes to the client's sockets that are not in the log yet.
             if !transport.app_work().commits.is_idle() {
                 transport.app_work().commits.wait_for_current_jobs().await;
                 if transport.is_closed() {

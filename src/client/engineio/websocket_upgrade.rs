@@ -59,7 +59,8 @@ pub(super) async fn wait_for_websocket_upgrade<I>(
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
-    // The poll that was due halfway to the timeout. If it is still due at the timeout, the client has stopped polling.
+    // The number of the poll that was next to get a response halfway to the timeout. If that is unchanged at the
+    // timeout, the client has stopped polling.
     let mut late_poll = None;
     let upgrade = timeout(WEBSOCKET_UPGRADE_TIMEOUT, async {
         let first = read_first_packet(&mut io, transport).await?;

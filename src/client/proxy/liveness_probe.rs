@@ -84,6 +84,7 @@ impl Proxy {
         if large_passed {
             ProbeResult::Alive
         } else if small_passed {
+            // The link drops large packets.
             ProbeResult::Failed
         } else {
             ProbeResult::Busy

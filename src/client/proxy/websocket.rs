@@ -133,6 +133,7 @@ async fn copy_both_ways(client: &mut ClientStream, tunnel: &ByteStream, stop: &C
     }
 }
 
+/// Returns true if `stop` ended the copy. Otherwise shuts `to` down.
 async fn copy_one_way(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,

@@ -60,6 +60,8 @@ mod tests {
         admitted.record_arrival();
         silent.cut();
         cut.cut();
+
+        // `cut` counts at once, `waiting` after the timeout, and neither counts again.
         let counts =
             [Duration::MAX, Duration::ZERO, Duration::ZERO].map(|timeout| transports.take_unsettled_arrivals(timeout));
         assert_eq!(counts, [1, 1, 0]);

@@ -192,6 +192,7 @@ impl Connection {
         match std::mem::take(&mut state.handshake) {
             UpgradeResponseState::Done if self.is_upgraded() => state.unsent.extend(frame),
             UpgradeResponseState::Done | UpgradeResponseState::Due => {}
+            // The response must not go out without its first frame.
             UpgradeResponseState::Held => state.unsent.clear(),
         }
         drop(state);

@@ -47,7 +47,8 @@ pub struct ClientStream {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Bytes that wait for earlier [commits](crate::client::pending_work_tracker::ClientAppWork::commits) to finish.
+/// A write that waits for earlier [commits](crate::client::pending_work_tracker::ClientAppWork::commits)
+/// to reach the Raft log.
 struct WriteAwaitingCommit {
     bytes: usize,
     committed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
@@ -165,6 +166,7 @@ impl ClientStream {
         ready!(self.poll_flush_unsent(cx, state))?;
 
         let edited = self.connection.transport().and_then(|transport| transport.edit_outbound_frames(bytes));
+        // The fast path: write directly, and copy only what the kernel does not take.
         if edited.is_none() && state.handshake == UpgradeResponseState::Done {
             let taken = ready!(self.poll_write_socket(cx, bytes))?;
             state.unsent.extend_from_slice(&bytes[taken..]);

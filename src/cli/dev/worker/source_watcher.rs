@@ -21,6 +21,7 @@ pub struct SourceWatcher {
     times: ModificationTimes,
     /// A hash of the contents. Comparing only times would endlessly redeploy an app that compiles itself on startup.
     digest: u64,
+    /// True if the times have changed since `digest` was computed.
     is_dirty: bool,
 }
 
@@ -112,6 +113,8 @@ mod tests {
                 .expect("written");
             time += Duration::from_secs(1);
             fs::File::open(file).and_then(|file| file.set_modified(time)).expect("dated");
+
+            // The first poll sees the new time, and the second compares the contents.
             assert_eq!(
                 [watcher.poll(), watcher.poll(), watcher.poll()],
                 [false, is_change, false],

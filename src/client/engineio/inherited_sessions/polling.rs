@@ -99,12 +99,16 @@ where
         on_registered: impl FnOnce(),
     ) -> io::Result<()> {
         let InheritedPollingSession { secret, unpolled, namespaces, mut request, .. } = session;
+
+        // Open a session in socketioxide, and register it under the client's id.
         request.extensions_mut().insert(TransportGuard::new(transport.clone()));
         let open = send_to_socketioxide(&mut self.inner, request.map(|()| Full::default())).await?;
         let (internal, _) =
             rewrite_open_packet(&open, self.max_payload, |sid| sid.to_string()).ok_or_else(session_ended_error)?;
         transport.register_inherited_ids(PollingIds { secret, internal });
         on_registered();
+
+        // Connect it to the client's namespaces.
         let editor = transport.outbound_editor();
         let connects = namespaces.iter().map(|ns| connect_packet(ns)).collect::<Vec<_>>();
         for packet in &connects {

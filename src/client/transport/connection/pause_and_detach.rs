@@ -65,6 +65,7 @@ impl Connection {
         self.detach_with_unread_bytes(|state| (state.phase == ConnectionPhase::Open).then(Vec::new))
     }
 
+    /// `take_unread` returns `None` if the connection's phase does not allow detaching.
     fn detach_with_unread_bytes(
         &self,
         take_unread: impl FnOnce(&mut ConnectionWriteState) -> Option<Vec<u8>>,

@@ -1,4 +1,7 @@
 //! The reading side of a client's stream, which filters inbound frames and applies rate limits and pauses.
+//!
+//! A packet is *early* if it arrives during a pause, or before the CONNECT reply for its namespace. The filter holds it
+//! back, with everything after it.
 
 use std::{
     io,
@@ -170,6 +173,8 @@ impl ClientStream {
                 ready!(self.poll_resumed(cx));
                 continue;
             }
+
+            // Filter the held bytes again, because the packet may no longer be early.
             if phase == ConnectionPhase::Open && self.incoming.holds_early_packet() {
                 self.register_waker(cx);
                 self.buffered = self.process_incoming(&[]).unwrap_or_default();
@@ -194,6 +199,7 @@ impl ClientStream {
                 if buf.filled().len() > before {
                     return Poll::Ready(Ok(()));
                 }
+                // The filter has let nothing through, and an empty read would mean the end of the stream.
                 continue;
             }
 

@@ -135,6 +135,7 @@ async fn a_cut_wakes_a_reader_and_a_writer_that_wait() {
     let connection = stream.connection();
     let (mut reads, mut writes) = tokio::io::split(stream);
     let reader = tokio::spawn(async move { reads.read(&mut [0; 8]).await.unwrap() });
+    // The client reads nothing. After a megabyte, another task cuts the connection.
     let writer = tokio::spawn(async move {
         let mut written = 0;
         loop {
