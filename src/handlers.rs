@@ -99,9 +99,10 @@ impl Handlers {
         T: 'static,
     {
         self.extractor_types.push((ns.to_owned(), H::takes()));
-        self.namespace_handlers_mut(ns).is_generic |=
-            H::takes().contains(&std::any::type_name::<crate::socketio::SocketRef>());
-        self.namespace_handlers_mut(ns).connect.push(Arc::new(move |socket, auth| handler.read(socket, auth)));
+        let takes_socketioxide_socket = H::takes().contains(&std::any::type_name::<crate::socketio::SocketRef>());
+        let handlers = self.namespace_handlers_mut(ns);
+        handlers.is_generic |= takes_socketioxide_socket;
+        handlers.connect.push(Arc::new(move |socket, auth| handler.read(socket, auth)));
         self
     }
 
@@ -189,7 +190,8 @@ impl Handlers {
     pub fn state<T: Clone + Send + Sync + 'static>(mut self, value: T) -> Self {
         let mut added = AppStateMap::default();
         added.set::<State<T>, T>(value);
-        self.duplicate_state = self.app.states.append(added).or(self.duplicate_state);
+        let duplicate = self.app.states.append(added);
+        self.duplicate_state = duplicate.or(self.duplicate_state);
         self
     }
 
@@ -220,7 +222,8 @@ impl Handlers {
         for (ns, handlers) in app.by_namespace {
             self.namespace_handlers_mut(&ns).append(Arc::unwrap_or_clone(handlers));
         }
-        self.duplicate_state = self.app.states.append(app.states).or(self.duplicate_state).or(duplicate_state);
+        let new_duplicate = self.app.states.append(app.states);
+        self.duplicate_state = new_duplicate.or(self.duplicate_state).or(duplicate_state);
         self.server_side.append(server_side);
         // Expose the newest `Cluster` handle, because clones of one builder share the first.
         let previous = std::mem::replace(&mut self.cluster, cluster);

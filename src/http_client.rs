@@ -58,7 +58,11 @@ impl HttpClient {
 
     /// Like [`HttpClient::without_proxy`], but dials `ip` if given. TLS still verifies the host in `uri`.
     pub(crate) fn for_ip(uri: &Uri, ip: Option<IpAddr>, tls: Option<ClientConfig>) -> Result<Self, String> {
-        Ok(Self::new(tls.map_or_else(|| system_tls_config(uri), Ok)?, TcpConnector { ip }, None))
+        let tls = match tls {
+            Some(tls) => tls,
+            None => system_tls_config(uri)?,
+        };
+        Ok(Self::new(tls, TcpConnector { ip }, None))
     }
 
     /// Creates a client that uses the system's certificates and proxy.

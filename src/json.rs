@@ -24,6 +24,8 @@ const NUMBER_DIGITS_MAX: usize = 500;
 const MEMBER_NAME_BYTES_MAX: usize = 10_000;
 /// The largest integer that every JSON library reads exactly.
 pub(crate) const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
+const UNICODE_ESCAPE_LENGTH: usize = 6;
+const SIMPLE_ESCAPE_LENGTH: usize = 2;
 
 /// The members of a JSON object as raw JSON, in their original order.
 pub struct RawJsonObject<'a>(Vec<(Cow<'a, str>, &'a str)>);
@@ -119,10 +121,11 @@ pub fn minify_json(json: &str) -> String {
 
 /// True if arrays and objects are nested deeper than [`JSON_DEPTH_MAX`].
 pub fn is_nested_too_deep(json: &str) -> bool {
-    let opens = json.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
-    if opens <= JSON_DEPTH_MAX {
+    let opening_brackets = json.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
+    if opening_brackets <= JSON_DEPTH_MAX {
         return false;
     }
+
     let mut depth = 0_usize;
     let mut deepest = 0;
     let mut rest = json;
@@ -157,9 +160,14 @@ fn replace_code_units(minified: &str, is_replaced: impl Fn(u16) -> bool) -> Stri
     while let Some(at) = rest.find('\\') {
         readable.push_str(&rest[..at]);
         let is_match = parse_unicode_escape(&rest[at..]).is_some_and(&is_replaced);
-        let (escape, after) = rest[at..].split_at(if is_match { 6 } else { 2 });
-        readable.push_str(if is_match { "\u{fffd}" } else { escape });
-        rest = after;
+        if is_match {
+            readable.push('\u{fffd}');
+            rest = &rest[at + UNICODE_ESCAPE_LENGTH..];
+        } else {
+            let (escape, after) = rest[at..].split_at(SIMPLE_ESCAPE_LENGTH);
+            readable.push_str(escape);
+            rest = after;
+        }
     }
     readable + rest
 }
@@ -197,7 +205,10 @@ pub fn storable_json(json: &str) -> String {
 /// Replaces the values that [`readable_json`] lists, in valid JSON.
 pub(crate) fn replace_rejected_values(json: &str) -> Cow<'_, str> {
     replace_tokens(json, |token, after| match token.as_bytes()[0] {
-        b'"' => replace_rejected_string(token, after.trim_ascii_start().starts_with(':')),
+        b'"' => {
+            let is_name = after.trim_ascii_start().starts_with(':');
+            replace_rejected_string(token, is_name)
+        }
         b'{' | b'}' => None,
         _ => match token.parse::<f64>() {
             Ok(value) if value.is_finite() && is_short_number(token) => None,
@@ -228,18 +239,19 @@ fn rename_prototype_members(minified: &str) -> Cow<'_, str> {
 /// copied only if a token is replaced.
 fn replace_tokens(json: &str, mut replacement: impl FnMut(&str, &str) -> Option<String>) -> Cow<'_, str> {
     let mut replaced = String::new();
-    let mut copied = 0;
+    let mut copied_until = 0;
     let mut rest = json;
     while let Some(at) = rest.bytes().position(|byte| matches!(byte, b'"' | b'{' | b'}' | b'-' | b'0'..=b'9')) {
         let (token, after) = rest[at..].split_at(token_length(&rest[at..]));
         if let Some(new) = replacement(token, after) {
             let end = json.len() - after.len();
-            replaced.extend([&json[copied..end - token.len()], &new]);
-            copied = end;
+            let start = end - token.len();
+            replaced.extend([&json[copied_until..start], &new]);
+            copied_until = end;
         }
         rest = after;
     }
-    if copied == 0 { Cow::Borrowed(json) } else { Cow::Owned(replaced + &json[copied..]) }
+    if copied_until == 0 { Cow::Borrowed(json) } else { Cow::Owned(replaced + &json[copied_until..]) }
 }
 
 /// Length of the string, number or brace at the start of `json`.
@@ -280,7 +292,8 @@ fn replace_rejected_string(string: &str, is_name: bool) -> Option<String> {
     if is_long_name(&readable) {
         // Cut before the first escape, so as not to split one.
         let kept = &readable[..readable.floor_char_boundary(1 + MEMBER_NAME_BYTES_MAX)];
-        readable.replace_range(kept.find('\\').unwrap_or(kept.len()).., "…\"");
+        let cut = kept.find('\\').unwrap_or(kept.len());
+        readable.replace_range(cut.., "…\"");
     }
     (readable != minified).then_some(readable)
 }
@@ -304,21 +317,25 @@ fn push_minified_string<'a>(mut rest: &'a str, minified: &mut String) -> &'a str
 /// Appends the character that an escape stands for. Returns the text after the escape.
 fn push_minified_escape<'a>(escape: &'a str, minified: &mut String) -> &'a str {
     let Some(first) = parse_unicode_escape(escape) else {
-        let (simple, after) = escape.split_at(2);
+        let (simple, after) = escape.split_at(SIMPLE_ESCAPE_LENGTH);
         minified.push_str(if simple == r"\/" { "/" } else { simple });
         return after;
     };
-    let after = &escape[6..];
-    let second = parse_unicode_escape(after);
-    let pair =
-        second.and_then(|second| char::decode_utf16([first, second]).next()?.ok()).filter(|char| *char > '\u{ffff}');
-    if let Some(char) = pair {
-        minified.push(char);
-        return &after[6..];
+    let (first_escape, after) = escape.split_at(UNICODE_ESCAPE_LENGTH);
+
+    // A surrogate pair is two escapes for one character above U+FFFF.
+    if let Some(second) = parse_unicode_escape(after)
+        && let Some(Ok(character)) = char::decode_utf16([first, second]).next()
+        && character > '\u{ffff}'
+    {
+        minified.push(character);
+        return &after[UNICODE_ESCAPE_LENGTH..];
     }
+
     match char::from_u32(first.into()) {
-        Some(char) => minified.push_str(strip_quotes(&serde_json::json!(char).to_string())),
-        None => minified.push_str(&escape[..6].to_ascii_lowercase()),
+        Some(character) => minified.push_str(strip_quotes(&serde_json::json!(character).to_string())),
+        // A lone surrogate stays escaped.
+        None => minified.push_str(&first_escape.to_ascii_lowercase()),
     }
     after
 }

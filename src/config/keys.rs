@@ -124,23 +124,23 @@ pub(super) fn find_full_variable(name: &str) -> Result<&'static FullKey, String>
 
 /// Translates another server's flag into moim's, such as `--port` into `--client`.
 pub fn flag_for_synonym(flag: &str) -> Option<String> {
-    let write = |name: &str| format!("--{}", name.replace('.', "-"));
-    SETTING_NAME_SYNONYMS.iter().find(|(other, _)| write(other) == flag).map(|(_, meant)| write(meant))
+    let as_flag = |name: &str| format!("--{}", name.replace('.', "-"));
+    SETTING_NAME_SYNONYMS.iter().find(|(synonym, _)| as_flag(synonym) == flag).map(|(_, name)| as_flag(name))
 }
 
 /// Finds the key whose name, formatted by `write`, equals `text`. The error is the closest match.
 fn find_setting_or_suggest<C>(
     keys: &'static [Key<C>],
     text: &str,
-    write: fn(&str) -> String,
+    format_name: fn(&str) -> String,
 ) -> Result<&'static Key<C>, String> {
-    if let Some(key) = keys.iter().find(|key| write(key.name) == text) {
+    if let Some(key) = keys.iter().find(|key| format_name(key.name) == text) {
         return Ok(key);
     }
-    if let Some((_, meant)) = SETTING_NAME_SYNONYMS.iter().find(|(other, _)| write(other) == text) {
-        return Err(write(meant));
+    if let Some((_, name)) = SETTING_NAME_SYNONYMS.iter().find(|(synonym, _)| format_name(synonym) == text) {
+        return Err(format_name(name));
     }
-    let names: Vec<String> = keys.iter().map(|key| write(key.name)).collect();
+    let names: Vec<String> = keys.iter().map(|key| format_name(key.name)).collect();
     Err(most_similar_name(text, names.iter().map(String::as_str)).to_owned())
 }
 
@@ -151,42 +151,47 @@ fn env_var_name(name: &str) -> String {
 /// Returns the candidate with the smallest edit distance, ignoring case. The last segments are also compared, to catch
 /// a correct name in the wrong section.
 fn most_similar_name<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> &'a str {
-    let last = |text: &str| text.rsplit('.').next().unwrap_or_default().to_string();
+    let last_segment = |text: &str| text.rsplit('.').next().unwrap_or_default().to_string();
     let distance = |one: &str, other: &str| levenshtein(&one.to_lowercase(), &other.to_lowercase());
-    candidates
-        .min_by_key(|other| distance(name, other).min(1 + distance(&last(name), &last(other))))
-        .unwrap_or_default()
+    let closest = candidates.min_by_key(|candidate| {
+        let in_other_section = 1 + distance(&last_segment(name), &last_segment(candidate));
+        distance(name, candidate).min(in_other_section)
+    });
+    closest.unwrap_or_default()
 }
 
 macro_rules! keys {
-    ($(in_config { $($base:tt)* } only_in_full_config { $($further:tt)* })+) => {
+    ($(in_config { $($base:tt)* } only_in_full_config { $($full_only:tt)* })+) => {
         /// The settings of a [`Config`].
         pub static KEYS: &[Key] = keys!($($($base)*)+);
         /// All settings. As in a TOML file, the main settings come first and each section's are adjacent.
-        pub static FULL_KEYS: &[FullKey] = keys!($($($base)* $($further)*)+);
-        static PRIVATE_COLUMNS: &[PrivateColumns] = keys!(private $($($base)* $($further)*)+);
+        pub static FULL_KEYS: &[FullKey] = keys!($($($base)* $($full_only)*)+);
+        static PRIVATE_COLUMNS: &[PrivateColumns] = keys!(private $($($base)* $($full_only)*)+);
     };
-    (private $($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal, $effect:ident,
-        $first:ident $(+ $role:ident $(($limit:ident))?)*: $help:literal;)*) => {
+    (private $($name:literal = $default:literal, $($field:ident).+ as $format:ident $placeholder:literal, $effect:ident,
+        $first_role:ident $(+ $role:ident $(($limit:ident))?)*: $help:literal;)*) => {
         &[$(PrivateColumns {
             name: $name,
             open_connections: OpenConnections::$effect,
-            roles: &[Role::$first $(, Role::$role $((Limit::$limit))?)*],
+            roles: &[Role::$first_role $(, Role::$role $((Limit::$limit))?)*],
         }),*]
     };
-    ($($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal, $effect:ident,
-        $first:ident $(+ $role:ident $(($limit:ident))?)*: $help:literal;)*) => {
+    ($($name:literal = $default:literal, $($field:ident).+ as $format:ident $placeholder:literal, $effect:ident,
+        $first_role:ident $(+ $role:ident $(($limit:ident))?)*: $help:literal;)*) => {
         &[$(Key {
             name: $name,
             default: $default,
-            kind: $shown,
+            kind: $placeholder,
             help: $help,
-            many: matches!(stringify!($kind).as_bytes(), b"list" | b"abilities" | b"host_ports" | b"networks" | b"paths_or_none"),
+            many: matches!(
+                stringify!($format).as_bytes(),
+                b"list" | b"abilities" | b"host_ports" | b"networks" | b"paths_or_none"
+            ),
             set: |config, text| {
-                config.$($field).+ = value::$kind::parse(text)?;
+                config.$($field).+ = value::$format::parse(text)?;
                 Ok(())
             },
-            show: |config| value::$kind::show(&config.$($field).+),
+            show: |config| value::$format::show(&config.$($field).+),
         }),*]
     };
 }

@@ -42,9 +42,10 @@ impl LimitFalls {
 
     /// Returns the falls pending in `before` that `after` has neither applied nor scheduled.
     pub fn cancelled(before: &LimitSchedule, after: &LimitSchedule) -> Option<Self> {
-        let mut cancelled = before.clone();
-        cancelled.pending.as_mut()?.values.retain(|key, _| after.after_fall().get(*key) >= before.get(*key));
-        Self::pending(&cancelled)
+        let is_cancelled = |key: LimitKey| after.after_fall().get(key) >= before.get(key);
+        let mut only_cancelled = before.clone();
+        only_cancelled.pending.as_mut()?.values.retain(|key, _| is_cancelled(*key));
+        Self::pending(&only_cancelled)
     }
 
     /// Lists the falls using `verb`, as in "history.ttl falls from 7d to 1d".
@@ -79,10 +80,14 @@ impl LimitFalls {
 
 /// Formats a duration in at most two units, rounded down.
 fn show_remaining(ms: u64) -> String {
+    const MINUTE: u64 = 60;
+    const HOUR: u64 = 60 * MINUTE;
+    const DAY: u64 = 24 * HOUR;
+
     match ms / 1000 {
-        seconds @ 0..120 => format!("{seconds}s"),
-        seconds @ 120..3600 => format!("{}m", seconds / 60),
-        seconds @ 3600..172_800 => format!("{}h {}m", seconds / 3600, seconds % 3600 / 60),
-        seconds => format!("{}d {}h", seconds / 86_400, seconds % 86_400 / 3600),
+        seconds if seconds < 2 * MINUTE => format!("{seconds}s"),
+        seconds if seconds < HOUR => format!("{}m", seconds / MINUTE),
+        seconds if seconds < 2 * DAY => format!("{}h {}m", seconds / HOUR, seconds % HOUR / MINUTE),
+        seconds => format!("{}d {}h", seconds / DAY, seconds % DAY / HOUR),
     }
 }

@@ -160,13 +160,18 @@ pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
 /// Warns about each limit that this node no longer sets, because removing a setting does not restore its default.
 fn removal_warnings(after_grace: &LimitSchedule, id: &str, plan: &LimitPlan) -> Vec<String> {
     let defaults = unset_values(after_grace);
+    let is_from_older_version = plan.voters.is_empty();
+    let currently_requested = plan.voters.get(id).and_then(Option::as_ref);
     let warning = |(name, key): (&str, _)| {
         let next = plan.next.0.get(name).copied();
-        if plan.voters.is_empty() && next == Some(LimitSchedule::default().get(key)) {
+        if is_from_older_version && next == Some(LimitSchedule::default().get(key)) {
             return Some(format!("if {name} was only removed, the cluster keeps its current value"));
         }
-        let is_removed = next.is_none() && plan.voters.get(id)?.as_ref()?.0.contains_key(name);
-        (is_removed && after_grace.get(key) != defaults.get(key)).then(|| format!(
+        let is_removed = next.is_none() && currently_requested.is_some_and(|limits| limits.0.contains_key(name));
+        if !is_removed || after_grace.get(key) == defaults.get(key) {
+            return None;
+        }
+        Some(format!(
             "{name} stays {}, because a removed setting keeps the cluster's value. To return to the default, set it to {}",
             show_value(key, after_grace.get(key)),
             show_value(key, defaults.get(key))

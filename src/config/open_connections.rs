@@ -38,7 +38,7 @@ pub(crate) fn effects_of_changes(
     now: &FullConfig,
     connections: usize,
 ) -> BTreeMap<&'static str, OpenConnections> {
-    let changed = FULL_KEYS.iter().filter(|key| items(key, before) != items(key, now));
+    let changed = FULL_KEYS.iter().filter(|key| value_as_set(key, before) != value_as_set(key, now));
     let mut effects: BTreeMap<_, _> = changed.map(|key| (key.name, key.open_connections())).collect();
     let abilities = |config: &FullConfig| Ability::usable_names(&config.can, &config.relay, |_| true);
     let forces_reconnect = [
@@ -56,8 +56,8 @@ pub(crate) fn effects_of_changes(
     effects
 }
 
-/// Returns a setting's value as a set, because the order of a list does not matter to clients.
-fn items(key: &FullKey, config: &FullConfig) -> BTreeSet<String> {
+/// The order of a list does not matter to clients, so values are compared as sets.
+fn value_as_set(key: &FullKey, config: &FullConfig) -> BTreeSet<String> {
     let value = (key.show)(config);
     if key.many { value.split(',').map(str::to_owned).collect() } else { BTreeSet::from([value]) }
 }

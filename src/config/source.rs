@@ -99,17 +99,19 @@ impl Settings {
             let offset = error.span().map_or(0, |span| span.start);
             Problem::new(format!("{}: {}{}", at(offset), error.message(), smart_punctuation_hint(text, offset)))
         })?;
-        let mut values = Vec::new();
-        collect_toml_values("", table.get_ref(), &mut values);
-        for (name, value, offset) in values.into_iter().filter(|(name, ..)| is_wanted(name)) {
+        let mut entries = Vec::new();
+        collect_toml_entries("", table.get_ref(), &mut entries);
+        for TomlEntry { name, name_offset, value } in entries.into_iter().filter(|entry| is_wanted(&entry.name)) {
             let key = keys::find_full(&name).map_err(|near| {
-                Problem::new(format!("{}: unknown setting \"{name}\"; {}", at(offset), unknown_name_hint(&name, &near)))
+                let hint = unknown_name_hint(&name, &near);
+                Problem::new(format!("{}: unknown setting \"{name}\"; {hint}", at(name_offset)))
             })?;
-            let text = toml_value_to_flag_text(key, value)
-                .map_err(|why| Problem::new(format!("{}: {name}: {why}", at(offset))))?;
+            let flag_text = toml_value_to_flag_text(key, value)
+                .map_err(|why| Problem::new(format!("{}: {name}: {why}", at(name_offset))))?;
             let location = at(value.span().start);
-            let apply = if value.get_ref().is_array() { keys::apply_setting } else { apply_typed_text };
-            apply(&mut self.config, key, &text, &format!("{location}: {name}"))?;
+            // Inside a real array, brackets can only be part of a name.
+            let apply = if value.get_ref().is_array() { keys::apply_setting } else { apply_checking_brackets };
+            apply(&mut self.config, key, &flag_text, &format!("{location}: {name}"))?;
             self.origins.insert(key.name, Origin::File(location));
         }
         Ok(self)
@@ -119,7 +121,8 @@ impl Settings {
     /// omit a variable. It is refused, however, if the setting's default is more permissive than any value.
     pub fn environment(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, Problem> {
         let is_ours = |(name, text): &(String, String)| {
-            is_setting_env_var(name) && !(name == "MOIM_ADMIN" && is_admin_value_for_cli(text))
+            let is_for_cli = name == "MOIM_ADMIN" && is_admin_value_for_cli(text);
+            is_setting_env_var(name) && !is_for_cli
         };
         for (name, text) in variables.into_iter().filter(is_ours) {
             let key = keys::find_full_variable(&name).map_err(|near| {
@@ -135,7 +138,7 @@ impl Settings {
                 )));
             }
             if !text.is_empty() {
-                apply_typed_text(&mut self.config, key, text, &name)?;
+                apply_checking_brackets(&mut self.config, key, text, &name)?;
                 self.origins.insert(key.name, Origin::Variable(name));
             }
         }
@@ -159,7 +162,8 @@ impl Settings {
     /// # Errors
     /// The same as for [`Settings::environment`].
     pub fn environment_of(self, variables: impl Iterator<Item = (OsString, OsString)>) -> Result<Self, Problem> {
-        self.environment(variables.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))))
+        let utf8 = variables.filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)));
+        self.environment(utf8)
     }
 
     /// The source that last set this setting, if any.
@@ -229,17 +233,19 @@ fn apply_flags<C: 'static>(
     config: &mut C,
     given: impl IntoIterator<Item = (&'static Key<C>, String)>,
 ) -> Result<Vec<(&'static str, Origin)>, Problem> {
-    let origins = given.into_iter().map(|(key, text)| {
+    let mut origins = Vec::new();
+    for (key, text) in given {
         let flag = format!("--{}", key.flag());
-        apply_typed_text(config, key, &text, &flag).map(|()| (key.name, Origin::Flag(flag)))
-    });
-    origins.collect()
+        apply_checking_brackets(config, key, &text, &flag)?;
+        origins.push((key.name, Origin::Flag(flag)));
+    }
+    Ok(origins)
 }
 
 /// Sets `key` from a single string, rejecting a list that was mistakenly put in brackets. `[]` means an empty list,
 /// except where that could allow more than intended.
-fn apply_typed_text<C>(config: &mut C, key: &Key<C>, text: &str, origin: &str) -> Result<(), Problem> {
-    let text = match text {
+fn apply_checking_brackets<C>(config: &mut C, key: &Key<C>, text: &str, origin: &str) -> Result<(), Problem> {
+    let checked = match text {
         _ if !key.many => Ok(text),
         "[]" if key.has_role(keys::Role::PermissiveDefault) => {
             Err("[] may mean all or none; give it a value, or leave it out for the default".to_owned())
@@ -247,23 +253,25 @@ fn apply_typed_text<C>(config: &mut C, key: &Key<C>, text: &str, origin: &str) -
         "[]" => Ok(""),
         _ => value::list::refuse_brackets(text).map(|()| text),
     };
-    keys::apply_setting(config, key, text.map_err(|why| Problem::new(format!("{origin}: {why}")))?, origin)
+    let text = checked.map_err(|why| Problem::new(format!("{origin}: {why}")))?;
+    keys::apply_setting(config, key, text, origin)
 }
 
 type TomlValue<'i> = Spanned<DeValue<'i>>;
 
-/// Collects every value in a table, along with its dotted name and that name's byte offset.
-fn collect_toml_values<'a, 'i>(
-    section: &str,
-    table: &'a DeTable<'i>,
-    values: &mut Vec<(String, &'a TomlValue<'i>, usize)>,
-) {
-    for (name, value) in table {
-        let full =
-            if section.is_empty() { name.get_ref().to_string() } else { format!("{section}.{}", name.get_ref()) };
+struct TomlEntry<'a, 'i> {
+    name: String,
+    name_offset: usize,
+    value: &'a TomlValue<'i>,
+}
+
+/// Collects every value in a table and its nested tables.
+fn collect_toml_entries<'a, 'i>(section: &str, table: &'a DeTable<'i>, entries: &mut Vec<TomlEntry<'a, 'i>>) {
+    for (key, value) in table {
+        let name = if section.is_empty() { key.get_ref().to_string() } else { format!("{section}.{}", key.get_ref()) };
         match value.get_ref() {
-            DeValue::Table(inner) => collect_toml_values(&full, inner, values),
-            _ => values.push((full, value, name.span().start)),
+            DeValue::Table(inner) => collect_toml_entries(&name, inner, entries),
+            _ => entries.push(TomlEntry { name, name_offset: key.span().start, value }),
         }
     }
 }
@@ -292,7 +300,8 @@ fn unknown_name_hint(name: &str, near: &str) -> String {
 
 /// Returns a hint if the line contains typographic characters, as inserted by word processors.
 fn smart_punctuation_hint(text: &str, offset: usize) -> &'static str {
-    let line = text.lines().nth(text.get(..offset).unwrap_or(text).matches('\n').count()).unwrap_or_default();
+    let line_index = text.get(..offset).unwrap_or(text).matches('\n').count();
+    let line = text.lines().nth(line_index).unwrap_or_default();
     if line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) {
         "; this line has curly quotes, write straight ones (\")"
     } else if line.contains(['\u{a0}', '\u{202f}']) {
@@ -341,9 +350,9 @@ fn is_setting_env_var(name: &str) -> bool {
 /// True if a `MOIM_ADMIN` value can only be a command's target: a URL, a host name or several addresses. A node needs
 /// an IP address to listen on.
 fn is_admin_value_for_cli(text: &str) -> bool {
-    let is_name = |address: &str| {
+    let has_host_name = |address: &str| {
         let host_port = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
         host_port.is_some_and(|(host, _)| host.starts_with(|c: char| c.is_ascii_alphabetic()))
     };
-    text.contains("://") || text.contains(',') || is_name(text.trim())
+    text.contains("://") || text.contains(',') || has_host_name(text.trim())
 }

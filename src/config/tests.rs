@@ -91,31 +91,33 @@ fn every_key_is_set_from_every_source_in_order_of_precedence() {
         assert_ne!(text, default, "{}", key.name);
         let file = || base_settings().file("moim.toml", &toml_for_setting(key, text)).expect(key.name);
         let variable = |text: &str| [(key.variable(), text.to_string())];
-        let shown = |settings: Settings| {
+        let value_and_origin = |settings: Settings| {
             let (config, origins) = settings.explain_full().expect(key.name);
             let (_, origin) =
                 origins.into_iter().find(|(other, _)| other.name == key.name).expect("every key has an origin");
             ((key.show)(&config), origin)
         };
 
-        let mut set = FullConfig::default();
-        (key.set)(&mut set, text).expect(key.name);
-        let wanted = (key.show)(&set);
-        // `--peer` off loopback, `--join` and others depend on each other; the values used here fit together.
-        assert_eq!(shown(file()).0, wanted, "file: {}", key.name);
+        let mut expected_config = FullConfig::default();
+        (key.set)(&mut expected_config, text).expect(key.name);
+        let expected = (key.show)(&expected_config);
+        let (from_file, _) = value_and_origin(file());
+        assert_eq!(from_file, expected, "file: {}", key.name);
         let by_environment = base_settings().environment(variable(text)).expect(key.name);
-        assert_eq!(shown(by_environment), (wanted.clone(), Origin::Variable(key.variable())));
+        assert_eq!(value_and_origin(by_environment), (expected.clone(), Origin::Variable(key.variable())));
         let by_flag = base_settings().full_flags([(key, text.to_string())]).expect(key.name);
-        assert_eq!(shown(by_flag).0, wanted);
+        let (from_flag, _) = value_and_origin(by_flag);
+        assert_eq!(from_flag, expected);
 
         if default.is_empty() {
             continue; // This key has no default to go back to.
         }
         let over_file = file().environment(variable(&default)).expect(key.name);
-        assert_eq!(shown(over_file).0, default, "environment over file: {}", key.name);
+        let (restored, _) = value_and_origin(over_file);
+        assert_eq!(restored, default, "environment over file: {}", key.name);
         let over_environment = file().environment(variable(text)).expect(key.name);
         let over_environment = over_environment.full_flags([(key, default.clone())]).expect(key.name);
-        assert_eq!(shown(over_environment), (default, Origin::Flag(format!("--{}", key.flag()))));
+        assert_eq!(value_and_origin(over_environment), (default, Origin::Flag(format!("--{}", key.flag()))));
     }
 }
 
@@ -206,6 +208,7 @@ fn conflicting_settings_are_refused_with_a_remedy() {
     assert!(config_error_for_flags([("admin", "0.0.0.0:3100")]).contains("--admin-tokens-file"));
     assert!(config_from_flags([("admin", "0.0.0.0:3100"), ("admin-tokens-file", "operators")]).is_ok());
     assert!(config_from_flags([("admin", "[::1]:3100")]).is_ok());
+
     assert!(config_error_for_flags([("limits.queue-bytes", "1KiB")]).contains("limits.text"));
     assert!(config_error_for_flags([("namespaces", "chat")]).contains("must begin with"));
 }
@@ -307,15 +310,17 @@ fn values_round_trip_through_parse_and_show() {
         assert_eq!(value, Duration::from_millis(ms));
         assert_eq!(value::duration::show(&value), text);
     }
-    for (text, s) in [("1w", 604_800), ("2 weeks", 1_209_600), ("7 days", 604_800), ("1h30m", 5_400), ("5min 1s", 301)]
+    for (text, seconds) in
+        [("1w", 604_800), ("2 weeks", 1_209_600), ("7 days", 604_800), ("1h30m", 5_400), ("5min 1s", 301)]
     {
-        assert_eq!(value::duration::parse(text), Ok(Duration::from_secs(s)), "{text}");
+        assert_eq!(value::duration::parse(text), Ok(Duration::from_secs(seconds)), "{text}");
     }
     for wrong in
         ["", " ", "5", "5 5s", "-1s", "1.5s", "s", "1h30", "1M", "99999999999999999999s", "18446744073709551615d"]
     {
         assert!(value::duration::parse(wrong).is_err(), "{wrong}");
     }
+
     for (text, bytes) in [("4MiB", 4 << 20), ("64KiB", 64 << 10), ("7B", 7)] {
         assert_eq!(value::bytes::parse(text), Ok(bytes));
         assert_eq!(value::bytes::show(&bytes), text);
@@ -326,6 +331,7 @@ fn values_round_trip_through_parse_and_show() {
     for wrong in ["", "4M", "MiB", "-1", "4.5MB", "99999999999GiB"] {
         assert!(value::bytes::parse(wrong).is_err(), "{wrong}");
     }
+
     for wrong in ["a;b", "-a", "a b", "$(x)"] {
         assert!(value::name::parse(wrong).is_err(), "{wrong}");
     }

@@ -104,11 +104,11 @@ impl Config {
 
     fn check_addresses(&self, derives_peer_address: bool) -> Result<(), Problem> {
         let addresses = [("client", self.client), ("admin", self.admin), ("peer", self.peer)];
-        for (i, (a, left)) in addresses.iter().enumerate() {
-            for (b, right) in &addresses[i + 1..] {
+        for (index, (flag, address)) in addresses.iter().enumerate() {
+            for (other_flag, other_address) in &addresses[index + 1..] {
                 ensure(
-                    left.port() == 0 || left.port() != right.port(),
-                    format!("--{a} and --{b} are both on port {}; give each its own", left.port()),
+                    address.port() == 0 || address.port() != other_address.port(),
+                    format!("--{flag} and --{other_flag} are both on port {}; give each its own", address.port()),
                 )?;
             }
         }
@@ -167,15 +167,18 @@ impl Config {
                 "hook.timeout must be longer than 0s, or nobody could connect".into(),
             )?;
         }
-        let pattern = self.namespaces.iter().find(|name| name.contains('{'));
-        ensure(
-            self.auth != Some(Auth::Jwt) || pattern.is_none() || !self.rights.namespaces.is_empty(),
-            format!(
-                "the namespaces of {} are for different clients, so set --rights-namespaces to those that a token \
-                 without a \"namespaces\" claim may use (\"*\" is a wildcard)",
-                pattern.map_or("", |name| name)
-            ),
-        )
+        if self.auth == Some(Auth::Jwt)
+            && let Some(pattern) = self.namespaces.iter().find(|name| name.contains('{'))
+        {
+            ensure(
+                !self.rights.namespaces.is_empty(),
+                format!(
+                    "the namespaces of {pattern} are for different clients, so set --rights-namespaces to those that a \
+                     token without a \"namespaces\" claim may use (\"*\" is a wildcard)"
+                ),
+            )?;
+        }
+        Ok(())
     }
 
     fn check_timeouts(&self) -> Result<(), Problem> {
@@ -324,14 +327,12 @@ impl Config {
     }
 
     fn check_relayed_events(&self) -> Result<(), Problem> {
-        let taken = self.relay.iter().find(|name| reserved_names::is_reserved_event_name(name));
-        ensure(
-            taken.is_none(),
-            format!(
-                "relay: \"{}\" is reserved by moim or Socket.IO; choose another name",
-                taken.map_or("", |name| name)
-            ),
-        )
+        if let Some(name) = self.relay.iter().find(|name| reserved_names::is_reserved_event_name(name)) {
+            return Err(Problem::new(format!(
+                "relay: \"{name}\" is reserved by moim or Socket.IO; choose another name"
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -362,6 +363,6 @@ impl FullConfig {
     }
 }
 
-fn ensure(holds: bool, text: String) -> Result<(), Problem> {
-    if holds { Ok(()) } else { Err(Problem::new(text)) }
+fn ensure(condition: bool, error: String) -> Result<(), Problem> {
+    if condition { Ok(()) } else { Err(Problem::new(error)) }
 }

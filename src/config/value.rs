@@ -4,16 +4,22 @@
 pub mod duration {
     use std::time::Duration;
 
-    /// Each unit's symbol, long names and length. Largest first, so that `show` finds the shortest text.
-    const DURATION_UNITS_MS: [(&str, &[&str], u64); 5] = [
-        ("d", &["day", "days"], 86_400_000),
-        ("h", &["hour", "hours"], 3_600_000),
-        ("m", &["min", "minute", "minutes"], 60_000),
-        ("s", &["sec", "second", "seconds"], 1_000),
-        ("ms", &["millisecond", "milliseconds"], 1),
+    struct Unit {
+        symbol: &'static str,
+        words: &'static [&'static str],
+        ms: u64,
+    }
+
+    /// Largest first, so that `show` finds the shortest text.
+    const DURATION_UNITS: [Unit; 5] = [
+        Unit { symbol: "d", words: &["day", "days"], ms: 86_400_000 },
+        Unit { symbol: "h", words: &["hour", "hours"], ms: 3_600_000 },
+        Unit { symbol: "m", words: &["min", "minute", "minutes"], ms: 60_000 },
+        Unit { symbol: "s", words: &["sec", "second", "seconds"], ms: 1_000 },
+        Unit { symbol: "ms", words: &["millisecond", "milliseconds"], ms: 1 },
     ];
     /// Weeks are parsed, but shown as days.
-    const WEEK_UNIT: (&str, &[&str], u64) = ("w", &["week", "weeks"], 7 * 86_400_000);
+    const WEEK_UNIT: Unit = Unit { symbol: "w", words: &["week", "weeks"], ms: 7 * 86_400_000 };
 
     pub fn parse(text: &str) -> Result<Duration, String> {
         parse_duration_millis(text).map(Duration::from_millis).ok_or_else(|| {
@@ -28,10 +34,11 @@ pub mod duration {
         while !rest.is_empty() {
             let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
             let tail = tail.trim_start();
-            let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(tail.len()));
-            let mut units = DURATION_UNITS_MS.iter().chain([&WEEK_UNIT]);
-            let (_, _, ms) = units.find(|(short, words, _)| *short == unit || words.contains(&unit))?;
-            sum = Some(number.parse::<u64>().ok()?.checked_mul(*ms)?.checked_add(sum.unwrap_or(0))?);
+            let (name, tail) = tail.split_at(tail.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(tail.len()));
+            let mut units = DURATION_UNITS.iter().chain([&WEEK_UNIT]);
+            let unit = units.find(|unit| unit.symbol == name || unit.words.contains(&name))?;
+            let part_ms = number.parse::<u64>().ok()?.checked_mul(unit.ms)?;
+            sum = Some(part_ms.checked_add(sum.unwrap_or(0))?);
             rest = tail.trim_start();
         }
         sum
@@ -40,8 +47,8 @@ pub mod duration {
     /// Uses the largest unit that gives a whole number: `120s` is shown as `2m`.
     pub fn show(value: &Duration) -> String {
         let ms = value.as_millis() as u64;
-        match DURATION_UNITS_MS.iter().find(|(_, _, unit)| ms != 0 && ms.is_multiple_of(*unit)) {
-            Some((name, _, unit)) => format!("{}{name}", ms / unit),
+        match DURATION_UNITS.iter().find(|unit| ms != 0 && ms.is_multiple_of(unit.ms)) {
+            Some(unit) => format!("{}{}", ms / unit.ms, unit.symbol),
             None => "0s".into(),
         }
     }
@@ -239,12 +246,16 @@ pub mod list {
     /// Refuses a list in brackets, as JSON and Helm write it, because the brackets would become part of the names. A
     /// single word in brackets, such as `[ops]`, may be a name and only causes a [warning](crate::Config::warnings).
     pub fn refuse_brackets(text: &str) -> Result<(), String> {
-        let inner = text.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-        // `[a],[b]` is two names.
-        let is_list = |inner: &&str| inner.find(']').is_none_or(|close| inner[..close].contains('['));
-        let Some(inner) = inner.filter(is_list).filter(|inner| inner.contains([' ', ',', '"', '\''])) else {
+        let Some(inner) = text.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) else {
             return Ok(());
         };
+        // In `[a],[b]` the outer brackets are not a pair: these are two names.
+        let is_one_pair = inner.find(']').is_none_or(|close| inner[..close].contains('['));
+        let is_single_word = !inner.contains([' ', ',', '"', '\'']);
+        if !is_one_pair || is_single_word {
+            return Ok(());
+        }
+
         let separator = if inner.contains([',', '"', '\'']) { ',' } else { ' ' };
         let items: Vec<&str> = inner.split(separator).map(|item| item.trim().trim_matches(['"', '\''])).collect();
         Err(format!(

@@ -129,7 +129,8 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
     /// `cause` is `None` if the refusal is not this node's fault, e.g. for an expired token.
     pub fn record_refused(&mut self, user: &User, cause: Option<Cause>, now: Instant) {
         self.recent_refusals.insert(user.clone(), now);
-        let is_settled = self.is_proven() || self.served.contains(user) || self.refused.get(user) == Some(&None);
+        let is_acquitted = self.refused.get(user) == Some(&None);
+        let is_settled = self.is_proven() || self.served.contains(user) || is_acquitted;
         if cause.is_some() && !is_settled && self.refused.len() < REFUSED_USERS_MAX {
             self.refused.insert(user.clone(), cause);
         }
@@ -155,8 +156,8 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
     /// Returns the refused users if they are the majority and number at least `min`, after discounting `excused` of
     /// them.
     pub fn refused_majority(&self, min: usize, excused: usize) -> Option<RefusedUsers<Cause>> {
-        let convicting = self.refused.iter().filter_map(|(user, cause)| Some((user.clone(), (*cause)?)));
-        let (refused, causes): (Vec<_>, Vec<_>) = convicting.skip(excused).unzip();
+        let unacquitted = self.refused.iter().filter_map(|(user, cause)| Some((user.clone(), (*cause)?)));
+        let (refused, causes): (Vec<_>, Vec<_>) = unacquitted.skip(excused).unzip();
         if self.is_proven() || refused.len() < min || refused.len() <= self.served.len() {
             return None;
         }

@@ -110,8 +110,8 @@ pub struct Gate {
     /// If set, only the node with this id is judged, rather than the whole cluster.
     only_node: Option<String>,
     /// When each current objection began.
-    held_since: BTreeMap<String, Duration>,
-    /// When each doubt first arose.
+    objected_since: BTreeMap<String, Duration>,
+    /// When each doubt first arose. Entries are never removed.
     doubted_at: BTreeMap<String, Duration>,
 }
 
@@ -127,7 +127,7 @@ impl Gate {
     /// broken link has a grace period.
     pub fn new(before: Option<Cluster>, allows_refusals: bool) -> Self {
         let history = History::new(before);
-        Self { history, allows_refusals, only_node: None, held_since: BTreeMap::new(), doubted_at: BTreeMap::new() }
+        Self { history, allows_refusals, only_node: None, objected_since: BTreeMap::new(), doubted_at: BTreeMap::new() }
     }
 
     /// Creates a gate for upgrading the node with this id. The other nodes may be down.
@@ -149,6 +149,11 @@ impl Gate {
     pub fn judge(&mut self, now: &Cluster, step: Step, at: Duration) -> Decision {
         let now = &self.without_down_learners(now, step);
         self.history.observe(now);
+        let objections = self.find_objections(now, step);
+        self.decide(&objections, at)
+    }
+
+    fn find_objections(&self, now: &Cluster, step: Step) -> Vec<Objection> {
         let mut objections = match &self.only_node {
             // The node itself refuses an upgrade that the cluster cannot afford.
             Some(_) if step.phase == Phase::BeforeUpgrade => Vec::new(),
@@ -161,13 +166,18 @@ impl Gate {
                 None => client_objections::find(&self.history, now, step),
             });
         }
-        self.held_since.retain(|key, _| objections.iter().any(|objection| objection.key == *key));
+        objections
+    }
+
+    fn decide(&mut self, objections: &[Objection], at: Duration) -> Decision {
+        self.objected_since.retain(|key, _| objections.iter().any(|objection| objection.key == *key));
+
         let mut stopping = Vec::new();
         let mut waiting = Vec::new();
-        for objection in &objections {
+        for objection in objections {
             let is_doubt = objection.kind == ObjectionKind::Doubt;
-            let times = if is_doubt { &mut self.doubted_at } else { &mut self.held_since };
-            let since = *times.entry(objection.key.clone()).or_insert(at);
+            let start_times = if is_doubt { &mut self.doubted_at } else { &mut self.objected_since };
+            let since = *start_times.entry(objection.key.clone()).or_insert(at);
             let has_grace = self.history.before.is_some() || objection.kind == ObjectionKind::BrokenLink;
             if has_grace && at.saturating_sub(since) < objection.grace {
                 waiting.push(objection);
@@ -175,6 +185,7 @@ impl Gate {
                 stopping.push(objection);
             }
         }
+
         let describe = |objections: &[&Objection]| {
             objections.iter().map(|objection| objection.why.as_str()).collect::<Vec<_>>().join("; ")
         };

@@ -130,6 +130,7 @@ impl Pace {
         self.last_step = now;
         self.update_pause(now);
         self.update_rate(seconds);
+
         let (mut rate, mut limit) = if self.pause.is_some() { (0.0, Limit::Backlog) } else { (self.rate, Limit::Rate) };
         if let Some(time_left) = time_left {
             if time_left.is_zero() {
@@ -142,6 +143,7 @@ impl Pace {
                 limit = Limit::Deadline;
             }
         }
+
         self.credit += rate * seconds;
         let count = (self.credit as usize).min(remaining);
         self.credit = self.credit.fract();
@@ -154,8 +156,9 @@ impl Pace {
         let connects: usize = reporting().map(|load| load.report.connects).sum();
         let baseline: usize = reporting().map(|load| load.baseline).sum();
         // Clients connect independently, so the standard deviation of their count is its square root.
-        let is_behind = connects > baseline + BASELINE_DEVIATIONS * baseline.isqrt() + BACKLOG_MAX;
-        if !is_behind {
+        let noise = BASELINE_DEVIATIONS * baseline.isqrt();
+        let has_backlog = connects > baseline + noise + BACKLOG_MAX;
+        if !has_backlog {
             self.pause = None;
             return;
         }
@@ -165,7 +168,8 @@ impl Pace {
                 self.pause = Some(Sample { at: now, connects });
             }
             Some(earlier) if now >= earlier.at + STEADY_BACKLOG_TIME => {
-                if connects.abs_diff(earlier.connects) <= connects.isqrt() {
+                let is_steady = connects.abs_diff(earlier.connects) <= connects.isqrt();
+                if is_steady {
                     self.nodes.values_mut().for_each(|load| load.baseline = load.report.connects);
                 }
                 self.pause = Some(Sample { at: now, connects });

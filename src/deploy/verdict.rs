@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     evidence::{ConnectCause, Evidence, MessageCause, RefusedUsers},
-    other_node::{Baseline, OtherNode},
+    other_node::OtherNode,
 };
 use crate::{
     limits::{
@@ -112,13 +112,15 @@ impl Judge {
         evidence: &mut Evidence,
         handshakes: &HandshakeWatch,
     ) {
-        if all_responded && !others.iter().any(|other| other.may_decide_otherwise(own)) {
+        let is_deploy_complete = all_responded && !others.iter().any(|other| other.may_decide_otherwise(own));
+        if is_deploy_complete {
             self.old_deploys.clear();
             self.unnamed_acquittals = 0;
             self.inherited.take_if(|inherited| inherited.until == Proof::Admission);
             evidence.connects.restart();
             handshakes.end();
         }
+
         let baselines = others.iter().filter_map(|other| other.baseline.as_ref());
         evidence.admitted_elsewhere = baselines.flat_map(|other| &other.admitted_credentials).copied().collect();
         let old = others.iter().filter(|other| other.is_older_and_differs_from(own));
@@ -140,7 +142,8 @@ impl Judge {
         let old = self.old_nodes(own, others);
         let busiest = old.iter().max_by_key(|old| old.sockets)?;
         let handshake = busiest.baseline.as_ref()?.handshake.as_ref()?;
-        (old.iter().map(|old| old.sockets).sum::<usize>() >= KNOWN_USERS_MIN).then_some(handshake)
+        let sockets: usize = old.iter().map(|node| node.sockets).sum();
+        (sockets >= KNOWN_USERS_MIN).then_some(handshake)
     }
 
     pub fn verdict(&mut self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
@@ -155,6 +158,7 @@ impl Judge {
             Proof::Message => own.evidence.messages.has_served_anybody(),
             Proof::Worker => !own.lacks_worker,
         });
+
         // The CLI must not take a successor process for healthy just because it has not heard from its peers yet.
         if others.is_empty()
             && !own.is_only_member
@@ -162,6 +166,7 @@ impl Judge {
         {
             return self.inherited_verdict(own, until);
         }
+
         let old = self.old_nodes(own.service, others);
         // Run every rule, because each one updates its state.
         let verdicts = [
@@ -177,14 +182,19 @@ impl Judge {
         if old.is_empty() {
             return None;
         }
-        let baselines = || old.iter().filter_map(|old| old.baseline.as_ref());
+
+        // Acquit the refusals that an old node has repeated.
+        let baselines = || old.iter().filter_map(|node| node.baseline.as_ref());
         own.evidence.connects.acquit(|user, ConnectCause { token_kind, .. }| {
-            let refuses_kind = |old: &Baseline| token_kind.is_some_and(|kind| old.refused_token_kinds.contains(&kind));
-            baselines().any(|old| old.refused_users.contains(user) || refuses_kind(old))
+            baselines().any(|baseline| {
+                baseline.refused_users.contains(user)
+                    || token_kind.is_some_and(|kind| baseline.refused_token_kinds.contains(&kind))
+            })
         });
-        let unnamed = old.iter().filter(|old| old.baseline.is_none()).filter_map(|old| old.service.as_ref());
-        let unnamed: u64 = unnamed.map(|old| old.recent.sessions.refused_count()).sum();
-        self.unnamed_acquittals = self.unnamed_acquittals.max(unnamed as usize);
+        let without_baseline =
+            old.iter().filter(|node| node.baseline.is_none()).filter_map(|node| node.service.as_ref());
+        let refused_sessions: u64 = without_baseline.map(|service| service.recent.sessions.refused_count()).sum();
+        self.unnamed_acquittals = self.unnamed_acquittals.max(refused_sessions as usize);
 
         if let Some(users) = own.evidence.connects.refused_majority(KNOWN_USERS_MIN, self.unnamed_acquittals) {
             return Some(DeployVerdict::RefusesUsers(users));
@@ -202,19 +212,22 @@ impl Judge {
     /// credentials.
     fn judge_messages(&self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
         let older: Vec<_> = others.iter().filter(|other| other.is_older).collect();
-        let baselines = || older.iter().filter_map(|older| older.baseline.as_ref());
+        let baselines = || older.iter().filter_map(|node| node.baseline.as_ref());
         let has_failing_backend = |other: &&OtherNode| other.has_problem(problem_kind::BACKEND);
-        let is_outage = own.has_reached_backend || older.iter().any(has_failing_backend);
+        // An outage is not this node's fault.
+        let is_backend_outage = own.has_reached_backend || older.iter().any(has_failing_backend);
         own.evidence.messages.acquit(|user, cause| match cause {
-            MessageCause::BackendFailure => is_outage,
-            MessageCause::Refused(_) => baselines().any(|older| older.refused_writers.contains(user)),
+            MessageCause::BackendFailure => is_backend_outage,
+            MessageCause::Refused(_) => baselines().any(|baseline| baseline.refused_writers.contains(user)),
         });
+
         let serves = |other: &&OtherNode| !has_failing_backend(other) && !other.has_problem(problem_kind::REFUSALS);
         if !own.is_only_member && !older.iter().any(serves) {
             return None;
         }
-        let verdict = own.evidence.messages.refused_majority(REFUSALS_MIN, 0).map(DeployVerdict::RefusesMessages);
-        verdict.or_else(|| self.inherited_verdict(own, Proof::Message))
+        let excused = 0;
+        let refused = own.evidence.messages.refused_majority(REFUSALS_MIN, excused);
+        refused.map(DeployVerdict::RefusesMessages).or_else(|| self.inherited_verdict(own, Proof::Message))
     }
 
     /// Also judges an unchanged node, because the settings that workers use to reach a node differ on each one.
@@ -240,25 +253,28 @@ impl Judge {
 /// An old node without a baseline cannot tell which clients are its users. Next to such a node every refusal counts
 /// too, but only if the settings changed along with the version.
 fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<DeployVerdict> {
-    let lacks_baseline = old.iter().any(|old| old.baseline.is_none() && old.has_other_settings);
+    let counts_refusals = old.iter().any(|node| node.baseline.is_none() && node.has_other_settings);
     let is_lasting = |label: &str| match ClientCause::from_label(label) {
         Some(cause) => !matches!(cause.class(), CauseClass::Unrelated | CauseClass::NoResponse),
         None => label == cause::PATH,
     };
-    let refused = own.clients.refused.iter().filter(|(label, _)| lacks_baseline && is_lasting(label));
+    let lasting_refusals = own.clients.refused.iter().filter(|(label, _)| counts_refusals && is_lasting(label));
     let unanswered = own.service.recent.clients.refused.get_key_value(cause::NO_REPLY);
-    let (cause, refused) = refused.chain(unanswered).max_by_key(|(_, count)| **count)?;
-    (*refused >= REFUSALS_MIN as u64).then(|| DeployVerdict::AdmitsNobody { refused: *refused, cause: cause.clone() })
+    let (cause, &refused) = lasting_refusals.chain(unanswered).max_by_key(|(_, count)| **count)?;
+    (refused >= REFUSALS_MIN as u64).then(|| DeployVerdict::AdmitsNobody { refused, cause: cause.clone() })
 }
 
 /// Compares the certificates directly, because a client that rejects one sends nothing that could be counted.
 fn judge_certificate(own: &OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
+    let certificate = own.certificate?;
     let older = others.iter().filter(|other| other.is_older && !other.is_faulty());
-    let flaws = older
-        .filter_map(|other| other.baseline.as_ref())
-        .filter_map(|older| Some(own.certificate?.flaw_compared_to(older.certificate.as_ref()?, older.shares_name)));
-    // If even one older node serves with such a certificate, the change is intended.
-    flaws.collect::<Option<Vec<_>>>()?.pop().map(DeployVerdict::HasWorseCertificate)
+    let mut flaw = None;
+    for baseline in older.filter_map(|other| other.baseline.as_ref()) {
+        let Some(older_certificate) = &baseline.certificate else { continue };
+        // If even one older node serves with such a certificate, the change is intended and there is no verdict.
+        flaw = Some(certificate.flaw_compared_to(older_certificate, baseline.shares_name)?);
+    }
+    flaw.map(DeployVerdict::HasWorseCertificate)
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -15,19 +15,18 @@ pub fn withdrawal_cause<'a>(id: NodeId, own: &'a ServiceStatus, others: &[OtherN
     let ready = others.iter().filter(|other| other.is_ready);
     let (faulty, healthy): (Vec<_>, Vec<_>) = ready.partition(|other| other.is_faulty());
     let has_capacity = |other: &&OtherNode| !other.has_problem(problem_kind::FULL);
-    // Faulty nodes with lower ids reach the opposite conclusion, and take the clients.
-    let is_last_to_return = faulty.iter().any(has_capacity) && faulty.iter().all(|other| other.id < id);
-    if !healthy.iter().any(has_capacity) && !is_last_to_return {
+    // Without healthy capacity, faulty nodes take clients again. Only the one with the highest id may stay withdrawn.
+    let may_stay_withdrawn = faulty.iter().any(has_capacity) && faulty.iter().all(|other| other.id < id);
+    if !healthy.iter().any(has_capacity) && !may_stay_withdrawn {
         return None;
     }
+
+    let does_better = |other: &OtherNode, kind: &str| {
+        other.service.as_ref().is_none_or(|service| service.rules != own.rules && !service.fails_often(kind))
+    };
     let is_cause = |problem: &&ServiceProblem| match problem.certainty {
         Certainty::Certain => !healthy.is_empty(),
-        Certainty::IfRulesDiffer => healthy.iter().any(|other| {
-            other
-                .service
-                .as_ref()
-                .is_none_or(|service| service.rules != own.rules && !service.fails_often(&problem.kind))
-        }),
+        Certainty::IfRulesDiffer => healthy.iter().any(|other| does_better(other, &problem.kind)),
         Certainty::Uncertain => false,
     };
     own.problems.iter().filter(|problem| problem.admits_nobody).find(is_cause)
@@ -71,8 +70,9 @@ mod tests {
 
     #[test]
     fn faulty_node_withdraws_only_while_another_one_serves() {
-        let own = node(9, report(true, false));
-        let faulty = node(1, report(true, false));
+        let faulty_report = json!({ "problems": [{ "kind": "keys", "admits_nobody": true }] });
+        let own = node(9, faulty_report.clone());
+        let faulty = node(1, faulty_report);
         assert!(withdraws(&own, &[faulty.clone(), node(2, json!({}))]));
         assert!(withdraws(&own, &[node(2, Value::Null)]), "a released version is assumed to admit");
         assert!(!withdraws(&own, &[]) && !withdraws(&own, &[faulty]));
@@ -93,8 +93,10 @@ mod tests {
             };
             let withdrawn: Vec<_> = (0..NODES).filter(is_withdrawn).collect();
             let free: Vec<_> = (0..NODES).filter(|id| !is_full(*id)).collect();
+
             assert!(free.is_empty() || free.iter().any(|id| !withdrawn.contains(id)), "{state:b}");
-            if free.iter().any(|id| !is_faulty(*id)) {
+            let has_healthy_capacity = free.iter().any(|id| !is_faulty(*id));
+            if has_healthy_capacity {
                 assert_eq!(withdrawn, (0..NODES).filter(|id| is_faulty(*id)).collect::<Vec<_>>(), "{state:b}");
             } else {
                 let has_healthy_node = (0..NODES).any(|id| !is_faulty(id));

@@ -29,12 +29,12 @@ pub struct Data<T>(pub T);
 pub struct TryData<T>(pub Result<T, ParserError>);
 
 macro_rules! extractor {
-    ($name:ident($target:ty), $error:ty, $wrap:expr) => {
+    ($name:ident($target:ty), $error:ty, $handle_error:expr) => {
         impl<T: DeserializeOwned, A: Adapter> FromMessageParts<A> for $name<T> {
             type Error = $error;
 
             fn from_message_parts(_: &Arc<Socket<A>>, event: &mut Value, _: &Option<i64>) -> Result<Self, $error> {
-                $wrap(event_argument_count::read(event)).map(Self)
+                $handle_error(event_argument_count::read(event)).map(Self)
             }
         }
 

@@ -233,13 +233,16 @@ impl Namespace {
         self.collect_members(|state, ns, after| state.users_after(ns, "", after).take(STATE_READ_BATCH_ROWS).collect())
     }
 
-    /// Reads users in batches, until `next` returns fewer than [`STATE_READ_BATCH_ROWS`].
-    fn collect_members(&self, next: impl Fn(&State, &command::Namespace, Option<&User>) -> Vec<User>) -> Vec<Member> {
+    /// Reads users in batches. `read_batch` returns those after the given user.
+    fn collect_members(
+        &self,
+        read_batch: impl Fn(&State, &command::Namespace, Option<&User>) -> Vec<User>,
+    ) -> Vec<Member> {
         let mut members = Vec::new();
         let mut last = None;
         loop {
             let batch = self.read_state(|state, ns| {
-                let users = next(state, ns, last.as_ref());
+                let users = read_batch(state, ns, last.as_ref());
                 users.into_iter().map(|user| (state.is_online(ns, &user), user)).collect::<Vec<_>>()
             });
             let batch = batch.unwrap_or_default();
@@ -264,13 +267,13 @@ impl Namespace {
         let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.canonical_room(ns, room)));
         let Some(room) = room else { return Vec::new() };
         let before = before.and_then(|id| id.parse::<Position>().ok());
+        let limit = limit.clamp(1, STATE_READ_BATCH_ROWS);
         let read = |state: &State, ns: &command::Namespace| {
-            let (entries, _) =
-                state.history(ns, &room, None, before, limit.clamp(1, STATE_READ_BATCH_ROWS), EntryKind::Message);
+            let (entries, _has_more) = state.history(ns, &room, None, before, limit, EntryKind::Message);
             entries.into_iter().map(|entry| (state.reactions(ns, &room, &entry, None), entry)).collect::<Vec<_>>()
         };
-        let messages = self.read_state(read).unwrap_or_default();
-        let messages = messages
+        let entries = self.read_state(read).unwrap_or_default();
+        let messages = entries
             .iter()
             .map(|(reactions, entry)| server_events::message_json_with_reactions(&room, entry, reactions));
         messages.filter_map(|message| serde_json::from_str(message.get()).ok()).collect()

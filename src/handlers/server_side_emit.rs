@@ -57,10 +57,12 @@ impl<A: DeserializeOwned> Answers<A> {
                 format!("the data is {} bytes as JSON, but the limit is {SERVER_SIDE_EMIT_BYTES_MAX}", data.len());
             return Err(CallError::refused("too_large", why));
         }
+
         let nodes = live_peers(&chat.store);
         let request = PeerRequest::ServerSide { event: event.to_owned(), data };
         let responses = chat.hub.ask_within(TargetNodes::Everywhere, request, SERVER_SIDE_EMIT_TIMEOUT).await;
         let mut responses: BTreeMap<NodeId, PeerResponse> = responses.into_iter().collect();
+
         let mut answers = Vec::new();
         let mut missing = Vec::new();
         for node in nodes {

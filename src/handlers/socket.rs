@@ -40,6 +40,12 @@ pub struct SocketRef {
     handlers: Option<Arc<SocketHandlers>>,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum RoomChange {
+    Join,
+    Leave,
+}
+
 impl SocketRef {
     /// The client's user, as determined by the `auth` setting or an admission check. Empty if the socket has no
     /// session.
@@ -105,8 +111,8 @@ impl SocketRef {
     /// The value can be a string, a number or any [`json!`](serde_json::json) value. Each change is written to the log,
     /// so keep fast-changing state in `extensions`, which last only as long as the connection.
     pub fn set_data(&self, name: &str, value: impl Into<serde_json::Value>) {
-        if let Some(saved) = SocketStateSaver::of(self) {
-            saved.set_data([(name.to_owned(), value.into())]);
+        if let Some(saver) = SocketStateSaver::of(self) {
+            saver.set_data([(name.to_owned(), value.into())]);
         }
     }
 
@@ -117,12 +123,12 @@ impl SocketRef {
 
     /// Adds the socket to these rooms. They are restored when its client recovers on any node.
     pub fn join(&self, rooms: impl RoomParam) {
-        self.join_or_leave_rooms(rooms.into_room_iter().collect(), true);
+        self.change_rooms(rooms.into_room_iter().collect(), RoomChange::Join);
     }
 
     /// Removes the socket from these rooms.
     pub fn leave(&self, rooms: impl RoomParam) {
-        self.join_or_leave_rooms(rooms.into_room_iter().collect(), false);
+        self.change_rooms(rooms.into_room_iter().collect(), RoomChange::Leave);
     }
 
     /// Removes the socket from all rooms.
@@ -130,18 +136,17 @@ impl SocketRef {
         self.leave(self.rooms());
     }
 
-    fn join_or_leave_rooms(&self, rooms: Vec<Room>, joins: bool) {
-        let saved = SocketStateSaver::of(self);
+    fn change_rooms(&self, rooms: Vec<Room>, change: RoomChange) {
+        let saver = SocketStateSaver::of(self);
         // Skip a closed socket, because socketioxide would keep its rooms forever.
-        if saved.is_none() || self.connected() {
-            if joins {
-                self.socket.join(rooms.clone());
-            } else {
-                self.socket.leave(rooms.clone());
+        if saver.is_none() || self.connected() {
+            match change {
+                RoomChange::Join => self.socket.join(rooms.clone()),
+                RoomChange::Leave => self.socket.leave(rooms.clone()),
             }
         }
-        if let Some(saved) = saved {
-            saved.save_room_change(&rooms, joins);
+        if let Some(saver) = saver {
+            saver.save_room_change(&rooms, change == RoomChange::Join);
         }
     }
 

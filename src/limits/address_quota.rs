@@ -29,9 +29,17 @@ struct PermitPoolState {
     size: usize,
     in_use: usize,
     by_address: HashMap<IpAddr, AddressPermits>,
-    /// Addresses with waiters, in serving order: by the number of permits held, then by the first waiter's rank.
-    next_waiting: BTreeSet<(usize, u64, IpAddr)>,
+    /// Addresses with waiters, in serving order, which follows the key's fields.
+    next_waiting: BTreeSet<QueueKey>,
+    /// Gives each waiter its *rank*. The lowest is served first.
     arrivals: u64,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueKey {
+    permits_held: usize,
+    first_waiter_rank: u64,
+    address: IpAddr,
 }
 
 /// How many permits one address holds, and its waiters by rank.
@@ -139,7 +147,10 @@ impl PermitPoolState {
     /// Updates an address's state, and its position in `next_waiting`.
     fn update_address<T>(&mut self, address: IpAddr, change: impl FnOnce(&mut AddressPermits) -> T) -> T {
         let mut entry = self.by_address.remove(&address).unwrap_or_default();
-        let queue_key = |entry: &AddressPermits| entry.waiting.keys().next().map(|rank| (entry.held, *rank, address));
+        let queue_key = |entry: &AddressPermits| {
+            let first_waiter_rank = *entry.waiting.keys().next()?;
+            Some(QueueKey { permits_held: entry.held, first_waiter_rank, address })
+        };
         if let Some(before) = queue_key(&entry) {
             self.next_waiting.remove(&before);
         }
@@ -153,7 +164,7 @@ impl PermitPoolState {
 
     /// Pops the first waiter among those whose address holds the fewest permits.
     fn pop_fairest_waiter(&mut self) -> Option<(IpAddr, oneshot::Sender<QuotaPermit>)> {
-        let &(_, _, address) = self.next_waiting.first()?;
+        let address = self.next_waiting.first()?.address;
         let (_, sender) = self.update_address(address, |entry| entry.waiting.pop_first())?;
         Some((address, sender))
     }
@@ -218,18 +229,21 @@ mod tests {
         let greedy = parse_ip("203.0.113.9");
         let other = parse_ip("203.0.113.8");
         let mut held = vec![pool.acquire(greedy).await, pool.acquire(greedy).await];
-        let mut third = Box::pin(pool.acquire(greedy));
-        let mut gone = Box::pin(pool.acquire(other));
-        let mut late = Box::pin(pool.acquire(other));
-        assert!((&mut third).now_or_never().is_none() && (&mut gone).now_or_never().is_none());
-        assert!((&mut late).now_or_never().is_none() && pool.is_exhausted());
-        drop(gone);
+        let mut greedy_waiter = Box::pin(pool.acquire(greedy));
+        let mut cancelled_waiter = Box::pin(pool.acquire(other));
+        let mut late_waiter = Box::pin(pool.acquire(other));
+        assert!((&mut greedy_waiter).now_or_never().is_none() && (&mut cancelled_waiter).now_or_never().is_none());
+        assert!((&mut late_waiter).now_or_never().is_none() && pool.is_exhausted());
+        drop(cancelled_waiter);
+
         held.pop();
-        assert!((&mut third).now_or_never().is_none());
-        let late = late.now_or_never().expect("its address holds none");
+        assert!((&mut greedy_waiter).now_or_never().is_none());
+        let late_permit = late_waiter.now_or_never().expect("its address holds none");
+
         held.pop();
-        let third = third.now_or_never().expect("a permit is free");
-        drop((late, third));
+        let greedy_permit = greedy_waiter.now_or_never().expect("a permit is free");
+
+        drop((late_permit, greedy_permit));
         assert!(!pool.is_exhausted() && pool.0.state.lock().by_address.is_empty());
     }
 
@@ -245,9 +259,11 @@ mod tests {
         let pool = AddressQuota::new(0);
         let mut waiting = [(); 3].map(|()| Box::pin(pool.acquire(parse_ip("203.0.113.9"))));
         assert!(waiting.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+
         pool.resize(2);
         let [first, second, mut third] = waiting;
         let [first, second] = [first, second].map(|waiter| waiter.now_or_never().expect("the pool has grown"));
+
         pool.resize(1);
         drop(first);
         assert!((&mut third).now_or_never().is_none());
@@ -260,10 +276,11 @@ mod tests {
     fn thousands_of_waiters_all_get_a_permit() {
         for addresses in [1, 5000] {
             let pool = AddressQuota::new(2);
-            let at = |n: u32| IpAddr::from((n % addresses).to_be_bytes());
-            let held = [0, 1].map(|n| pool.acquire(at(n)).now_or_never().expect("a permit is free"));
-            let mut waiting: Vec<_> = (0..5000).map(|n| Box::pin(pool.acquire(at(n)))).collect();
+            let address_of = |n: u32| IpAddr::from((n % addresses).to_be_bytes());
+            let held = [0, 1].map(|n| pool.acquire(address_of(n)).now_or_never().expect("a permit is free"));
+            let mut waiting: Vec<_> = (0..5000).map(|n| Box::pin(pool.acquire(address_of(n)))).collect();
             assert!(waiting.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+
             drop(held);
             for waiter in waiting {
                 waiter.now_or_never().expect("the earlier waiters have released their permits");

@@ -99,9 +99,9 @@ mod tests {
         let meter = RateMeter::default();
         let start = Instant::now();
         let rate = RateLimit { per_second: 100, burst: 50 };
-        let spend = |amount, after: u64| {
-            let wait =
-                meter.spend_and_get_delay(amount, rate, Duration::from_secs(1), start + Duration::from_millis(after));
+        let spend = |amount, at_ms: u64| {
+            let wait_max = Duration::from_secs(1);
+            let wait = meter.spend_and_get_delay(amount, rate, wait_max, start + Duration::from_millis(at_ms));
             wait.map(|wait| wait.as_millis())
         };
         assert_eq!([spend(50, 0), spend(1, 0), spend(1, 0)], [Some(0), Some(10), Some(20)]);

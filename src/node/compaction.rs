@@ -24,11 +24,12 @@ impl Node {
     pub(crate) async fn schedule_compactions(&self) {
         loop {
             next_tick(DELETION_CHECK_INTERVAL).await;
-            let (deleted_at, drain) =
+            let (deleted_at, drain_token) =
                 self.store.read(|state| (state.first_uncompacted_deletion(), state.drain_token()));
             // Use the absolute difference, so that setting the clock back cannot postpone the compaction.
             let age = deleted_at.map(|at| Duration::from_millis(self.store.time().abs_diff(at)));
-            let delay = compaction_delay(self.store.state_bytes(), drain.is_some());
+            let is_deploying = drain_token.is_some();
+            let delay = compaction_delay(self.store.state_bytes(), is_deploying);
             let is_due = age.is_some_and(|age| age >= delay);
             if is_due && self.store.status().leader == Some(self.store.node()) {
                 self.store.propose(Command::Compact, Ticket::fire_and_forget());

@@ -192,11 +192,13 @@ impl Drainer {
         if !internal::is_vote_transfer_pending(self.store()) {
             self.warn_if_stop_ends_quorum();
         }
+
         tokio::select! {
             biased;
             () = self.wait_until_isolated() => self.log_isolated_stop(),
             () = self.transfer_and_close_clients() => {}
         }
+
         self.sessions.transports.wait_for_websocket_probes().await;
         self.routes.close.cancel();
         self.routes.in_flight.wait_until_idle().await;
@@ -257,7 +259,7 @@ impl Drainer {
 
     /// True if an application handler or a request to the application's routes is running.
     pub(crate) fn is_app_work_running(&self) -> bool {
-        !(self.sessions.hub.work().is_idle() && self.routes.in_flight.is_idle())
+        !self.sessions.hub.work().is_idle() || !self.routes.in_flight.is_idle()
     }
 
     /// Waits until this node has neither a transport nor a quorum, which makes stopping a whole cluster quick. Nothing
@@ -317,17 +319,18 @@ impl Drainer {
 
     /// Closes every transport, and releases everything that this node proxies.
     async fn close_transports(&self) {
-        let _only_drain = self.closing.lock().await;
+        let _closing_guard = self.closing.lock().await;
         let clients = &self.sessions.clients;
         let mut closing = JoinSet::new();
         let mut begun = HashSet::new();
         // Each transport is closed once, so that its client is notified only once, however long closing takes.
-        let mut begin = |transport: Transport| {
+        let mut begin_close = |transport: Transport| {
             if begun.insert(transport.id()) {
                 closing.spawn(self.sessions.close_after_handlers(&self.owners, &transport, self.handler_deadline()));
             }
         };
         let in_order = self.clients_in_close_order();
+
         // A lone node's clients have nowhere to go and must wait for its next start, so they are all closed at once.
         if !self.sessions.hub.others().is_empty() {
             self.proxy.release_polls().await;
@@ -337,15 +340,16 @@ impl Drainer {
             while let Some(client) = due.next().await {
                 match client {
                     _ if client.is_closed() => {}
-                    DrainedClient::Local(transport) => begin(transport),
+                    DrainedClient::Local(transport) => begin_close(transport),
                     DrainedClient::Proxied(websocket) => websocket.release(),
                 }
             }
         }
+
         // Close the rest, including clients that were still connecting when the drain began.
         while self.is_still_draining() && !clients.is_empty() {
             for client in clients.all() {
-                begin(client.transport);
+                begin_close(client.transport);
             }
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
@@ -375,7 +379,8 @@ impl Drainer {
         let handler_deadline = self.handler_deadline();
         let handlers_may_run =
             || self.owners.run_application() && self.proxy.websocket_count() > 0 && Instant::now() < handler_deadline;
-        while self.is_still_draining() && !self.proxy.is_empty() && (Instant::now() < deadline || handlers_may_run()) {
+        let has_time_left = || Instant::now() < deadline || handlers_may_run();
+        while self.is_still_draining() && !self.proxy.is_empty() && has_time_left() {
             self.proxy.drain(iter::repeat_with(Instant::now)).await;
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }

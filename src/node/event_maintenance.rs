@@ -31,12 +31,12 @@ impl Node {
     pub(crate) async fn maintain_events(&self) {
         _ = self.store.started().wait_for(|started| *started).await;
         let events = self.store.events();
-        let mut backfill = events.due_backfill();
+        let mut due_backfill = events.due_backfill();
         let mut compaction = self.store.compaction_status();
         // Backfill again whenever the live peers change, because a node that was down may return with older events.
         let mut backfilled_from = Vec::new();
         loop {
-            let due = *backfill.borrow_and_update();
+            let due = *due_backfill.borrow_and_update();
             let peers: Vec<_> = peer::live_peers(&self.store).iter().map(|node| (node.id, node.incarnation)).collect();
             let is_done = if due.is_none() && peers == backfilled_from {
                 true
@@ -46,6 +46,7 @@ impl Node {
             if is_done {
                 backfilled_from = peers;
             }
+
             let compacted = compaction.borrow_and_update().position;
             if compacted > events.erased_position() {
                 self.store.erase_deleted_events(compacted).await;
@@ -55,8 +56,9 @@ impl Node {
             {
                 events.complete_backfill(due);
             }
+
             tokio::select! {
-                _ = backfill.changed() => {}
+                _ = due_backfill.changed() => {}
                 _ = compaction.changed() => {}
                 () = sleep(BACKFILL_RETRY_DELAY), if !is_done => {}
                 () = sleep(PEER_CHECK_INTERVAL), if events.missing_up_to(EventScope::All).is_some() => {}
@@ -84,7 +86,8 @@ impl Node {
                 Some(_) => return Backfill::PeerIncomplete,
             };
             let is_backfilled = page.is_backfilled;
-            if !self.store.events().prepend(scope, page) {
+            let has_made_progress = self.store.events().prepend(scope, page);
+            if !has_made_progress {
                 return if is_backfilled { Backfill::Complete } else { Backfill::PeerIncomplete };
             }
         }

@@ -27,10 +27,14 @@ impl LastBackup {
     /// Keeps the latest of `times` and the current value. A time in the future ranks below all others, so that a fast
     /// clock cannot hide later backups.
     pub fn merge(&self, times: impl IntoIterator<Item = Stamp>, now: Stamp) {
-        let rank = |at: &Stamp| (at.saturating_sub(now) <= CLOCK_SKEW_MAX_MS, *at);
+        let rank = |at: &Stamp| {
+            let is_plausible = at.saturating_sub(now) <= CLOCK_SKEW_MAX_MS;
+            (is_plausible, *at)
+        };
         self.0.send_if_modified(|current| {
             let latest = times.into_iter().chain(*current).max_by_key(rank);
-            mem::replace(current, latest) != latest
+            let previous = mem::replace(current, latest);
+            previous != latest
         });
     }
 

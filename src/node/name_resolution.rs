@@ -52,6 +52,7 @@ impl Node {
     /// Updates the metric, logs what changed since the names in `before` were failing, and returns those failing now.
     fn report_lookup_problems(&self, before: &BTreeSet<String>) -> BTreeSet<String> {
         static LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+        const RECOVERY_SUBJECT: &str = "";
         let problems = resolver::problems();
         self.sessions.metrics.failing_names.set(problems.len() as i64);
         for problem in &problems {
@@ -59,7 +60,7 @@ impl Node {
                 tracing::warn!("{problem}");
             }
         }
-        if problems.is_empty() && !before.is_empty() && LOG_THROTTLE.is_due("") {
+        if problems.is_empty() && !before.is_empty() && LOG_THROTTLE.is_due(RECOVERY_SUBJECT) {
             tracing::info!("name resolution works again");
         }
         problems.into_iter().map(|problem| problem.name).collect()

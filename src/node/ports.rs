@@ -36,7 +36,10 @@ impl NodeListeners {
     /// # Errors
     /// If one of them cannot be opened.
     pub fn open(config: &Config, client: Option<TcpListener>) -> Result<Self> {
-        let client = client.map_or_else(|| bind_configured_port("client", config.client), Ok)?;
+        let client = match client {
+            Some(already_open) => already_open,
+            None => bind_configured_port("client", config.client)?,
+        };
         Ok(Self {
             client,
             admin: bind_configured_port("admin", config.admin)?,

@@ -36,7 +36,7 @@ use crate::{
 
 /// How long after the auth hook's last failure the node counts as admitting nobody. This has to expire, because a
 /// withdrawn node gets no clients and so would never notice that the hook has recovered.
-const HOOK_RETRY_DELAY: Duration = Duration::from_secs(10);
+const HOOK_FAILURE_TTL: Duration = Duration::from_secs(10);
 
 /// How long a node keeps reporting that it was full.
 const FULL_REPORT_DURATION: Duration = Duration::from_secs(5);
@@ -123,21 +123,27 @@ impl Node {
 
     /// Records the reports of all other members. `None` stands for a member that did not respond.
     pub(crate) fn update_other_nodes(&self, reports: impl Iterator<Item = (NodeId, Option<OtherNode>)>) {
-        let before = self.service.others.lock().clone();
+        let previous = self.service.others.lock().clone();
         // One late response from the last old node must not end a withdrawal, so its report stands until it is declared
         // down.
         let last_report = |id| {
             let is_live = self.store.read(|state| state.node(id).is_some_and(|node| node.live));
-            before.iter().find(|other| other.id == id && is_live)?.after_missed_report()
+            if !is_live {
+                return None;
+            }
+            previous.iter().find(|other| other.id == id)?.after_missed_report()
         };
         let members: Vec<_> = reports.map(|(id, report)| report.or_else(|| last_report(id))).collect();
         let have_all_reported = members.iter().all(Option::is_some);
         self.service.is_only_member.store(members.is_empty(), Relaxed);
         let others: Vec<_> = members.into_iter().flatten().collect();
-        if let Some(own) = self.client_tls.as_ref().and_then(PortTls::summary) {
+
+        if let Some(own_certificate) = self.client_tls.as_ref().and_then(PortTls::summary) {
             let mut certificates = others.iter().filter_map(|other| other.baseline.as_ref()?.certificate.as_ref());
-            self.service.shares_name.fetch_or(certificates.any(|other| other.shares_name_with(&own)), Relaxed);
+            let shares_name = certificates.any(|other| other.shares_name_with(&own_certificate));
+            self.service.shares_name.fetch_or(shares_name, Relaxed);
         }
+
         let own = self.service_status();
         let handshakes = self.sessions.metrics.outcomes.handshakes();
         self.service.judge.lock().observe(
@@ -159,8 +165,10 @@ impl Node {
         self.update_verdict(&own, &others, lacks_worker);
         // The verdict is one of the problems.
         own.problems = self.service_problems();
+
         let cause = withdrawal_cause(self.store.node(), &own, &others);
         self.health.set_withdrawal(cause.map(|cause| describe_withdrawal(&self.config.name, &own, cause)));
+
         let has_old_node = others.iter().any(|other| other.is_older_and_differs_from(&own));
         self.sessions.refusal_delay.set_old_node_may_admit(has_old_node);
         self.sessions.refusal_delay.forget_old_refusals();
@@ -204,11 +212,12 @@ impl Node {
             };
             judge.verdict(&mut own, others)
         };
+
         let is_overridden = self.service.overridden.lock().contains(problem_kind::REFUSALS);
         let mut verdict = self.service.verdict.lock();
-        let was_judged = verdict.is_some();
+        let had_verdict = verdict.is_some();
         *verdict = if is_overridden { None } else { new_verdict };
-        if !was_judged && let Some(verdict) = &*verdict {
+        if !had_verdict && let Some(verdict) = &*verdict {
             let users: Vec<_> = verdict.refused_users().iter().take(LOGGED_USERS_MAX).map(User::as_str).collect();
             tracing::warn!(?users, "this node fails its deploy check: {verdict}");
         }
@@ -237,19 +246,22 @@ impl Node {
 
     pub(crate) fn service_problems(&self) -> Vec<ServiceProblem> {
         let backend = self.chat.hooks.as_ref().and_then(|hooks| hooks.failures.last_failure());
-        let others = [
+        let warnings = [
             (problem_kind::BACKEND, backend.filter(|failure| failure.is_repeated()).map(|failure| failure.why)),
             (problem_kind::CLIENT_CERTIFICATE, self.client_tls.as_ref().and_then(PortTls::renewal_warning)),
             (problem_kind::WEBHOOK, self.webhook.failure_warning()),
             (problem_kind::FULL, self.capacity.recent_full_reason(FULL_REPORT_DURATION)),
         ];
-        let others = others.into_iter().filter_map(|(kind, why)| Some(ServiceProblem::new(kind, why?)));
+        let warnings = warnings.into_iter().filter_map(|(kind, why)| Some(ServiceProblem::new(kind, why?)));
         let certificates = self.certificates.iter().filter_map(certificate_problem);
-        let all = self.authentication_problem().into_iter().chain(certificates).chain(others);
+        let all = self.authentication_problem().into_iter().chain(certificates).chain(warnings);
         let mut problems: Vec<_> = all.chain(self.service.verdict()).collect();
+
         let overridden = self.service.overridden.lock();
         for problem in &mut problems {
-            problem.admits_nobody &= !overridden.contains(&problem.kind);
+            if overridden.contains(&problem.kind) {
+                problem.admits_nobody = false;
+            }
         }
         problems
     }
@@ -271,7 +283,7 @@ impl Node {
                     Certainty::IfRulesDiffer
                 };
                 Some(ServiceProblem {
-                    admits_nobody: failure.age < HOOK_RETRY_DELAY,
+                    admits_nobody: failure.age < HOOK_FAILURE_TTL,
                     certainty,
                     ..ServiceProblem::new(problem_kind::HOOK, failure.why)
                 })

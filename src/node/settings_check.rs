@@ -20,10 +20,13 @@ pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> O
     if cluster.limits == Limits::UNBOUNDED {
         return None;
     }
-    let awaits_upgrade = !store.cluster_supports(level::HISTORY_GRACE) && !config.history_grace.is_zero();
+
     // A longer grace period is not reported, because a new or mixed cluster cannot store it yet.
-    cluster.grace_ms = cluster.grace_ms.max(config.limit_settings(explicit_defaults).grace_ms.unwrap_or_default());
+    let own_grace_ms = config.limit_settings(explicit_defaults).grace_ms.unwrap_or_default();
+    cluster.grace_ms = cluster.grace_ms.max(own_grace_ms);
     let differences = config.limit_differences(explicit_defaults, &cluster).join(", ");
+
+    let awaits_upgrade = !store.cluster_supports(level::HISTORY_GRACE) && !config.history_grace.is_zero();
     let rule = if !store.cluster_supports(level::DECLARED_LIMITS) {
         "A node running an earlier version applies its own values when it is the leader"
     } else if awaits_upgrade {

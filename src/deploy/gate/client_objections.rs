@@ -42,7 +42,9 @@ pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
     objections.extend(untried_rules(history, &judged, step));
     objections.extend(last_admitting_node(now, step));
     objections.extend(missing_returns(history, now, step));
-    objections.retain(|objection| objection.kind != ObjectionKind::Doubt || step.phase != Phase::End);
+    if step.phase == Phase::End {
+        objections.retain(|objection| objection.kind != ObjectionKind::Doubt);
+    }
     objections
 }
 
@@ -52,8 +54,11 @@ pub fn find_for_node(history: &History, now: &Cluster, id: &str, step: Step) -> 
     if step.phase != Phase::BeforeUpgrade {
         return verdict(now, node).into_iter().chain(unreached(history, now, node)).collect();
     }
-    // Never object to upgrading a node that is not serving, because the upgrade is the remedy.
-    let others = now.nodes.iter().filter(|other| other.id != id && node.is_serving());
+    // Ignore the other nodes' verdicts if this one is not serving, because the upgrade is the remedy.
+    if !node.is_serving() {
+        return last_admitting_node(now, step).into_iter().collect();
+    }
+    let others = now.nodes.iter().filter(|other| other.id != id);
     others.filter_map(|other| verdict(now, other)).chain(last_admitting_node(now, step)).collect()
 }
 
@@ -81,7 +86,9 @@ fn verdict(now: &Cluster, node: &Member) -> Option<Objection> {
 fn refused_sessions(history: &History, restarted: &[&Member], step: Step) -> Option<Objection> {
     let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).collect();
     let old: Vec<_> = history.old_processes().map(|node| node.service.as_ref()).collect();
-    if restarted.len() < old.len() || step.moves.returned * 2 >= step.moves.moved {
+    let has_old_nodes_left = restarted.len() < old.len();
+    let has_half_returned = step.moves.returned * 2 >= step.moves.moved;
+    if has_old_nodes_left || has_half_returned {
         return None;
     }
     let proven = find_new_refusals(&new, &old).into_iter().find(|refusals| refusals.evidence == Evidence::Proven)?;
@@ -95,6 +102,7 @@ fn unreached(history: &History, now: &Cluster, node: &Member) -> Option<Objectio
     if service.was_probed || service.last_admission_ms.is_some() {
         return None;
     }
+
     let others = || now.nodes.iter().filter(|other| other.id != node.id).filter_map(|other| other.service.as_ref());
     let had_balancer = before.service.as_ref().is_some_and(|service| service.has_balancer);
     let uptime = Duration::from_secs(node.uptime_seconds?);
@@ -128,21 +136,28 @@ fn untried_rules(history: &History, restarted: &[&Member], step: Step) -> Option
     if !matches!(step.phase, Phase::BeforeStop | Phase::BeforeUpgrade) {
         return None;
     }
+
     let has_new_rules =
         |new: &&ServiceStatus| history.old_processes().filter_map(Member::rules).any(|old| old != new.rules);
     let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).filter(has_new_rules).collect();
     let old: Vec<_> = history.old_processes().filter_map(|node| node.service.as_ref()).collect();
+    if new.is_empty() {
+        return None;
+    }
+
     let is_untried = |accepted: fn(&ServiceStatus) -> u64| {
         let sum = |nodes: &[&ServiceStatus]| nodes.iter().map(|node| accepted(node)).sum::<u64>();
         sum(&new) < sum(&old).min(TRIAL_SAMPLE_MIN)
     };
-    let is_doubtful =
+    let has_little_traffic =
         is_untried(|service| service.recent.clients.accepted) || is_untried(|service| service.recent.events.accepted);
-    let why = "few clients have tried the new settings yet".to_owned();
-    // The clients that this step has just moved may be the first to try them.
-    let awaits_first_client = step.moves.moved > 0 && new.iter().all(|new| new.last_admission_ms.is_none());
+    // The clients that this step has just moved may be the first to try the rules.
+    let awaits_first_client = step.moves.moved > 0 && new.iter().all(|service| service.last_admission_ms.is_none());
+
+    // A new key makes the gate wait again.
     let key = format!("untried/{}", if awaits_first_client { step.node? } else { "" });
-    (!new.is_empty() && (is_doubtful || awaits_first_client)).then(|| doubt(key, why, FIRST_TRAFFIC_GRACE))
+    let why = "few clients have tried the new settings yet".to_owned();
+    (has_little_traffic || awaits_first_client).then(|| doubt(key, why, FIRST_TRAFFIC_GRACE))
 }
 
 /// Objects to touching the only node that can admit clients.
@@ -154,12 +169,15 @@ fn last_admitting_node(now: &Cluster, step: Step) -> Option<Objection> {
     let service = node.service.as_ref().filter(|service| service.can_admit())?;
     // A hook that fails for nodes with the same rules would fail for this one too.
     let is_worse = |other: &ServiceStatus| {
-        !other.can_admit()
-            && (other.rules != service.rules || other.problems.iter().any(|problem| problem.kind != problem_kind::HOOK))
+        // A hook that fails for a node with the same rules would fail for this one too.
+        let shares_failure =
+            other.rules == service.rules && other.problems.iter().all(|problem| problem.kind == problem_kind::HOOK);
+        !other.can_admit() && !shares_failure
     };
     let mut others = now.nodes.iter().filter(|other| other.id != node.id);
+    let is_last = others.all(|other| other.service.as_ref().is_some_and(is_worse));
     let why = format!("{} is the only node that can admit clients: see moim status", node.name);
-    others.all(|other| other.service.as_ref().is_some_and(is_worse)).then(|| refusal(why.clone(), why, Duration::ZERO))
+    is_last.then(|| refusal(why.clone(), why, Duration::ZERO))
 }
 
 /// Objects if no moved client has returned, and nothing else shows that clients reach the other nodes.
@@ -167,7 +185,7 @@ fn missing_returns(history: &History, now: &Cluster, step: Step) -> Option<Objec
     let StepMoves { moved, returned, returned_earlier, elapsed } = step.moves;
     let has_changed = |node: &Member| {
         history.at_beginning(node).is_some_and(|old| {
-            (&old.version, old.rules()) != (&node.version, node.rules()) || old.client_address != node.client_address
+            old.version != node.version || old.rules() != node.rules() || old.client_address != node.client_address
         })
     };
     let sample_min = if returned_earlier > 0 && now.nodes.iter().any(has_changed) {
@@ -180,16 +198,19 @@ fn missing_returns(history: &History, now: &Cluster, step: Step) -> Option<Objec
     if step.phase == Phase::Draining || has_returned_elsewhere || moved < sample_min {
         return None;
     }
+
     // The clients may have come back and been refused: without a balancer they retry their own node, and their sessions
     // may have expired.
     let accounts_for_clients = |node: &Member| {
         let Some(service) = &node.service else { return returned > 0 };
-        let came_back = if step.node == Some(&node.id) {
+        let is_step_node = step.node == Some(&node.id);
+        let refused = if is_step_node {
             service.recent.clients.refused_for(ClientCause::NotReady.as_str())
         } else {
             service.recent.sessions.refused_for(ClientCause::Expired.as_str())
         };
-        came_back * 4 >= moved || (has_admitted_within(service, elapsed) && step.node != Some(&node.id))
+        let has_refused_a_quarter = refused * 4 >= moved;
+        has_refused_a_quarter || (!is_step_node && has_admitted_within(service, elapsed))
     };
     let why =
         format!("none of the {moved} moved clients has returned: check that the balancer reaches the other nodes");

@@ -52,9 +52,9 @@ impl History {
 
     pub fn assume_planned_restarts(&mut self, now: &Cluster) {
         for node in &now.nodes {
-            let next = self.at_beginning(node).and_then(|before| before.incarnation).map(|before| before + 1);
-            if next.is_some() && node.incarnation >= next {
-                self.restarted.insert(node.id.clone(), next);
+            let Some(initial) = self.at_beginning(node).and_then(|before| before.incarnation) else { continue };
+            if node.incarnation.is_some_and(|current| current > initial) {
+                self.restarted.insert(node.id.clone(), Some(initial + 1));
             }
         }
     }
@@ -82,6 +82,9 @@ impl History {
 
     /// The incarnation that a node should have, unless it restarted outside the deploy.
     pub fn expected_incarnation(&self, node: &Member) -> Option<u64> {
-        self.restarted.get(&node.id).copied().unwrap_or_else(|| self.at_beginning(node)?.incarnation)
+        match self.restarted.get(&node.id) {
+            Some(after_restart) => *after_restart,
+            None => self.at_beginning(node)?.incarnation,
+        }
     }
 }

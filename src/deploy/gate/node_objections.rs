@@ -59,7 +59,8 @@ fn fault(node: &Member, topic: &str, why: String, grace: Duration) -> Objection 
 
 fn unplanned_restart(history: &History, node: &Member) -> Option<Objection> {
     let why = format!("{} restarted unexpectedly during this deploy: see its log", node.name);
-    (node.incarnation? > history.expected_incarnation(node)?).then(|| fault(node, "restart", why, Duration::ZERO))
+    let has_restarted = node.incarnation? > history.expected_incarnation(node)?;
+    has_restarted.then(|| fault(node, "restart", why, Duration::ZERO))
 }
 
 /// Objects to a node that could not take over the work of the next one.
@@ -77,6 +78,7 @@ fn unavailability(history: &History, now: &Cluster, node: &Member, step: Step) -
         Condition::Behind if step.phase != Phase::Draining => format!("{name} is behind"),
         Condition::Behind | Condition::Operational => return None,
     };
+
     let why = if !matches!(step.phase, Phase::Watch | Phase::End)
         && let Some(next) = step.node.and_then(|id| now.node_by_id(id))
         && next.id != node.id
@@ -87,6 +89,7 @@ fn unavailability(history: &History, now: &Cluster, node: &Member, step: Step) -
     } else {
         why
     };
+
     Some(match node.condition {
         Condition::Down => fault(node, "down", why, DOWN_GRACE),
         Condition::Unresponsive if !node.is_voter && !history.is_touched(node, step) => {
@@ -105,9 +108,13 @@ fn would_lose_quorum(now: &Cluster, stopped: &Member) -> bool {
 /// True unless the problem predates the deploy.
 fn is_new(history: &History, now: &Cluster, node: &Member, problem: &ServiceProblem) -> bool {
     let kind = problem.kind.as_str();
-    // A broken link can cost the quorum however old it is. Refusals are left to `client_objections`.
-    if [problem_kind::LINK, problem_kind::REFUSALS].contains(&kind) {
-        return kind == problem_kind::LINK;
+    // A broken link can cost the quorum however old it is.
+    if kind == problem_kind::LINK {
+        return true;
+    }
+    // Refusals are left to `client_objections`.
+    if kind == problem_kind::REFUSALS {
+        return false;
     }
     // A failing webhook loses nothing, and mixed versions cause the same warning.
     if kind == problem_kind::WEBHOOK && (history.before.is_none() || node.service.is_none()) {
@@ -119,32 +126,38 @@ fn is_new(history: &History, now: &Cluster, node: &Member, problem: &ServiceProb
     if kind == problem_kind::KEYS && before.service.is_none() && !problem.admits_nobody {
         return false;
     }
+
+    !existed_before(history, before, kind) || is_from_earlier_run(history, now, node, before, kind)
+}
+
+/// `before` is the node's state when the deploy began.
+fn existed_before(history: &History, before: &Member, kind: &str) -> bool {
+    let mut old_nodes = history.nodes_at_beginning().iter();
+    let is_application_failure = [problem_kind::HOOK, problem_kind::BACKEND, problem_kind::WEBHOOK].contains(&kind);
+    if !is_application_failure {
+        return old_nodes.any(|other| other.id == before.id && other.problem(kind).is_some());
+    }
+
     // A node notices an application failure only when it sends a request, so nodes with the same rules count as
     // witnesses.
-    let is_shared = [problem_kind::HOOK, problem_kind::BACKEND, problem_kind::WEBHOOK].contains(&kind);
-    let mut witnesses = history.nodes_at_beginning().iter().filter(|other| {
-        if is_shared {
-            other.rules() == before.rules() || other.rules().is_none() || before.rules().is_none()
-        } else {
-            other.id == before.id
-        }
-    });
+    let is_witness =
+        |other: &Member| other.rules() == before.rules() || other.rules().is_none() || before.rules().is_none();
     let fails_often = |other: &Member| other.service.as_ref().is_some_and(|service| service.fails_often(kind));
-    let was_there = witnesses.any(|other| other.problem(kind).is_some() || (is_shared && fails_often(other)));
-    !was_there || is_from_earlier_run(history, now, node, before, kind)
+    old_nodes.any(|other| is_witness(other) && (other.problem(kind).is_some() || fails_often(other)))
 }
 
 /// True if an earlier run of this deploy gave the node this problem, and would give it to other nodes too. Those are
 /// healthy only because they still have the old rules, or keys that they fetched earlier.
 fn is_from_earlier_run(history: &History, now: &Cluster, node: &Member, before: &Member, kind: &str) -> bool {
-    let is_still_healthy = |other: &Member| {
-        !history.is_restarted(other)
-            && (kind == problem_kind::KEYS || other.rules() != node.rules())
-            && other.problem(kind).is_none()
+    if !history.is_restarted(node) || node.rules().is_none() || before.problem(kind).is_none() {
+        return false;
+    }
+
+    let is_about_keys = kind == problem_kind::KEYS;
+    let had_new_rules_already = node.rules() == before.rules();
+    let would_be_affected = |other: &Member| {
+        let is_healthy_old_node = !history.is_restarted(other) && other.problem(kind).is_none();
+        is_healthy_old_node && other.rules().is_some() && (is_about_keys || other.rules() != node.rules())
     };
-    history.is_restarted(node)
-        && node.rules().is_some()
-        && (kind == problem_kind::KEYS || node.rules() == before.rules())
-        && before.problem(kind).is_some()
-        && now.nodes.iter().filter(|other| other.rules().is_some()).any(is_still_healthy)
+    (is_about_keys || had_new_rules_already) && now.nodes.iter().any(would_be_affected)
 }

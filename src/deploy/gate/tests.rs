@@ -48,7 +48,10 @@ impl GateRunner {
         for Argument { key, value, .. } in fields {
             let value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
             let path = || key.iter().flat_map(|key| key.split('.'));
-            self.change(name, |node| *path().fold(node, |parent, field| &mut parent[field]) = value.clone());
+            self.change(name, |node| {
+                let field = path().fold(node, |parent, segment| &mut parent[segment]);
+                *field = value.clone();
+            });
         }
     }
 
@@ -80,6 +83,7 @@ impl GateRunner {
         };
         let node = args.next_pos().map(|node| node.value.as_str());
         args.reject_rest()?;
+
         let moves = StepMoves { moved, returned, returned_earlier, elapsed: Duration::from_secs(10) };
         let status = self.status()?;
         let at = self.now;

@@ -16,6 +16,7 @@ use goldenscript::Command;
 use super::*;
 use crate::script_directory;
 
+const PEER_ID: NodeId = 1;
 const STEPS_PER_REPORT: u32 = 5;
 const STEPS_PER_SECOND: u32 = 100;
 
@@ -69,7 +70,7 @@ impl PaceRunner {
             }
             let connects = self.serve();
             if step % STEPS_PER_REPORT == 0 && !self.peer.is_silent {
-                pace.record(1, connects, self.now);
+                pace.record(PEER_ID, connects, self.now);
             }
             if step % self.step_stride != 0 {
                 self.now += STEP_INTERVAL;
@@ -101,6 +102,7 @@ impl PaceRunner {
             self.pace = Some(pace);
             return Ok(format!("{closes}, {} remain", self.remaining));
         }
+
         let took = self.now.as_secs_f64();
         while self.peer.capacity > 0.0 && self.arrivals.front().is_some_and(|arrival| arrival.is_finite()) {
             self.serve();

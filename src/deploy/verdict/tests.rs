@@ -128,10 +128,13 @@ impl VerdictRunner {
         };
         let responding = [&self.reports["a"], &self.reports["b"]].into_iter().filter(|report| report["down"] != true);
         let others: Vec<_> = responding.map(other).collect();
+
         let service = self.service();
         let report = &self.reports["new"];
         let Process { judge, evidence, handshakes, clients, .. } = &mut self.process;
-        judge.observe(&service, &others, others.len() == 2, evidence, handshakes);
+        let all_responded = others.len() == 2;
+        judge.observe(&service, &others, all_responded, evidence, handshakes);
+
         let certificate: Option<CertificateSummary> = parse(&report["certificate"]);
         let mut own = OwnNode {
             service: &service,
@@ -204,41 +207,48 @@ fn verdict_matches_the_golden_scripts() {
 fn strangers_never_cause_a_verdict() {
     const STRANGER_CAUSES: [&str; 9] =
         ["no_token", "malformed", "signature", "expired", "application", "hook", "address_limit", "not_ready", "tls"];
-    let foreign = [
+    let foreign_handshakes = [
         HandshakeProperty::Path("/other".to_owned()),
         HandshakeProperty::Origin("https://other.example".to_owned()),
         HandshakeProperty::Namespace("/other".to_owned()),
     ];
-    let everybody = users(&["*20"]);
+    let regular_users = users(&["*20"]);
     let bot = User::new("bot").unwrap();
     let other_application = Fingerprint(1);
     let visitors: Vec<_> = (0..1000).map(|nth| User::new(format!("visitor{nth}")).unwrap()).collect();
+
     for seed in 1..=200_u64 {
         let mut state = seed;
         let mut random = |below: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             ((state >> 33) % below) as usize
         };
-        let mut runner = VerdictRunner::deploy(true);
+        let is_changed = true;
+        let mut runner = VerdictRunner::deploy(is_changed);
         runner.reports.get_mut("a").unwrap()["refused_token_kinds"] = json!([other_application]);
         runner.ask();
+
         let gets_users = seed % 2 == 0;
         for second in 0..100 {
             for _ in 0..random(20) {
                 match random(7) {
                     0 | 1 => runner.count_refusals(STRANGER_CAUSES[random(9)], 1 << random(20)),
-                    2 => runner.refuse_handshake(&foreign[random(3)]),
+                    2 => runner.refuse_handshake(&foreign_handshakes[random(3)]),
                     3 => runner.refuse(ClientCause::Issuer, &bot, None),
-                    4 => runner.refuse(ClientCause::Expired, &everybody[random(20)], None),
+                    4 => runner.refuse(ClientCause::Expired, &regular_users[random(20)], None),
                     5 => runner.refuse(ClientCause::Audience, &visitors[random(1000)], Some(other_application)),
-                    _ if gets_users && random(20) == 0 => runner.admit(&everybody[random(20)]),
+                    _ if gets_users && random(20) == 0 => runner.admit(&regular_users[random(20)]),
                     _ => {}
                 }
             }
             assert_eq!(runner.ask(), None, "seed {seed}, second {second}");
         }
-        // The same node still notices when real users are refused.
-        users(&["*41"])[20..].iter().for_each(|user| runner.refuse(ClientCause::Issuer, user, None));
+
+        // The same node still notices when more real users are refused than served.
+        let more_users = users(&["*41"]);
+        for user in &more_users[regular_users.len()..] {
+            runner.refuse(ClientCause::Issuer, user, None);
+        }
         assert!(matches!(runner.ask(), Some(DeployVerdict::RefusesUsers(_))), "seed {seed}");
     }
 }

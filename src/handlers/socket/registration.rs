@@ -55,11 +55,8 @@ impl SocketRef {
 
     /// Logs an error if a handler takes a [`State`](crate::State) that does not exist.
     fn check_state_extractors<H: EventHandler<T>, T>(&self) {
-        let missing = self
-            .handlers
-            .as_ref()
-            .and_then(|handlers| find_unset_state_extractor(&handlers.chat.team.states, &H::takes()));
-        if let Some(missing) = missing {
+        let Some(handlers) = &self.handlers else { return };
+        if let Some(missing) = find_unset_state_extractor(&handlers.chat.team.states, &H::takes()) {
             tracing::error!(
                 ns = self.ns(),
                 "a handler of this namespace cannot run: {missing} was not given with state(value)"

@@ -38,7 +38,8 @@ pub fn paced<'a, C: Closable + 'a>(
             return None;
         }
         pacer.wait_for_step().await;
-        Some((pacer.step(deadline()), (pacer, deadline)))
+        let batch = pacer.step(deadline());
+        Some((batch, (pacer, deadline)))
     });
     batches.flat_map(stream::iter)
 }
@@ -134,7 +135,8 @@ fn poll_connects(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, us
     };
     let reports = stream::unfold(Duration::ZERO, move |delay| async move {
         sleep(delay).await;
-        Some((request().await.map(|connects| (node, connects)), REPORT_INTERVAL))
+        let report = request().await.map(|connects| (node, connects));
+        Some((report, REPORT_INTERVAL))
     });
     reports.filter_map(std::future::ready).boxed()
 }

@@ -69,7 +69,11 @@ impl AccessSettingsChecker {
 
     /// True if any other node's last broadcast differs from this node's settings. `None` if no node has broadcast yet.
     pub fn has_differences(&self) -> Option<bool> {
-        self.differences.lock().values().map(|peer| !peer.descriptions.is_empty()).max()
+        let differences = self.differences.lock();
+        if differences.is_empty() {
+            return None;
+        }
+        Some(differences.values().any(|peer| !peer.descriptions.is_empty()))
     }
 
     /// A warning for each node whose settings differ from this one's.
@@ -85,19 +89,20 @@ impl AccessSettingsChecker {
         node: String,
         theirs: &[(String, String)],
     ) {
-        let differs = |(name, own): (String, String)| {
-            let (_, there) = theirs.iter().find(|(their_name, value)| *their_name == name && *value != own)?;
+        let describe_difference = |(name, here): (String, String)| {
+            let (_, there) = theirs.iter().find(|(their_name, value)| *their_name == name && *value != here)?;
             Some(match &*name {
                 JWT_KEYS_SETTING => format!("{name} contains different keys there"),
-                _ => format!("{name} is \"{own}\" here and \"{there}\" there"),
+                _ => format!("{name} is \"{here}\" here and \"{there}\" there"),
             })
         };
         let descriptions: Vec<String> =
-            comparable_access_settings(config, auth).into_iter().filter_map(differs).collect();
+            comparable_access_settings(config, auth).into_iter().filter_map(describe_difference).collect();
+
         let mut differences = self.differences.lock();
-        let before = differences.get(&node).filter(|before| before.descriptions == descriptions);
-        let was_logged = before.is_some_and(|before| before.is_repeated);
-        let peer = PeerDifferences { descriptions, is_repeated: before.is_some(), received_at: Instant::now() };
+        let same_as_before = differences.get(&node).filter(|before| before.descriptions == descriptions);
+        let was_logged = same_as_before.is_some_and(|before| before.is_repeated);
+        let peer = PeerDifferences { descriptions, is_repeated: same_as_before.is_some(), received_at: Instant::now() };
         if !was_logged && let Some(warning) = peer.warning(&node) {
             tracing::warn!("{warning}");
         }
