@@ -133,6 +133,7 @@ pub fn is_nested_too_deep(json: &str) -> bool {
         match rest.as_bytes()[at] {
             b'[' | b'{' => depth += 1,
             b'"' => {
+                // Skip the string.
                 rest = push_minified_string(&rest[at + 1..], &mut String::new());
                 continue;
             }
@@ -212,6 +213,7 @@ pub(crate) fn replace_rejected_values(json: &str) -> Cow<'_, str> {
         b'{' | b'}' => None,
         _ => match token.parse::<f64>() {
             Ok(value) if value.is_finite() && is_short_number(token) => None,
+            // serde_json writes an infinite number as `null`.
             value => Some(serde_json::json!(value.ok()).to_string()),
         },
     })

@@ -47,7 +47,7 @@ pub(crate) enum Role {
     ClusterLimit(Limit),
 }
 
-/// Table columns that are not fields of [`Key`], because adding a field would break code that lists all of them.
+/// The table's remaining columns. Adding them to the public [`Key`] would break code that lists all of its fields.
 struct PrivateColumns {
     name: &'static str,
     open_connections: OpenConnections,
@@ -128,7 +128,7 @@ pub fn flag_for_synonym(flag: &str) -> Option<String> {
     SETTING_NAME_SYNONYMS.iter().find(|(synonym, _)| as_flag(synonym) == flag).map(|(_, name)| as_flag(name))
 }
 
-/// Finds the key whose name, formatted by `write`, equals `text`. The error is the closest match.
+/// Finds the key whose name, formatted by `format_name`, equals `text`. The error is the closest match.
 fn find_setting_or_suggest<C>(
     keys: &'static [Key<C>],
     text: &str,

@@ -82,7 +82,7 @@ impl LimitPlan {
         Self { in_force: NamedLimits::of(in_force), next: NamedLimits::of(&next), ..Self::default() }
     }
 
-    /// Today's schedule, on a clock that started with the grace period.
+    /// The schedule before the deploy. Time 0 is the start of the grace period, so the current time is `waited_ms`.
     fn current_schedule(&self) -> LimitSchedule {
         let in_force = self.in_force.by_key();
         let values = self.pending.by_key();

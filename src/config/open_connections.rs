@@ -66,6 +66,7 @@ fn value_as_set(key: &FullKey, config: &FullConfig) -> BTreeSet<String> {
 mod tests {
     use super::{OpenConnections::*, *};
 
+    /// The node's clients need 10 connections.
     fn effects(settings: &[(&str, &str)]) -> Vec<(&'static str, OpenConnections)> {
         let written = settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
         effects_of_changes(&FullConfig::default(), &FullConfig::read_known(&written), needed_connections(4, 3))

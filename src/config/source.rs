@@ -347,8 +347,8 @@ fn is_setting_env_var(name: &str) -> bool {
         && !is_from_kubernetes()
 }
 
-/// True if a `MOIM_ADMIN` value can only be a command's target: a URL, a host name or several addresses. A node needs
-/// an IP address to listen on.
+/// `MOIM_ADMIN` also tells CLI commands which nodes to contact. True if the value can only be meant for that: a URL, a
+/// host name or several addresses. A node needs an IP address to listen on.
 fn is_admin_value_for_cli(text: &str) -> bool {
     let has_host_name = |address: &str| {
         let host_port = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());

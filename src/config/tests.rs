@@ -112,6 +112,8 @@ fn every_key_is_set_from_every_source_in_order_of_precedence() {
         if default.is_empty() {
             continue; // This key has no default to go back to.
         }
+
+        // Later sources win.
         let over_file = file().environment(variable(&default)).expect(key.name);
         let (restored, _) = value_and_origin(over_file);
         assert_eq!(restored, default, "environment over file: {}", key.name);
@@ -189,21 +191,28 @@ fn quotes_and_line_ends_are_stripped_from_variables() {
 
 #[test]
 fn conflicting_settings_are_refused_with_a_remedy() {
+    // Timeouts.
     assert!(config_error_for_flags([("session.ttl", "29s")]).contains("set it to 30s or more"));
     assert!(config_from_flags([("session.ttl", "30s")]).is_ok());
     assert!(config_error_for_flags([("node.timeout", "10s")]).contains("node.isolation"));
     assert!(config_error_for_flags([("drain.window", "29s")]).contains("shorter than drain.deadline"));
     assert!(config_from_flags([("drain.window", "28s")]).is_ok());
+
+    // The peer address.
     assert!(config_error_for_flags([("peer", "10.0.0.1:3200")]).contains("--cluster-secret-file"));
     assert!(config_from_flags([("peer", "10.0.0.1:3200"), ("cluster-secret-file", "secret")]).is_ok());
     assert!(
         config_error_for_flags([("peer", "0.0.0.0:3200"), ("cluster-secret-file", "secret")])
             .contains("--advertise-peer")
     );
+
+    // Forming a cluster.
     assert!(config_error_for_flags([("expect", "3")]).contains("--join"));
     assert!(config_error_for_flags([("expect", "0")]).contains("leave it out"));
     assert!(config_error_for_flags([("expect", "3"), ("join", "a:1")]).contains("list all nodes"));
     assert!(config_from_flags([("expect", "3"), ("join", "a:1,b:1")]).is_ok());
+
+    // The admin address.
     assert!(config_error_for_flags([("admin", "127.0.0.1:3200")]).contains("port 3200"));
     assert!(config_error_for_flags([("admin", "0.0.0.0:3100")]).contains("--admin-tokens-file"));
     assert!(config_from_flags([("admin", "0.0.0.0:3100"), ("admin-tokens-file", "operators")]).is_ok());

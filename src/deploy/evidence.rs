@@ -1,4 +1,5 @@
-//! Records which users this process has served and refused. The [verdict](super::verdict) counts users, never attempts.
+//! Records which users this process has served and refused. The deploy [verdict](super::verdict) counts users, never
+//! attempts.
 //!
 //! Refusals are recorded only for *known users*: those with a session, a validly signed token, or credentials that some
 //! node has admitted.

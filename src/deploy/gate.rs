@@ -59,7 +59,7 @@ pub struct Step<'a> {
     pub moves: StepMoves,
 }
 
-/// The clients that one step has moved.
+/// The clients that one step has *moved* (made to reconnect elsewhere).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StepMoves {
     pub moved: u64,
@@ -145,7 +145,7 @@ impl Gate {
         self.history.assume_planned_restarts(now);
     }
 
-    /// Judges the current status. `at` is the time since any fixed moment.
+    /// Judges `now`, the cluster's current status. `at` is the time since any fixed moment.
     pub fn judge(&mut self, now: &Cluster, step: Step, at: Duration) -> Decision {
         let now = &self.without_down_learners(now, step);
         self.history.observe(now);

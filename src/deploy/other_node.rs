@@ -45,7 +45,7 @@ pub struct Baseline {
     pub handshake: Option<UsualHandshake>,
     /// The certificate of its client port.
     pub certificate: Option<CertificateSummary>,
-    /// True if another node has had a certificate for the same name. Otherwise each node may have its own name.
+    /// True if another node has had a certificate for the same host name. Otherwise each node may have its own.
     pub shares_name: bool,
 }
 

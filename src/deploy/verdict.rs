@@ -1,5 +1,8 @@
 //! A node's verdict on itself: does it fail users that the old nodes serve? Both readiness and the deploy gate use it.
 //!
+//! A node's *rules* are the keys and settings that admit clients. An *old node* runs the rules or binary that this one
+//! replaces, and reports whom it has refused in its *baseline*.
+//!
 //! The verdict never asks why a client was refused, or which setting changed. The client runs the experiment instead: a
 //! changed node disconnects a known user that it refuses, so the user retries on an old node. If that node also refuses
 //! the user, the refusal is *acquitted*. Unknown clients are never evidence, however many there are.
@@ -91,11 +94,11 @@ pub struct OwnNode<'a> {
 #[derive(Default)]
 pub struct Judge {
     /// The rules and binaries of nodes that started before this one. A node that restarts unchanged is still an old
-    /// node.
+    /// node. `None` stands for a version that reports neither.
     old_deploys: BTreeSet<Option<DeployId>>,
     /// This node's rules when the evidence began. Reloading keys changes them.
     rules: Option<String>,
-    /// Sessions refused by old nodes whose version does not name the users.
+    /// The number of sessions refused by old nodes without a baseline. Each acquits one refusal, whoever the user.
     unnamed_acquittals: usize,
     waits_for_worker: bool,
     pub inherited: Option<InheritedVerdict>,
@@ -168,7 +171,7 @@ impl Judge {
         }
 
         let old = self.old_nodes(own.service, others);
-        // Run every rule, because each one updates its state.
+        // Run every check, because they update the evidence and this judge's state.
         let verdicts = [
             judge_certificate(own, others),
             self.judge_workers(own, &old, others),

@@ -10,7 +10,7 @@
 //! ada.on("joined", ({ user }) => {});        // a new user; `offline` and `online` tell who goes and comes back
 //! ada.on("message", ({ user, text }) => {}); // a private message, also one's own
 //! ada.emit("private message", { to: "bob", text: "hi", mid: crypto.randomUUID() }, console.log);
-//! // { ok: true, id: … }, console.log); // { ok: true, id: … }
+//! // { ok: true, id: … }
 //! ```
 
 use moim::{

@@ -222,6 +222,7 @@ impl ConfOperators<'_> {
         event: impl AsRef<str>,
         data: &T,
     ) -> Result<AckStream<V>, SendError> {
+        // A graceful shutdown waits for the ack.
         if let Some(socket) = self.socket
             && socket.connected()
             && let Some(transport) = service::transport_of_socket(socket)

@@ -28,6 +28,7 @@ pub struct Data<T>(pub T);
 /// Like [`Data`], but the handler is called even if the arguments are not a `T`.
 pub struct TryData<T>(pub Result<T, ParserError>);
 
+/// `$handle_error` decides whether a parse error fails the extraction.
 macro_rules! extractor {
     ($name:ident($target:ty), $error:ty, $handle_error:expr) => {
         impl<T: DeserializeOwned, A: Adapter> FromMessageParts<A> for $name<T> {

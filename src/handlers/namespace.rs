@@ -312,6 +312,7 @@ fn encode_event_arguments(event: &str, data: &(impl Serialize + ?Sized)) -> Resu
     match CommonParser.encode_value(data, Some(event)).map_err(|why| bad_request(&why))? {
         Value::Str(json, None) => {
             let mut args: Vec<Box<RawValue>> = serde_json::from_str(&json).map_err(|why| bad_request(&why))?;
+            // The first element is the event's name.
             args.remove(0);
             Ok(args)
         }

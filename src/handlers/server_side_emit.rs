@@ -68,6 +68,7 @@ impl<A: DeserializeOwned> Answers<A> {
         for node in nodes {
             let name = node.info.name;
             match responses.remove(&node.id) {
+                // The node has no handler for the event.
                 Some(PeerResponse::Unknown) => {}
                 Some(PeerResponse::ServerSide(Some(json))) => match serde_json::from_str::<A>(&json) {
                     Ok(response) => answers.push((name, response)),

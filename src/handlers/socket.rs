@@ -37,6 +37,7 @@ pub struct SocketRef {
     /// The id that the client sees, and keeps across reconnects. `io.to(id)` reaches the client on any node.
     pub id: Sid,
     socket: socketio::SocketRef,
+    /// `None` if the socket has no session.
     handlers: Option<Arc<SocketHandlers>>,
 }
 

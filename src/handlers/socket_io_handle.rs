@@ -43,6 +43,7 @@ impl SocketIo {
         BroadcastOperators { inner: selected, context }
     }
 
+    /// A lease keeps a dynamic namespace alive.
     fn lease(&self, ns: &str) -> Option<NamespaceLease> {
         self.cluster.chat_if_started()?.sessions.transports.dynamic_namespaces.lease(ns)
     }

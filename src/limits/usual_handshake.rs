@@ -1,7 +1,7 @@
 //! Describes how most clients connect, and counts the refusals of such handshakes as evidence of a bad deploy.
 //!
-//! A wrong path or origin is refused before the CONNECT, so the user is unknown. But a stranger's handshake differs
-//! from the usual one in the very property that it is refused for.
+//! A wrong path or origin is refused before the CONNECT, so the user is unknown. Only refusals for the *usual* path,
+//! origin and so on count, because a stranger, such as a scanner, is refused for an unusual one.
 
 use std::{collections::BTreeMap, fmt};
 

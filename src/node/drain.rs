@@ -264,7 +264,7 @@ impl Drainer {
 
     /// Waits until this node has neither a transport nor a quorum, which makes stopping a whole cluster quick. Nothing
     /// can reach the log then, and nothing needs to, because the node's next incarnation ends all of its sessions. A
-    /// node that has stalled or yielded its address counts as having no quorum.
+    /// node that has stalled, or found its address in use by another cluster, counts as having no quorum.
     async fn wait_until_isolated(&self) {
         let has_lost_leader =
             || self.health.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
@@ -361,6 +361,7 @@ impl Drainer {
         let mut transports: Vec<_> = self.sessions.clients.all().into_iter().map(|client| client.transport).collect();
         transports.retain(|transport| !transport.is_closed());
         shuffle(&mut transports);
+        // Proxied transports come first.
         transports.sort_by_key(|transport| !transport.is_proxied());
         let proxied = self.proxy.websockets();
         tracing::info!(transports = transports.len(), passing = proxied.len(), "moving all clients to other nodes");

@@ -1,8 +1,8 @@
 //! Remembers when the cluster was last backed up, for `moim status` and the overdue backup alert.
 //!
 //! Only the receiver of a backup knows that it was stored, so it tells one node. The time spreads by gossip, in the
-//! reports that nodes exchange anyway, and each node saves it. Keeping it out of the log means that it needs no format
-//! level, and that a backup is recorded even while full disks make the cluster refuse commands.
+//! reports that nodes exchange anyway, and each node saves it. Keeping it out of the log means that the log format need
+//! not change, and that a backup is recorded even while full disks make the cluster refuse commands.
 
 use std::{mem, path::Path};
 

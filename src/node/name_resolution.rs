@@ -22,6 +22,7 @@ impl Node {
         let mut ticker = Ticker::new(NAME_CHECK_INTERVAL);
         let mut failing = BTreeSet::new();
         loop {
+            // The resolver refreshes a name only while its `Host` is held.
             let _in_use = self.peer_hosts();
             resolver::refresh();
             failing = self.report_lookup_problems(&failing);

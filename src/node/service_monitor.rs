@@ -1,6 +1,6 @@
-//! Collects the inputs of the deploy check and acts on its result. It builds this node's [`ServiceStatus`], keeps the
-//! other nodes' reports, and *withdraws* the node (makes it unready) if it cannot serve clients. The decisions
-//! themselves are in [`crate::deploy`].
+//! Checks whether this node serves clients as well as the others, above all during a deploy. It builds this node's
+//! [`ServiceStatus`], keeps the other nodes' reports, and *withdraws* the node (makes it unready) if it cannot serve
+//! clients. The decisions themselves are in [`crate::deploy`].
 
 use std::{
     collections::BTreeSet,
@@ -41,7 +41,7 @@ const HOOK_FAILURE_TTL: Duration = Duration::from_secs(10);
 /// How long a node keeps reporting that it was full.
 const FULL_REPORT_DURATION: Duration = Duration::from_secs(5);
 
-/// How often a withdrawn node retries a hook that has never worked. It is short enough to keep the node withdrawn.
+/// How often a withdrawn node retries a hook that has never worked. Below [`HOOK_FAILURE_TTL`], so it stays withdrawn.
 const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A client that has had no CONNECT reply for this long counts as not admitted.

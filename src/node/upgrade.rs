@@ -12,6 +12,8 @@
 //!   ─▶ if settings have changed, close the affected clients at the pace of a drain
 //! ```
 //!
+//! The *player* is the task that delivers (*plays*) the log's events to this node's clients.
+//!
 //! Invariants:
 //! - No client misses an event, gets one twice or loses an ack. An event that has not left the predecessor does not
 //!   count as played, so the successor plays it again.

@@ -1,5 +1,7 @@
 //! The deploy gate's objections about clients: restarted nodes refuse them or cannot be reached, or moved clients do
 //! not return.
+//!
+//! An *objection* stops the deploy unless it clears within its grace period. A *doubt* only delays it.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use crate::{
     },
 };
 
-/// How long refused users have to retry on an old node. If it refuses them too, the new node is acquitted.
+/// How long refused users have to retry on an old node. If it refuses them too, the new node is not at fault.
 const VERDICT_GRACE: Duration = Duration::from_secs(20);
 /// How long a deploy waits for the first clients and events to try a node's new rules (its keys and settings).
 const FIRST_TRAFFIC_GRACE: Duration = Duration::from_secs(3);
@@ -74,10 +76,11 @@ fn doubt(key: String, why: String, grace: Duration) -> Objection {
 fn verdict(now: &Cluster, node: &Member) -> Option<Objection> {
     let why = match node.problem(problem_kind::REFUSALS) {
         Some(verdict) => &verdict.why,
+        // An earlier version reports no problems, only why it has withdrawn.
         None if node.problems.is_empty() => node.withdrawal.as_ref()?,
         None => return None,
     };
-    // Waiting helps only if some node is serving, because only it can admit the refused users or acquit this node.
+    // Waiting helps only if some node is serving, because the refused users need one to retry on.
     let grace = if now.nodes.iter().any(Member::is_serving) { VERDICT_GRACE } else { Duration::ZERO };
     Some(refusal(format!("{}/verdict", node.id), format!("on {}, {why}", node.name), grace))
 }
@@ -167,7 +170,6 @@ fn last_admitting_node(now: &Cluster, step: Step) -> Option<Objection> {
     }
     let node = now.node_by_id(step.node?)?;
     let service = node.service.as_ref().filter(|service| service.can_admit())?;
-    // A hook that fails for nodes with the same rules would fail for this one too.
     let is_worse = |other: &ServiceStatus| {
         // A hook that fails for a node with the same rules would fail for this one too.
         let shares_failure =

@@ -16,6 +16,7 @@ pub struct Member {
     pub is_leader: bool,
     pub version: Option<String>,
     pub client_address: Option<String>,
+    /// The node's start count.
     pub incarnation: Option<u64>,
     pub uptime_seconds: Option<u64>,
     pub condition: Condition,
@@ -23,7 +24,7 @@ pub struct Member {
     pub service: Option<ServiceStatus>,
     /// The problems in `service` or, for an earlier version, those named in its warnings.
     pub problems: Vec<ServiceProblem>,
-    /// Why the node has withdrawn, i.e. leaves new clients to others. An earlier version passes on nothing else.
+    /// Why the node has withdrawn, i.e. leaves new clients to others. An earlier version reports only this reason.
     pub withdrawal: Option<String>,
     pub has_worker: bool,
     pub has_clients_waiting_for_worker: bool,

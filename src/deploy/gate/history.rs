@@ -28,7 +28,7 @@ impl History {
 
     pub fn observe(&mut self, now: &Cluster) {
         for node in &now.nodes {
-            // Keep the fuller report: a node of an earlier version omits `service` when it passes one on.
+            // Keep the fuller report: `service` is missing if the status came through a node of an earlier version.
             if let Some(old) = self.old_processes.get_mut(&node.id)
                 && old.incarnation == node.incarnation
                 && node.service.is_some()

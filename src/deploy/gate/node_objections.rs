@@ -1,4 +1,6 @@
 //! The deploy gate's objections about the nodes themselves: quorum, readiness, unplanned restarts and new problems.
+//!
+//! A node's *rules* are the keys and settings that admit clients.
 
 use std::time::Duration;
 

@@ -218,6 +218,7 @@ fn strangers_never_cause_a_verdict() {
     let visitors: Vec<_> = (0..1000).map(|nth| User::new(format!("visitor{nth}")).unwrap()).collect();
 
     for seed in 1..=200_u64 {
+        // A linear congruential generator.
         let mut state = seed;
         let mut random = |below: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

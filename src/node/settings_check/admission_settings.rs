@@ -60,9 +60,9 @@ impl AccessSettingsChecker {
         let mut sent_at = self.sent_at.lock();
         if sent_at.is_none_or(|sent_at| sent_at.elapsed() >= SETTINGS_BROADCAST_INTERVAL) {
             *sent_at = Some(Instant::now());
-            // An error means that the lists are too long for a message, in which case they are not compared.
             let notice =
                 PeerNotice::Access { node: config.name.clone(), settings: comparable_access_settings(config, auth) };
+            // An error means that the lists are too long for a message, in which case they are not compared.
             hub.tell(TargetNodes::Everywhere, &notice).ok();
         }
     }
