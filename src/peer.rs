@@ -147,10 +147,10 @@ mod tests {
     async fn only_admin_requests_are_retried_in_json_for_a_released_node() {
         let (response, sent) = exchange_with_mock_node(PeerRequest::Drain { force: true }, mock_released_node).await;
         assert_eq!((response, sent.len()), (Some(PeerResponse::Refused("no quorum".into())), 2));
-        assert_eq!(
-            exchange_with_mock_node(PeerRequest::Upgrade, mock_released_node).await.0,
-            Some(PeerResponse::Unknown)
-        );
+
+        let (response, _) = exchange_with_mock_node(PeerRequest::Upgrade, mock_released_node).await;
+        assert_eq!(response, Some(PeerResponse::Unknown));
+
         let (response, sent) =
             exchange_with_mock_node(PeerRequest::Serves { ns: "/".into() }, mock_released_node).await;
         assert_eq!((response, sent.len()), (Some(PeerResponse::Unknown), 1));

@@ -42,7 +42,7 @@ pub(crate) struct Webhook {
     pub in_flight: JobTracker,
     pauses: JobTracker,
     /// The outbox's count of dropped events at the last report.
-    dropped: Mutex<Option<u64>>,
+    last_dropped_total: Mutex<Option<u64>>,
     warning: Mutex<Option<String>>,
 }
 
@@ -90,15 +90,15 @@ fn webhook_sender(state: &State, leader: NodeId) -> Option<NodeId> {
 impl Node {
     /// Proposes this node's subscription if it differs from the replicated one. Call it periodically.
     pub(crate) fn declare_webhook(&self) {
-        let own = self.webhook.sender.as_ref().map(|sender| &sender.subscription);
-        let is_declared = self.store.read(|state| state.outbox().subscriptions.get(&self.store.node()) == own);
+        let subscription = self.webhook.sender.as_ref().map(|sender| &sender.subscription);
+        let is_declared = self.store.read(|state| state.outbox().subscriptions.get(&self.store.node()) == subscription);
         if is_declared || !self.store.cluster_supports(level::WEBHOOKS) {
             return;
         }
-        if own.is_none() {
+        if subscription.is_none() {
             tracing::warn!("this node no longer has a webhook.url. The backlog is dropped when no node has one");
         }
-        self.store.propose(Command::DeclareWebhook(own.cloned()), Ticket::fire_and_forget());
+        self.store.propose(Command::DeclareWebhook(subscription.cloned()), Ticket::fire_and_forget());
     }
 
     /// The outbox, and the age of its oldest event.
@@ -111,7 +111,7 @@ impl Node {
     pub(crate) fn report_webhook_backlog(&self) {
         static DROP_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
         let (outbox, age) = self.webhook_backlog();
-        let dropped_before = self.webhook.dropped.lock().replace(outbox.dropped);
+        let dropped_before = self.webhook.last_dropped_total.lock().replace(outbox.dropped);
         let dropped = dropped_before.map_or(0, |before| outbox.dropped.saturating_sub(before));
         let failure = self.webhook.failure();
         self.sessions.metrics.backend.record_backlog(&outbox, age, dropped);
@@ -119,17 +119,23 @@ impl Node {
         if dropped > 0 && outbox.bytes_max() > 0 && DROP_LOG_THROTTLE.is_due("") {
             tracing::error!("webhook.backlog is full, so its oldest events are dropped. The webhook gets a gap");
         }
+        *self.webhook.warning.lock() = self.webhook_warning(&outbox, age, failure);
+    }
+
+    fn webhook_warning(&self, outbox: &Outbox, age: Duration, failure: Option<WebhookFailure>) -> Option<String> {
         let is_late = age >= BACKLOG_WARNING_AGE && outbox.bytes_max() > 0;
-        let problem = match &self.webhook.sender {
-            Some(_) if !self.store.cluster_supports(level::WEBHOOKS) => {
-                Some("it gets no events until all nodes run a version that has webhooks".to_owned())
-            }
-            Some(_) => {
-                let is_slow = is_late && self.is_webhook_sender();
-                failure.map(|failure| failure.why).or_else(|| is_slow.then(|| "it is too slow".to_owned()))
-            }
-            None => is_late.then(|| "it is not set here, and the nodes that have it do not keep up".to_owned()),
+        let why = if self.webhook.sender.is_none() {
+            is_late.then(|| "it is not set here, and the nodes that have it do not keep up".to_owned())?
+        } else if !self.store.cluster_supports(level::WEBHOOKS) {
+            "it gets no events until all nodes run a version that has webhooks".to_owned()
+        } else if let Some(failure) = failure {
+            failure.why
+        } else if is_late && self.is_webhook_sender() {
+            "it is too slow".to_owned()
+        } else {
+            return None;
         };
+
         let events = outbox.events;
         let seconds = age.as_secs();
         let loss = if outbox.gap().is_some() {
@@ -137,8 +143,7 @@ impl Node {
         } else {
             ""
         };
-        *self.webhook.warning.lock() = problem
-            .map(|why| format!("webhook.url: {why}. Events in the backlog: {events}, for up to {seconds} s{loss}"));
+        Some(format!("webhook.url: {why}. Events in the backlog: {events}, for up to {seconds} s{loss}"))
     }
 
     fn is_webhook_sender(&self) -> bool {
@@ -155,6 +160,7 @@ impl Node {
         let request = PeerRequest::WebhookInFlight;
         let responses =
             join_all(others.map(|id| peer::send_peer_request(&self.store, id, &request, PEER_QUERY_TIMEOUT)));
-        !responses.await.contains(&Some(PeerResponse::WebhookInFlight(true))) && self.store.linearizable().await.is_ok()
+        let is_any_in_flight = responses.await.contains(&Some(PeerResponse::WebhookInFlight(true)));
+        !is_any_in_flight && self.store.linearizable().await.is_ok()
     }
 }

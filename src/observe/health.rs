@@ -77,7 +77,9 @@ impl NodeHealth {
     pub fn set_draining(&self, draining: bool) {
         let mut since = self.0.draining.lock();
         *since = draining.then(|| since.unwrap_or_else(Instant::now));
-        self.0.rejects_clients.fetch_and(draining, Ordering::Relaxed);
+        if !draining {
+            self.0.rejects_clients.store(false, Ordering::Relaxed);
+        }
     }
 
     /// Rejects new clients from now on, until the drain ends.
@@ -170,14 +172,17 @@ impl NodeHealth {
         let catching_up = &self.0.catching_up;
         loop {
             // Nothing can change before the last contact is as old as the timeout.
-            let left = match self.time_since_leader_contact() {
+            let until_timeout = match self.time_since_leader_contact() {
                 Some(silent) if !catching_up.load(Ordering::Relaxed) => {
                     READY_WITHOUT_LEADER_TIMEOUT.checked_sub(silent)
                 }
                 _ => None,
             };
-            tokio::time::sleep(left.unwrap_or(LEADER_POLL_INTERVAL)).await;
-            if self.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT) {
+            tokio::time::sleep(until_timeout.unwrap_or(LEADER_POLL_INTERVAL)).await;
+
+            let is_leader_silent =
+                self.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
+            if is_leader_silent {
                 catching_up.store(self.was_ever_ready(), Ordering::Relaxed);
             } else if catching_up.load(Ordering::Relaxed)
                 && self.0.store.linearizable().await.is_ok()

@@ -120,11 +120,11 @@ struct DeltaCounter {
 }
 
 impl DeltaCounter {
-    /// Adds `by(increase)` if the value has increased. The first value only sets the baseline.
-    fn update(&self, now: u64, by: impl Fn(u64) -> u64) {
-        let last = self.last.swap(now, Relaxed);
-        if last > 0 && now > last {
-            self.counter.inc_by(by(now - last));
+    /// Adds `count_for(increase)` if the value has increased. The first nonzero value only sets the baseline.
+    fn update(&self, value: u64, count_for: impl Fn(u64) -> u64) {
+        let last = self.last.swap(value, Relaxed);
+        if last > 0 && value > last {
+            self.counter.inc_by(count_for(value - last));
         }
     }
 }
@@ -151,6 +151,15 @@ impl MetricFactory {
         counter
     }
 
+    fn durations_by_label(&self, name: &str, help: &str, label: &str, values: &[&str]) -> HistogramVec {
+        let options = HistogramOpts::new(name, help).buckets(DURATION_BUCKETS.to_vec());
+        let histogram: HistogramVec = self.register(HistogramVec::new(options, &[label]));
+        for value in values {
+            histogram.with_label_values(&[*value]);
+        }
+        histogram
+    }
+
     fn histogram(&self, name: &str, help: &str, buckets: &[f64]) -> Histogram {
         self.register(Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets.to_vec())))
     }
@@ -175,14 +184,12 @@ impl MetricFactory {
 impl Default for Metrics {
     fn default() -> Self {
         let factory = MetricFactory::default();
-        let gap = HistogramOpts::new(
+        let reconnect_gap = factory.durations_by_label(
             "moim_session_gap_seconds",
             "Time from losing a connection to resuming its session, by cause.",
+            "cause",
+            &ReconnectGapCause::ALL.map(ReconnectGapCause::as_str),
         );
-        let gap: HistogramVec = factory.register(HistogramVec::new(gap.buckets(DURATION_BUCKETS.to_vec()), &["cause"]));
-        for cause in ReconnectGapCause::ALL {
-            gap.with_label_values(&[cause.as_str()]);
-        }
         let replays_refused = factory.counter_by_cause(
             "moim_replays_refused_total",
             "Clients that could not recover and got a new session, by cause.",
@@ -198,18 +205,20 @@ impl Default for Metrics {
             "Admin requests refused, by cause.",
             &ADMIN_REFUSAL_LABELS,
         );
-        let hook = HistogramOpts::new("moim_hook_seconds", "Latency of requests to hook.url, by outcome.");
-        let hook: HistogramVec =
-            factory.register(HistogramVec::new(hook.buckets(DURATION_BUCKETS.to_vec()), &["outcome"]));
-        for outcome in HookOutcome::ALL {
-            hook.with_label_values(&[outcome.as_str()]);
-        }
+        let hook_duration = factory.durations_by_label(
+            "moim_hook_seconds",
+            "Latency of requests to hook.url, by outcome.",
+            "outcome",
+            &HookOutcome::ALL.map(HookOutcome::as_str),
+        );
+
         let limit_hits = LimitHits::default();
         factory.register(Ok(limit_hits.prometheus_counter()));
         let outcomes = OutcomeCounters::default();
         for counter in outcomes.prometheus_counters() {
             factory.0.register(counter).expect("each name is made once");
         }
+
         Self {
             limit_hits,
             outcomes,
@@ -217,10 +226,10 @@ impl Default for Metrics {
             live_voters: factory.gauge("moim_raft_live_voters", "Voters that are up and respond to this node."),
             failing_names: factory
                 .gauge("moim_name_lookups_failing", "Host names whose DNS lookups are slow or failing."),
-            reconnect_gap: gap,
+            reconnect_gap,
             connections_refused,
             admin_refused,
-            hook_duration: hook,
+            hook_duration,
             replays_refused,
             messages_accepted: factory.counter(
                 "moim_messages_accepted_total",

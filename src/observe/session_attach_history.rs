@@ -58,13 +58,15 @@ impl SessionAttachHistory {
         let all_records = self.0.lock();
         let mut records: Vec<_> =
             all_records.iter().filter(|attachment| attachment.position > position).cloned().collect();
-        let mut resumed = HashMap::<_, usize>::new();
+
+        // Each resume hides one new session of its user.
+        let mut unmatched_resumes = HashMap::<_, usize>::new();
         for attachment in records.iter().filter(|attachment| attachment.resumed) {
-            *resumed.entry(attachment.user_key.clone()).or_default() += 1;
+            *unmatched_resumes.entry(attachment.user_key.clone()).or_default() += 1;
         }
-        records.retain(|attachment| match resumed.get_mut(&attachment.user_key) {
-            Some(unmatched_resumes) if !attachment.resumed && *unmatched_resumes > 0 => {
-                *unmatched_resumes -= 1;
+        records.retain(|attachment| match unmatched_resumes.get_mut(&attachment.user_key) {
+            Some(count) if !attachment.resumed && *count > 0 => {
+                *count -= 1;
                 false
             }
             _ => true,

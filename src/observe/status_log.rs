@@ -95,22 +95,24 @@ mod tests {
     fn each_cluster_status_change_is_logged_once() {
         let others = |is_live, starts| BTreeMap::from([("b".to_owned(), PeerState { is_live, starts })]);
         let isolated = Some(("isolated", "no leader was heard for 3000 ms".to_owned()));
-        let snapshot = |not_ready: &Option<_>, leader: Option<(&str, u64)>, live| ClusterStatusSnapshot {
+        let snapshot = |not_ready: &Option<_>, leader: Option<(&str, u64)>, is_live| ClusterStatusSnapshot {
             not_ready: not_ready.clone(),
             leader: leader.map(|(name, term)| (name.to_owned(), term)),
-            others: others(live, 3),
+            others: others(is_live, 3),
         };
-        let calm = snapshot(&None, Some(("b", 4)), true);
-        let gone = snapshot(&isolated, None, true);
-        let later = snapshot(&Some(("isolated", "no leader was heard for 3250 ms".to_owned())), None, true);
-        let alone = snapshot(&None, Some(("a", 5)), false);
-        let back = snapshot(&None, Some(("a", 5)), true);
-        assert_eq!(describe_status_changes(&calm, &gone), ["not ready (isolated): no leader was heard for 3000 ms"]);
-        assert!(describe_status_changes(&gone, &later).is_empty());
-        assert_eq!(describe_status_changes(&later, &alone), ["ready for clients", "a leads, in term 5", "b is gone"]);
-        assert_eq!(describe_status_changes(&alone, &back), ["b is back"]);
-        assert!(describe_status_changes(&back, &back).is_empty());
-        let again = ClusterStatusSnapshot { others: others(true, 4), ..back.clone() };
-        assert_eq!(describe_status_changes(&back, &again), ["b has restarted"]);
+        let healthy = snapshot(&None, Some(("b", 4)), true);
+        let cut_off = snapshot(&isolated, None, true);
+        let still_cut_off = snapshot(&Some(("isolated", "no leader was heard for 3250 ms".to_owned())), None, true);
+        let b_gone = snapshot(&None, Some(("a", 5)), false);
+        let b_back = snapshot(&None, Some(("a", 5)), true);
+        let b_restarted = ClusterStatusSnapshot { others: others(true, 4), ..b_back.clone() };
+
+        let changes = describe_status_changes;
+        assert_eq!(changes(&healthy, &cut_off), ["not ready (isolated): no leader was heard for 3000 ms"]);
+        assert!(changes(&cut_off, &still_cut_off).is_empty());
+        assert_eq!(changes(&still_cut_off, &b_gone), ["ready for clients", "a leads, in term 5", "b is gone"]);
+        assert_eq!(changes(&b_gone, &b_back), ["b is back"]);
+        assert!(changes(&b_back, &b_back).is_empty());
+        assert_eq!(changes(&b_back, &b_restarted), ["b has restarted"]);
     }
 }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 /// A close frame with code 1012, "service restart", which tells the client to reconnect.
-pub const CLOSE_RESTART_FRAME: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
+pub const CLOSE_RESTART_FRAME: [u8; 4] = [CLOSE_FRAME_FIRST_BYTE, 0x02, 0x03, 0xf4];
 
 /// The reason given for rejecting a packet of more than `max` bytes.
 pub fn packet_too_large_reason(max: usize) -> String {
@@ -14,7 +14,9 @@ pub fn packet_too_large_reason(max: usize) -> String {
 /// A close frame with code 1009, "message too big", and the reason.
 pub fn close_too_big_frame(max: usize) -> Vec<u8> {
     let reason = packet_too_large_reason(max);
-    [&[0x88, 2 + reason.len() as u8, 0x03, 0xf1], reason.as_bytes()].concat()
+    let [code_high, code_low] = 1009_u16.to_be_bytes();
+    let payload_length = 2 + reason.len() as u8;
+    [&[CLOSE_FRAME_FIRST_BYTE, payload_length, code_high, code_low], reason.as_bytes()].concat()
 }
 
 /// First byte of a whole text frame: FIN and opcode 1.
@@ -29,6 +31,10 @@ const FIN_BIT: u8 = 0x80;
 const MASK_BIT: u8 = 0x80;
 const CONTINUATION_OPCODE: u8 = 0;
 const TEXT_OPCODE: u8 = 1;
+/// Markers for an extended payload length.
+const LENGTH_IN_16_BITS: u8 = 126;
+const LENGTH_IN_64_BITS: u8 = 127;
+const MASK_BYTES: usize = 4;
 
 /// Total length of an unmasked frame with a payload of this length.
 pub const fn unmasked_frame_bytes(payload: usize) -> usize {
@@ -58,7 +64,7 @@ pub(crate) fn write_text_frame_header(frames: &mut Vec<u8>, length: u16) {
     match length {
         0..126 => frames.push(length as u8),
         _ => {
-            frames.push(126);
+            frames.push(LENGTH_IN_16_BITS);
             frames.extend(length.to_be_bytes());
         }
     }
@@ -72,20 +78,20 @@ pub fn masked_text_frame(payload: &[u8]) -> Vec<u8> {
     let mut frame = text_frame(payload);
     let header = frame.len() - payload.len();
     frame[1] |= MASK_BIT;
-    frame.splice(header..header, [0; 4]);
+    frame.splice(header..header, [0; MASK_BYTES]);
     frame
 }
 
 /// Total length of a client's text frame with a payload of this length, which must be below 126.
 pub const fn masked_frame_bytes(payload: usize) -> usize {
-    2 + 4 + payload
+    2 + MASK_BYTES + payload
 }
 
 /// Unmasks a client's text frame. Returns `None` unless `frame` is exactly one such frame, with a payload under 126
 /// bytes.
 pub fn unmask_text_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let (header, rest) = frame.split_at_checked(2)?;
-    let (mask, payload) = rest.split_at_checked(4)?;
+    let (mask, payload) = rest.split_at_checked(MASK_BYTES)?;
     let is_valid =
         header[0] == TEXT_FRAME_FIRST_BYTE && payload.len() < 126 && header[1] == (MASK_BIT | payload.len() as u8);
     is_valid.then(|| payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
@@ -95,8 +101,10 @@ pub fn unmask_text_frame(frame: &[u8]) -> Option<Vec<u8>> {
 /// the message. `None` for any other frame, or a payload of 126 bytes or more.
 pub(crate) fn parse_text_fragment_header([first, second]: [u8; 2], begins_message: bool) -> Option<(usize, bool)> {
     let opcode = if begins_message { TEXT_OPCODE } else { CONTINUATION_OPCODE };
-    let length = second.checked_sub(MASK_BIT).filter(|length| *length < 126)?;
-    (first & !FIN_BIT == opcode).then_some((length.into(), first & FIN_BIT != 0))
+    let length = second.checked_sub(MASK_BIT).filter(|length| *length < LENGTH_IN_16_BITS)?;
+    let has_opcode = first & !FIN_BIT == opcode;
+    let ends_message = first & FIN_BIT != 0;
+    has_opcode.then_some((length.into(), ends_message))
 }
 
 /// The contents of a frame.
@@ -123,31 +131,31 @@ pub enum PacketEdit {
 /// mistaken for a frame.
 pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
     let mut edited: Option<Vec<u8>> = None;
-    let mut at = 0;
-    let mut copied = 0;
-    while let Some((header, length)) = header_and_frame_lengths(&written[at..]) {
-        let end = at + length;
-        let change = match written[at] {
-            TEXT_FRAME_FIRST_BYTE => edit(FramedPacket::Text(&written[at + header..end])),
+    let mut start = 0;
+    let mut copied_until = 0;
+    while let Some((header, length)) = header_and_frame_lengths(&written[start..]) {
+        let end = start + length;
+        let change = match written[start] {
+            TEXT_FRAME_FIRST_BYTE => edit(FramedPacket::Text(&written[start + header..end])),
             BINARY_FRAME_FIRST_BYTE => edit(FramedPacket::Attachment),
             CLOSE_FRAME_FIRST_BYTE if length == header => edit(FramedPacket::EmptyCloseFrame),
             _ => None,
         };
         if let Some(change) = change {
             let out = edited.get_or_insert_with(|| Vec::with_capacity(written.len() + 64));
-            let kept = if matches!(change, PacketEdit::Append(_)) { end } else { at };
-            out.extend(&written[copied..kept]);
+            let unchanged_until = if matches!(change, PacketEdit::Append(_)) { end } else { start };
+            out.extend(&written[copied_until..unchanged_until]);
             match change {
                 PacketEdit::Replace(packet) if packet.is_empty() => {}
                 PacketEdit::Replace(packet) | PacketEdit::Append(packet) => out.extend(text_frame(&packet)),
                 PacketEdit::ReplaceWithFrames(frames) => out.extend_from_slice(&frames),
             }
-            copied = end;
+            copied_until = end;
         }
-        at = end;
+        start = end;
     }
     if let Some(out) = &mut edited {
-        out.extend(&written[copied..]);
+        out.extend(&written[copied_until..]);
     }
     edited
 }
@@ -156,8 +164,8 @@ pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Op
 fn header_and_frame_lengths(bytes: &[u8]) -> Option<(usize, usize)> {
     let second = *bytes.get(1)?;
     let (header, payload) = match second & !MASK_BIT {
-        126 => (4, u16::from_be_bytes(bytes.get(2..4)?.try_into().ok()?) as usize),
-        127 => (10, usize::try_from(u64::from_be_bytes(bytes.get(2..10)?.try_into().ok()?)).ok()?),
+        LENGTH_IN_16_BITS => (4, u16::from_be_bytes(bytes.get(2..4)?.try_into().ok()?) as usize),
+        LENGTH_IN_64_BITS => (10, usize::try_from(u64::from_be_bytes(bytes.get(2..10)?.try_into().ok()?)).ok()?),
         short => (2, short as usize),
     };
     let length = payload.checked_add(header)?;

@@ -29,20 +29,20 @@ pub fn edit_body_packets(body: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<
 /// Replaces each packet with its `replacement`, if it has one. Returns `None` if nothing changes.
 pub(crate) fn replace_body_packets(body: &[u8], replacement: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
     let mut replaced: Option<Vec<u8>> = None;
-    let mut at = 0;
-    let mut copied = 0;
+    let mut start = 0;
+    let mut copied_until = 0;
     for packet in body.split(is_packet_separator) {
-        let end = at + packet.len();
+        let end = start + packet.len();
         if let Some(new_packet) = replacement(packet) {
             let out = replaced.get_or_insert_with(|| Vec::with_capacity(body.len() + 64));
-            out.extend(&body[copied..at]);
+            out.extend(&body[copied_until..start]);
             out.extend(new_packet);
-            copied = end;
+            copied_until = end;
         }
-        at = end + 1;
+        start = end + 1;
     }
     if let Some(out) = &mut replaced {
-        out.extend(&body[copied..]);
+        out.extend(&body[copied_until..]);
     }
     replaced
 }
@@ -61,9 +61,9 @@ pub fn join_packets<'a>(packets: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     packets.filter(|packet| !packet.is_empty()).collect::<Vec<_>>().join(&PACKET_SEPARATOR)
 }
 
-/// Splits `body` into its first `most` packets and the rest.
-pub fn split_body_after_packets(mut body: Bytes, most: usize) -> (Bytes, Bytes) {
-    match body.iter().enumerate().filter(|(_, byte)| is_packet_separator(byte)).nth(most - 1) {
+/// Splits `body` into its first `count` packets and the rest. `count` must be at least 1.
+pub fn split_body_after_packets(mut body: Bytes, count: usize) -> (Bytes, Bytes) {
+    match body.iter().enumerate().filter(|(_, byte)| is_packet_separator(byte)).nth(count - 1) {
         None => (body, Bytes::new()),
         Some((end, _)) => {
             let others = body.split_off(end);

@@ -271,12 +271,14 @@ mod tests {
         let broadcast =
             PeerNotice::Broadcast { ns: "/".into(), to: sample_selection(), volatile: true, event: event.clone() };
         assert_eq!(encode_as_hex(&broadcast), "0100012f010172010165010001075b2261222c315d010107");
+
         let gather = PeerRequest::Gather { ns: "/".into(), to: sample_selection(), event, timeout_ms: 5000 };
         assert_eq!(encode_as_hex(&gather), "0105012f01017201016501 00075b2261222c315d010107fb1388".replace(' ', ""));
         assert_eq!(encode_as_hex(&PeerRequest::Acks { id: 9 }), "010609");
         assert_eq!(encode_as_hex(&PeerRequest::Serves { ns: "/a".into() }), "0107022f61");
         assert_eq!(encode_as_hex(&PeerRequest::ServerSide { event: "a".into(), data: "1".into() }), "010801610131");
         assert_eq!(encode_as_hex(&PeerRequest::Describe { ns: "/".into(), sids: vec!["s".into()] }), "010a012f010173");
+
         let sid = "s".into();
         let user = "u".into();
         let data = "{}".into();

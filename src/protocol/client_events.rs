@@ -107,14 +107,15 @@ const fn direct_event_spec(name: &'static str, action: Option<Action>, example: 
 impl EventKind {
     /// The non-direct kind with this name, or `None` if the chat has no such event.
     pub fn named(name: &str) -> Option<Self> {
-        Self::lookup(name, false)
+        let is_direct = false;
+        Self::lookup(name, is_direct)
     }
 
     /// Classifies a client's event. `is_direct` means that its payload has `to` and no `room`. `relay` is the setting.
     pub fn classify(name: &str, is_direct: bool, relay: &[String]) -> Option<Self> {
         let kind = Self::lookup(name, is_direct).or_else(|| Self::named(name));
-        let is_relayed =
-            kind.is_none_or(|kind| kind.spec().yields_to_relay) && relay.iter().any(|relayed| relayed == name);
+        let may_be_relayed = kind.is_none_or(|kind| kind.spec().yields_to_relay);
+        let is_relayed = may_be_relayed && relay.iter().any(|relayed| relayed == name);
         if is_relayed { Some(Self::Relayed) } else { kind }
     }
 
@@ -225,7 +226,7 @@ mod tests {
     #[test]
     fn each_ability_is_in_the_help_and_in_the_types() {
         let line = |text: &'static str, start| text.lines().find(|line| line.trim().starts_with(start)).unwrap();
-        let help = line(include_str!("../config/keys.rs"), r#""can" ="#).split_once(": any of").unwrap().1;
+        let (_, help) = line(include_str!("../config/keys.rs"), r#""can" ="#).split_once(": any of").unwrap();
         let types = line(include_str!("../chat/moim.d.ts"), "export type Ability");
         for name in Ability::ALL.map(Ability::as_str) {
             assert!(help.contains(&format!(" {name}")), "{name} is not in the help of `can` in src/config/keys.rs");

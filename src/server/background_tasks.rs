@@ -49,6 +49,7 @@ impl Node {
         if let Some(cluster) = self.store.cluster() {
             self.sessions.encoder.set_cluster_id(&cluster);
         }
+
         // The hub lets the application reach the server for as long as this function runs.
         let io = Arc::new(io);
         self.sessions.hub.belongs_to(&io);
@@ -59,9 +60,10 @@ impl Node {
         self.declare_webhook();
         self.health.set_serving();
         self.handlers.attach_node(&self.chat);
+
         let play = async {
-            let last = self.upgrade.wait_for_player_stop_request();
-            let played = player::play(plays, self.chat.seats.clone(), &self.observers, last).await;
+            let stop_request = self.upgrade.wait_for_player_stop_request();
+            let played = player::play(plays, self.chat.seats.clone(), &self.observers, stop_request).await;
             self.upgrade.set_player_stopped_at(played);
         };
         let notices = async {
@@ -69,8 +71,8 @@ impl Node {
                 self.handle_peer_notice(&bytes);
             }
         };
-        let forever = CancellationToken::new();
-        let losses = self.sessions.losses.run(&self.store, &forever);
+        let never_cancelled = CancellationToken::new();
+        let losses = self.sessions.losses.run(&self.store, &never_cancelled);
         let marks = self.chat.marks.run(&self.store);
         let timeline = admin::record_cluster_timeline(&self);
         let keys = async { tokio::join!(self.chat.auth.watch(), self.chat.close_clients_on_key_removal()) };
@@ -121,7 +123,7 @@ impl Node {
     /// Runs the periodic checks. Never returns.
     pub(super) async fn run_maintenance(&self) {
         let mut ticker = Ticker::new(MAINTENANCE_INTERVAL);
-        let mut has_released = false;
+        let mut has_released_clients = false;
         let mut limits_check = ClusterLimitsChecker::default();
         let mut status_log = ClusterStatusLogger::default();
         let mut retention_log = RetentionLogger::default();
@@ -129,12 +131,14 @@ impl Node {
         let mut unchecked_seats = Vec::new();
         loop {
             ticker.tick().await;
+
             limits_check.log_differences(self);
             retention_log.log_changes(&self.store);
             self.check_service();
             status_log.log_changes(&self.health, &self.store);
             self.access_check.broadcast(&self.config, &self.chat.auth, &self.sessions.hub);
             self.sessions.metrics.count_store_status_changes(&self.store.status());
+
             for seat in self.chat.seats.next_abandoned(&mut unchecked_seats) {
                 self.chat.release_seat(&seat);
                 // Cut the transport so that the client reconnects. Closing a new session alone would leave it open, and
@@ -142,16 +146,20 @@ impl Node {
                 seat.evict();
             }
             self.chat.end_orphaned_sessions();
+
             let previous_level = std::mem::replace(&mut level, self.store.proposal_level());
-            self.chat.save_sockets(level > previous_level);
-            let release = self.health.release_reason();
-            if let Some(why) = release
-                && !has_released
+            let save_all = level > previous_level;
+            self.chat.save_sockets(save_all);
+
+            let release_reason = self.health.release_reason();
+            if let Some(why) = release_reason
+                && !has_released_clients
             {
                 tracing::warn!("{why}. All its clients are disconnected, and recover on other nodes");
                 self.disconnect_clients();
             }
-            has_released = release.is_some();
+            has_released_clients = release_reason.is_some();
+
             self.release_drain_token();
             self.declare_webhook();
             self.report_webhook_backlog();
@@ -169,7 +177,8 @@ impl Node {
     /// Releases this node's drain token, once the node is ready again after a restart.
     fn release_drain_token(&self) {
         let Some(held) = self.store.read(|state| state.drain_token()) else { return };
-        if held.node != self.store.node() || held.incarnation >= self.store.incarnation() {
+        let is_from_before_restart = held.node == self.store.node() && held.incarnation < self.store.incarnation();
+        if !is_from_before_restart {
             return;
         }
         // The next node must not be replaced while tunnels to it are parked or clients are moving.

@@ -1,5 +1,7 @@
 //! [`Builder`] collects a server's settings and handlers, then validates them and opens the ports.
 
+use std::net::TcpListener;
+
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Error, Server, app_config::explicit_defaults_from_env, open_port};
@@ -16,6 +18,13 @@ pub struct Builder {
     pub(super) config: FullConfig,
     pub(super) defaults: ExplicitDefaults,
     pub(super) handlers: Handlers,
+}
+
+struct Opened {
+    loaded: LoadedSettings,
+    client: Option<TcpListener>,
+    admin: TcpListener,
+    peer: TcpListener,
 }
 
 impl From<FullConfig> for Builder {
@@ -117,8 +126,12 @@ impl Builder {
     /// `history.ttl` can be reset to it. Otherwise such a field keeps the cluster's value, unless the environment sets
     /// it.
     pub fn explicit_defaults(self) -> Self {
-        // `history.bytes` still follows `history.size`.
-        let is_given = |name: &str| name != "history.bytes" && (name != "origins" || self.defaults.has_origins);
+        let is_given = |name: &str| match name {
+            // It still follows `history.size`.
+            "history.bytes" => false,
+            "origins" => self.defaults.has_origins,
+            _ => true,
+        };
         Self { defaults: ExplicitDefaults::of(&self.config, is_given), ..self }
     }
 
@@ -143,10 +156,14 @@ impl Builder {
             config.check_for_app()?;
             let loaded = LoadedSettings::new(&config, &handlers)?;
             upgrade.print_capabilities_if_asked(&config, &defaults)?;
-            let client = (config.client.port() == 0).then(|| open_port("client", config.client)).transpose()?;
-            Ok((loaded, client, open_port("admin", config.admin)?, open_port("peer", config.peer)?))
+            let client = if config.client.port() == 0 { Some(open_port("client", config.client)?) } else { None };
+            let admin = open_port("admin", config.admin)?;
+            let peer = open_port("peer", config.peer)?;
+            Ok(Opened { loaded, client, admin, peer })
         };
-        let (loaded, client, admin, peer) = open().inspect_err(|error| upgrade.roll_back(&error.to_string()))?;
+        let Opened { loaded, client, admin, peer } =
+            open().inspect_err(|error| upgrade.roll_back(&error.to_string()))?;
+
         if let Some(client) = &client {
             config.client = client.local_addr()?;
         }
@@ -155,6 +172,7 @@ impl Builder {
         let program = if has_fixed_ports { upgrade.program.clone() } else { None };
         config.admin = admin.local_addr()?;
         config.peer = peer.local_addr()?;
+
         if let Some(inheritance) = &upgrade.inheritance {
             inheritance.close_listener();
         }

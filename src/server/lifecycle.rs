@@ -106,10 +106,9 @@ pub async fn run_with_explicit_defaults(
         Some(InPlaceUpgradeContext { program, legacy }) => (Some(program), legacy),
         None => (None, None),
     };
-    let ports = NodeListeners::open(
-        &config,
-        from_predecessor.as_ref().and_then(|inheritance| inheritance.client_listener_at(config.client)),
-    )?;
+    let inherited_listener =
+        from_predecessor.as_ref().and_then(|inheritance| inheritance.client_listener_at(config.client));
+    let ports = NodeListeners::open(&config, inherited_listener)?;
     let launcher = NodeLauncher { config, defaults, handlers, loaded, ports, app: None, program, from_predecessor };
     launcher.run(shutdown.boxed(), hurry.boxed()).await
 }
@@ -156,6 +155,7 @@ impl RunningNode {
         // A task that reads a damaged checkpoint panics, and the store knows why.
         let panic_cause =
             |panic| node.store.wait_for_fatal_error().now_or_never().unwrap_or_else(|| Error::fatal(panic));
+
         let outcome = tokio::select! {
             paused = upgrade::await_upgrade_and_pause(&node, upgrade_requests, listener) => {
                 Ok(Ended::Upgrade(paused.detach_clients(&service).await))
@@ -178,13 +178,17 @@ impl RunningNode {
                 error = &mut serving => Err(error.unwrap_or_else(panic_cause)),
             },
         };
+
         drop(service);
         node.health.set_stopping();
         // systemd kills a process that reports `Stopping`, even if it then execs another binary.
         let is_final_exit = match &outcome {
             Ok(Ended::Upgrade(_)) => false,
             Ok(Ended::Exit(ExitReason::Shutdown)) => true,
-            _ => !inheritance.is_some_and(|inheritance| inheritance.can_roll_back()),
+            Ok(Ended::Exit(_)) | Err(_) => {
+                let can_roll_back = inheritance.is_some_and(|inheritance| inheritance.can_roll_back());
+                !can_roll_back
+            }
         };
         if is_final_exit {
             notify_systemd(NotifyState::Stopping);
@@ -203,6 +207,7 @@ impl RunningNode {
         node.sessions.transports.dynamic_namespaces.remove_patterns();
         drop(store_runtime);
         tracing::info!("moim has stopped");
+
         if node.store.is_removed() {
             // A removed node must not be restarted, even if it stopped for another reason.
             return closed.map(|()| Ended::Exit(ExitReason::Removed));
@@ -227,7 +232,7 @@ async fn drain_with_deadline(node: &Node) -> JobGuard {
             tracing::warn!("moving the clients took longer than drain.deadline. The remaining ones are disconnected");
         }
     }
-    let left = node.config.drain.deadline.saturating_sub(began.elapsed());
-    let (webhook_pause, ()) = tokio::join!(node.webhook.pause(left), node.drain.hand_over_vote(left));
+    let time_left = node.config.drain.deadline.saturating_sub(began.elapsed());
+    let (webhook_pause, ()) = tokio::join!(node.webhook.pause(time_left), node.drain.hand_over_vote(time_left));
     webhook_pause
 }

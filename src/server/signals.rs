@@ -20,21 +20,21 @@ impl Signals {
     /// # Errors
     /// If a signal handler cannot be installed.
     pub fn catch() -> io::Result<Self> {
-        let mut term = signal(SignalKind::terminate())?;
-        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt_for_stop = signal(SignalKind::interrupt())?;
         let hangup = signal(SignalKind::hangup())?;
-        let mut interrupts = signal(SignalKind::interrupt())?;
+        let mut interrupt_for_hurry = signal(SignalKind::interrupt())?;
         let stop = async move {
             // SIGHUP does not kill the process as long as this listener exists.
             let _hangup = hangup;
             tokio::select! {
-                _ = term.recv() => {}
-                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+                _ = interrupt_for_stop.recv() => {}
             }
         };
         let hurry = async move {
-            interrupts.recv().await;
-            interrupts.recv().await;
+            interrupt_for_hurry.recv().await;
+            interrupt_for_hurry.recv().await;
         };
         Ok(Self { stop: Box::pin(stop), hurry: Box::pin(hurry) })
     }

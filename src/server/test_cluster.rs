@@ -68,6 +68,7 @@ impl TestCluster {
         config.drain.delay = Duration::ZERO;
         config.drain.window = Duration::ZERO;
         config.auth.get_or_insert(Auth::Open);
+
         let built = (1..=count).map(|nth| {
             let directory = tempfile::tempdir()?;
             let config = Config { name: format!("node{nth}"), data: directory.path().join("data"), ..config.clone() };
@@ -77,9 +78,9 @@ impl TestCluster {
         let peers: Vec<String> = built.iter().map(|(server, _)| server.addresses().peer.to_string()).collect();
         let nodes: Vec<TestNode> =
             built.into_iter().map(|(server, directory)| TestNode::run(server, directory, &peers)).collect();
-        let started =
-            timeout(TEST_CLUSTER_START_TIMEOUT, try_join_all(nodes.iter().map(|node| node.cluster.try_started())))
-                .await;
+
+        let all_started = try_join_all(nodes.iter().map(|node| node.cluster.try_started()));
+        let started = timeout(TEST_CLUSTER_START_TIMEOUT, all_started).await;
         let timed_out = |_| {
             Error::Unavailable(format!(
                 "the nodes have not formed a cluster within {} s; see their log",

@@ -35,6 +35,8 @@ async fn client_that_never_takes_its_seat_is_cut() {
     let (store, feeds) = Store::open(store_config, port).await.expect("an empty directory");
     let config = config.into();
     let handlers = Handlers::default();
+    let accepts_clients = true;
+    let (upgrade, _) = InPlaceUpgradeState::new(accepts_clients, None);
     let node = Node::new(wiring::NodeParts {
         services: LoadedSettings::new(&config, &handlers).expect("it needs no file").services,
         config,
@@ -43,7 +45,7 @@ async fn client_that_never_takes_its_seat_is_cut() {
         certificates: Vec::new(),
         client_tls: None,
         store,
-        upgrade: InPlaceUpgradeState::new(true, None).0,
+        upgrade,
     });
 
     let scenario = async {
@@ -55,9 +57,11 @@ async fn client_that_never_takes_its_seat_is_cut() {
         let Reply::Seated { generation, .. } = node.store.propose_and_wait(open).await.expect("a quorum").reply else {
             panic!("the session was not opened")
         };
+
         let seat = node.chat.seats.get(&SessionEpoch { sid, generation }).expect("the player made it");
         let transport = node.sessions.transports.open_for_test();
-        seat.bind_transport(&transport, true);
+        let wants_offsets = true;
+        seat.bind_transport(&transport, wants_offsets);
         tokio::time::timeout(Duration::from_secs(30), transport.closed()).await.expect("it is cut");
     };
     tokio::select! {

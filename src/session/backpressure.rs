@@ -72,8 +72,8 @@ mod tests {
     fn waits_for_stalled_clients_stay_within_the_budget() {
         let mut now = Instant::now();
         let mut budget = BackpressureBudget::new(now);
-        let mut wait = |work: u64| {
-            now += Duration::from_millis(work);
+        let mut wait = |work_ms: u64| {
+            now += Duration::from_millis(work_ms);
             let longest = budget.next_timeout(now);
             now += longest;
             budget.charge_wait(now);

@@ -127,6 +127,7 @@ pub(super) async fn run_connect_middleware(
     if let Some(lease) = transport.take_connect_lease(socket.ns()) {
         socket.extensions.insert(lease);
     }
+
     let connect = Connect { socket, transport, credentials };
     let result = match InheritedSeats::take(&connect.socket) {
         Some(seat) => continue_inherited_seat(owner, &connect, seat).await,
@@ -135,12 +136,15 @@ pub(super) async fn run_connect_middleware(
             owner.admit(&connect, auth).await
         }
     };
+
     if let Err(ConnectRefusal::Cut) = result {
         connect.transport.cut();
     } else {
         connect.transport.settle_arrival();
     }
-    connect_task_end::drop_after_current_poll(connect.transport.app_work().commits.begin());
+    // The CONNECT stays pending until socketioxide's task ends.
+    let pending_work = connect.transport.app_work().commits.begin();
+    connect_task_end::drop_after_current_poll(pending_work);
     result
 }
 

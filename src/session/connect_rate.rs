@@ -33,8 +33,12 @@ impl ConnectLimiter {
     /// Counts a client and returns its delay, or `None` if that exceeds `CONNECT_DELAY_MAX`.
     fn next_delay(&self, is_returning: bool, per_second: usize, now: Instant) -> Option<Duration> {
         let rate = RateLimit { per_second: per_second as u64, burst: per_second as u64 };
-        let behind_all = self.all.spend_and_get_delay(1, rate, CONNECT_DELAY_MAX, now);
-        if is_returning { self.returning.spend_and_get_delay(1, rate, CONNECT_DELAY_MAX, now) } else { behind_all }
+        let delay_behind_all = self.all.spend_and_get_delay(1, rate, CONNECT_DELAY_MAX, now);
+        if is_returning {
+            self.returning.spend_and_get_delay(1, rate, CONNECT_DELAY_MAX, now)
+        } else {
+            delay_behind_all
+        }
     }
 }
 
@@ -78,8 +82,8 @@ impl Sessions {
     async fn wait_for_limiter(&self, limiter: &ConnectLimiter, pid: Option<PidHash>) -> Result<(), ConnectRefusal> {
         let is_returning = pid.is_some_and(|pid| self.store.read(|state| state.session_of_pid(&pid).is_some()));
         let per_second = self.limits.handshakes;
-        let wait = limiter.next_delay(is_returning, per_second, Instant::now());
-        if wait == Some(Duration::ZERO) {
+        let delay = limiter.next_delay(is_returning, per_second, Instant::now());
+        if delay == Some(Duration::ZERO) {
             return Ok(());
         }
         if let Some(waited) = self.metrics.limit_hits.record(ClientLimit::Handshakes) {
@@ -90,8 +94,9 @@ impl Sessions {
                  many may connect per second"
             );
         }
+        let Some(delay) = delay else { return Err(ConnectRefusal::Cut) };
         // Boxed, because otherwise every task would reserve memory for this future.
-        Box::pin(sleep(wait.ok_or(ConnectRefusal::Cut)?)).await;
+        Box::pin(sleep(delay)).await;
         Ok(())
     }
 }

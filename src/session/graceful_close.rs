@@ -32,7 +32,7 @@ pub async fn wait_for_handlers_and_acks(transport: &Transport) {
         work.handlers.wait_for_current_jobs().await;
         _ = timeout(SOCKET_FLUSH_TIMEOUT, work.handlers.wait_until_idle()).await;
     };
-    let closed = async {
+    let expire_acks_until_closed = async {
         while !transport.is_closed() {
             work.expire_acks(Instant::now());
             sleep(OWED_ACK_POLL_INTERVAL).await;
@@ -41,7 +41,7 @@ pub async fn wait_for_handlers_and_acks(transport: &Transport) {
     tokio::select! {
         biased;
         () = finished => {}
-        () = closed => {}
+        () = expire_acks_until_closed => {}
     }
 }
 

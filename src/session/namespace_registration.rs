@@ -61,11 +61,11 @@ pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &Sock
     if !ns.starts_with('/') {
         return Err(format!("its name has to begin with a slash, like /{ns}"));
     }
-    let admitting = owner.clone();
-    let attaching = owner.clone();
+    let owner_for_middleware = owner.clone();
+    let owner_for_handler = owner.clone();
     let transports = sessions.transports.clone();
     let middleware = move |socket: SocketRef, TryData(auth): TryData<Box<RawValue>>| {
-        let owner = admitting.clone();
+        let owner = owner_for_middleware.clone();
         let transports = transports.clone();
         if auth.is_err()
             && let Some(transport) = service::transport_of_socket(&socket)
@@ -77,8 +77,9 @@ pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &Sock
             transports.track_connect(connect).await
         }
     };
-    let attach = move |SocketExtractor(socket)| attaching.clone().attach_socket(socket);
+    let attach = move |SocketExtractor(socket)| owner_for_handler.clone().attach_socket(socket);
     let register = move |io: &SocketIo, ns: &str| io.ns(ns.to_owned(), attach.clone().with(middleware.clone()));
+
     if is_namespace_pattern(ns) {
         return sessions.transports.dynamic_namespaces.add_pattern(ns, PatternFactory { io: io.clone(), register });
     }
@@ -99,18 +100,22 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
         async move {
             let ns = &socket.ns().to_owned();
             let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
-            let client =
-                RefusedClient { pid: auth.ok().and_then(|auth| auth.pid_hash(&sessions)), ..Default::default() };
-            let denied = sessions.count_refusal(ClientCause::Namespace, client, ConnectRefusal::InvalidNamespace);
+
+            let pid = auth.ok().and_then(|auth| auth.pid_hash(&sessions));
+            let client = RefusedClient { pid, ..Default::default() };
+            let refusal_if_unserved =
+                sessions.count_refusal(ClientCause::Namespace, client, ConnectRefusal::InvalidNamespace);
             sessions.metrics.outcomes.handshakes().count_refusal(&HandshakeProperty::Namespace(ns.clone()));
             transport.settle_arrival();
+
             let refusal = match sessions.throttle_unserved_connect(transport.client_address().ip()).await {
                 Err(cut) => cut,
                 Ok(_permit) if Namespace::new(ns).is_some() && sessions.hub.is_served_elsewhere(ns).await => {
                     ConnectRefusal::Cut
                 }
-                Ok(_permit) => denied,
+                Ok(_permit) => refusal_if_unserved,
             };
+
             // socketioxide created the namespace for this client, and would keep it forever.
             if ns != MAIN_NAMESPACE
                 && let Some(io) = sessions.hub.io()
@@ -123,6 +128,7 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
             Err::<(), _>(refusal)
         }
     };
+
     let handler = async |_: SocketRef| {};
     if !sessions.hub.serves(MAIN_NAMESPACE) {
         io.ns(MAIN_NAMESPACE, handler.with(middleware.clone()));

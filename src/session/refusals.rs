@@ -77,23 +77,24 @@ impl Sessions {
         let Some(user) = session.map(|session| session.user).or(signed_user).or_else(user_of_known_credentials) else {
             return refusal;
         };
-        let refused_for = self.refusal_delay.record(session_pid.unwrap_or_else(|| pid_hashes::of_chat(user.as_str())));
-        if session_pid.is_some() && refused_for.is_none() {
+
+        let client_key = session_pid.unwrap_or_else(|| pid_hashes::of_chat(user.as_str()));
+        let since_first_refusal = self.refusal_delay.record(client_key);
+        if session_pid.is_some() && since_first_refusal.is_none() {
             self.metrics.outcomes.count_refused_session(cause);
         }
+
         let is_evidence = cause.class() != CauseClass::Unrelated && !matches!(refusal, ConnectRefusal::Cut);
+        let suspect_cause = is_evidence.then_some(ConnectCause { cause, token_kind });
         let mut evidence = self.evidence.lock();
-        evidence.connects.record_refused(
-            &user,
-            is_evidence.then_some(ConnectCause { cause, token_kind }),
-            Instant::now(),
-        );
+        evidence.connects.record_refused(&user, suspect_cause, Instant::now());
         if let Some(kind) = token_kind {
             evidence.record_refused_token_kind(kind);
         }
+
         let is_delayed = is_evidence
             && self.refusal_delay.old_node_may_admit.load(Relaxed)
-            && refused_for.unwrap_or_default() < REFUSAL_DELAY_MAX;
+            && since_first_refusal.unwrap_or_default() < REFUSAL_DELAY_MAX;
         if is_delayed { ConnectRefusal::Cut } else { refusal }
     }
 }

@@ -115,6 +115,7 @@ impl Sessions {
             if attempt == 0 && self.clients.of(request.transport).has_session(&session.epoch()) {
                 return Ok(ResumeOutcome::NotResumed);
             }
+
             let user = owner.expect_session(&session);
             let command = Command::Resume { read: session.epoch(), ns: session.ns.clone(), user, pid: session.pid };
             match self.store.propose_and_wait(command).await.map_err(|_| NO_QUORUM)?.reply {

@@ -114,7 +114,7 @@ pub struct Seat {
     /// Wakes tasks that wait in [`Seat::wait_while_stage`].
     stage_changed: Notify,
     transport: Mutex<Option<Transport>>,
-    has_recovery: AtomicBool,
+    wants_offsets: AtomicBool,
     /// Set by an event without an offset, and cleared by the next [`Seat::write_offset`].
     is_offset_stale: AtomicBool,
     /// The number of stored broadcasts that excluded the socket since it last received an offset.
@@ -184,7 +184,7 @@ impl Seat {
             stage: Mutex::new(stage),
             stage_changed: Notify::new(),
             transport: Mutex::new(None),
-            has_recovery: true.into(),
+            wants_offsets: true.into(),
             is_offset_stale: false.into(),
             skipped_broadcasts: 0.into(),
             disconnected: false.into(),
@@ -203,14 +203,14 @@ impl Seat {
     }
 
     /// Sets the transport and whether the client wants offsets, and labels the transport's log lines with the user.
-    pub fn bind_transport(&self, transport: &Transport, recovery: bool) {
-        self.set_wants_offsets(recovery);
+    pub fn bind_transport(&self, transport: &Transport, wants_offsets: bool) {
+        self.set_wants_offsets(wants_offsets);
         transport.set_user(self.user.as_str());
         self.set_transport(transport);
     }
 
     pub(crate) fn set_wants_offsets(&self, wants_offsets: bool) {
-        self.has_recovery.store(wants_offsets, Ordering::Relaxed);
+        self.wants_offsets.store(wants_offsets, Ordering::Relaxed);
     }
 
     /// Sets the transport, which is cut when the seat is evicted.
@@ -276,7 +276,7 @@ impl Seat {
 
     /// True if the client receives an offset with each logged event.
     pub fn wants_offsets(&self) -> bool {
-        self.has_recovery.load(Ordering::Relaxed)
+        self.wants_offsets.load(Ordering::Relaxed)
     }
 
     pub fn choose_event_encoding<'a>(&self, event: &'a EventEncodings) -> &'a EncodedEvent {
@@ -304,9 +304,8 @@ impl Seat {
     /// Acks a command as soon as all earlier ones are acked, which is immediately for a played command.
     pub fn ack_command(&self, slot: AckOrderSlot, ack: AckHandle, body: Box<RawValue>) {
         let mut acks = self.acks.lock();
-        for PendingAck { ack, body, permit } in
-            acks.fill_slot(slot.number, PendingAck { ack, body, permit: slot.permit })
-        {
+        let due = acks.fill_slot(slot.number, PendingAck { ack, body, permit: slot.permit });
+        for PendingAck { ack, body, permit } in due {
             // An error means that the seat is gone, so nobody is waiting for the ack.
             _ = self.write_ack(ack, body);
             drop(permit);
@@ -389,8 +388,10 @@ impl Seat {
 
     /// True if the socket is closed but its transport is still open.
     pub fn has_left_namespace(&self) -> bool {
-        let has_ended = |live: &LiveSeatSocket| !live.sink.socket().connected();
-        !self.is_transport_closed() && matches!(&*self.stage.lock(), SeatStage::Live(live) if has_ended(live))
+        if self.is_transport_closed() {
+            return false;
+        }
+        matches!(&*self.stage.lock(), SeatStage::Live(live) if !live.sink.socket().connected())
     }
 
     /// True if the transport is closed, even if socketioxide does not know it yet.

@@ -46,28 +46,23 @@ impl AppUpgradeState {
     /// # Errors
     /// If the descriptors are not those that a predecessor leaves.
     pub fn from_env(config: &mut FullConfig) -> io::Result<Self> {
-        static UPGRADE_ENV_WAS_READ: AtomicBool = AtomicBool::new(false);
-        let flags = match env::var(UPGRADE_ENV_VAR) {
-            Ok(flags) => {
-                let was_read = UPGRADE_ENV_WAS_READ.swap(true, Relaxed);
-                if was_read { String::new() } else { flags }
-            }
-            Err(_) => String::new(),
-        };
+        let variable = take_upgrade_variable();
         let descriptor = |name: &str| -> Option<RawFd> {
-            let ours = flags.strip_prefix(&format!("{} ", process::id()))?;
-            ours.split(' ').find_map(|flag| flag.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
+            let flags = variable.strip_prefix(&format!("{} ", process::id()))?;
+            flags.split(' ').find_map(|flag| flag.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
         };
         let inheritance = descriptor(TAKE_OVER_FLAG).map(InheritedState::open).transpose()?;
         if let Some(settings) = descriptor(TAKE_OVER_SETTINGS_FLAG) {
             *config = read_predecessor_settings(settings)?;
         }
+
         let mut program = UpgradableProgram::of_this_process().ok();
         if let Some(program) = &mut program {
             program.is_app = true;
         }
         SERVERS_IN_PROCESS.fetch_add(1, Relaxed);
-        Ok(Self { program, inheritance, is_check: flags == format!("{} {TAKE_OVER_CHECK_FLAG}", parent_id()) })
+        let is_check = variable == format!("{} {TAKE_OVER_CHECK_FLAG}", parent_id());
+        Ok(Self { program, inheritance, is_check })
     }
 
     /// Prints this binary's capabilities and exits, if the process was started only for the preflight check. Call this
@@ -99,6 +94,14 @@ impl Drop for AppUpgradeState {
     fn drop(&mut self) {
         SERVERS_IN_PROCESS.fetch_sub(1, Relaxed);
     }
+}
+
+/// Only the first caller gets the value.
+fn take_upgrade_variable() -> String {
+    static WAS_READ: AtomicBool = AtomicBool::new(false);
+    let Ok(variable) = env::var(UPGRADE_ENV_VAR) else { return String::new() };
+    let was_read = WAS_READ.swap(true, Relaxed);
+    if was_read { String::new() } else { variable }
 }
 
 pub(super) fn has_several_servers() -> bool {

@@ -57,14 +57,15 @@ impl ChangedSettings {
         };
         let effects = effects_of_changes(before, now, connections);
         let must_all_reconnect = effects.values().any(|effect| *effect == OpenConnections::Reconnect);
-        let cause = if must_all_reconnect { OpenConnections::Reconnect } else { OpenConnections::Recheck };
+        let strongest_effect = if must_all_reconnect { OpenConnections::Reconnect } else { OpenConnections::Recheck };
+        let strongest_changes = effects.iter().filter(|(_, effect)| **effect == strongest_effect);
         // A client keeps the ping timing from its handshake, so it must be closed before it misses a ping.
         let ping_deadline =
             if before.ping == now.ping { Duration::MAX } else { (before.ping.interval + before.ping.timeout) / 2 };
         let has_lost_key_url = before.jwt.keys.iter().any(|name| name.contains("://") && !now.jwt.keys.contains(name));
         Self {
             has_changes: !effects.is_empty(),
-            names: effects.iter().filter(|(_, effect)| **effect == cause).map(|(name, _)| name.to_string()).collect(),
+            names: strongest_changes.map(|(name, _)| name.to_string()).collect(),
             must_all_reconnect,
             key_removal: has_lost_key_url.then_some(KeyRemoval::WithUrl),
             window: now.drain.window.min(ping_deadline),
@@ -85,13 +86,15 @@ impl ChangedSettings {
 /// True if this file was written or replaced since the process started, or if that cannot be determined. An upgrade in
 /// place does not change the process's start time.
 pub(super) fn was_written_since_process_start(file: &Path) -> bool {
-    let changed = fs::metadata(file).ok().map(|file| Duration::new(file.ctime() as u64, file.ctime_nsec() as u32));
+    let changed_at =
+        fs::metadata(file).ok().map(|metadata| Duration::new(metadata.ctime() as u64, metadata.ctime_nsec() as u32));
     #[expect(
         clippy::disallowed_methods,
         reason = "dates the settings file; a wrong result is a reconnect too many or too few"
     )]
-    let age = changed.map(|changed| crate::auth::now().saturating_sub(changed));
-    age.zip(process_age()).is_none_or(|(file_age, process_age)| file_age + START_TIME_PRECISION < process_age)
+    let file_age = changed_at.map(|changed_at| crate::auth::now().saturating_sub(changed_at));
+    let (Some(file_age), Some(process_age)) = (file_age, process_age()) else { return true };
+    file_age + START_TIME_PRECISION < process_age
 }
 
 #[cfg(test)]

@@ -95,22 +95,22 @@ impl<'a> InheritedClientResumer<'a> {
     /// Starts resuming polling sessions, and returns once requests can find them.
     pub async fn resume_polling(&self, sessions: Vec<PollingUpgradeRecord>) {
         // Nothing is sent on this channel. It closes when every session has dropped its sender.
-        let (unregistered, mut all_registered) = mpsc::channel::<()>(1);
+        let (registration_guard, mut all_registered) = mpsc::channel::<()>(1);
         for PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats, worker_sockets } in sessions {
             let seats = SeatRecord::merge(seats, worker_sockets);
             let Some(on_resumed) = self.recheck(&seats) else { continue };
             let handshake = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
             let service = self.service.clone();
-            let unregistered = unregistered.clone();
+            let registration_guard = registration_guard.clone();
             let Some(slots) = self.serving.reserve(client.ip()) else { continue };
             let serve = async move {
                 let (request, namespaces) = handshake?;
                 let session = InheritedPollingSession { secret, client, unpolled, namespaces, request };
-                service.take_over_polling(session, slots.address, || drop(unregistered)).await.map(on_resumed)
+                service.take_over_polling(session, slots.address, || drop(registration_guard)).await.map(on_resumed)
             };
             self.serving.spawn(serve).await;
         }
-        drop(unregistered);
+        drop(registration_guard);
         all_registered.recv().await;
     }
 
@@ -170,7 +170,8 @@ impl<'a> InheritedClientResumer<'a> {
 
     /// Lets the clients of the current batch propose their sessions, and waits until they are served.
     async fn finish_batch(&mut self) {
-        mem::replace(&mut self.barrier, ResumeBarrier::new()).wait().await;
+        let barrier = mem::replace(&mut self.barrier, ResumeBarrier::new());
+        barrier.wait().await;
         let batch = mem::take(&mut self.batch);
         batch.close();
         _ = timeout(RESUME_BATCH_TIMEOUT, batch.wait()).await;

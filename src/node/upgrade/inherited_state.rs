@@ -89,8 +89,9 @@ impl InheritedState {
     pub(crate) fn client_listener_at(&self, address: SocketAddr) -> Option<TcpListener> {
         let mut inner = self.0.lock();
         let listener = &mut inner.as_mut()?.listener;
-        let is_same = |open: &TcpListener| open.local_addr().is_ok_and(|open| open == address || address.port() == 0);
-        *listener = listener.take().filter(is_same);
+        let is_at_address =
+            |listener: &TcpListener| listener.local_addr().is_ok_and(|bound| bound == address || address.port() == 0);
+        *listener = listener.take().filter(is_at_address);
         listener.as_ref()?.try_clone().ok()
     }
 

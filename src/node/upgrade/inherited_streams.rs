@@ -40,12 +40,13 @@ impl InheritedStream {
 /// Returns, for each connection, whether it has input or has been closed.
 pub(super) fn are_readable<'a>(streams: impl Iterator<Item = &'a InheritedStream> + Clone) -> Vec<bool> {
     let fds = streams.clone().filter_map(InheritedStream::fd);
-    let mut sockets: Vec<_> = fds.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
+    let mut poll_fds: Vec<_> = fds.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
     // After an error, all sockets count as idle.
-    _ = poll(&mut sockets, Some(&Timespec::default()));
-    let mut sockets = sockets.iter();
+    _ = poll(&mut poll_fds, Some(&Timespec::default()));
+
+    let mut results = poll_fds.iter();
     let is_readable = |stream: &InheritedStream| match stream {
-        InheritedStream::Socket(_) => sockets.next().is_some_and(|socket| !socket.revents().is_empty()),
+        InheritedStream::Socket(_) => results.next().is_some_and(|result| !result.revents().is_empty()),
         InheritedStream::Pipe(pipe) => pipe.is_readable(),
     };
     streams.map(is_readable).collect()

@@ -113,22 +113,27 @@ impl<'a> NodePausedForUpgrade<'a> {
         let webhook_pause = node.webhook.pause(WEBHOOK_REQUEST_TIMEOUT).await;
         let deadline = Instant::now() + APP_WORK_TIMEOUT;
         node.upgrade.wait_until_resumed().await;
+
         ensure_ready_for_upgrade(node)?;
-        let capabilities = run_preflight(node, program, true).await?;
+        let in_place = true;
+        let capabilities = run_preflight(node, program, in_place).await?;
         program.check_can_take_over(&capabilities)?;
-        let next = capabilities.settings;
-        if let Some(next) = &next {
-            node.upgrade.next_admin.send_replace(Some(next.admin).filter(|admin| *admin != node.config.admin));
+        let next_settings = capabilities.settings;
+        if let Some(next) = &next_settings {
+            let changed_admin_address = (next.admin != node.config.admin).then_some(next.admin);
+            node.upgrade.next_admin.send_replace(changed_admin_address);
         }
-        let rollback_files = next.as_ref().map(|_| RollbackProgramFiles::current(&node.config)).transpose();
+        let rollback_files = next_settings.as_ref().map(|_| RollbackProgramFiles::current(&node.config)).transpose();
         let rollback_files = rollback_files
             .map_err(|error| UpgradeRefused::NotNow(format!("a rollback cannot be prepared: {error}")))?;
         take_drain_token(node).await?;
 
         let has_pipes = node.config.cluster_secret_file.is_some();
+        let successor_keeps_all_kinds =
+            next_settings.as_ref().is_some_and(|next| next.keeps_all_kinds && (next.keeps_pipes || !has_pipes));
         let keeps_all_kinds =
-            next.as_ref().is_some_and(|next| next.keeps_all_kinds && (next.keeps_pipes || !has_pipes))
-                && node.store.can_park_tunnels(UPGRADE_PEER_REPLY_TIMEOUT).await;
+            successor_keeps_all_kinds && node.store.can_park_tunnels(UPGRADE_PEER_REPLY_TIMEOUT).await;
+        // From here on, an early return drops `paused`, undoing the preparations.
         let mut paused = Self {
             node,
             program: program.clone(),
@@ -148,9 +153,12 @@ impl<'a> NodePausedForUpgrade<'a> {
         _ = timeout(EARLY_CHECKPOINT_TIMEOUT, node.store.checkpoint()).await;
         node.chat.growth.set_log_rate_suspended(true);
         if let Some(hooks) = &node.chat.hooks {
-            // A request that starts just before the cutoff still meets the deadline, unless `hook.timeout` is long.
-            hooks.set_cutoff(Some(deadline - (hooks.timeout() + CLIENT_PAUSE_STEP_TIMEOUT).min(APP_WORK_TIMEOUT / 2)));
+            // No hook request starts after the cutoff. One that starts just before it still meets the deadline, unless
+            // `hook.timeout` is long.
+            let margin = (hooks.timeout() + CLIENT_PAUSE_STEP_TIMEOUT).min(APP_WORK_TIMEOUT / 2);
+            hooks.set_cutoff(Some(deadline - margin));
         }
+
         // Take the token again, to measure the current commit latency.
         let started = Instant::now();
         timeout(UPGRADE_COMMIT_TIMEOUT, take_drain_token(node))
@@ -198,7 +206,8 @@ impl<'a> NodePausedForUpgrade<'a> {
             // The client port may still accept one more connection.
             sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
             let have_transports = upgrade.new_connections.is_empty() && !sessions.transports.has_websocket_probes();
-            if Instant::now() > deadline || (have_transports && !sessions.transports.all().iter().any(is_connecting)) {
+            let are_settled = || have_transports && !sessions.transports.all().iter().any(is_connecting);
+            if Instant::now() > deadline || are_settled() {
                 return;
             }
         }
@@ -215,8 +224,10 @@ impl<'a> NodePausedForUpgrade<'a> {
                 None => closing.push(close_unkept_client(owners, client, self.step_timeout, deadline)),
             }
         }
-        let proxied_count = || if self.keeps_all_kinds { proxy.tls_websocket_count() } else { proxy.websocket_count() };
-        self.closed_count = closing.len() + proxied_count();
+
+        let unkept_proxied_count =
+            || if self.keeps_all_kinds { proxy.tls_websocket_count() } else { proxy.websocket_count() };
+        self.closed_count = closing.len() + unkept_proxied_count();
         // These closes cannot be paced: the node stays ready, so the clients would return before it is replaced.
         if self.closed_count > UNPACED_CLOSES_MAX {
             tracing::warn!(
@@ -225,18 +236,19 @@ impl<'a> NodePausedForUpgrade<'a> {
                  TLS terminated by moim, and Rust handlers. A rolling restart moves such clients gradually"
             );
         }
-        let proxied = async {
+
+        let close_proxied = async {
             if self.keeps_all_kinds {
                 proxy.drain_non_inheritable().await;
             } else {
                 proxy.drain(iter::repeat_with(Instant::now)).await;
             }
-            while proxied_count() > 0 {
+            while unkept_proxied_count() > 0 {
                 sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
             }
         };
         // Clients that remain after this are cut when the process is replaced.
-        _ = tokio::join!(join_all(closing), timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, proxied));
+        _ = tokio::join!(join_all(closing), timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, close_proxied));
         sessions.transports.wait_for_websocket_probes().await;
     }
 
@@ -310,5 +322,6 @@ fn ensure_ready_for_upgrade(node: &Node) -> Result<(), UpgradeRefused> {
 
 /// Takes the drain token. The successor releases it when it is ready.
 async fn take_drain_token(node: &Node) -> Result<(), UpgradeRefused> {
-    node.drain.take_token(false).await.map_err(|refused| UpgradeRefused::NotNow(refused.0))
+    let force = false;
+    node.drain.take_token(force).await.map_err(|refused| UpgradeRefused::NotNow(refused.0))
 }

@@ -107,12 +107,14 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
         Err(UpgradeRefused::NeedsRestart(why)) => return Ok(restart_only_plan(why)),
         next => next?,
     };
+
     let needs_restart = program.check_can_take_over(&next).err().map(|refused| refused.to_string());
     let ProgramCapabilities { version, build, levels, settings, limits, warnings, .. } = next;
     let full_settings = settings.as_ref().filter(|settings| !settings.written.is_empty());
     let [websockets, polling] = node.sessions.transports.counts().open.map(|count| count as usize);
     let direct = websockets.saturating_sub(node.sessions.transports.proxied_count());
     let connections = needed_connections(direct + node.proxy.websocket_count(), polling);
+
     let base = NodePlan {
         version: match version {
             Some(version) => Some(version),
@@ -128,20 +130,23 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
         },
         needs_restart,
     };
+
     let mut plan = FullNodePlan { warnings, ..base.into() };
     if let Some(full) = full_settings {
         let next = FullConfig::read_known(&full.written);
         plan.certificate_flaw = certificate_flaw(node, &next);
-        let of_earlier_version = || NamedLimits::of(&next.limit_settings(&ExplicitDefaults::default()));
-        plan.set_limits(plan_limits(node, limits.unwrap_or_else(of_earlier_version)));
+        // Earlier versions report no limits.
+        let limits = limits.unwrap_or_else(|| NamedLimits::of(&next.limit_settings(&ExplicitDefaults::default())));
+        plan.set_limits(plan_limits(node, limits));
     }
     Ok(plan)
 }
 
 /// Returns why clients would reject the next certificate. Only the CLI refuses it, because it knows the intent.
 fn certificate_flaw(node: &Node, next: &FullConfig) -> Option<String> {
-    let next = next.tls.open("tls").ok()??;
-    Some(node.client_tls.as_ref()?.flaw_of(&next.certificates())?.to_string())
+    let Ok(Some(next_tls)) = next.tls.open("tls") else { return None };
+    let current_tls = node.client_tls.as_ref()?;
+    Some(current_tls.flaw_of(&next_tls.certificates())?.to_string())
 }
 
 fn plan_limits(Node { store, .. }: &Node, next: NamedLimits) -> LimitPlan {

@@ -31,28 +31,34 @@ pub fn emit_presence_changes(node: &Node, before: &OnlineUsers, played: Position
         return;
     }
     let now = node.store.read(State::online_users);
-    let mut changed: Vec<_> = before.symmetric_difference(&now).map(|who| (who, now.contains(who))).collect();
+    let mut changed: Vec<_> = before.symmetric_difference(&now).map(|key| (key, now.contains(key))).collect();
+    // Later changes were replayed. `None` means that a change cannot be.
     changed.retain(|((ns, user), _)| node.store.read(|state| state.last_presence_change(ns, user)) <= Some(played));
+
     while !changed.is_empty() {
-        for ((ns, user), online) in &changed {
-            let (rooms, profile) =
-                node.store.read(|state| (state.rooms_notified_of_presence(ns, user), state.profile(ns, user)));
-            let seen = if *online { None } else { profile.and_then(|profile| profile.seen) };
-            for room in rooms {
-                let event = server_events::presence(&room, user, *online, seen);
-                // A write fails only if the seat is gone.
-                for seat in node.chat.seats.by_rooms_users_or_sids(ns, &[room], &[], &[]) {
-                    _ = seat.write_unlogged(&event);
-                }
-            }
+        for ((ns, user), is_online) in &changed {
+            emit_presence(node, ns, user, *is_online);
         }
-        // The player may have emitted a newer change before this one was written, so repeat for users whose status
-        // differs now.
-        changed.retain_mut(|((ns, user), emitted)| {
-            let online = node.store.read(|state| state.is_online(ns, user));
-            let is_outdated = *emitted != online;
-            *emitted = online;
+        // A newer change may have been delivered before this one was written, so repeat for users whose status differs
+        // now.
+        changed.retain_mut(|((ns, user), emitted_as_online)| {
+            let is_online = node.store.read(|state| state.is_online(ns, user));
+            let is_outdated = *emitted_as_online != is_online;
+            *emitted_as_online = is_online;
             is_outdated
         });
+    }
+}
+
+fn emit_presence(node: &Node, ns: &Namespace, user: &User, is_online: bool) {
+    let (rooms, profile) =
+        node.store.read(|state| (state.rooms_notified_of_presence(ns, user), state.profile(ns, user)));
+    let last_seen = if is_online { None } else { profile.and_then(|profile| profile.seen) };
+    for room in rooms {
+        let event = server_events::presence(&room, user, is_online, last_seen);
+        // A write fails only if the seat is gone.
+        for seat in node.chat.seats.by_rooms_users_or_sids(ns, &[room], &[], &[]) {
+            _ = seat.write_unlogged(&event);
+        }
     }
 }

@@ -95,9 +95,13 @@ impl ProgramCapabilities {
 
     /// Checks that the binary understands data at the cluster's `level`.
     fn check_level(&self, level: Option<Level>) -> Result<(), UpgradeRefused> {
-        let Some(level) = level.filter(|level| !self.levels.contains(*level)) else { return Ok(()) };
-        let why = format!("is a version that can no longer read this cluster's data (level {level})");
-        Err(UpgradeRefused::NotNow(why))
+        if let Some(level) = level
+            && !self.levels.contains(level)
+        {
+            let why = format!("is a version that can no longer read this cluster's data (level {level})");
+            return Err(UpgradeRefused::NotNow(why));
+        }
+        Ok(())
     }
 
     /// Checks that the binary can read the record and the data directory as this one leaves them.
@@ -118,10 +122,12 @@ impl UpgradableProgram {
     /// If the binary cannot be found.
     pub fn of_this_process() -> io::Result<Self> {
         let mut arguments = std::env::args_os();
-        let called = PathBuf::from(arguments.next().unwrap_or_default());
-        let path = match called.components().count() {
-            1 => find_program_in_path(&called).map_or_else(std::env::current_exe, Ok)?,
-            _ => logical_current_dir()?.join(called),
+        let invoked_as = PathBuf::from(arguments.next().unwrap_or_default());
+        let is_bare_name = invoked_as.components().count() == 1;
+        let path = if is_bare_name {
+            find_program_in_path(&invoked_as).map_or_else(std::env::current_exe, Ok)?
+        } else {
+            logical_current_dir()?.join(invoked_as)
         };
         let is_take_over_flag = |argument: &OsString| argument.to_string_lossy().starts_with(TAKE_OVER_FLAG);
         Ok(Self { path, arguments: arguments.filter(|argument| !is_take_over_flag(argument)).collect(), is_app: false })
@@ -259,20 +265,21 @@ pub(super) fn parse_program_capabilities(
     output: &Output,
     level: Option<Level>,
 ) -> Result<ProgramCapabilities, UpgradeRefused> {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    match (output.status.success(), serde_json::from_slice::<ProgramCapabilities>(&output.stdout)) {
-        (true, Ok(capabilities)) => capabilities.check_level(level).map(|()| capabilities),
-        (true, Err(_)) => Err(UpgradeRefused::NotNow("is not moim, or is incomplete".to_owned())),
-        // Versions that predate upgrades in place print this.
-        (false, _) if stderr.contains(&format!("unexpected argument '{TAKE_OVER_CHECK_FLAG}'")) => {
-            Err(incompatible_version_error())
-        }
-        (false, _) => {
-            let stderr = stderr.trim().trim_start_matches("moim: ");
-            let why = if stderr.is_empty() { output.status.to_string() } else { stderr.to_owned() };
-            Err(UpgradeRefused::Settings(format!("does not start with the settings of this node: {why}")))
-        }
+    if output.status.success() {
+        let capabilities = serde_json::from_slice::<ProgramCapabilities>(&output.stdout)
+            .map_err(|_| UpgradeRefused::NotNow("is not moim, or is incomplete".to_owned()))?;
+        capabilities.check_level(level)?;
+        return Ok(capabilities);
     }
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    // Versions that predate upgrades in place print this.
+    if stderr.contains(&format!("unexpected argument '{TAKE_OVER_CHECK_FLAG}'")) {
+        return Err(incompatible_version_error());
+    }
+    let message = stderr.trim().trim_start_matches("moim: ");
+    let why = if message.is_empty() { output.status.to_string() } else { message.to_owned() };
+    Err(UpgradeRefused::Settings(format!("does not start with the settings of this node: {why}")))
 }
 
 fn incompatible_version_error() -> UpgradeRefused {

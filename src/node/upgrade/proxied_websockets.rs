@@ -111,9 +111,14 @@ impl DetachedProxyState {
 /// Proxied WebSockets and parked tunnels that the predecessor left open.
 #[derive(Default)]
 pub(super) struct InheritedProxyState {
-    /// Each WebSocket's record, with its client connection and its tunnel.
-    websockets: Vec<(ProxiedSocketUpgradeRecord, [InheritedStream; 2])>,
+    websockets: Vec<InheritedProxiedWebSocket>,
     tunnels: Vec<InheritedTunnel>,
+}
+
+struct InheritedProxiedWebSocket {
+    record: ProxiedSocketUpgradeRecord,
+    client: InheritedStream,
+    tunnel: InheritedStream,
 }
 
 struct InheritedTunnel {
@@ -134,8 +139,9 @@ impl InheritedProxyState {
             state.tunnels.push(InheritedTunnel { id: *id, node: *node, end });
         }
         for websocket in &record.passing {
-            let streams = [pipes.adopt(websocket.client)?, pipes.adopt(websocket.tunnel)?];
-            state.websockets.push((websocket.clone(), streams));
+            let client = pipes.adopt(websocket.client)?;
+            let tunnel = pipes.adopt(websocket.tunnel)?;
+            state.websockets.push(InheritedProxiedWebSocket { record: websocket.clone(), client, tunnel });
         }
         Ok(state)
     }
@@ -146,14 +152,15 @@ impl InheritedProxyState {
 
     /// The connections that have to stay open.
     pub fn streams(&self) -> impl Iterator<Item = &InheritedStream> {
-        self.websockets.iter().flat_map(|(_, streams)| streams).chain(self.tunnels.iter().map(|tunnel| &tunnel.end))
+        let websockets = self.websockets.iter().flat_map(|websocket| [&websocket.client, &websocket.tunnel]);
+        websockets.chain(self.tunnels.iter().map(|tunnel| &tunnel.end))
     }
 
     /// Reserves the slots of all WebSockets, so that new clients cannot displace them.
     pub fn reserve(self, serving: &InheritedConnections) -> ReservedProxyState {
-        let websockets = self.websockets.into_iter().filter_map(|(record, streams)| {
-            let slots = serving.reserve(record.peer.ip())?;
-            Some((record, streams, slots))
+        let websockets = self.websockets.into_iter().filter_map(|websocket| {
+            let slots = serving.reserve(websocket.record.peer.ip())?;
+            Some((websocket, slots))
         });
         ReservedProxyState { websockets: websockets.collect(), tunnels: self.tunnels }
     }
@@ -161,7 +168,7 @@ impl InheritedProxyState {
 
 /// An [`InheritedProxyState`] whose WebSockets have their slots.
 pub(super) struct ReservedProxyState {
-    websockets: Vec<(ProxiedSocketUpgradeRecord, [InheritedStream; 2], ConnectionSlots)>,
+    websockets: Vec<(InheritedProxiedWebSocket, ConnectionSlots)>,
     tunnels: Vec<InheritedTunnel>,
 }
 
@@ -176,18 +183,20 @@ impl ReservedProxyState {
     ) -> (Vec<ResumedClient>, usize) {
         let (resumed_tx, mut resumed_rx) = mpsc::unbounded_channel();
         let mut outbound = HashSet::new();
-        for (ProxiedSocketUpgradeRecord { peer, to, id, tunnel, .. }, streams, slots) in self.websockets {
-            if let StreamRecord::Pipe(id) = tunnel {
-                outbound.insert(id);
+        for (InheritedProxiedWebSocket { record, client, tunnel }, slots) in self.websockets {
+            if let StreamRecord::Pipe(tunnel_id) = record.tunnel {
+                outbound.insert(tunnel_id);
             }
+            let ProxiedSocketUpgradeRecord { peer, to, id, .. } = record;
             let proxy = node.proxy.clone();
             let resumed_tx = resumed_tx.clone();
             let serve = async move {
                 let _address_slot = slots.address;
-                let [client, tunnel] = streams.map(InheritedStream::into_byte_stream);
+                let [client, tunnel] = [client, tunnel].map(InheritedStream::into_byte_stream);
                 let websocket = DetachedProxiedWebSocket { client: client?, peer, tunnel: tunnel?, to, id: id.clone() };
+
                 let end = CancellationToken::new();
-                let _end = end.drop_guard_ref();
+                let _cancel_on_drop = end.drop_guard_ref();
                 _ = resumed_tx.send(ResumedClient::Proxied { to, id, end: end.clone() });
                 drop(resumed_tx);
                 end.run_until_cancelled(proxy.serve_inherited_websocket(websocket, slots.capacity))
@@ -206,6 +215,7 @@ impl ReservedProxyState {
         let errors = node.store.resume_streams(tunnels, outbound, idle_start).await;
         errors.iter().for_each(|error| log_dropped_connection(error));
         let lost = unregistered + errors.len();
+
         let resumed = stream::poll_fn(|context| resumed_rx.poll_recv(context)).collect().await;
         (resumed, lost)
     }

@@ -58,10 +58,10 @@ impl ResumeQueue {
             readable.next() == Some(true) || !client.record.unread.is_empty() || has_output(&client.record)
         };
         let mut batch: Vec<_> = self.paused.extract_if(.., is_waiting).collect();
-        let remaining = self.paused.len().saturating_sub(self.idle_per_batch);
+        let left_for_later = self.paused.len().saturating_sub(self.idle_per_batch);
         // The first batch has waited through the whole pause, so idle clients join it only if it is also the last.
-        if !self.is_first_batch || remaining == 0 {
-            batch.extend(self.paused.drain(remaining..));
+        if !self.is_first_batch || left_for_later == 0 {
+            batch.extend(self.paused.drain(left_for_later..));
         }
         self.is_first_batch = false;
         batch
@@ -84,7 +84,8 @@ impl ActiveRooms {
         let batch = store.events().read(EventScope::All, &mut self.cursor, EVENTS_PER_BATCH_MAX).unwrap_or_default();
         let mut receivers = HashSet::new();
         for (ns, room) in batch.events.iter().filter_map(|event| notified_room(&event.kind)) {
-            if !self.seen.insert((ns.clone(), room.clone())) {
+            let is_first_event = self.seen.insert((ns.clone(), room.clone()));
+            if !is_first_event {
                 continue;
             }
             store.read(|state| {

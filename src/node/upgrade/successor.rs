@@ -59,6 +59,7 @@ pub(crate) async fn resume_inherited_clients(
         evidence.admitted_credentials = std::mem::take(&mut inheritance.record.admitted_credentials);
     }
     node.inherit_verdict(inheritance.record.verdict.take());
+
     let silent_since = inheritance.record.silent_since;
     let failed = inheritance.record.failed.take();
     let inherited_clients = inheritance.client_count();
@@ -127,21 +128,24 @@ async fn resume_clients(
         let resumed = resumer.wait_until_resumed().await;
 
         node.workers.end_unkept_sockets();
-        for ((ns, room), floor) in record.expiries {
-            node.chat.seats.queue_expiry(ns, room, floor);
+        for ((ns, room), newest_dropped) in record.expiries {
+            node.chat.seats.queue_expiry(ns, room, newest_dropped);
         }
         if resumed.kept + resumed.leaving.len() > 0 {
             presence::emit_presence_changes(node, &record.online, record.played);
         }
         resumed
     };
+
     // The handshakes of idle tunnels would compete with this node's own clients for the CPU.
     let idle_start = timeout(IDLE_TUNNELS_DELAY_MAX, own_clients_begun.cancelled()).map(drop);
-    let (mut resumed, (proxied, lost_tunnels)) = tokio::join!(own_clients, proxied.resume(node, serving, idle_start));
+    let (mut resumed, (proxied_clients, lost_tunnels)) =
+        tokio::join!(own_clients, proxied.resume(node, serving, idle_start));
+
     if changes.must_all_reconnect {
-        resumed.leaving.extend(proxied);
+        resumed.leaving.extend(proxied_clients);
     } else {
-        resumed.kept = (resumed.kept + proxied.len()).saturating_sub(lost_tunnels);
+        resumed.kept = (resumed.kept + proxied_clients.len()).saturating_sub(lost_tunnels);
     }
     resumed
 }

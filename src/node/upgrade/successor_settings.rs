@@ -77,16 +77,19 @@ impl SuccessorSettings {
                 node.config.data.display()
             )));
         }
+
         let config = FullConfig::read_known(&self.written);
         self.check_name(node).map_err(|why| refused(&why))?;
         node.chat.auth.check_next_key_files(&node.config, &config).map_err(|why| refused(&why))?;
         if in_place {
             node.chat.auth.check_next_key_urls(&config).await.map_err(|why| refused(&why))?;
         }
+
         let next = self.clone();
         let current = Self::from_config(&node.config);
-        let opened = tokio::task::spawn_blocking(move || next.probe_new_ports(&current)).await;
-        opened.unwrap_or_else(|error| Err(moim_raft::Error::fatal(error))).map_err(|error| refused(error.why()))?;
+        let probed = tokio::task::spawn_blocking(move || next.probe_new_ports(&current)).await;
+        probed.unwrap_or_else(|error| Err(moim_raft::Error::fatal(error))).map_err(|error| refused(error.why()))?;
+
         let secret = loaded_settings::read_cluster_secrets(self.cluster_secret_file.as_deref())
             .map_err(|error| refused(error.why()))?;
         let certificates = self.check_certificates(node, &config).map_err(|why| refused(&why))?;

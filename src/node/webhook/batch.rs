@@ -62,6 +62,7 @@ impl WebhookBatch {
             });
             (state.outbox().clone(), state.outbox_gap(), events.collect::<Vec<_>>())
         });
+
         let gap = gap.map(|id| WebhookEvent { id, kind: GAP_EVENT_TYPE, data: GAP_JSON.to_owned() });
         let encoder = ClusterEventEncoder::new(store);
         let encoded = stored.iter().map(|(id, event)| WebhookEvent {
@@ -70,6 +71,7 @@ impl WebhookBatch {
             data: json::storable_json(&encoder.json(event)),
         });
         let mut events = gap.into_iter().chain(encoded).take(events_max);
+
         let oldest = events.next()?;
         let mut items = oldest.to_json();
         let mut len = 1;
@@ -96,7 +98,8 @@ impl WebhookBatch {
 
     /// True if an event was acknowledged, dropped or skipped since the batch was read.
     pub fn is_outdated(&self, store: &Store) -> bool {
-        store.read(|state| (state.outbox().acked, state.outbox().deleted)) != (self.outbox.acked, self.outbox.deleted)
+        let (acked, deleted) = store.read(|state| (state.outbox().acked, state.outbox().deleted));
+        acked != self.outbox.acked || deleted != self.outbox.deleted
     }
 
     /// True if the batch is outdated for any reason other than a full outbox, which drops events all the time.

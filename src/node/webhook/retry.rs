@@ -67,9 +67,10 @@ impl RetryPolicy {
     pub fn record_failure(&mut self, kind: FailureKind, events: usize, last: EventId) -> Duration {
         if kind != FailureKind::Unrelated {
             let is_repeated = std::mem::replace(&mut self.has_failed, true);
-            let earlier = self.failures_of(last);
-            self.has_failed_alone |= events == 1;
-            self.single_event = (events == 1).then_some((last, earlier.saturating_add(1)));
+            let is_alone = events == 1;
+            let earlier_failures = self.failures_of(last);
+            self.has_failed_alone |= is_alone;
+            self.single_event = is_alone.then_some((last, earlier_failures.saturating_add(1)));
             if events > 1 && (is_repeated || kind == FailureKind::TooLarge) {
                 // A smaller batch is a new request, so its backoff starts over.
                 self.events_max = events / 2;
@@ -135,11 +136,13 @@ mod tests {
         let mut policy = RetryPolicy::default();
         assert_eq!(fail(&mut policy, &[Other; 11]).last(), Some(&(1, 500)));
         assert_eq!(policy.repeated_failures_of(EVENT), None);
+
         // An event may crash the backend, which then refuses connections for a while.
         assert_eq!(fail(&mut policy, &[Unrelated, Other, Other, Other, Other]).last(), Some(&(1, 10_000)));
         assert_eq!([EVENT, EventId::default()].map(|id| policy.repeated_failures_of(id)), [Some(6), None]);
         fail(&mut policy, &[Unrelated]);
         assert_eq!(policy.repeated_failures_of(EVENT), Some(6));
+
         policy.record_delivery();
         assert_eq!((policy.repeated_failures_of(EVENT), policy.events_max()), (None, 500));
         assert_eq!(fail(&mut policy, &[Unrelated; 20]).last(), Some(&(500, 10_000)));
@@ -148,7 +151,8 @@ mod tests {
 
     #[test]
     fn retry_after_is_seconds_or_a_date_up_to_a_minute() {
-        let delay = |value| parse_retry_after(value, 1_767_225_600_000).as_millis();
+        let new_year_2026_ms = 1_767_225_600_000;
+        let delay = |value| parse_retry_after(value, new_year_2026_ms).as_millis();
         assert_eq!(["3", "1.5", "3600", "1e400"].map(delay), [3000, 1500, 60_000, 60_000]);
         assert_eq!(["Thu, 01 Jan 2026 00:00:20 GMT", "Wed, 31 Dec 2025 00:00:00 GMT"].map(delay), [20_000, 0]);
         assert_eq!(["", "-1", "NaN", "soon"].map(delay), [0; 4]);

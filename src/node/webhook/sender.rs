@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Response, header};
+use http::{Response, StatusCode, header};
 use moim_raft::command::{CHAT_EVENT_TYPES, Command, WebhookSubscription};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -86,7 +86,8 @@ impl WebhookSender {
         } else {
             webhook.events.iter().cloned().collect()
         };
-        let mut endpoint = Endpoint::open("webhook.url", &webhook.url, webhook.timeout, 1)?;
+        let concurrency_max = 1;
+        let mut endpoint = Endpoint::open("webhook.url", &webhook.url, webhook.timeout, concurrency_max)?;
         endpoint.set_header_file(credentials.webhook_headers());
         Ok(Some(Self {
             endpoint,
@@ -116,7 +117,7 @@ impl WebhookSender {
         let mut retry = RetryPolicy::default();
         while node.is_webhook_sender() {
             new_events.mark_unchanged();
-            let next = Instant::now() + BATCH_INTERVAL;
+            let next_batch_at = Instant::now() + BATCH_INTERVAL;
             let Some(batch) = WebhookBatch::read(&node.store, retry.events_max()) else {
                 *self.failure.lock() = None;
                 _ = timeout(WEBHOOK_POLL_INTERVAL, new_events.changed()).await;
@@ -129,7 +130,7 @@ impl WebhookSender {
             }
             drop(in_flight);
             if !batch.is_full {
-                sleep_until(next).await;
+                sleep_until(next_batch_at).await;
             }
         }
     }
@@ -148,27 +149,27 @@ impl WebhookSender {
                 response.as_ref().ok().and_then(|response| response.headers().get(header::RETRY_AFTER)?.to_str().ok());
             let (why, kind) = match &response {
                 Ok(response) if response.status().is_success() => {
-                    if self.failure.lock().take().is_some() && self.log_throttle.is_due("recovered") {
+                    let was_failing = self.failure.lock().take().is_some();
+                    if was_failing && self.log_throttle.is_due("recovered") {
                         tracing::info!("webhook.url is receiving events again");
                     }
                     retry.record_delivery();
                     return Some(in_flight);
                 }
-                Ok(response) => match response.status().as_u16() {
-                    408 | 413 | 504 => (describe_status(response.status()), FailureKind::TooLarge),
-                    429 => (describe_status(response.status()), FailureKind::Unrelated),
-                    503 if retry_after.is_some() => (describe_status(response.status()), FailureKind::Unrelated),
-                    _ => (describe_status(response.status()), FailureKind::Other),
-                },
+                Ok(response) => {
+                    let status = response.status();
+                    (describe_status(status), failure_kind(status, retry_after))
+                }
                 Err(why @ RequestFailure::Timeout(_)) => (why.to_string(), FailureKind::TooLarge),
                 Err(why @ RequestFailure::Connect(_)) => (why.to_string(), FailureKind::Unrelated),
                 Err(why) => (why.to_string(), FailureKind::Other),
             };
+
             let backoff = retry.record_failure(kind, batch.len, batch.last);
             self.report_failure(&why, WebhookFailure::new(&why, batch, retry), batch);
             drop(in_flight);
-            let requested = retry_after.map(|value| parse_retry_after(value, node.store.time()));
-            wait_for_retry(node, batch, backoff.max(requested.unwrap_or_default())).await;
+            let requested_delay = retry_after.map(|value| parse_retry_after(value, node.store.time()));
+            wait_for_retry(node, batch, backoff.max(requested_delay.unwrap_or_default())).await;
             if batch.len > retry.events_max() || batch.is_outdated(&node.store) {
                 return None;
             }
@@ -176,7 +177,8 @@ impl WebhookSender {
     }
 
     fn report_failure(&self, cause: &str, failure: WebhookFailure, batch: &WebhookBatch) {
-        if self.log_throttle.is_due(if failure.event_failures > 0 { "one event" } else { cause }) {
+        let throttle_key = if failure.event_failures > 0 { "one event" } else { cause };
+        if self.log_throttle.is_due(throttle_key) {
             tracing::error!(batch = batch.id, "webhook.url: {}. Delivery will be retried", failure.why);
         }
         *self.failure.lock() = Some(failure);
@@ -196,6 +198,17 @@ impl WebhookSender {
         let outcome = if is_success { BackendOutcome::Ok } else { BackendOutcome::Failed };
         node.sessions.metrics.backend.record_request(BackendRequestKind::Webhook, outcome, began.elapsed());
         response
+    }
+}
+
+fn failure_kind(status: StatusCode, retry_after: Option<&str>) -> FailureKind {
+    match status {
+        StatusCode::REQUEST_TIMEOUT | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::GATEWAY_TIMEOUT => {
+            FailureKind::TooLarge
+        }
+        StatusCode::TOO_MANY_REQUESTS => FailureKind::Unrelated,
+        StatusCode::SERVICE_UNAVAILABLE if retry_after.is_some() => FailureKind::Unrelated,
+        _ => FailureKind::Other,
     }
 }
 

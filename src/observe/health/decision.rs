@@ -138,6 +138,7 @@ impl Sample {
         if self.is_draining {
             add(Cause::Draining, "this node is being taken out of service".to_owned());
         }
+
         let is_stalled = progress.service != ServiceLevel::Serve || progress.cut_off_for >= self.isolation;
         // List a stalled disk first, because it causes the reasons that follow. For a stalled link, `isolated` and
         // `stuck` say more.
@@ -147,6 +148,7 @@ impl Sample {
         if is_disk_stalled {
             add(Cause::Stalled, stall_text());
         }
+
         if !status.waiting.is_empty() {
             add(Cause::Forming, status.waiting.clone());
         } else if !status.started || !self.is_serving {
@@ -155,6 +157,7 @@ impl Sample {
         if !status.elsewhere.is_empty() {
             add(Cause::Elsewhere, status.elsewhere.clone());
         }
+
         if status.silent_for.is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT.min(self.isolation)) {
             add(Cause::Isolated, not_ready_isolated_text(status.silent_for, status.refused.as_deref()));
         } else if self.is_catching_up {
@@ -165,6 +168,7 @@ impl Sample {
         if is_stalled && !is_disk_stalled {
             add(Cause::Stalled, stall_text());
         }
+
         if let Some(off) = status.clock_off_ms.filter(|off| off.abs() > CLOCK_SKEW_MAX_MS) {
             add(Cause::Clock, not_ready_clock_skew_text(off));
         }
@@ -178,6 +182,7 @@ impl Sample {
         if lag > CAUGHT_UP_LAG_MAX {
             add(Cause::Behind, format!("{lag} committed entries are not applied yet"));
         }
+
         if let Some(why) = &self.no_vote {
             add(Cause::NoVote, why.clone());
         }
@@ -200,14 +205,14 @@ impl Sample {
 
     fn release_reason(&self) -> Option<&'static str> {
         // A node that has had no contact yet counts as isolated since it started.
-        let silent = self.status.silent_for.unwrap_or(self.uptime);
+        let silent_for = self.status.silent_for.unwrap_or(self.uptime);
         if self.has_yielded_address {
             Some("another cluster has a member at this node's address")
         } else if self.diverged_at().is_some() {
             Some("this node's state differs from that of the majority")
         } else if self.progress.service == ServiceLevel::Release {
             Some("this node has stalled, and the others have not")
-        } else if silent.max(self.stuck_for().unwrap_or_default()) >= self.isolation {
+        } else if silent_for.max(self.stuck_for().unwrap_or_default()) >= self.isolation {
             Some("this node has had no contact with a leader for node.isolation")
         } else if self.progress.cut_off_for >= self.isolation {
             Some("this node's link has been stalled or flapping for node.isolation")

@@ -104,6 +104,7 @@ impl Gauges {
         for port in TLS_PORT_LABELS {
             certificates.with_label_values(&[port]);
         }
+
         let build = Opts::new("moim_build_info", "Always 1, labelled with the running version.");
         let build: IntGaugeVec = factory.register(IntGaugeVec::new(build, &["version"]));
         build.with_label_values(&[crate::VERSION]).set(1);
@@ -161,27 +162,32 @@ impl Gauges {
         } = now;
         let set = |gauge: &IntGauge, value: u64| gauge.set(value.try_into().unwrap_or(i64::MAX));
         let raise = |counter: &IntCounter, to: u64| counter.inc_by(to.saturating_sub(counter.get()));
-        for (nth, transport) in TRANSPORT_LABELS.iter().enumerate() {
-            raise(&self.opened.with_label_values(&[*transport]), clients.opened[nth]);
-            set(&self.connections.with_label_values(&[*transport]), clients.open[nth]);
+
+        for (index, transport) in TRANSPORT_LABELS.iter().enumerate() {
+            raise(&self.opened.with_label_values(&[*transport]), clients.opened[index]);
+            set(&self.connections.with_label_values(&[*transport]), clients.open[index]);
         }
         for PortCertificateExpiry { port, expiry } in certificates {
             let end = expiry.expires_at().and_then(|end| end.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
             set(&self.certificates.with_label_values(&[*port]), end.as_secs());
         }
         for kind in problem_kind::ALL.into_iter().chain([problem_kind::REFUSALS]) {
-            set(&self.problems.with_label_values(&[kind]), problems.iter().any(|problem| problem.kind == kind).into());
+            let has_problem = problems.iter().any(|problem| problem.kind == kind);
+            set(&self.problems.with_label_values(&[kind]), u64::from(has_problem));
         }
+
         // Reset first, to remove the series of peers whose link works again.
         self.stall.reset();
         for cause in StallCause::ALL {
             self.stall.with_label_values(&[cause.as_str(), ""]);
         }
         if let Some(Stall { cause, age, peers, .. }) = stall {
-            for peer in peers.iter().map(String::as_str).chain(peers.is_empty().then_some("")) {
+            let empty_label = peers.is_empty().then_some("");
+            for peer in peers.iter().map(String::as_str).chain(empty_label) {
                 set(&self.stall.with_label_values(&[cause.as_str(), peer]), age.as_secs());
             }
         }
+
         set(&self.diverged, u64::from(status.diverged.is_some()));
         set(&self.client_queue, clients.queued_bytes);
         set(&self.log_queue, store_gauges.queued_commands as u64);

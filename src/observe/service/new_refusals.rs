@@ -60,7 +60,10 @@ pub fn find_new_refusals(new: &[&ServiceStatus], old: &[Option<&ServiceStatus>])
     if old.is_empty() {
         return Vec::new();
     }
-    let excused: u64 = old.into_iter().flatten().flat_map(|old| lasting_refusals(old)).map(|(_, count)| count).sum();
+
+    // Refusals that old nodes also make are excused.
+    let old_reports = old.into_iter().flatten();
+    let excused: u64 = old_reports.flat_map(|report| lasting_refusals(report)).map(|(_, count)| count).sum();
     // Compare each node separately, because a refused client tries all of them.
     let compare = |node: &&ServiceStatus| {
         let (cause, _) = lasting_refusals(node).max_by_key(|(_, count)| *count)?;

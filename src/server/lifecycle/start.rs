@@ -67,7 +67,8 @@ impl NodeLauncher {
         file_descriptors::raise_file_limit(config.limits.connections);
 
         // After an upgrade in place, new clients wait until this node can serve them.
-        let (upgrade, upgrade_requests) = InPlaceUpgradeState::new(inheritance.is_none(), program);
+        let accepts_clients = inheritance.is_none();
+        let (upgrade, upgrade_requests) = InPlaceUpgradeState::new(accepts_clients, program);
         let certificates = tls.expiries();
         let client_tls = tls.client.clone();
         let parts = NodeParts {
@@ -81,6 +82,7 @@ impl NodeLauncher {
             upgrade,
         };
         let node = Arc::new(Node::new(parts));
+
         let tasks = NodeTasks::default();
         tasks.serve_operators_and_peers(&node, admin_port, tls.admin.clone());
         tasks.run_maintenance(&node, known_addresses);

@@ -77,7 +77,8 @@ impl Nodes {
 
     async fn connect(&self, node: usize, user: &str) -> Tab {
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.cluster.addresses(node).client);
-        let (websocket, _) = tokio_tungstenite::connect_async_with_config(url, None, true).await.unwrap();
+        let disable_nagle = true;
+        let (websocket, _) = tokio_tungstenite::connect_async_with_config(url, None, disable_nagle).await.unwrap();
         let mut tab = Tab(websocket);
         tab.0.send(Message::text(format!("40{}", json!({ "token": token_of(user, "") })))).await.unwrap();
         tab.next_packet("42[\"ready\"").await;
@@ -284,6 +285,7 @@ async fn exhausted_budget_holds_on_another_node_and_allows_undoing() {
     tab.request_ok("join", json!("home")).await;
     let id = tab.request_ok("message", json!({ "room": "home", "text": "x" })).await["id"].take();
     tab.request_ok("block", json!({ "user": "ada" })).await;
+
     let mut rooms = Vec::new();
     loop {
         let room = json!(padded(rooms.len(), NAME_BYTES_MAX));

@@ -45,11 +45,10 @@ impl PendingUpgradeExec {
     /// Replaces this process with the successor. Returns only if no binary can be run.
     pub fn exec_successor(mut self) -> io::Error {
         self.record.former = self.predecessor.as_ref().map(RollbackProgramFiles::to_record_fds);
-        let predecessor =
-            self.predecessor.iter().flat_map(|predecessor| [predecessor.program.as_fd(), predecessor.settings.as_fd()]);
+        let rollback_fds = self.predecessor.iter().flat_map(|files| [files.program.as_fd(), files.settings.as_fd()]);
         let streams = self.clients.iter().map(DetachedConnection::stream).chain(self.proxied.streams());
-        let clients = streams.filter_map(ByteStream::tcp).map(AsFd::as_fd);
-        let kept: Vec<_> = clients.chain([self.listener.as_fd()]).chain(predecessor).collect();
+        let client_fds = streams.filter_map(ByteStream::tcp).map(AsFd::as_fd);
+        let kept: Vec<_> = client_fds.chain([self.listener.as_fd()]).chain(rollback_fds).collect();
         match self.record.write() {
             Ok(record) => self.program.exec_successor(&record, &kept),
             Err(error) => error,
@@ -63,12 +62,13 @@ impl NodePausedForUpgrade<'_> {
         self.is_final = true;
         let Node { store, upgrade, owners, workers, .. } = self.node;
         workers.pause_links().await;
-        let stopped = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
-        let is_paused = |client: &&ClientKeptInUpgrade| client.is_paused && stopped.is_some();
-        self.clients.iter().filter(|client| !is_paused(client)).for_each(|client| client.transport().cut());
+        let stopped_at = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
+        // Clients can only resume from a known position.
+        let can_be_kept = |client: &&ClientKeptInUpgrade| client.is_paused && stopped_at.is_some();
+        self.clients.iter().filter(|client| !can_be_kept(client)).for_each(|client| client.transport().cut());
 
         let detaching =
-            self.clients.iter().filter(is_paused).map(|client| client.detach(owners, service, self.step_timeout));
+            self.clients.iter().filter(can_be_kept).map(|client| client.detach(owners, service, self.step_timeout));
         let mut connections = Vec::new();
         let mut clients = Vec::new();
         let mut polling = Vec::new();
@@ -99,14 +99,15 @@ impl NodePausedForUpgrade<'_> {
         };
 
         tracing::info!(clients = kept, "upgrading in place: the new binary is taking over the clients");
-        let (played, online) = stopped.unwrap_or_default();
+        let (played, online) = stopped_at.unwrap_or_default();
+        let lost = self.clients.len() - kept;
         let admitted_credentials = self.node.sessions.evidence.lock().admitted_credentials.clone();
         let record = Box::new(UpgradeRecord {
             version: successor_record::UPGRADE_RECORD_VERSION,
             played,
             online,
             silent_since: self.silent_since,
-            closed: self.closed_count + self.clients.len() - kept + proxied.closed,
+            closed: self.closed_count + lost + proxied.closed,
             listener: Some(self.listener.as_raw_fd()),
             clients,
             polling,
