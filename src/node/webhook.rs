@@ -149,7 +149,8 @@ impl Node {
     fn is_webhook_sender(&self) -> bool {
         let leader = recently_seen_leader(&self.store.status());
         let sender = leader.and_then(|leader| self.store.read(|state| webhook_sender(state, leader)));
-        // A node that has yielded its address cannot commit an ack, and would send the same batch forever.
+        // A node that has yielded its address to another cluster cannot commit an ack, and would send the same batch
+        // forever.
         let has_stopped = self.sessions.stopping.is_cancelled() || self.store.has_yielded_address();
         sender == Some(self.store.node()) && self.webhook.pauses.is_idle() && !has_stopped
     }

@@ -141,7 +141,8 @@ impl NodeHealth {
         Some(why)
     }
 
-    /// Decides from a fresh sample. `full` can cost a system call, and only load balancer readiness needs it.
+    /// Decides from a fresh sample. `full`, the reason for having no capacity, can cost a system call, and only load
+    /// balancer readiness needs it.
     fn decision(&self, full: Option<String>) -> HealthDecision {
         let NodeHealthInner { store, was_ready, .. } = &*self.0;
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);

@@ -359,6 +359,7 @@ impl Metrics {
     /// Counts new elections and snapshots. Called periodically.
     pub fn count_store_status_changes(&self, status: &StoreStatus) {
         self.elections.update(status.term, |terms| terms);
+        // Adding 1 lets index 0 be a baseline.
         self.snapshots.update(status.snapshot + 1, |_| 1);
     }
 

@@ -47,6 +47,8 @@ impl ClusterStatusLogger {
                 .filter_map(|node| Some((name(node.id)?, PeerState { is_live: node.live, starts: node.incarnation })))
                 .collect(),
         };
+
+        // The empty word forces a first log line.
         let before = self.0.take().unwrap_or_else(|| ClusterStatusSnapshot {
             not_ready: Some(("", String::new())),
             ..ClusterStatusSnapshot::default()

@@ -183,6 +183,8 @@ mod tests {
         assert_eq!(frame.len(), masked_frame_bytes(2));
         assert_eq!(unmask_text_frame(&masked_text_frame(b"40/game,")).as_deref(), Some(&b"40/game,"[..]));
         assert_eq!(masked_text_frame(&[b'x'; 300])[..9], [0x81, 0xfe, 1, 44, 0, 0, 0, 0, b'x']);
+
+        // Binary, fragment, close, unmasked, wrong length.
         for (at, wrong) in [(0, 0x82), (0, 0x01), (0, 0x88), (1, 0x02), (1, 0x83)] {
             let mut other = frame;
             other[at] = wrong;

@@ -1,4 +1,5 @@
-//! A running node's background tasks, which play the log, handle notices from other nodes, and run periodic checks.
+//! A running node's background tasks. The *player* delivers the log's events to sockets; the other tasks handle notices
+//! from other nodes, and run periodic checks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -174,7 +175,7 @@ impl Node {
         }
     }
 
-    /// Releases this node's drain token, once the node is ready again after a restart.
+    /// Releases the cluster's single drain token if this node took it before a restart, and is now ready again.
     fn release_drain_token(&self) {
         let Some(held) = self.store.read(|state| state.drain_token()) else { return };
         let is_from_before_restart = held.node == self.store.node() && held.incarnation < self.store.incarnation();

@@ -1,8 +1,8 @@
 //! A node's lifecycle: start its parts in order, run until something stops it, and stop the parts in reverse order.
 //!
 //! ```text
-//! listeners ─▶ store ─▶ (in a cluster, caught up, started) ─▶ namespaces, player ─▶ ready
-//! drain ─▶ client port ─▶ tasks ─▶ store
+//! start: listeners ─▶ store ─▶ (in a cluster, caught up, started) ─▶ namespaces, player ─▶ ready
+//! stop:  drain ─▶ client port ─▶ tasks ─▶ store
 //! ```
 //!
 //! Invariants:
@@ -193,6 +193,8 @@ impl RunningNode {
         if is_final_exit {
             notify_systemd(NotifyState::Stopping);
         }
+
+        // Stop the parts in reverse order.
         node.sessions.told_to_stop.cancel();
         node.sessions.stopping.cancel();
         tasks.stop_and_join().await;

@@ -1,4 +1,4 @@
-//! Bounded backpressure: limits how long the player waits for socket writers to catch up.
+//! Bounded backpressure: limits how long the *player*, which delivers the log's events, waits for socket writers.
 //!
 //! The player writes to queues, and each socket has a task that drains its queue. A burst of large entries can fill the
 //! queues before those tasks run, which would evict healthy clients just because the server was too fast. After an

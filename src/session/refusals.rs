@@ -67,6 +67,8 @@ impl Sessions {
     pub fn count_refusal(&self, cause: ClientCause, client: RefusedClient, refusal: ConnectRefusal) -> ConnectRefusal {
         self.metrics.outcomes.count_refused_client(cause);
         let RefusedClient { pid, signed_user, token_kind, credentials } = client;
+
+        // Identify the user by session, token or known credentials.
         let session = pid.and_then(|pid| self.store.read(|state| state.session_of_pid(&pid)));
         let user_of_known_credentials = || {
             let Fingerprint(number) =

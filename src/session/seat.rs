@@ -1,8 +1,9 @@
 //! A *seat* is the ordered queue of packets in front of one socket. It can exist before the socket does, and buffers
 //! live events while a replay is written.
 //!
-//! The namespace's owner creates the seat when the player reaches an `Open` or `Resume` for this node, and writes to it
-//! from the next position on. A worker's new socket is seated earlier, because it may never have a session.
+//! The namespace's owner creates the seat when the *player*, which delivers the log's events, reaches an `Open` or
+//! `Resume` for this node. It writes to the seat from the next position on. A worker's new socket is seated earlier,
+//! because it may never have a session.
 //!
 //! Invariants:
 //! - Packets reach the socket in the order they were written to the seat. They are queued until the socket is attached
@@ -216,6 +217,7 @@ impl Seat {
     /// Sets the transport, which is cut when the seat is evicted.
     pub(crate) fn set_transport(&self, transport: &Transport) {
         *self.transport.lock() = Some(transport.clone());
+        // The seat may already have been evicted.
         if matches!(*self.stage.lock(), SeatStage::Gone) && !self.is_disconnected() {
             transport.cut();
         }

@@ -1,4 +1,4 @@
-//! Decides which inherited clients have to reconnect because the successor's settings differ from its predecessor's.
+//! Decides which clients have to reconnect after an upgrade in place, because the settings have changed.
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Resumes the clients that the successor inherits, except proxied ones. Each counts against the connection limits.
+//! Resumes the clients inherited in an upgrade in place, except proxied ones. Each counts against the connection
+//! limits.
 
 use std::{io, mem, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Holds the connections and files that the successor inherits, and hands them back to the predecessor in a rollback.
+//! Holds the connections and files inherited in an upgrade in place, and hands them back to the predecessor in a
+//! rollback.
 
 use std::{
     io,

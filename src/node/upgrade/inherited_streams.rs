@@ -1,5 +1,5 @@
-//! Restores the connections that the successor inherits. A socket has stayed open, whereas an in-memory pipe is rebuilt
-//! from its unread bytes.
+//! Restores the connections inherited in an upgrade in place. A socket has stayed open, whereas an encrypted tunnel's
+//! in-memory pipe is rebuilt from its unread bytes.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,4 @@
-//! The reversible steps of the process that is being replaced: it checks that it can upgrade, and pauses its clients.
+//! The old process's reversible steps in an upgrade in place: it checks that it can upgrade, and pauses its clients.
 
 mod exec;
 
@@ -128,6 +128,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             .map_err(|error| UpgradeRefused::NotNow(format!("a rollback cannot be prepared: {error}")))?;
         take_drain_token(node).await?;
 
+        // Encrypted tunnels use pipes.
         let has_pipes = node.config.cluster_secret_file.is_some();
         let successor_keeps_all_kinds =
             next_settings.as_ref().is_some_and(|next| next.keeps_all_kinds && (next.keeps_pipes || !has_pipes));
@@ -170,6 +171,8 @@ impl<'a> NodePausedForUpgrade<'a> {
         let mut working = node.sessions.transports.all();
         working.retain(|transport| !transport.app_work().handlers.is_idle());
         wait_for_app_work(deadline, join_all(working.iter().map(graceful_close::wait_for_handlers_and_acks))).await?;
+
+        // Stop accepting, and close the clients that cannot be kept.
         node.upgrade.accept_switch.send_replace(false);
         paused.wait_for_connects().await;
         wait_for_app_work(deadline, node.drain.routes.in_flight.wait_until_idle()).await?;
@@ -257,6 +260,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         let step_timeout = self.step_timeout;
         join_all(self.clients.iter_mut().map(|client| client.stop_reading(step_timeout))).await;
         if let Some(hooks) = &chat.hooks {
+            // Events still queued at the cutoff fail without a request.
             _ = timeout_at(hooks.cutoff().unwrap_or(deadline), hooks.queued.wait_until_idle()).await;
             wait_for_app_work(deadline, hooks.in_flight.wait_until_idle()).await?;
             _ = timeout(step_timeout, hooks.queued.wait_until_idle()).await;
@@ -320,7 +324,8 @@ fn ensure_ready_for_upgrade(node: &Node) -> Result<(), UpgradeRefused> {
     }
 }
 
-/// Takes the drain token. The successor releases it when it is ready.
+/// Takes the cluster's single drain token, so that no other node leaves meanwhile. The successor releases it when it is
+/// ready.
 async fn take_drain_token(node: &Node) -> Result<(), UpgradeRefused> {
     let force = false;
     node.drain.take_token(force).await.map_err(|refused| UpgradeRefused::NotNow(refused.0))

@@ -1,7 +1,7 @@
 //! Sends clients the presence changes that they missed during an upgrade in place.
 //!
-//! Below level 8, `online` and `offline` events are not replayed, and a reconnecting client fetches its rooms' members
-//! again. A client that stayed connected has no reason to do that, so it is sent the changes.
+//! Below format level 8, `online` and `offline` events are not replayed, and a reconnecting client fetches its rooms'
+//! members again. A client that stayed connected has no reason to do that, so it is sent the changes.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use moim_raft::{
 
 use crate::{chat::wire::server_events, node::Node};
 
-/// The users that were online when the old process stopped its player.
+/// The users that were online when the old process stopped delivering events.
 pub type OnlineUsers = BTreeSet<(Namespace, User)>;
 
 /// From this level on, every version accepts an empty list of online users.

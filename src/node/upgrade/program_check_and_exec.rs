@@ -1,4 +1,5 @@
-//! Finds this process's binary on disk, checks that its new version can take over, and execs it.
+//! For an upgrade in place: finds this process's binary on disk, checks that its new version can take over, and execs
+//! it.
 
 use std::{
     ffi::OsString,

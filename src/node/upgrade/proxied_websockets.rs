@@ -1,7 +1,8 @@
 //! Carries proxied WebSockets through an upgrade in place of either the proxying node or the session's node.
 //!
-//! The session's node keeps the tunnel like any client's connection. The proxying node keeps both the client's
-//! connection and the tunnel. If the tunnel is encrypted, both have the store *park* it for the successor to resume.
+//! A *tunnel* connects the two nodes. The session's node keeps it like any client's connection. The proxying node keeps
+//! both the client's connection and the tunnel. If the tunnel is encrypted, both have the store *park* it for the
+//! successor to resume.
 
 use std::{
     collections::HashSet,

@@ -1,4 +1,4 @@
-//! Orders the WebSockets that the successor resumes: in batches, with waiting clients ahead of idle ones.
+//! Orders the WebSockets to resume after an upgrade in place: in batches, with waiting clients ahead of idle ones.
 //!
 //! A client is *waiting* if it has sent something, or if one of its rooms has had an event since the pause. Most
 //! clients are idle, and do not notice when they are resumed. The order only affects latency, since every client gets

@@ -53,6 +53,7 @@ pub(crate) async fn resume_inherited_clients(
     }
 
     let changes = inheritance.changed_settings(node);
+    // Restore the evidence for the deploy checks.
     {
         let mut evidence = node.sessions.evidence.lock();
         evidence.inherited_rights_are_stale = changes.must_all_reconnect;
@@ -101,6 +102,7 @@ fn rollback_reason(node: &Node, inheritance: &Inheritance) -> Option<String> {
         return None;
     }
     let own_entry = status.peers.iter().find(|(id, _)| *id == status.node);
+    // The cluster may still list this node's old name or address.
     let is_move_pending =
         own_entry.is_some_and(|(_, registered)| registered != moim_raft::internal::own_peer(&node.store));
     let mut reasons = node.health.not_ready_causes().into_iter();

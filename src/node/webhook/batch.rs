@@ -54,6 +54,7 @@ impl WebhookBatch {
     /// Reads up to `events_max` events. `None` if there is nothing to send.
     pub fn read(store: &Store, events_max: usize) -> Option<Self> {
         let (outbox, gap, stored) = store.read(|state| {
+            // This only bounds the read. The exact limit applies below.
             let mut bytes = 0;
             let events = state.outbox_events().take(events_max).take_while(|(_, event)| {
                 let fits = bytes < BATCH_BYTES_MAX;

@@ -134,6 +134,7 @@ mod tests {
     #[test]
     fn an_event_is_reported_after_three_failures_alone() {
         let mut policy = RetryPolicy::default();
+        // Nine failures shrink the batch to one event.
         assert_eq!(fail(&mut policy, &[Other; 11]).last(), Some(&(1, 500)));
         assert_eq!(policy.repeated_failures_of(EVENT), None);
 

@@ -1,8 +1,9 @@
 //! Keeps a socket's acks in the order that its commands were started.
 //!
-//! The player naturally acks commands in that order. A refusal may be known sooner, while earlier commands are still in
-//! flight, for example if the leader failed after they were sent. Such an ack waits here for its predecessors. An ack
-//! from the player never waits, because all of the socket's earlier commands have been played or refused by then.
+//! The *player*, which delivers the log's events, naturally acks commands in that order. A refusal may be known sooner,
+//! while earlier commands are still in flight, for example if the leader failed after they were sent. Such an ack waits
+//! here for its predecessors. An ack from the player never waits, because all of the socket's earlier commands have
+//! been played or refused by then.
 
 use std::collections::VecDeque;
 

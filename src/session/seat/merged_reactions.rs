@@ -4,7 +4,7 @@
 //! Invariants:
 //! - Held reactions are written in position order, before any later packet. A client's offset thus never passes a
 //!   message's last reaction before the client has it, and a replay includes whatever the seat held when it ended.
-//! - An event with `mine` is never held, because a later event would not repeat that field.
+//! - An event with the `mine` field is never held, because a later event would not repeat it.
 
 use moim_raft::command::Position;
 

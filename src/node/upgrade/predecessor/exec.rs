@@ -1,4 +1,4 @@
-//! The predecessor's irreversible last steps: it detaches its clients and execs the successor.
+//! The old process's irreversible last steps in an upgrade in place: it detaches its clients and execs the new binary.
 
 use std::{
     io,
@@ -26,7 +26,7 @@ use crate::{
     socketio::service::ClientPortService,
 };
 
-/// How long the player has to play everything that was applied.
+/// How long the player, which delivers the log's events to clients, has to catch up with everything that was applied.
 const PLAYER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node that has shut down, with the connections that it leaves open for its successor.
