@@ -223,8 +223,9 @@ fn watched_files_as_pem(watcher: &FileWatcher, contents: &[FileReadResult]) -> R
 
 /// Parses a certificate chain from `contents[0]` and its key from `contents[1]`.
 fn parse_certified_key(cert: &Path, key: &Path, contents: &[String]) -> Result<Arc<CertifiedKey>, String> {
-    let [certificates, private, ..] = contents else { return Err("a certificate needs its key".to_owned()) };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificates.as_bytes()).collect();
+    let [chain_pem, key_pem, ..] = contents else { return Err("a certificate needs its key".to_owned()) };
+
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| {
         format!(
@@ -233,23 +234,31 @@ fn parse_certified_key(cert: &Path, key: &Path, contents: &[String]) -> Result<A
             cert.display()
         )
     })?;
+
     let key_error = |why: &str| format!("{} {why}", key.display());
-    let private = PrivateKeyDer::from_pem_slice(private.as_bytes()).map_err(|error| match error {
-        _ if private.contains("ENCRYPTED") => {
+    let key_der = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|error| match error {
+        _ if key_pem.contains("ENCRYPTED") => {
             key_error("is encrypted; \"openssl pkey -in FILE -out NEW\" writes the key without a password")
         }
         pem::Error::NoItemsFound => key_error("contains no PEM private key, such as -----BEGIN PRIVATE KEY-----"),
         _ => key_error("contains a private key that is truncated or damaged"),
     })?;
     let unusable = |error| key_error(&format!("and {} cannot be used: {error}", cert.display()));
-    let private = crypto_provider().key_provider.load_private_key(private).map_err(unusable)?;
-    let fits = |leaf: &CertificateDer<'static>| CertifiedKey::new(vec![leaf.clone()], private.clone()).keys_match();
-    let leaf = chain.iter().position(|leaf| fits(leaf).is_ok()).ok_or_else(|| match fits(&chain[0]) {
-        Err(error) if !matches!(error, rustls::Error::InconsistentKeys(_)) => unusable(error),
-        _ => key_error(&format!("is not the key of the certificate in {}: provide a matching pair", cert.display())),
-    })?;
-    let chain = certificate::order_certificate_chain(chain, leaf);
-    Ok(Arc::new(CertifiedKey::new(chain, private)))
+    let signing_key = crypto_provider().key_provider.load_private_key(key_der).map_err(unusable)?;
+
+    let match_key = |candidate: &CertificateDer<'static>| {
+        CertifiedKey::new(vec![candidate.clone()], signing_key.clone()).keys_match()
+    };
+    let Some(leaf_index) = chain.iter().position(|candidate| match_key(candidate).is_ok()) else {
+        return Err(match match_key(&chain[0]) {
+            Err(error) if !matches!(error, rustls::Error::InconsistentKeys(_)) => unusable(error),
+            _ => {
+                key_error(&format!("is not the key of the certificate in {}: provide a matching pair", cert.display()))
+            }
+        });
+    };
+    let chain = certificate::order_certificate_chain(chain, leaf_index);
+    Ok(Arc::new(CertifiedKey::new(chain, signing_key)))
 }
 
 #[cfg(test)]
@@ -268,10 +277,12 @@ mod tests {
         std::fs::write(&key, old.signing_key.serialize_pem()).unwrap();
         let tls = PortTls::open(&cert, &key).unwrap();
         let [old_key, new_key] = [&old, &new].map(|pair| pair.signing_key.serialize_pem());
+
         for broken in ["-----BEGIN CERTIFICATE-----\nhalf".to_owned(), String::new(), new.cert.pem()] {
             assert!(tls.reload(&[broken, old_key.clone()]).is_err());
             assert_eq!(tls.certificates(), [old.cert.der().clone()]);
         }
+
         tls.reload(&[new.cert.pem(), new_key]).unwrap();
         assert_eq!(tls.certificates(), [new.cert.der().clone()]);
     }

@@ -20,21 +20,23 @@ pub struct TransportLoss {
 impl Sessions {
     /// `before` is the session as it was before it was resumed, and `arrived_at` is when the client connected.
     pub(super) fn transport_loss(&self, seat: &Seat, before: &Session, arrived_at: Instant) -> TransportLoss {
-        let recorded = seat.gap.and_then(|gap| seat.made.checked_sub(gap));
+        let recorded_loss_at = seat.gap.and_then(|gap| seat.made.checked_sub(gap));
         let (is_incarnation_over, is_draining) = self.store.read(|state| {
-            let is_draining = state.drain_token().is_some_and(|held| held.node == before.node);
+            let is_draining = state.drain_token().is_some_and(|token| token.node == before.node);
             (!state.is_live(before.node, before.incarnation), is_draining)
         });
-        let died = self.dead_node_last_activity(before, is_incarnation_over);
-        match (recorded, died) {
-            // The node recorded the loss or is still running, so it was alive when the transport was lost.
-            (Some(since), _) if before.lost_at.is_some() || !is_incarnation_over => TransportLoss {
+        let died_at = self.dead_node_last_activity(before, is_incarnation_over);
+        // The node recorded the loss or is still running, so it was alive when the transport was lost.
+        let was_node_alive = before.lost_at.is_some() || !is_incarnation_over;
+        match (recorded_loss_at, died_at) {
+            (Some(since), _) if was_node_alive => TransportLoss {
                 since,
                 cause: if is_draining { ReconnectGapCause::Drain } else { ReconnectGapCause::Lost },
             },
-            (Some(since), died) => {
-                TransportLoss { since: died.map_or(since, |died| died.min(since)), cause: ReconnectGapCause::Killed }
-            }
+            (Some(recorded_at), died_at) => TransportLoss {
+                since: died_at.map_or(recorded_at, |died_at| died_at.min(recorded_at)),
+                cause: ReconnectGapCause::Killed,
+            },
             (None, Some(since)) => TransportLoss { since, cause: ReconnectGapCause::Killed },
             (None, None) => TransportLoss { since: arrived_at, cause: ReconnectGapCause::Takeover },
         }
@@ -46,13 +48,15 @@ impl Sessions {
             return None;
         }
         let liveness = self.store.peer_liveness(session.node);
-        let ago = match (liveness.heard, liveness.gone) {
+        let idle_for = match (liveness.heard, liveness.gone) {
             // The node has restarted, so the closed connection belonged to its old process.
-            (Some(heard), Some(gone)) if is_incarnation_over && heard < gone => gone,
-            (Some(_), Some(gone)) if liveness.is_gone() => gone,
-            (Some(heard), _) if is_incarnation_over || heard >= DEAD_NODE_TIMEOUT => heard,
+            (Some(since_heard), Some(since_closed)) if is_incarnation_over && since_heard < since_closed => {
+                since_closed
+            }
+            (Some(_), Some(since_closed)) if liveness.is_gone() => since_closed,
+            (Some(since_heard), _) if is_incarnation_over || since_heard >= DEAD_NODE_TIMEOUT => since_heard,
             _ => return None,
         };
-        Instant::now().checked_sub(ago)
+        Instant::now().checked_sub(idle_for)
     }
 }

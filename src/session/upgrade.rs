@@ -128,9 +128,10 @@ impl ClientKeptInUpgrade {
             records.push(owner.export_seat(seat)?);
             sockets.push((owner, seat.socket()?));
         }
+
         let (_, any_socket) = sockets.first()?;
-        let detached =
-            timeout(within, self.detach_transport(any_socket.req_parts(), records, service)).await.ok()??;
+        let detaching = self.detach_transport(any_socket.req_parts(), records, service);
+        let Ok(Some(detached)) = timeout(within, detaching).await else { return None };
         for (owner, socket) in &sockets {
             owner.clear_for_upgrade(socket);
         }
@@ -145,11 +146,12 @@ impl ClientKeptInUpgrade {
         service: &ClientPortService,
     ) -> Option<DetachedClient> {
         let (seats, worker_sockets) = SeatRecord::split(records);
-        let text = |value: &http::HeaderValue| std::str::from_utf8(value.as_bytes()).ok().map(str::to_owned);
-        let headers = request.headers.iter().filter_map(|(name, value)| Some((name.to_string(), text(value)?)));
+        let to_text = |value: &http::HeaderValue| std::str::from_utf8(value.as_bytes()).ok().map(str::to_owned);
+        let headers =
+            request.headers.iter().filter_map(|(name, value)| Some((name.to_string(), to_text(value)?))).collect();
         let client = self.transport().client_address();
         let uri = request.uri.to_string();
-        let headers = headers.collect();
+
         let Some(connection) = &self.connection else {
             self.transport().app_work().commits.wait_for_current_jobs().await;
             let secret = self.transport().polling_secret()?;
@@ -157,6 +159,7 @@ impl ClientKeptInUpgrade {
             let record = PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats, worker_sockets };
             return Some(DetachedClient::Polling(record));
         };
+
         let mut detached = self.flush_and_detach(connection).await?;
         let (fd, pipe) = match StreamRecord::of(detached.stream()) {
             StreamRecord::Socket(fd) => (fd, None),

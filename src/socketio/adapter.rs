@@ -61,8 +61,20 @@ pub type SocketIo = socketioxide::SocketIo<PeerAdapter>;
 pub type SocketRef = socketioxide::extract::SocketRef<PeerAdapter>;
 pub type AckSender = socketioxide::extract::AckSender<PeerAdapter>;
 
-/// The public sids of a namespace's sockets, each with its transport and its session.
-type PublicSidRegistry = PublicSidMap<(Transport, Option<Arc<SocketStateSaver>>)>;
+/// The public sids of a namespace's sockets.
+type PublicSidRegistry = PublicSidMap<RegisteredSocket>;
+
+struct RegisteredSocket {
+    transport: Transport,
+    /// `None` for a socket without a session.
+    saver: Option<Arc<SocketStateSaver>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RoomChange {
+    Join,
+    Leave,
+}
 
 /// A socket's public sid: the id that its client sees, and that `fetch_sockets` returns. In contrast, the `id` of
 /// socketioxide's `Socket` identifies the connection, is unknown to clients, and changes when they reconnect.
@@ -160,7 +172,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let to = self.selection_for_peers(&opts);
         let names = room_names(&rooms);
         let targets = self.target_nodes(&opts);
-        self.join_or_leave_local(opts, rooms, true);
+        self.join_or_leave_local(opts, rooms, RoomChange::Join);
         self.hub.request_from_nodes(targets, PeerRequest::Join { ns, to, rooms: names }).await;
         Ok(())
     }
@@ -172,7 +184,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let to = self.selection_for_peers(&opts);
         let names = room_names(&rooms);
         let targets = self.target_nodes(&opts);
-        self.join_or_leave_local(opts, rooms, false);
+        self.join_or_leave_local(opts, rooms, RoomChange::Leave);
         self.hub.request_from_nodes(targets, PeerRequest::Leave { ns, to, rooms: names }).await;
         Ok(())
     }
@@ -201,16 +213,16 @@ impl CoreAdapter<Emitter> for PeerAdapter {
     async fn fetch_sockets(&self, opts: BroadcastOptions) -> Result<Vec<RemoteSocketData>, PeerSendError> {
         let targets = self.target_nodes(&opts);
         let request = PeerRequest::Sockets { ns: self.ns(), to: self.selection_for_peers(&opts) };
-        let data = |node, id| RemoteSocketData {
+        let remote_socket = |node, id| RemoteSocketData {
             id,
             server_id: selection::node_id_to_server_uid(node),
             ns: self.local.path().clone(),
         };
         let mut sockets: Vec<_> =
-            self.local_sids(opts).into_iter().map(|sid| data(self.hub.local_node(), sid)).collect();
+            self.local_sids(opts).into_iter().map(|sid| remote_socket(self.hub.local_node(), sid)).collect();
         for (node, response) in self.hub.request_from_nodes(targets, request).await {
             if let PeerResponse::Sockets(sids) = response {
-                sockets.extend(sids.iter().filter_map(|sid| sid.parse().ok()).map(|sid| data(node, sid)));
+                sockets.extend(sids.iter().filter_map(|sid| sid.parse().ok()).map(|sid| remote_socket(node, sid)));
             }
         }
         Ok(sockets)
@@ -273,32 +285,33 @@ impl PeerAdapter {
     }
 
     fn transports_of_sockets(&self, sockets: Vec<Sid>) -> Vec<Transport> {
-        self.ids.filter_map_values(sockets, |(transport, _)| Some(transport.clone()))
+        self.ids.filter_map_values(sockets, |socket| Some(socket.transport.clone()))
     }
 
-    fn saved_socket_states(&self, sockets: Vec<Sid>) -> Vec<Arc<SocketStateSaver>> {
-        self.ids.filter_map_values(sockets, |(_, saved)| saved.clone())
+    fn state_savers(&self, sockets: Vec<Sid>) -> Vec<Arc<SocketStateSaver>> {
+        self.ids.filter_map_values(sockets, |socket| socket.saver.clone())
     }
 
     /// Adds the selected local sockets to rooms, or removes them.
-    fn join_or_leave_local(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
+    fn join_or_leave_local(&self, opts: BroadcastOptions, rooms: Vec<Room>, change: RoomChange) {
         let opts = self.local_broadcast_options(opts);
-        let moved = self.saved_socket_states(self.local.sockets(opts.clone()));
+        let savers = self.state_savers(self.local.sockets(opts.clone()));
+        let joins = change == RoomChange::Join;
         if joins {
             self.local.add_sockets(opts, rooms.clone());
         } else {
             self.local.del_sockets(opts, rooms.clone());
         }
-        for saved in moved {
-            saved.save_room_change(&rooms, joins);
+        for saver in savers {
+            saver.save_room_change(&rooms, joins);
         }
     }
 
     /// Disconnects the selected local sockets, marking them first so that their disconnect reason is correct.
     fn disconnect_local(&self, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
         let opts = self.local_broadcast_options(opts);
-        for saved in self.saved_socket_states(self.local.sockets(opts.clone())) {
-            saved.mark_disconnected();
+        for saver in self.state_savers(self.local.sockets(opts.clone())) {
+            saver.mark_disconnected();
         }
         self.local.disconnect_socket(opts)
     }
@@ -307,13 +320,13 @@ impl PeerAdapter {
     fn describe_sockets(&self, sids: &[String]) -> Vec<SocketDescription> {
         let described = sids.iter().filter_map(|sid| {
             let socket = self.ids.internal_socket_id(sid.parse().ok()?)?;
-            let saved = self.saved_socket_states(vec![socket]).pop()?;
+            let saver = self.state_savers(vec![socket]).pop()?;
             Some(SocketDescription {
                 sid: sid.clone(),
-                user: saved.user.to_string(),
-                address: saved.transport.client_address().ip(),
+                user: saver.user.to_string(),
+                address: saver.transport.client_address().ip(),
                 rooms: self.local.socket_rooms(socket).into_iter().map(Room::into_owned).collect(),
-                data: saved.read_data(SocketData::json),
+                data: saver.read_data(SocketData::json),
             })
         });
         described.collect()

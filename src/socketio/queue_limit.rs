@@ -33,11 +33,11 @@ impl SendQueueLimit {
     pub fn count_packet_or_cut(&self, packet: &Packet, transports: &[Transport]) {
         let bytes = event_wire_bytes(packet);
         for transport in transports.iter().filter(|transport| !transport.is_closed()) {
-            if !transport.has_capacity(bytes, self.queue_bytes_max, large_broadcast_allowance(bytes)) {
+            if transport.has_capacity(bytes, self.queue_bytes_max, large_broadcast_allowance(bytes)) {
+                transport.add_queued_bytes(bytes);
+            } else {
                 self.slow.inc();
                 transport.cut();
-            } else {
-                transport.add_queued_bytes(bytes);
             }
         }
     }

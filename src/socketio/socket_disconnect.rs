@@ -26,8 +26,8 @@ pub use crate::aliases::socketio_lifetimes::*;
 /// Disconnects a socket permanently. Use this instead of socketioxide's method, so that [`corrected_disconnect_reason`]
 /// works.
 pub fn disconnect_permanently<A: Adapter>(socket: SocketRef<A>) -> Result<(), SocketError> {
-    if let Some(saved) = SocketStateSaver::of(&socket) {
-        saved.mark_disconnected();
+    if let Some(saver) = SocketStateSaver::of(&socket) {
+        saver.mark_disconnected();
     }
     socket.disconnect()
 }
@@ -35,8 +35,8 @@ pub fn disconnect_permanently<A: Adapter>(socket: SocketRef<A>) -> Result<(), So
 /// Corrects a socket's disconnect reason. socketioxide sends the DISCONNECT packet before it closes the socket. If a
 /// fast client closes its connection in between, socketioxide reports that as the reason.
 pub fn corrected_disconnect_reason<A: Adapter>(socket: &Socket<A>, reported: DisconnectReason) -> DisconnectReason {
-    let is_disconnected = SocketStateSaver::of(socket).is_some_and(|saved| saved.is_disconnected());
-    if is_disconnected && reported != DisconnectReason::ClientNSDisconnect {
+    let is_disconnected_by_server = SocketStateSaver::of(socket).is_some_and(|saver| saver.is_disconnected());
+    if is_disconnected_by_server && reported != DisconnectReason::ClientNSDisconnect {
         DisconnectReason::ServerNSDisconnect
     } else {
         reported
@@ -45,7 +45,13 @@ pub fn corrected_disconnect_reason<A: Adapter>(socket: &Socket<A>, reported: Dis
 
 /// Each socket's transport, and a token that is cancelled when the socket has finished. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct SocketLifetimes(Arc<Mutex<BTreeMap<SessionEpoch, (Transport, CancellationToken)>>>);
+pub struct SocketLifetimes(Arc<Mutex<BTreeMap<SessionEpoch, UnfinishedSocket>>>);
+
+struct UnfinishedSocket {
+    transport: Transport,
+    /// Cancelled when the socket has finished.
+    ended: CancellationToken,
+}
 
 /// Marks a socket as finished when dropped.
 pub struct SocketLifetimeGuard {
@@ -57,14 +63,14 @@ pub struct SocketLifetimeGuard {
 impl SocketLifetimes {
     pub fn register(&self, epoch: SessionEpoch, transport: Transport) -> SocketLifetimeGuard {
         let ended = CancellationToken::new();
-        self.0.lock().insert(epoch.clone(), (transport, ended.clone()));
+        self.0.lock().insert(epoch.clone(), UnfinishedSocket { transport, ended: ended.clone() });
         SocketLifetimeGuard { registry: self.clone(), epoch, _ended: ended.drop_guard() }
     }
 
     /// Waits up to `wait_timeout` for this session's earlier sockets to finish.
     pub(super) async fn wait_for_earlier_sockets(&self, epoch: &SessionEpoch, wait_timeout: Duration) {
         let first = SessionEpoch { generation: 0, ..epoch.clone() };
-        let earlier = self.0.lock().range(&first..epoch).map(|(_, (_, ended))| ended.clone()).collect();
+        let earlier = self.0.lock().range(&first..epoch).map(|(_, socket)| socket.ended.clone()).collect();
         if timeout(wait_timeout, wait_for_socket_ends(earlier)).await.is_err() {
             tracing::warn!(
                 sid = %epoch.sid,
@@ -80,8 +86,8 @@ impl SocketLifetimes {
             .0
             .lock()
             .values()
-            .filter(|(transport, _)| transport.is_closed())
-            .map(|(_, ended)| ended.clone())
+            .filter(|socket| socket.transport.is_closed())
+            .map(|socket| socket.ended.clone())
             .collect();
         wait_for_socket_ends(closed).await;
     }

@@ -47,7 +47,8 @@ impl EncodedEvent {
     pub fn new(name: &str, args: &[&RawValue]) -> Self {
         let mut json = serde_json::to_string(name).expect("a string is always JSON");
         json.insert(0, '[');
-        json.reserve_exact(1 + args.iter().map(|arg| 1 + arg.get().len()).sum::<usize>());
+        let commas_and_args: usize = args.iter().map(|arg| ",".len() + arg.get().len()).sum();
+        json.reserve_exact(commas_and_args + "]".len());
         for arg in args {
             json.extend([",", arg.get()]);
         }
@@ -198,11 +199,11 @@ impl SocketSink {
     ///
     /// # Errors
     /// The same as for [`SocketSink::send_event`].
-    pub fn send_events(&self, events: &[EncodedEvent], last: &mut BurstCache) -> Result<(), SocketSinkError> {
+    pub fn send_events(&self, events: &[EncodedEvent], cache: &mut BurstCache) -> Result<(), SocketSinkError> {
         if events.len() > 1
             && let Some(bursts) = self.transport.burst_queue()
             && events.iter().all(|event| event.attachments.is_none())
-            && let Some(burst) = last.get_or_frame(self.socket.ns(), events.iter().map(|event| &event.json))
+            && let Some(burst) = cache.get_or_frame(self.socket.ns(), events.iter().map(|event| &event.json))
             && burst.frames.len() <= self.limit
         {
             let send = |placeholder: String| {
@@ -241,7 +242,7 @@ impl SocketSink {
 
     fn ack_bytes(&self, ack: &AckHandle, data: &RawValue) -> Option<usize> {
         let id = ack.id?.to_string();
-        Some(predict_packet_wire_size(self.socket.ns(), id.len(), 2 + data.get().len()))
+        Some(predict_packet_wire_size(self.socket.ns(), id.len(), "[]".len() + data.get().len()))
     }
 
     /// Sends an event that may be lost and may overtake others. It occupies a single slot outside the queue, where the

@@ -90,7 +90,8 @@ impl SocketStateSaver {
         keeps_events: bool,
     ) -> Arc<Self> {
         let mut state = SavedSocketState::default();
-        if epoch.generation > 1 {
+        let is_resumed = epoch.generation > 1;
+        if is_resumed {
             let (rooms, data) = store.read(|state| (state.socket_rooms(&epoch.sid), state.socket_data(&epoch.sid)));
             let rooms: Vec<String> = rooms.into_keys().collect();
             socket.join(rooms.clone());
@@ -98,9 +99,9 @@ impl SocketStateSaver {
             state.rooms_bytes = SocketChange::Join(rooms).bytes();
             state.data = data.as_deref().map(SocketData::parse).unwrap_or_default();
         }
-        let saved = Arc::new(Self { store, epoch, user, transport, keeps_events, state: Mutex::new(state) });
-        socket.extensions.insert(saved.clone());
-        saved
+        let saver = Arc::new(Self { store, epoch, user, transport, keeps_events, state: Mutex::new(state) });
+        socket.extensions.insert(saver.clone());
+        saver
     }
 
     /// `None` for a socket without a session.
@@ -110,7 +111,13 @@ impl SocketStateSaver {
 
     /// Records that the socket joined or left these rooms.
     pub fn save_room_change(&self, rooms: &[Room], has_joined: bool) {
-        self.save_rooms(&mut self.state.lock(), rooms.iter().map(|room| &**room), has_joined);
+        let mut state = self.state.lock();
+        let rooms = rooms.iter().map(|room| &**room);
+        if has_joined {
+            self.save_joins(&mut state, rooms);
+        } else {
+            self.save_leaves(&mut state, rooms);
+        }
     }
 
     /// Saves any unsaved changes. These arise because code that holds socketioxide's socket can change its rooms
@@ -121,16 +128,16 @@ impl SocketStateSaver {
         let Some(rooms) = rooms() else { return };
         let current: HashSet<&str> = rooms.iter().map(|room| &**room).collect();
         let left: Vec<String> = state.rooms.iter().filter(|room| !current.contains(room.as_str())).cloned().collect();
-        self.save_rooms(&mut state, left.iter().map(String::as_str), false);
-        self.save_rooms(&mut state, current.into_iter(), true);
+        self.save_leaves(&mut state, left.iter().map(String::as_str));
+        self.save_joins(&mut state, current.into_iter());
         self.save_data(&mut state);
     }
 
     /// Calls [`save_changes`](Self::save_changes) if the socket is connected.
     pub fn save_changes_of<A: Adapter>(socket: &Socket<A>) {
-        if let Some(saved) = Self::of(socket) {
+        if let Some(saver) = Self::of(socket) {
             // Read the rooms first, because socketioxide marks a socket as closed before it removes its rooms.
-            saved.save_changes(|| {
+            saver.save_changes(|| {
                 let rooms = socket.rooms();
                 socket.connected().then_some(rooms)
             });
@@ -149,7 +156,10 @@ impl SocketStateSaver {
     pub fn set_data(&self, values: impl IntoIterator<Item = (String, Value)>) {
         let mut state = self.state.lock();
         for (name, value) in values {
-            state.has_new_data |= *state.data.0.get(&name).unwrap_or(&Value::Null) != value;
+            let old_value = state.data.0.get(&name).unwrap_or(&Value::Null);
+            if *old_value != value {
+                state.has_new_data = true;
+            }
             state.data.set(name, value);
         }
         self.save_data(&mut state);
@@ -172,32 +182,43 @@ impl SocketStateSaver {
         !state.is_frozen && self.store.cluster_supports(level::SOCKET_STATE)
     }
 
-    fn save_rooms<'a>(&self, state: &mut SavedSocketState, rooms: impl Iterator<Item = &'a str>, has_joined: bool) {
+    fn save_joins<'a>(&self, state: &mut SavedSocketState, rooms: impl Iterator<Item = &'a str>) {
         if !self.can_save(state) {
             return;
         }
-        let mut changed = Vec::new();
+        let mut joined = Vec::new();
         for room in rooms {
-            if has_joined {
-                // Each socket is in the room of its id anyway.
-                if room == self.epoch.sid.as_str() || state.rooms.contains(room) {
-                    continue;
-                }
-                state.rooms.insert(room.to_owned());
-            } else if !state.rooms.remove(room) {
+            // Each socket is in the room of its id anyway.
+            if room == self.epoch.sid.as_str() || state.rooms.contains(room) {
                 continue;
             }
-            changed.push(room.to_owned());
+            state.rooms.insert(room.to_owned());
+            joined.push(room.to_owned());
         }
-        if changed.is_empty() {
+        if joined.is_empty() {
             return;
         }
-        let change = if has_joined { SocketChange::Join(changed) } else { SocketChange::Leave(changed) };
-        if has_joined {
-            state.rooms_bytes += change.bytes();
-        } else {
-            state.rooms_bytes -= change.bytes();
+        let change = SocketChange::Join(joined);
+        state.rooms_bytes += change.bytes();
+        self.propose(state, change);
+    }
+
+    fn save_leaves<'a>(&self, state: &mut SavedSocketState, rooms: impl Iterator<Item = &'a str>) {
+        if !self.can_save(state) {
+            return;
         }
+        let mut left = Vec::new();
+        for room in rooms {
+            let was_saved = state.rooms.remove(room);
+            if was_saved {
+                left.push(room.to_owned());
+            }
+        }
+        if left.is_empty() {
+            return;
+        }
+        let change = SocketChange::Leave(left);
+        state.rooms_bytes -= change.bytes();
         self.propose(state, change);
     }
 
@@ -222,6 +243,7 @@ impl SocketStateSaver {
                 );
             }
         }
+
         let transport = self.transport.clone();
         let job = self.transport.app_work().commits.begin();
         let misses_broadcasts = overflows && self.keeps_events;

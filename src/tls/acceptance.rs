@@ -51,6 +51,7 @@ impl CertificateSummary {
         let parsed: Vec<_> = chain.iter().map_while(|der| Certificate::from_der(der)).collect();
         let Some((leaf, authorities)) = parsed.split_first() else { return Self::default() };
         let hash = |name: &[u8]| bytes_to_url_safe_chars(&Sha256::digest(name)[..8]);
+
         let mut anchor = leaf.issuer();
         let mut intermediates = Vec::new();
         for authority in authorities {
@@ -59,6 +60,7 @@ impl CertificateSummary {
                 anchor = authority.issuer();
             }
         }
+
         Self {
             names: leaf.names().unwrap_or_default(),
             // Expiry is handled separately, and a new certificate may start slightly after this machine's time.
@@ -153,6 +155,9 @@ mod tests {
 
     type Authority = CertifiedIssuer<'static, KeyPair>;
 
+    const COMPARE_NAMES: bool = true;
+    const IGNORE_NAMES: bool = false;
+
     fn authority(name: &str, parent: Option<&Authority>) -> Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -180,7 +185,7 @@ mod tests {
         let middle = authority("middle", Some(&root));
         let other = authority("other", Some(&root));
         let accepted = summary("chat.example", Some(&middle), &[&middle, &root]);
-        let flaw = |name, issuer, chain| summary(name, issuer, chain).flaw_compared_to(&accepted, true);
+        let flaw = |name, issuer, chain| summary(name, issuer, chain).flaw_compared_to(&accepted, COMPARE_NAMES);
         let with_middle = [&middle];
         let with_other = [&other];
         assert_eq!(flaw("chat.example", Some(&middle), &with_middle), None);
@@ -198,17 +203,17 @@ mod tests {
     fn self_signed_certificate_is_replaced_by_any_for_its_address() {
         let accepted = summary("::1", None, &[]);
         assert_eq!(accepted.names, ["::1"]);
-        assert_eq!(summary("::1", None, &[]).flaw_compared_to(&accepted, true), None);
-        assert!(summary("127.0.0.1", None, &[]).flaw_compared_to(&accepted, true).is_some());
-        assert_eq!(summary("127.0.0.1", None, &[]).flaw_compared_to(&accepted, false), None);
+        assert_eq!(summary("::1", None, &[]).flaw_compared_to(&accepted, COMPARE_NAMES), None);
+        assert!(summary("127.0.0.1", None, &[]).flaw_compared_to(&accepted, COMPARE_NAMES).is_some());
+        assert_eq!(summary("127.0.0.1", None, &[]).flaw_compared_to(&accepted, IGNORE_NAMES), None);
     }
 
     #[test]
     fn trusted_certificate_is_replaced_only_by_a_trusted_one() {
         let private = summary("chat.example", Some(&authority("root", None)), &[]);
         let trusted = CertificateSummary { is_trusted: true, ..private.clone() };
-        assert_eq!(private.flaw_compared_to(&trusted, true), Some(Untrusted));
-        assert_eq!(trusted.flaw_compared_to(&private, true), None);
-        assert_eq!(trusted.flaw_compared_to(&summary("localhost", None, &[]), true), None);
+        assert_eq!(private.flaw_compared_to(&trusted, COMPARE_NAMES), Some(Untrusted));
+        assert_eq!(trusted.flaw_compared_to(&private, COMPARE_NAMES), None);
+        assert_eq!(trusted.flaw_compared_to(&summary("localhost", None, &[]), COMPARE_NAMES), None);
     }
 }

@@ -31,8 +31,9 @@ pub struct Certificate<'a> {
 impl<'a> Certificate<'a> {
     /// Returns `None` if `der` is not a certificate.
     pub fn from_der(der: &'a [u8]) -> Option<Self> {
-        let mut whole = SliceReader::new(AnyRef::from_der(der).ok()?.value()).ok()?;
-        let mut fields = SliceReader::new(AnyRef::decode(&mut whole).ok()?.value()).ok()?;
+        let certificate = AnyRef::from_der(der).ok()?;
+        let tbs_certificate = children(certificate).next()?;
+        let mut fields = SliceReader::new(tbs_certificate.value()).ok()?;
         let mut next = || AnyRef::decode(&mut fields).ok();
         // Skip the optional version, the serial number (an integer) and the algorithm.
         let has_version = next()?.tag() != Tag::Integer;
@@ -59,17 +60,19 @@ impl<'a> Certificate<'a> {
 
     /// The certificate's host names, in lowercase, and its IP addresses.
     pub(super) fn names(&self) -> Option<Vec<String>> {
-        let lists_names =
+        let is_alt_name =
             |extension: &AnyRef| children(*extension).next().is_some_and(|id| id.value() == SUBJECT_ALT_NAME);
-        let extension = children(children(self.extensions?).next()?).find(lists_names)?;
-        let names = children(children(extension).last()?).next()?;
-        let text = |name: AnyRef| match (tag_byte(&name)?, name.value()) {
+        let extension_list = children(self.extensions?).next()?;
+        let extension = children(extension_list).find(is_alt_name)?;
+        let extension_value = children(extension).last()?;
+        let names = children(extension_value).next()?;
+        let to_text = |name: AnyRef| match (tag_byte(&name)?, name.value()) {
             (DNS_NAME_TAG, host) => Some(String::from_utf8_lossy(host).to_ascii_lowercase()),
             (IP_ADDRESS_TAG, &[a, b, c, d]) => Some(IpAddr::from([a, b, c, d]).to_string()),
             (IP_ADDRESS_TAG, address) => Some(IpAddr::from(<[u8; 16]>::try_from(address).ok()?).to_string()),
             _ => None,
         };
-        Some(children(names).filter_map(text).collect())
+        Some(children(names).filter_map(to_text).collect())
     }
 
     /// Start and end of the validity period.

@@ -70,8 +70,10 @@ impl PeerTls {
 
     fn reload(&self, contents: &[String]) -> Result<(), String> {
         let certified = parse_certified_key(&self.cert, &self.key, contents)?;
-        let authorities =
-            self.ca.as_deref().zip(contents.get(2)).map(|(ca, text)| parse_ca_certificates(ca, text)).transpose()?;
+        let authorities = match (&self.ca, contents.get(2)) {
+            (Some(ca), Some(ca_pem)) => Some(parse_ca_certificates(ca, ca_pem)?),
+            _ => None,
+        };
         self.expiry.install_certificate(&self.cert, &certified, || {
             self.certificates.set(Some(certified.clone()), authorities).map_err(|error| {
                 format!(

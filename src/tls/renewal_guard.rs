@@ -34,9 +34,12 @@ impl RenewalGuard {
 
     /// Why clients would reject `next`. A renewal may drop names, but not the one that most clients ask for.
     pub fn flaw_of(&self, next: &CertificateSummary) -> Option<CertificateFlaw> {
-        match self.requests.iter().max_by_key(|(_, count)| **count) {
-            Some((usual, _)) if !next.is_valid_for(usual) => Some(CertificateFlaw::OtherName(usual.clone())),
-            _ => next.flaw_compared_to(&self.accepted, true),
+        if let Some((most_requested, _)) = self.requests.iter().max_by_key(|(_, count)| **count)
+            && !next.is_valid_for(most_requested)
+        {
+            return Some(CertificateFlaw::OtherName(most_requested.clone()));
         }
+        let compares_names = true;
+        next.flaw_compared_to(&self.accepted, compares_names)
     }
 }

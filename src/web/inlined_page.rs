@@ -17,23 +17,22 @@ pub struct InlinedHtmlPage(String);
 impl InlinedHtmlPage {
     /// Replaces the tags that reference the `parts` with their content. Each part is a file name and its text.
     pub fn new(html: &str, parts: &[(&str, &str)]) -> Self {
-        Self(parts.iter().fold(html.to_owned(), |html, (name, text)| {
-            let (tag, part) = if name.ends_with(".css") {
-                (
-                    format!("<link rel=\"stylesheet\" href=\"{name}\">"),
-                    format!("<style nonce=\"{CSP_NONCE_PLACEHOLDER}\">\n{text}</style>"),
-                )
+        let mut html = html.to_owned();
+        for (name, text) in parts {
+            html = if name.ends_with(".css") {
+                let tag = format!("<link rel=\"stylesheet\" href=\"{name}\">");
+                let inlined = format!("<style nonce=\"{CSP_NONCE_PLACEHOLDER}\">\n{text}</style>");
+                html.replace(&tag, &inlined)
             } else {
-                (
-                    format!("<script src=\"{name}\"></script>"),
-                    // `sourceURL` makes browser tools show the script under its file name.
-                    format!(
-                        "<script nonce=\"{CSP_NONCE_PLACEHOLDER}\">\n{text}\n//# sourceURL=/moim/{name}\n</script>"
-                    ),
-                )
+                let tag = format!("<script src=\"{name}\"></script>");
+                // `sourceURL` makes browser tools show the script under its file name.
+                let inlined = format!(
+                    "<script nonce=\"{CSP_NONCE_PLACEHOLDER}\">\n{text}\n//# sourceURL=/moim/{name}\n</script>"
+                );
+                html.replace(&tag, &inlined)
             };
-            html.replace(&tag, &part)
-        }))
+        }
+        Self(html)
     }
 
     /// Serves the page with its content security policy. `connect` lists the addresses, besides the page's origin, that
@@ -71,11 +70,13 @@ pub async fn assert_page_self_contained(page: &InlinedHtmlPage, parts: &[(&str, 
         assert!(text.contains(part), "{name} is in the page");
         assert!(!part.contains("</script"), "{name} would close its script tag early");
     }
+
     // A JSDoc import names types, and loads nothing.
     let text = text.replace("/** @import {", "");
     for loads in [" src=", "<link rel=\"stylesheet\"", "@import", "import(", CSP_NONCE_PLACEHOLDER] {
         assert!(!text.contains(loads), "{loads}");
     }
+
     let (_, rest) = text.split_once("<script nonce=\"").expect("a script");
     let (nonce, _) = rest.split_once('"').expect("its nonce");
     assert!(policy.contains(&format!("script-src 'nonce-{nonce}'")), "{policy}");

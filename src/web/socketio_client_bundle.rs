@@ -21,8 +21,10 @@ use crate::client::gzip::accepts_gzip;
 const PLAIN_ETAG: &str = "\"4.8.4\"";
 const GZIP_ETAG: &str = "\"4.8.4-gzip\"";
 
-/// The bytes of a file, and whether they are compressed.
-type ClientLibraryFile = (&'static [u8], bool);
+enum ClientLibraryFile {
+    Plain(&'static [u8]),
+    Gzipped(&'static [u8]),
+}
 
 /// These paths lie under the Socket.IO protocol's path, so requests must be routed here first.
 pub fn client_library_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
@@ -30,25 +32,27 @@ pub fn client_library_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
 }
 
 fn find_client_library_file(name: &str) -> Option<ClientLibraryFile> {
+    use ClientLibraryFile::{Gzipped, Plain};
+
     Some(match name {
-        "socket.io.js" => (include_bytes!("client/socket.io.js.gz"), true),
-        "socket.io.js.map" => (include_bytes!("client/socket.io.js.map.gz"), true),
-        "socket.io.min.js" => (include_bytes!("socket.io.min.js"), false),
-        "socket.io.min.js.map" => (include_bytes!("client/socket.io.min.js.map.gz"), true),
-        "socket.io.esm.min.js" => (include_bytes!("client/socket.io.esm.min.js.gz"), true),
-        "socket.io.esm.min.js.map" => (include_bytes!("client/socket.io.esm.min.js.map.gz"), true),
-        "socket.io.msgpack.min.js" => (include_bytes!("client/socket.io.msgpack.min.js.gz"), true),
-        "socket.io.msgpack.min.js.map" => (include_bytes!("client/socket.io.msgpack.min.js.map.gz"), true),
+        "socket.io.js" => Gzipped(include_bytes!("client/socket.io.js.gz")),
+        "socket.io.js.map" => Gzipped(include_bytes!("client/socket.io.js.map.gz")),
+        "socket.io.min.js" => Plain(include_bytes!("socket.io.min.js")),
+        "socket.io.min.js.map" => Gzipped(include_bytes!("client/socket.io.min.js.map.gz")),
+        "socket.io.esm.min.js" => Gzipped(include_bytes!("client/socket.io.esm.min.js.gz")),
+        "socket.io.esm.min.js.map" => Gzipped(include_bytes!("client/socket.io.esm.min.js.map.gz")),
+        "socket.io.msgpack.min.js" => Gzipped(include_bytes!("client/socket.io.msgpack.min.js.gz")),
+        "socket.io.msgpack.min.js.map" => Gzipped(include_bytes!("client/socket.io.msgpack.min.js.map.gz")),
         _ => return None,
     })
 }
 
 /// Browsers revalidate their cached copy on each use.
 async fn serve_client_library_file(Path(name): Path<String>, request: Request) -> Response {
-    let Some((bytes, is_compressed)) = find_client_library_file(&name) else {
+    let Some(file) = find_client_library_file(&name) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let sends_gzip = is_compressed && accepts_gzip(request.headers());
+    let sends_gzip = matches!(file, ClientLibraryFile::Gzipped(_)) && accepts_gzip(request.headers());
     let etag = if sends_gzip { GZIP_ETAG } else { PLAIN_ETAG };
     let kind = if name.ends_with(".map") { "application/json" } else { "application/javascript" };
     let headers = [
@@ -61,13 +65,13 @@ async fn serve_client_library_file(Path(name): Path<String>, request: Request) -
     if etag_matches(request.headers()) {
         return (StatusCode::NOT_MODIFIED, headers).into_response();
     }
-    if !is_compressed {
-        return (headers, bytes).into_response();
+    match file {
+        ClientLibraryFile::Plain(bytes) => (headers, bytes).into_response(),
+        ClientLibraryFile::Gzipped(bytes) if sends_gzip => {
+            ([(header::CONTENT_ENCODING, "gzip")], headers, bytes).into_response()
+        }
+        ClientLibraryFile::Gzipped(bytes) => (headers, gunzip(bytes)).into_response(),
     }
-    if sends_gzip {
-        return ([(header::CONTENT_ENCODING, "gzip")], headers, bytes).into_response();
-    }
-    (headers, gunzip(bytes)).into_response()
 }
 
 fn gunzip(bytes: &[u8]) -> Vec<u8> {
@@ -131,6 +135,7 @@ mod tests {
                 digest,
                 "{name}"
             );
+
             let (_, headers, body) =
                 request_client_library_file(Method::GET, name, &[(header::ACCEPT_ENCODING, "br, gzip;q=0.8")]).await;
             match headers.get(header::CONTENT_ENCODING) {
@@ -140,12 +145,15 @@ mod tests {
                 }
                 None => assert!(name == "socket.io.min.js" && body == plain),
             }
+
             let (status, headers, body) = request_client_library_file(Method::HEAD, name, &[]).await;
             assert_eq!((status, body.len()), (StatusCode::OK, 0));
             assert_eq!(headers[header::CONTENT_LENGTH], plain.len().to_string());
         }
+
         let (status, ..) = request_client_library_file(Method::GET, "socket.io.css", &[]).await;
         assert_eq!(status, StatusCode::NOT_FOUND);
+
         let refuses_gzip = [(header::ACCEPT_ENCODING, "gzip;q=0, deflate")];
         let (_, headers, _) = request_client_library_file(Method::GET, "socket.io.js", &refuses_gzip).await;
         assert!(!headers.contains_key(header::CONTENT_ENCODING));

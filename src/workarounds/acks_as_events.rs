@@ -14,18 +14,21 @@ pub const REWRITTEN_ACK_IDS: Range<i64> = 1_000_000_000..2_000_000_000;
 
 /// Decides how an ack is rewritten. `rest` is the part of `packet` after its namespace.
 pub(super) fn plan_ack_rewrite(packet: &[u8], rest: &[u8]) -> Result<EventNameRewrite, EventNameRewrite> {
-    let list = skip_while(rest, u8::is_ascii_digit)?;
-    let id: Option<i64> =
-        std::str::from_utf8(&rest[..rest.len() - list.len()]).ok().and_then(|digits| digits.parse().ok());
+    let from_bracket = skip_while(rest, u8::is_ascii_digit)?;
+    let id_digits = &rest[..rest.len() - from_bracket.len()];
+    let id: Option<i64> = std::str::from_utf8(id_digits).ok().and_then(|digits| digits.parse().ok());
     if !id.is_some_and(|id| REWRITTEN_ACK_IDS.contains(&id)) {
         return Err(EventNameRewrite::Unchanged);
     }
-    let first = skip_while(list.strip_prefix(b"[").ok_or(EventNameRewrite::Unchanged)?, u8::is_ascii_whitespace)?;
-    let comma: &[u8] = if first[0] == b']' { b"" } else { b"," };
-    let mut replacement = [&packet[..packet.len() - list.len()], ACK_EVENT_PREFIX.as_bytes(), comma].concat();
-    // An event's packet type is one less than an ack's, with or without attachments.
+
+    let after_bracket = from_bracket.strip_prefix(b"[").ok_or(EventNameRewrite::Unchanged)?;
+    let arguments = skip_while(after_bracket, u8::is_ascii_whitespace)?;
+    let comma: &[u8] = if arguments[0] == b']' { b"" } else { b"," };
+    let head = &packet[..packet.len() - from_bracket.len()];
+    let mut replacement = [head, ACK_EVENT_PREFIX.as_bytes(), comma].concat();
+    // Byte 1 is the packet type. An event's is one less than an ack's, with or without attachments.
     replacement[1] -= 1;
-    Ok(EventNameRewrite::Replace { bytes: packet.len() - first.len(), replacement })
+    Ok(EventNameRewrite::Replace { bytes: packet.len() - arguments.len(), replacement })
 }
 
 /// The arguments of the ack that this event stands for. `None` for a real event.

@@ -60,7 +60,8 @@ impl ConnectTracker {
         let index = namespaces.iter().position(|each| *each.name == *ns);
         match (kind, index) {
             (PacketKind::Connect, Some(index)) => {
-                head.len() < CONNECT_PACKET_SCAN_BYTES && namespaces[index].pending_connect.as_deref() == Some(head)
+                let is_whole_packet = head.len() < CONNECT_PACKET_SCAN_BYTES;
+                is_whole_packet && namespaces[index].pending_connect.as_deref() == Some(head)
             }
             (PacketKind::Connect, None) => {
                 // Grow by one, because most clients use a single namespace.

@@ -62,7 +62,8 @@ impl DynamicNamespaces {
         let factory = registry.patterns.at(ns).ok()?.value.clone();
         let ns = Namespace::new(ns)?;
         let was_created = factory.create(ns.as_str());
-        if !was_created && !registry.leased.contains_key(&ns) {
+        let is_static = !was_created && !registry.leased.contains_key(&ns);
+        if is_static {
             return None;
         }
         let entry = registry.leased.entry(ns.clone()).or_default();

@@ -21,24 +21,27 @@ use crate::json::readable_json;
 /// # Errors
 /// If an argument has the wrong type, or is missing and cannot be `null`.
 pub fn read<T: DeserializeOwned>(event: &Value) -> Result<T, ParserError> {
-    CommonParser.decode_value(&mut event.clone(), true).or_else(|error| {
-        match adapt_arguments(event, argument_count_of::<T>()) {
-            Some(mut adapted) => CommonParser.decode_value(&mut adapted, true),
-            None => Err(error),
-        }
-    })
+    let starts_with_name = true;
+    let error = match CommonParser.decode_value(&mut event.clone(), starts_with_name) {
+        Ok(arguments) => return Ok(arguments),
+        Err(error) => error,
+    };
+    match adapt_arguments(event, argument_count_of::<T>()) {
+        Some(mut adapted) => CommonParser.decode_value(&mut adapted, starts_with_name),
+        None => Err(error),
+    }
 }
 
 /// Pads or truncates the event to `count` readable arguments. Returns `None` if that would change nothing.
 fn adapt_arguments(event: &Value, count: usize) -> Option<Value> {
     let Value::Str(json, attachments) = event else { return None };
     let readable = readable_json(json)?;
-    let mut parts = serde_json::from_str::<Vec<&RawValue>>(readable.get()).ok()?;
-    if parts.len() == 1 + count && readable.get() == json.as_str() {
+    let mut name_and_arguments = serde_json::from_str::<Vec<&RawValue>>(readable.get()).ok()?;
+    if name_and_arguments.len() == 1 + count && readable.get() == json.as_str() {
         return None;
     }
-    parts.resize(1 + count, RawValue::NULL);
-    Some(Value::Str(serde_json::to_string(&parts).ok()?.into(), attachments.clone()))
+    name_and_arguments.resize(1 + count, RawValue::NULL);
+    Some(Value::Str(serde_json::to_string(&name_and_arguments).ok()?.into(), attachments.clone()))
 }
 
 /// Number of arguments that a type takes.

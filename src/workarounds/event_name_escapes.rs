@@ -49,7 +49,7 @@ pub enum EventNameRewrite {
 /// Decides how an Engine.IO packet is rewritten, from the whole packet or from a prefix of it.
 pub fn plan_name_rewrite(packet: &[u8]) -> EventNameRewrite {
     let is_at_scan_limit = packet.len() >= NAME_SCAN_BYTES;
-    let (after_bracket, name_start) = match find_event_arguments(packet) {
+    let ArgumentOffsets { after_bracket, name_start } = match find_event_arguments(packet) {
         Ok(offsets) => offsets,
         Err(EventNameRewrite::Incomplete) if is_at_scan_limit => return EventNameRewrite::Unchanged,
         Err(rewrite) => return rewrite,
@@ -85,21 +85,29 @@ pub fn strip_event_name_mark(arguments: &str) -> Cow<'_, str> {
     }
 }
 
-/// Returns two offsets in an event packet: just after the `[` of its arguments, and the start of its name. Both follow
-/// the packet type, attachment count, namespace and ack id. For any other packet, the error is the rewrite to apply.
-fn find_event_arguments(packet: &[u8]) -> Result<(usize, usize), EventNameRewrite> {
+/// Offsets in an event packet. Both follow the packet type, attachment count, namespace and ack id.
+struct ArgumentOffsets {
+    after_bracket: usize,
+    name_start: usize,
+}
+
+/// Locates the arguments of an event packet. For any other packet, the error is the rewrite to apply.
+fn find_event_arguments(packet: &[u8]) -> Result<ArgumentOffsets, EventNameRewrite> {
     let rest = match SocketIoPacketHead::read(packet) {
         Ok(SocketIoPacketHead { kind: PacketKind::Event, rest, .. }) => rest.ok_or(EventNameRewrite::Incomplete)?,
         Ok(SocketIoPacketHead { kind: PacketKind::Ack, rest, .. }) => {
-            return Err(plan_ack_rewrite(packet, rest.ok_or(EventNameRewrite::Incomplete)?)?);
+            let rest = rest.ok_or(EventNameRewrite::Incomplete)?;
+            let ack_rewrite = plan_ack_rewrite(packet, rest)?;
+            return Err(ack_rewrite);
         }
         Err(PacketHeadError::Incomplete) => return Err(EventNameRewrite::Incomplete),
         Ok(_) | Err(PacketHeadError::NotSocketIo) => return Err(EventNameRewrite::Unchanged),
     };
-    let list = skip_while(skip_while(rest, u8::is_ascii_digit)?, u8::is_ascii_whitespace)?;
-    let list = list.strip_prefix(b"[").ok_or(EventNameRewrite::Unchanged)?;
-    let name = skip_while(list, u8::is_ascii_whitespace)?;
-    Ok((packet.len() - list.len(), packet.len() - name.len()))
+    let after_ack_id = skip_while(rest, u8::is_ascii_digit)?;
+    let from_bracket = skip_while(after_ack_id, u8::is_ascii_whitespace)?;
+    let list = from_bracket.strip_prefix(b"[").ok_or(EventNameRewrite::Unchanged)?;
+    let from_name = skip_while(list, u8::is_ascii_whitespace)?;
+    Ok(ArgumentOffsets { after_bracket: packet.len() - list.len(), name_start: packet.len() - from_name.len() })
 }
 
 /// Skips the bytes at the start of `rest` that match `predicate`. Fails with `Incomplete` if no other byte follows.
@@ -138,19 +146,23 @@ impl ParsedEventName {
 
     fn read_string(json: &[u8]) -> Self {
         let mut end = 1;
-        let mut is_escaped = false;
+        let mut has_escape = false;
         while json.get(end).is_some_and(|byte| *byte != b'"') {
-            let escape = json[end] == b'\\';
-            is_escaped |= escape;
-            end += if escape { 2 } else { 1 };
+            if json[end] == b'\\' {
+                has_escape = true;
+                end += 2;
+            } else {
+                end += 1;
+            }
         }
         if end >= json.len() {
             return Self::Incomplete;
         }
+
         if json[1] == ESCAPED_EVENT_NAME_MARK as u8 {
             return Self::Unreadable;
         }
-        if !is_escaped {
+        if !has_escape {
             return Self::Readable;
         }
         let needs_escape = |c: char| matches!(c, '"' | '\\' | ESCAPED_EVENT_NAME_MARK | '\0'..' ');

@@ -60,11 +60,11 @@ pub struct InboundFrameFilter {
     /// True if the client does not speak WebSocket. Bytes then pass unchanged, and tungstenite closes the connection.
     is_malformed: bool,
     /// True if the held bytes begin with a packet that arrived too early.
-    is_early: bool,
+    has_early_packet: bool,
     /// True if the latest message continues in another frame.
-    is_unfinished: bool,
+    is_message_unfinished: bool,
     /// Number of attachments of the latest packet that have not begun yet.
-    attachments: usize,
+    attachments_left: usize,
     /// True if a binary message has arrived that is not an attachment.
     has_stray_binary: bool,
     /// True if a text message has arrived that belongs to another protocol.
@@ -81,14 +81,18 @@ enum ReadStopReason {
     Malformed,
 }
 
-/// The number of bytes read at the start of a frame or message, and their replacement, if any.
-type FrameStartResult = (usize, Option<Vec<u8>>);
+/// The start of a frame or message, once it has been read.
+struct FrameStart {
+    bytes_read: usize,
+    /// What is forwarded instead of those bytes, if they change.
+    replacement: Option<Vec<u8>>,
+}
 
 impl InboundFrameFilter {
     /// Creates the filter for an inherited WebSocket, which the predecessor read up to the end of a packet. `held` is
     /// what it read beyond that.
     pub fn inherit(held: Vec<u8>) -> Self {
-        Self { is_early: !held.is_empty(), held, ..Self::default() }
+        Self { has_early_packet: !held.is_empty(), held, ..Self::default() }
     }
 
     /// Filters the next bytes. A packet and its attachments may total `packet_max` bytes. `on_tracked` gets the head of
@@ -102,11 +106,12 @@ impl InboundFrameFilter {
         is_early: impl Fn(&[u8]) -> bool,
         mut on_tracked: impl FnMut(&[u8]),
     ) -> FilteredInboundBytes {
-        self.is_early = false;
+        self.has_early_packet = false;
         let held = std::mem::take(&mut self.held);
         let joined = if held.is_empty() { Vec::new() } else { [&held, new].concat() };
         let bytes = if held.is_empty() { new } else { &joined };
         let mut edited = EditBuffer { bytes, copied: 0, copy: (!held.is_empty()).then(Vec::new) };
+
         let mut at = 0;
         while at < bytes.len() && !self.is_malformed {
             if let Some(frame) = &mut self.frame {
@@ -119,11 +124,11 @@ impl InboundFrameFilter {
                 continue;
             }
             match self.begin_frame(&bytes[at..], packet_max, &is_early, &mut on_tracked) {
-                Ok((length, replacement)) => {
+                Ok(FrameStart { bytes_read, replacement }) => {
                     if let Some(replacement) = replacement {
-                        edited.replace(at..at + length, &replacement);
+                        edited.replace(at..at + bytes_read, &replacement);
                     }
-                    at += length;
+                    at += bytes_read;
                 }
                 Err(ReadStopReason::TooLong) => return FilteredInboundBytes::TooLong(self.packet_bytes),
                 Err(ReadStopReason::Malformed) => self.is_malformed = true,
@@ -131,7 +136,7 @@ impl InboundFrameFilter {
                     self.is_malformed = true
                 }
                 Err(stop @ (ReadStopReason::Incomplete | ReadStopReason::Early)) => {
-                    self.is_early = matches!(stop, ReadStopReason::Early);
+                    self.has_early_packet = matches!(stop, ReadStopReason::Early);
                     self.held = bytes[at..].to_vec();
                     edited.replace(at..bytes.len(), &[]);
                     at = bytes.len();
@@ -153,12 +158,12 @@ impl InboundFrameFilter {
 
     /// True if the next packet is held because it arrived too early: see [`Self::filter_bytes`].
     pub fn holds_early_packet(&self) -> bool {
-        self.is_early
+        self.has_early_packet
     }
 
     /// True if every forwarded packet is complete, with its attachments.
     pub fn is_between_packets(&self) -> bool {
-        self.frame.is_none() && !self.is_unfinished && self.attachments == 0 && !self.is_malformed
+        self.frame.is_none() && !self.is_message_unfinished && self.attachments_left == 0 && !self.is_malformed
     }
 
     /// True if a binary message has arrived that is not an attachment, as from a client with another parser.
@@ -182,37 +187,43 @@ impl InboundFrameFilter {
         packet_max: u64,
         is_early: impl Fn(&[u8]) -> bool,
         on_tracked: &mut impl FnMut(&[u8]),
-    ) -> Result<FrameStartResult, ReadStopReason> {
-        let (mut frame, header) = ClientFrame::parse(bytes)?;
+    ) -> Result<FrameStart, ReadStopReason> {
+        let (mut frame, header_len) = ClientFrame::parse(bytes)?;
         let is_text = frame.header.opcode == OpCode::Data(Data::Text);
-        let (buffer, length) = frame.peek(&bytes[header..]);
-        let peeked = &buffer[..length];
-        self.has_foreign_text |= is_text && is_foreign_packet(peeked);
+        let (buffer, peeked_len) = frame.peek(&bytes[header_len..]);
+        let peeked = &buffer[..peeked_len];
+        if is_text && is_foreign_packet(peeked) {
+            self.has_foreign_text = true;
+        }
         if is_text && is_early(peeked) {
             return Err(ReadStopReason::Early);
         }
         if is_text && !frame.can_pass_unchanged(peeked) {
             return self.read_message_head(bytes, packet_max, on_tracked);
         }
+
         if frame.is_data() {
-            self.is_unfinished = !frame.header.is_final;
+            self.is_message_unfinished = !frame.header.is_final;
             match frame.header.opcode {
                 OpCode::Data(Data::Text) => {
                     self.count_packet(peeked);
-                    self.attachments = attachment_count(peeked);
+                    self.attachments_left = attachment_count(peeked);
                 }
-                OpCode::Data(Data::Binary) => match self.attachments.checked_sub(1) {
-                    Some(left) => self.attachments = left,
+                OpCode::Data(Data::Binary) => match self.attachments_left.checked_sub(1) {
+                    Some(left) => self.attachments_left = left,
                     None => self.has_stray_binary = true,
                 },
                 _ => {}
             }
-            let before = if is_text { 0 } else { self.packet_bytes };
-            self.check_packet_size(before.saturating_add(frame.remaining), packet_max)?;
+            // A text frame begins a packet. Attachments and continuations add to the latest one.
+            let earlier_bytes = if is_text { 0 } else { self.packet_bytes };
+            self.check_packet_size(earlier_bytes.saturating_add(frame.remaining), packet_max)?;
         }
-        let replacement = (frame.remaining > FORWARDED_FRAME_BYTES_MAX as u64).then(|| frame.next_fragment_header());
-        self.frame = Some(frame).filter(|frame| frame.remaining > 0);
-        Ok((header, replacement))
+
+        let needs_splitting = frame.remaining > FORWARDED_FRAME_BYTES_MAX as u64;
+        let replacement = needs_splitting.then(|| frame.next_fragment_header());
+        self.frame = (frame.remaining > 0).then_some(frame);
+        Ok(FrameStart { bytes_read: header_len, replacement })
     }
 
     /// Reads a message's head before forwarding any of it. The head goes out as one frame, even if it came in several.
@@ -221,24 +232,25 @@ impl InboundFrameFilter {
         bytes: &[u8],
         packet_max: u64,
         on_tracked: &mut impl FnMut(&[u8]),
-    ) -> Result<FrameStartResult, ReadStopReason> {
+    ) -> Result<FrameStart, ReadStopReason> {
         let mut at = 0_usize;
-        let mut length = 0_u64;
+        let mut message_bytes = 0_u64;
         let mut head = Vec::new();
         let mut out = Vec::new();
         let (mut frame, is_whole) = loop {
-            let (mut frame, header) = ClientFrame::parse(&bytes[at..])?;
+            let (mut frame, header_len) = ClientFrame::parse(&bytes[at..])?;
             if !frame.is_data() {
                 // A control frame between the frames of this message is forwarded before them.
-                let end = usize::try_from(frame.remaining).ok().and_then(|left| left.checked_add(at + header));
+                let end =
+                    usize::try_from(frame.remaining).ok().and_then(|payload| payload.checked_add(at + header_len));
                 let end = end.ok_or(ReadStopReason::Malformed)?;
                 out.extend(bytes.get(at..end).ok_or(ReadStopReason::Incomplete)?);
                 at = end;
                 continue;
             }
-            length = length.saturating_add(frame.remaining);
-            self.check_packet_size(length, packet_max)?;
-            at += header;
+            message_bytes = message_bytes.saturating_add(frame.remaining);
+            self.check_packet_size(message_bytes, packet_max)?;
+            at += header_len;
             at += frame.unmask_into(&bytes[at..], &mut head);
             let is_whole = frame.remaining == 0 && frame.header.is_final;
             if is_whole || head.len() == NAME_SCAN_BYTES || is_packet_head_sufficient(&head) {
@@ -248,9 +260,10 @@ impl InboundFrameFilter {
                 return Err(ReadStopReason::Incomplete);
             }
         };
+
         self.count_packet(&head);
-        self.is_unfinished = !frame.header.is_final;
-        self.attachments = attachment_count(&head);
+        self.is_message_unfinished = !frame.header.is_final;
+        self.attachments_left = attachment_count(&head);
         if is_connect_or_disconnect(&head) {
             on_tracked(&head);
         }
@@ -270,7 +283,7 @@ impl InboundFrameFilter {
             out.extend(frame.next_fragment_header());
             self.frame = Some(frame);
         }
-        Ok((at, Some(out)))
+        Ok(FrameStart { bytes_read: at, replacement: Some(out) })
     }
 
     fn count_packet(&mut self, head: &[u8]) {

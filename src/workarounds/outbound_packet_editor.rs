@@ -43,7 +43,9 @@ impl PacketSubstitution {
     fn apply(&self, packet: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Exact { from, to } => (from == packet).then(|| to.clone()),
-            Self::MaxPayload(max_payload) => Some(rewrite_open_packet(packet, *max_payload, |sid| sid.to_string())?.1),
+            Self::MaxPayload(max_payload) => {
+                rewrite_open_packet(packet, *max_payload, |sid| sid.to_string()).map(|(_, rewritten)| rewritten)
+            }
             Self::DropOpen => packet.starts_with(b"0").then(Vec::new),
         }
     }
@@ -147,8 +149,9 @@ pub fn strip_close_packet(body: Bytes) -> Option<Bytes> {
     if polling_body::body_packets(&body).all(|packet| packet != CLOSE_PACKET) {
         return Some(body);
     }
-    let others = polling_body::join_packets(polling_body::body_packets(&body).filter(|packet| *packet != CLOSE_PACKET));
-    Some(others.into()).filter(|body: &Bytes| !body.is_empty())
+    let others: Bytes =
+        polling_body::join_packets(polling_body::body_packets(&body).filter(|packet| *packet != CLOSE_PACKET)).into();
+    (!others.is_empty()).then_some(others)
 }
 
 /// Rewrites socketioxide's OPEN packet to carry the id `name(id)` and our `max_payload`, leaving the other fields

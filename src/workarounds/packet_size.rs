@@ -12,8 +12,8 @@ pub fn predict_event_wire_size(ns: &str, json: &str, attachments: Option<&VecDeq
         return predict_packet_wire_size(ns, 0, json.len());
     };
     // A binary event begins with `451-` instead of `42`.
-    let digits = 1 + attachments.len().to_string().len();
-    predict_packet_wire_size(ns, digits, json.len())
+    let count_bytes = attachments.len().to_string().len() + "-".len();
+    predict_packet_wire_size(ns, count_bytes, json.len())
         + attachments.iter().map(|attachment| unmasked_frame_bytes(attachment.len())).sum::<usize>()
 }
 

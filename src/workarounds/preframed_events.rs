@@ -76,7 +76,9 @@ impl BurstCache {
     ) -> Option<&FramedEventBurst> {
         // Comparing addresses is enough, because a clone shares its text, and `self.events` keeps that text alive.
         let is_clone = |(a, b): (&Str, &Str)| std::ptr::eq::<str>(&**a, &**b);
-        if self.ns != ns || self.events.len() != events.len() || !self.events.iter().zip(events.clone()).all(is_clone) {
+        let is_cached =
+            self.ns == ns && self.events.len() == events.len() && self.events.iter().zip(events.clone()).all(is_clone);
+        if !is_cached {
             let burst =
                 FramedEventBurst::new(&format!("42{}", NamespacePrefix(ns)), events.clone().map(|event| &**event));
             *self = Self { ns: ns.to_owned(), events: events.cloned().collect(), burst };

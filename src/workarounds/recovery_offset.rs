@@ -82,18 +82,21 @@ impl OffsetTracker {
         if !json.starts_with(b"[") {
             return None;
         }
+
         let mut state = self.0.lock();
         let offset = &mut state.namespaces.iter_mut().find(|namespace| *namespace.name == *ns)?.offset;
         if is_offset {
-            let json = &json[..json.len() - EVENT_OFFSET_SUFFIX.len()];
-            let start = json.iter().rposition(|byte| *byte == b'"')? + 1;
-            if offset.len() == json.len() - start {
-                offset.copy_from_slice(&json[start..]);
+            let up_to_suffix = &json[..json.len() - EVENT_OFFSET_SUFFIX.len()];
+            let opening_quote = up_to_suffix.iter().rposition(|byte| *byte == b'"')?;
+            let new_offset = &up_to_suffix[opening_quote + 1..];
+            if offset.len() == new_offset.len() {
+                offset.copy_from_slice(new_offset);
             } else {
-                *offset = json[start..].into();
+                *offset = new_offset.into();
             }
             return None;
         }
+
         let prefix = if ns == b"/" { Vec::new() } else { [ns, b","].concat() };
         let next = [b"42", &prefix[..], b"[\"moim:offset\",\"", offset, EVENT_OFFSET_SUFFIX.as_bytes()].concat();
         if attachments == 0 {

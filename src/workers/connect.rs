@@ -88,9 +88,11 @@ impl Workers {
         if transport.app_work().is_closing() {
             return Err(ConnectRefusal::Cut);
         }
+
         let request = serde_json::from_str::<RecoveryRequest>(&auth).ok();
         let sent_pid = request.as_ref().map(|request| pid_hashes::of_worker(&request.pid));
         self.sessions.throttle_connect(sent_pid).await?;
+
         let encode = |is_polling| self.encode_request(socket.req_parts(), transport.client_address(), is_polling);
         let sid = Sid::from_random(random_bytes());
         let ticket = socket.req_parts().extensions.get().copied();
@@ -106,6 +108,7 @@ impl Workers {
             Some(request) if recovered.is_some() => request.pid,
             _ => random_text::<PID_CHARS>(),
         };
+
         let decision =
             self.router().request_decision(id, auth, pid_hashes::of_worker(&pid)).ok_or(ConnectRefusal::Cut)?;
         let client = RefusedClient { pid: sent_pid, credentials: Some(connect.credentials), ..Default::default() };

@@ -37,7 +37,8 @@ impl Workers {
             tracing::debug!("a worker's connection ended without a hello");
             return;
         };
-        for label in hello.move_version.iter_mut().chain(&mut hello.handover_version).chain([&mut hello.name]) {
+        let labels = hello.move_version.iter_mut().chain(&mut hello.handover_version).chain([&mut hello.name]);
+        for label in labels {
             *label = label.chars().filter(|c| !c.is_control()).take(LABEL_CHARS_MAX).collect();
         }
         let ignores_cors = !hello.emit_only && !hello.has(Feature::Cors);

@@ -27,10 +27,12 @@ impl Workers {
     pub fn cors_check(self: &Arc<Self>, has_other_namespaces: bool) -> Option<CorsCheck> {
         let workers = self.clone();
         let check = move |request: &Parts, address| {
-            let request = workers.encode_request(request, address, true);
-            let decision = workers.router().request_cors_decision(request);
+            let is_polling = true;
+            let request = workers.encode_request(request, address, is_polling);
+            let pending = workers.router().request_cors_decision(request);
             async move {
-                let Ok(Ok(decision)) = timeout(CORS_CHECK_TIMEOUT, decision?).await else { return None };
+                let receiver = pending?;
+                let Ok(Ok(decision)) = timeout(CORS_CHECK_TIMEOUT, receiver).await else { return None };
                 decision
             }
             .boxed()
@@ -48,8 +50,9 @@ impl Workers {
                 workers.router().request_handshake_check(|| workers.encode_request(request, address, is_polling));
             let workers = workers.clone();
             async move {
-                let Some((ticket, refusal)) = pending else { return Ok(None) };
-                let Ok(Ok(refusal)) = timeout(HANDSHAKE_CHECK_TIMEOUT, refusal).await else { return Ok(Some(ticket)) };
+                let Some((ticket, receiver)) = pending else { return Ok(None) };
+                // Only a refusal is ever sent. A closed channel or a timeout admits the client.
+                let Ok(Ok(refusal)) = timeout(HANDSHAKE_CHECK_TIMEOUT, receiver).await else { return Ok(Some(ticket)) };
                 workers.count_refusal(Default::default());
                 Err(refusal)
             }

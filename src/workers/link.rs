@@ -48,7 +48,7 @@ pub struct Link {
     pub phase: WorkerPhase,
     pub clients: usize,
     /// True from a `hold` to its `batch_end`.
-    pub is_releasing: bool,
+    /// True while the worker releases a batch of clients, from its `hold` message to its `batch_end`.
     /// `sync` requests that are waiting for other workers' batches.
     pub syncs: Vec<RequestId>,
     /// Other workers' events that this one has not acked, oldest first.
@@ -128,9 +128,9 @@ impl Link {
         self.send_frame(&encode_frame(&NodeMessage::Response { id }, &to_json(result).into()));
     }
 
-    /// Confirms the played operations, if there are at least `count` new ones.
-    pub fn confirm(&mut self, count: u64) {
-        if self.played.saturating_sub(self.confirmed) >= count {
+    /// Confirms the played operations, if at least `unconfirmed_min` of them are unconfirmed.
+    pub fn confirm(&mut self, unconfirmed_min: u64) {
+        if self.played.saturating_sub(self.confirmed) >= unconfirmed_min {
             self.confirmed = self.played;
             self.send(&NodeMessage::Confirm { sequence: self.played });
         }

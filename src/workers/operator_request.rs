@@ -106,8 +106,12 @@ impl<K: Ord + Clone, V> Page<K, V> {
         for (key, value) in pages.into_iter().flat_map(|page| page.rows) {
             match merged.get_mut(&key) {
                 Some(earlier) => combine(earlier, value),
-                None if end.as_ref().is_none_or(|end| key <= *end) => _ = merged.insert(key, value),
-                None => {}
+                None => {
+                    let is_within_end = end.as_ref().is_none_or(|end| key <= *end);
+                    if is_within_end {
+                        merged.insert(key, value);
+                    }
+                }
             }
         }
         let Self { rows, next, .. } = Self::first_of(merged, limit, |_, _| 0);
@@ -150,9 +154,10 @@ pub(super) fn smallest_keys<K: Ord, V>(
 
 /// A socket's rooms as operators see them: without the room named after its sid, and with `7` and `"7"` as one room.
 pub(crate) fn listed_rooms<'a>(stored: &'a BTreeSet<String>, sid: &'a str) -> impl Iterator<Item = &'a str> {
-    stored.iter().filter(move |name| *name != sid).filter_map(|name| match name.strip_prefix(JSON_ROOM_MARK) {
-        Some(json) => (!stored.contains(json.trim_matches('"'))).then_some(json),
-        None => Some(name.as_str()),
+    stored.iter().filter(move |name| *name != sid).filter_map(|name| {
+        let Some(json) = name.strip_prefix(JSON_ROOM_MARK) else { return Some(name.as_str()) };
+        let is_also_stored_as_string = stored.contains(json.trim_matches('"'));
+        (!is_also_stored_as_string).then_some(json)
     })
 }
 

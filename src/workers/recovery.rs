@@ -58,7 +58,8 @@ impl Workers {
         let ResumeOutcome::Recovered(attached) = outcome else {
             let mut router = self.router();
             // Only an incomplete replay ends the session. Otherwise another connection may still resume it.
-            router.release_session(id, matches!(outcome, ResumeOutcome::NotResumed));
+            let is_recoverable = matches!(outcome, ResumeOutcome::NotResumed);
+            router.release_session(id, is_recoverable);
             router.continue_as_new_socket(id, Sid::from_random(random_bytes()));
             return Ok(None);
         };
@@ -122,20 +123,24 @@ impl Recovery for WorkerRecovery<'_> {
         {
             return Err(ReplayRefusalReason::TooLong.into());
         }
+
         let sessions = &self.workers.sessions;
-        let (Replay { mut broadcasts, skipped, .. }, _) =
-            sessions.store.read(|state| sessions.read_replay(state, seat, offset, false))?;
+        let with_receipts = false;
+        let (Replay { mut broadcasts, skipped: last_skipped_at, .. }, _) =
+            sessions.store.read(|state| sessions.read_replay(state, seat, offset, with_receipts))?;
         let sid = seat.holder.sid.to_string();
         broadcasts.retain(|(_, broadcast)| !selects_by_sid(&broadcast.except) || broadcast.rooms.contains(&sid));
         // An empty broadcast is the placeholder for one that is too large for the log.
         if broadcasts.iter().any(|(_, broadcast)| broadcast.json.is_empty()) {
             return Err(ReplayRefusalReason::TooLong.into());
         }
+
         if matches!(self.origin, SocketOrigin::Reconnected { .. }) {
             self.restore_data(&seat.holder.sid)?;
         }
         // If the newest broadcast excluded this socket, count it as skipped, so the next leave sends `moim:offset`.
-        if skipped > broadcasts.last().map(|(at, _)| *at) {
+        let last_replayed_at = broadcasts.last().map(|(at, _)| *at);
+        if last_skipped_at > last_replayed_at {
             seat.add_skipped_broadcasts(1);
         }
         Ok(broadcasts.iter().map(|(at, broadcast)| sessions.encoder.encode_broadcast(*at, broadcast)).collect())

@@ -34,11 +34,12 @@ impl MessageHandler<PeerAdapter, Self> for SocketForwarder {
             return self.workers.router().receive_ack(self.socket, id, &Payload { json, attachments });
         }
         // Drop an event whose ack could no longer be written, so that the client can safely retry it.
-        if id.is_none() || !self.transport.app_work().is_closing() {
-            let json = strip_event_name_mark(&text).into_owned();
-            self.workers.sessions.metrics.outcomes.count_received_event();
-            self.workers.router().receive_event(self.socket, id, &Payload { json, attachments });
+        if id.is_some() && self.transport.app_work().is_closing() {
+            return;
         }
+        let json = strip_event_name_mark(&text).into_owned();
+        self.workers.sessions.metrics.outcomes.count_received_event();
+        self.workers.router().receive_event(self.socket, id, &Payload { json, attachments });
     }
 }
 

@@ -130,7 +130,8 @@ impl SocketTable {
     pub fn subscribe(&mut self, id: SocketId) {
         let Some(socket) = self.sockets.get(&id) else { return };
         if self.namespaces.subscribe(&socket.ns, id) {
-            self.change_rooms(id, &[socket.sid.to_string()], true);
+            let join = true;
+            self.change_rooms(id, &[socket.sid.to_string()], join);
         }
     }
 

@@ -86,7 +86,8 @@ impl StopLog {
 fn count_reason(counts: &mut BTreeMap<String, u64>, why: &str) {
     let why: String = why.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
     let has_capacity = counts.len() < REASONS_MAX || counts.contains_key(&why);
-    *counts.entry(if has_capacity { why } else { OTHER_REASONS.to_owned() }).or_default() += 1;
+    let reason = if has_capacity { why } else { OTHER_REASONS.to_owned() };
+    *counts.entry(reason).or_default() += 1;
 }
 
 #[cfg(test)]

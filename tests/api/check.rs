@@ -33,19 +33,19 @@ fn run() -> Result<()> {
     let api = Api::read(json_files)?;
     let current = api.signatures();
     let released = read_list(RELEASED, &api)?;
-    let listed = read_list(UNRELEASED, &api)?;
+    let listed_unreleased = read_list(UNRELEASED, &api)?;
     let unreleased = &current - &released;
     let broken = &released - &current;
 
-    print_section("Added", '+', &(&unreleased - &listed));
-    print_section("Removed before a release", '-', &(&listed - &unreleased));
+    print_section("Added", '+', &(&unreleased - &listed_unreleased));
+    print_section("Removed before a release", '-', &(&listed_unreleased - &unreleased));
     print_section("Released, but changed or removed", '-', &broken);
     if !broken.is_empty() {
         return Err("this breaks programs written for a release; see src/docs/develop/compatibility.md".into());
     }
     match mode.as_str() {
         "update" => write_list(UNRELEASED, &unreleased),
-        _ if unreleased != listed => {
+        _ if unreleased != listed_unreleased => {
             Err("the public API has changed; make new items private, or run scripts/api.sh update".into())
         }
         "release" => {
@@ -54,7 +54,11 @@ fn run() -> Result<()> {
             write_list(UNRELEASED, &internal)
         }
         _ => {
-            println!("{} released signatures are unchanged; {UNRELEASED} has {} more", released.len(), listed.len());
+            println!(
+                "{} released signatures are unchanged; {UNRELEASED} has {} more",
+                released.len(),
+                listed_unreleased.len()
+            );
             Ok(())
         }
     }

@@ -46,6 +46,7 @@ impl Api {
                 // Private fields are not part of the API.
                 line = line.replace(&format!("({})", vec!["_"; fields.len()].join(", ")), "");
             }
+
             let path = line.split(is_outside_path).find(|word| word.starts_with("moim")).unwrap_or_default();
             let path = path.trim_end_matches(':');
             public_paths.entry(item.id).or_default().push(path.to_owned());
@@ -54,6 +55,7 @@ impl Api {
             }
             self.lines.push(line);
         }
+
         for (id, definition) in &krate.paths {
             let is_type =
                 matches!(definition.kind, ItemKind::Struct | ItemKind::Enum | ItemKind::Trait | ItemKind::TypeAlias);
@@ -68,7 +70,8 @@ impl Api {
         let [crate_name, .., name] = definition else { return };
         // A signature may mention a type without a public path. Such a type may move freely.
         let unnameable = format!("{crate_name}::_::{name}");
-        let is_alias = |path: &str| path.split("::").any(|segment| !definition.iter().any(|own| own == segment));
+        let is_alias =
+            |path: &str| path.split("::").any(|segment| !definition.iter().any(|defined| defined == segment));
         let shortest = public_paths.iter().min_by_key(|path| (is_alias(path), path.len(), *path));
         let canonical = shortest.cloned().unwrap_or(unnameable);
         for path in public_paths.into_iter().chain([definition.join("::")]) {
@@ -86,8 +89,8 @@ impl Api {
         for piece in line.split_inclusive(is_outside_path) {
             let path = piece.trim_end_matches(is_outside_path).trim_end_matches(':');
             let is_declared = TYPE_DECLARATIONS.iter().any(|keywords| result.ends_with(keywords));
-            let whole = (!is_declared).then_some(path.len());
-            let mut prefix_ends = whole.into_iter().chain(path.rmatch_indices("::").map(|(at, _)| at));
+            let whole_path_end = (!is_declared).then_some(path.len());
+            let mut prefix_ends = whole_path_end.into_iter().chain(path.rmatch_indices("::").map(|(at, _)| at));
             match prefix_ends.find_map(|end| Some((self.canonical_paths.get(&path[..end])?, end))) {
                 Some((canonical, end)) => result.extend([canonical, &piece[end..]]),
                 None => result.push_str(piece),

@@ -41,9 +41,10 @@ impl Drop for PausedSeat {
         let seat = &self.0;
         let mut stage = seat.stage.lock();
         let SeatStage::Live(live) = &mut *stage else { return };
-        let mut packets = live.deferred.take().unwrap_or_default().packets.into_iter();
-        let held = seat.send_held(live, &mut BurstCache::default());
-        match held.and_then(|()| packets.try_for_each(|packet| seat.send_packet(&live.sink, packet))) {
+        let mut deferred = live.deferred.take().unwrap_or_default().packets.into_iter();
+        let batch_sent = seat.send_held(live, &mut BurstCache::default());
+        let all_sent = batch_sent.and_then(|()| deferred.try_for_each(|packet| seat.send_packet(&live.sink, packet)));
+        match all_sent {
             Ok(()) => seat.stage_changed.notify_waiters(),
             Err(_) => seat.mark_gone(stage),
         }

@@ -103,9 +103,9 @@ impl Seat {
         self.flush_sharing_burst(&mut BurstCache::default())
     }
 
-    /// Like [`Seat::flush`], but reuses the `last` burst if this seat holds the same events.
-    pub fn flush_sharing_burst(&self, last: &mut BurstCache) -> Result<SeatWriteOutcome, SeatGone> {
-        self.write_held_then_packet(None, last)
+    /// Like [`Seat::flush`], but reuses the frames in `cache` if the previous seat held the same events.
+    pub fn flush_sharing_burst(&self, cache: &mut BurstCache) -> Result<SeatWriteOutcome, SeatGone> {
+        self.write_held_then_packet(None, cache)
     }
 
     pub fn write_ack(&self, ack: AckHandle, body: Box<RawValue>) -> Result<SeatWriteOutcome, SeatGone> {
@@ -123,18 +123,12 @@ impl Seat {
     /// Writes an ack that may be larger than the queue's limit. Call it after `prepare_large_ack`.
     pub fn write_large_ack(&self, ack: AckHandle, body: &RawValue) -> Result<(), SeatGone> {
         let mut stage = self.stage.lock();
-        let written = match &mut *stage {
-            SeatStage::Live(live) => {
-                let held = self.send_held(live, &mut BurstCache::default());
-                let waiting = live.deferred.as_ref().map_or(0, |deferred| deferred.bytes);
-                held.and_then(|()| {
-                    live.sink
-                        .send_large_ack_ahead_of(waiting, ack, body)
-                        .map_err(|error| self.handle_write_error(error))
-                })
-            }
-            _ => return Err(SeatGone),
-        };
+        let SeatStage::Live(live) = &mut *stage else { return Err(SeatGone) };
+        let batch_sent = self.send_held(live, &mut BurstCache::default());
+        let deferred_bytes = live.deferred.as_ref().map_or(0, |deferred| deferred.bytes);
+        let written = batch_sent.and_then(|()| {
+            live.sink.send_large_ack_ahead_of(deferred_bytes, ack, body).map_err(|error| self.handle_write_error(error))
+        });
         if written.is_err() {
             self.mark_gone(stage);
         }
@@ -172,7 +166,7 @@ impl Seat {
     fn write_held_then_packet(
         &self,
         packet: Option<SeatPacket>,
-        last: &mut BurstCache,
+        cache: &mut BurstCache,
     ) -> Result<SeatWriteOutcome, SeatGone> {
         let mut stage = self.stage.lock();
         let written = match &mut *stage {
@@ -180,20 +174,7 @@ impl Seat {
             SeatStage::Live(LiveSeatSocket { deferred: Some(deferred), .. }) => {
                 Ok(packet.map_or(SeatWriteOutcome::Unchanged, |packet| self.defer_packet(deferred, packet)))
             }
-            SeatStage::Live(live) => {
-                let is_half_full =
-                    |live: &LiveSeatSocket| live.sink.transport().queued_bytes() > self.half_queue_bytes();
-                let was_half_full = is_half_full(live);
-                let held = self.send_held(live, last);
-                let written = held.and_then(|()| packet.map_or(Ok(()), |packet| self.send_packet(&live.sink, packet)));
-                written.map(|()| {
-                    if is_half_full(live) && !was_half_full {
-                        SeatWriteOutcome::HalfFull
-                    } else {
-                        SeatWriteOutcome::Unchanged
-                    }
-                })
-            }
+            SeatStage::Live(live) => self.send_held_then_packet(live, packet, cache),
             SeatStage::Waiting { queue, bytes, .. } => {
                 let Some(packet) = packet else { return Ok(SeatWriteOutcome::Unchanged) };
                 if *bytes > self.policy.waiting_bytes_max || queue.len() >= SEND_QUEUE_PACKETS_MAX {
@@ -211,11 +192,26 @@ impl Seat {
         written
     }
 
-    pub(super) fn send_held(&self, live: &mut LiveSeatSocket, last: &mut BurstCache) -> Result<(), SeatGone> {
+    fn send_held_then_packet(
+        &self,
+        live: &mut LiveSeatSocket,
+        packet: Option<SeatPacket>,
+        cache: &mut BurstCache,
+    ) -> Result<SeatWriteOutcome, SeatGone> {
+        let is_half_full = |live: &LiveSeatSocket| live.sink.transport().queued_bytes() > self.half_queue_bytes();
+        let was_half_full = is_half_full(live);
+        self.send_held(live, cache)?;
+        if let Some(packet) = packet {
+            self.send_packet(&live.sink, packet)?;
+        }
+        Ok(if is_half_full(live) && !was_half_full { SeatWriteOutcome::HalfFull } else { SeatWriteOutcome::Unchanged })
+    }
+
+    pub(super) fn send_held(&self, live: &mut LiveSeatSocket, cache: &mut BurstCache) -> Result<(), SeatGone> {
         live.end_merging();
         live.batched_offset = None;
         live.sink
-            .send_events(&std::mem::take(&mut live.batched_events), last)
+            .send_events(&std::mem::take(&mut live.batched_events), cache)
             .map_err(|error| self.handle_write_error(error))
     }
 

@@ -32,7 +32,7 @@ impl PeerAdapter {
         opts: BroadcastOptions,
     ) -> Result<(), BroadcastError> {
         let Some(store) = self.hub.store() else { return self.broadcast_local(packet, opts) };
-        let chat_room = self.find_mistargeted_chat_room(store, &opts);
+        let mistargeted_room = self.find_mistargeted_chat_room(store, &opts);
         match self.stored_broadcast_command(store, &packet, &opts) {
             Some(command) => {
                 store.propose_and_wait(command).await.map_err(|why| self.report_broadcast_failure(why.why()))?;
@@ -43,7 +43,7 @@ impl PeerAdapter {
                 self.broadcast_local(packet, opts)?;
             }
         }
-        let Some(room) = chat_room else { return Ok(()) };
+        let Some(room) = mistargeted_room else { return Ok(()) };
         Err(self.report_broadcast_failure(&format!(
             "{room:?} is a chat room, and no handler has put a socket into a room of that name. \
              Namespace::send_to_room reaches its members"
@@ -57,13 +57,17 @@ impl PeerAdapter {
         if is_transient || !store.cluster_supports(level::STORED_BROADCASTS) {
             return None;
         }
-        let SocketSelection { mut rooms, mut except, all, one } = self.selection_for_peers(opts);
-        rooms.extend(one);
-        if all {
+
+        // A stored broadcast selects only by rooms, so a socket is addressed by the room named after its public sid.
+        let SocketSelection { mut rooms, mut except, all: selects_all, one: single_sid } =
+            self.selection_for_peers(opts);
+        rooms.extend(single_sid);
+        if selects_all {
             except.extend(self.ids.public_sids(opts.sid).iter().map(ToString::to_string));
         } else if rooms.is_empty() {
             return None;
         }
+
         let PeerEvent { json, attachments } = PeerEvent::from_packet(packet).ok()?;
         let broadcast = Box::new(Broadcast { rooms, except, json, attachments });
         Some(Command::Broadcast {
@@ -107,7 +111,8 @@ impl PeerAdapter {
         };
         let room = store.read(|state| {
             let room = opts.rooms.iter().find(|room| is_chat_room(state, room))?;
-            opts.rooms.iter().all(|room| !state.has_socket_room(&ns, room)).then(|| room.to_string())
+            let has_no_recipients = opts.rooms.iter().all(|room| !state.has_socket_room(&ns, room));
+            has_no_recipients.then(|| room.to_string())
         })?;
         // A local socket may have just joined.
         let mut local_opts = BroadcastOptions::default();

@@ -80,11 +80,12 @@ impl AckCollectors {
         // future.
         let collector = self.0.lock().by_id.remove(&id);
         let Some(AckCollector { mut acks, .. }) = collector else { return PeerResponse::Unknown };
+
         let mut received = Vec::new();
         let mut next = timeout(ACK_LONG_POLL_TIMEOUT, acks.next()).await;
-        let more = loop {
+        let has_more = loop {
             match next {
-                Err(_) => break true,
+                Err(_elapsed) => break true,
                 Ok(None) => break false,
                 Ok(Some((sid, result))) => received.push((sid.to_string(), AckOutcome::from(result))),
             }
@@ -96,11 +97,12 @@ impl AckCollectors {
                 None => break true,
             }
         };
-        if more {
+
+        if has_more {
             let collector = AckCollector { acks, expires_at: Instant::now() + ACK_COLLECTOR_TTL };
             self.0.lock().by_id.insert(id, collector);
         }
-        PeerResponse::Acks { acks: received, more }
+        PeerResponse::Acks { acks: received, more: has_more }
     }
 }
 
@@ -119,9 +121,12 @@ impl PeerAdapter {
         }
         let (acks, _) = self.local.broadcast_with_ack(packet, opts, Some(timeout));
         let ids = self.ids.clone();
-        // A closed socket no longer has a public sid, but its ack still counts.
-        acks.map(move |(socket, result)| (ids.public_sids([socket]).first().copied().unwrap_or(Sid::ZERO), result))
-            .boxed()
+        acks.map(move |(socket, result)| {
+            // A closed socket no longer has a public sid, but its ack still counts.
+            let sid = ids.public_sids([socket]).first().copied().unwrap_or(Sid::ZERO);
+            (sid, result)
+        })
+        .boxed()
     }
 
     pub(super) fn start_collector(&self, packet: Packet, opts: BroadcastOptions, timeout: Duration) -> PeerResponse {

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use socketioxide::socket::Sid;
 use socketioxide_core::Str;
 
-use super::{PEER_TIMEOUT, broadcast_acks::AckCollectors};
+use super::{PEER_TIMEOUT, RegisteredSocket, broadcast_acks::AckCollectors};
 use crate::{
     client::{Transport, pending_work_tracker::JobTracker},
     peer,
@@ -97,10 +97,11 @@ impl Hub {
     /// True if another live node serves this namespace, or might: a node that does not respond or does not understand
     /// the request counts too.
     pub async fn is_served_elsewhere(&self, ns: &str) -> bool {
-        let others = self.others().len();
+        let other_node_count = self.others().len();
         let responses =
             self.request_from_nodes(TargetNodes::Everywhere, PeerRequest::Serves { ns: ns.to_owned() }).await;
-        responses.len() < others || responses.iter().any(|(_, response)| *response != PeerResponse::Serves(false))
+        let is_response_missing = responses.len() < other_node_count;
+        is_response_missing || responses.iter().any(|(_, response)| *response != PeerResponse::Serves(false))
     }
 
     /// Registers a socket under its session's public sid. Call it in the connect middleware. Returns false if the
@@ -109,7 +110,8 @@ impl Hub {
         // Earlier versions issued longer sids, which socketioxide cannot parse. Other nodes do not see these sockets.
         let Ok(public) = sid.as_str().parse::<Sid>() else { return true };
         let Some(adapter) = self.adapter(socket.ns()) else { return false };
-        adapter.ids.register(socket, public, (transport.clone(), SocketStateSaver::of(socket)));
+        let registered = RegisteredSocket { transport: transport.clone(), saver: SocketStateSaver::of(socket) };
+        adapter.ids.register(socket, public, registered);
         // The socket joined its sid's room in its own namespace. This adapter sees that only if the namespace has not
         // been recreated since.
         adapter.local.socket_rooms(socket.id).contains(public.as_str())
@@ -207,7 +209,10 @@ impl Hub {
 
     /// Waits for a session's earlier sockets to finish, both here and on `last`, the node that last held it.
     pub async fn ended_before(&self, epoch: &command::SessionEpoch, last: Option<NodeId>) {
-        let targets = last.filter(|node| self.others().contains(node)).map_or(TargetNodes::Here, TargetNodes::On);
+        let targets = match last {
+            Some(node) if self.others().contains(&node) => TargetNodes::On(node),
+            _ => TargetNodes::Here,
+        };
         tokio::join!(
             self.lifetimes().wait_for_earlier_sockets(epoch, PEER_TIMEOUT),
             self.request_from_nodes(targets, PeerRequest::EndedBefore(epoch.clone()))

@@ -53,19 +53,23 @@ impl ClientFrame {
             payload.len().min(FRAME_PEEK_BYTES).min(usize::try_from(self.remaining).unwrap_or(FRAME_PEEK_BYTES));
         let mut peeked = [0; FRAME_PEEK_BYTES];
         let masked = payload[..length].iter().zip(self.mask.iter().cycle());
-        peeked.iter_mut().zip(masked).for_each(|(to, (byte, mask))| *to = byte ^ mask);
+        for (unmasked, (byte, mask)) in peeked.iter_mut().zip(masked) {
+            *unmasked = byte ^ mask;
+        }
         (peeked, length)
     }
 
     /// True if the first payload bytes show that the message starting with this text frame can pass unchanged.
     pub fn can_pass_unchanged(&self, peeked: &[u8]) -> bool {
         let is_whole = self.header.is_final && self.remaining == peeked.len() as u64;
-        !is_connect_or_disconnect(peeked)
-            && match event_name_escapes::plan_name_rewrite(peeked) {
-                EventNameRewrite::Unchanged => true,
-                EventNameRewrite::Incomplete => is_whole,
-                EventNameRewrite::Replace { .. } => false,
-            }
+        if is_connect_or_disconnect(peeked) {
+            return false;
+        }
+        match event_name_escapes::plan_name_rewrite(peeked) {
+            EventNameRewrite::Unchanged => true,
+            EventNameRewrite::Incomplete => is_whole,
+            EventNameRewrite::Replace { .. } => false,
+        }
     }
 
     /// Unmasks payload bytes into a message's `head`, until that is long enough. Returns the number of bytes taken.

@@ -10,17 +10,20 @@ use tungstenite::{
 use super::*;
 
 const FIN_BIT: u8 = 0x80;
+const RSV1_BIT: u8 = 0x40;
+const CONTINUATION_OPCODE: u8 = 0;
 const TEXT_OPCODE: u8 = 1;
 const BINARY_OPCODE: u8 = 2;
+const RESERVED_OPCODE: u8 = 3;
 const PING_OPCODE: u8 = 9;
 const PONG_OPCODE: u8 = 10;
 const PACKET_BYTES_MAX: u64 = 1 << 20;
 
-fn masked_client_frame(first: u8, payload: &[u8]) -> Vec<u8> {
+fn masked_client_frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
     let mask = [0x11, 0xee, 0x80, 0x07];
     let header = FrameHeader {
-        is_final: first & FIN_BIT != 0,
-        opcode: (first & 0x0f).into(),
+        is_final: first_byte & FIN_BIT != 0,
+        opcode: (first_byte & 0x0f).into(),
         mask: Some(mask),
         ..Default::default()
     };
@@ -96,12 +99,12 @@ fn connect_and_disconnect_are_reported_for_any_fragmentation() {
         // A fragmented text message, with a pong between the fragments.
         masked_client_frame(TEXT_OPCODE, b"4"),
         masked_client_frame(FIN_BIT | PONG_OPCODE, b"40"),
-        masked_client_frame(0, b""),
-        masked_client_frame(0, b"1/ch"),
-        masked_client_frame(FIN_BIT, b"at,"),
+        masked_client_frame(CONTINUATION_OPCODE, b""),
+        masked_client_frame(CONTINUATION_OPCODE, b"1/ch"),
+        masked_client_frame(FIN_BIT | CONTINUATION_OPCODE, b"at,"),
         // A fragmented binary message.
         masked_client_frame(BINARY_OPCODE, b"4"),
-        masked_client_frame(FIN_BIT, b"0/no,"),
+        masked_client_frame(FIN_BIT | CONTINUATION_OPCODE, b"0/no,"),
         text_frame("41"),
     ]
     .concat();
@@ -137,7 +140,7 @@ fn event_names_are_rewritten_for_any_fragmentation() {
     let fragmented: Vec<u8> = sent
         .iter()
         .flat_map(|packet| {
-            let pieces = packet.as_bytes().chunks(11).map(|piece| masked_client_frame(0, piece));
+            let pieces = packet.as_bytes().chunks(11).map(|piece| masked_client_frame(CONTINUATION_OPCODE, piece));
             let mut frames: Vec<_> = pieces.collect();
             frames[0][0] |= TEXT_OPCODE;
             frames.last_mut().unwrap()[0] |= FIN_BIT;
@@ -169,24 +172,26 @@ fn an_ordinary_message_is_not_copied() {
 #[test]
 fn a_packet_with_its_attachments_is_bounded() {
     let head = r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
-    let after = 1000 - head.len();
+    let bytes_after_head = 1000 - head.len();
     let filter =
         |frames: &[Vec<u8>]| InboundFrameFilter::default().filter_bytes(&frames.concat(), 1000, |_| false, |_| {});
-    let half = masked_client_frame(FIN_BIT | BINARY_OPCODE, &vec![0; after / 2]);
+    let half = masked_client_frame(FIN_BIT | BINARY_OPCODE, &vec![0; bytes_after_head / 2]);
     assert_eq!(
         filter(&[text_frame(head), half.clone(), half.clone(), text_frame(head)]),
         FilteredInboundBytes::Unchanged
     );
     assert_eq!(
         filter(&[text_frame(head), half.clone(), half.clone(), half.clone()]),
-        FilteredInboundBytes::TooLong((head.len() + after / 2 * 3) as u64)
+        FilteredInboundBytes::TooLong((head.len() + bytes_after_head / 2 * 3) as u64)
     );
+
     assert_eq!(filter(&[text_frame(&"x".repeat(1000))]), FilteredInboundBytes::Unchanged);
     assert_eq!(
         filter(&[text_frame(&"x".repeat(1001))[..20].to_vec()]),
         FilteredInboundBytes::TooLong(1001),
         "detected before the payload arrives"
     );
+
     assert_eq!(
         filter(&[masked_client_frame(TEXT_OPCODE, &[b'2'; 600]), masked_client_frame(FIN_BIT, &[b'2'; 600])]),
         FilteredInboundBytes::TooLong(1200)
@@ -210,6 +215,7 @@ fn malformed_frames_pass_unchanged_and_use_bounded_memory() {
         }
         assert!(inbound.held.len() <= HELD_MESSAGE_HEAD_BYTES_MAX);
     }
+
     // A client sends endless empty frames.
     let mut inbound = InboundFrameFilter::default();
     inbound.filter_bytes(&masked_client_frame(TEXT_OPCODE, b""), PACKET_BYTES_MAX, |_| false, |_| {});
@@ -217,12 +223,12 @@ fn malformed_frames_pass_unchanged_and_use_bounded_memory() {
         inbound.filter_bytes(&masked_client_frame(0, b""), PACKET_BYTES_MAX, |_| false, |_| {});
     }
     assert!(inbound.is_malformed && inbound.held.is_empty());
+
     // No correct client sends these frames.
-    for bytes in [
-        &[FIN_BIT | TEXT_OPCODE, 2, b'4', b'0'][..],
-        &[FIN_BIT | 0x40 | TEXT_OPCODE, 0x82, 0, 0, 0, 0, b'4', b'0'],
-        &[FIN_BIT | 3, 0x80, 0, 0, 0, 0],
-    ] {
+    let unmasked = [FIN_BIT | TEXT_OPCODE, 2, b'4', b'0'];
+    let with_reserved_bit = [FIN_BIT | RSV1_BIT | TEXT_OPCODE, 0x82, 0, 0, 0, 0, b'4', b'0'];
+    let with_reserved_opcode = [FIN_BIT | RESERVED_OPCODE, 0x80, 0, 0, 0, 0];
+    for bytes in [&unmasked[..], &with_reserved_bit, &with_reserved_opcode] {
         let mut inbound = InboundFrameFilter::default();
         assert_eq!(
             inbound.filter_bytes(bytes, PACKET_BYTES_MAX, |_| false, |_| panic!("reported")),

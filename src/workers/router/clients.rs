@@ -163,11 +163,12 @@ impl Router {
     /// Sends `attach` to the client's worker. `state` is its first request, or a snapshot if it has `moved`.
     pub(super) fn attach_client(&mut self, id: ClientId, worker: WorkerId, state: String, moved: bool) {
         let Some(client) = self.tables.clients.get(&id) else { return };
-        let rooms = client.sockets.iter().filter_map(|id| Some((*id, self.tables.sockets.get(*id)?.rooms()))).collect();
+        let rooms_of = |socket: &SocketId| Some((*socket, self.tables.sockets.get(*socket)?.rooms()));
+        let rooms = client.sockets.iter().filter_map(rooms_of).collect();
         let overlap = matches!(client.assignment, Assignment::Moving { .. });
         let frame = encode_frame(&NodeMessage::Attach { client: id, moved, overlap, rooms }, &state.into());
-        let resume_of = |sid| self.node.last_resume(sid);
-        let resumes: Vec<_> = client.lost_sessions.iter().filter_map(resume_of).collect();
+
+        let resumes: Vec<_> = client.lost_sessions.iter().filter_map(|sid| self.node.last_resume(sid)).collect();
         self.with_link(worker, |link| {
             link.clients += 1;
             for SessionEpoch { sid, generation } in &resumes {
@@ -200,8 +201,9 @@ impl Router {
 
     /// Makes a client reconnect if too many of its events are queued. The queued events are still handled.
     pub(super) fn enforce_backlog_limits(&mut self, id: ClientId) {
-        let bytes = self.tables.clients.get(&id).map_or(0, |client| client.inbox_bytes);
-        if bytes > EVENT_QUEUE_BYTES_MAX || (bytes > 0 && self.tables.backlog_bytes > self.settings.backlog) {
+        let inbox_bytes = self.tables.clients.get(&id).map_or(0, |client| client.inbox_bytes);
+        let is_backlog_full = self.tables.backlog_bytes > self.settings.backlog;
+        if inbox_bytes > EVENT_QUEUE_BYTES_MAX || (inbox_bytes > 0 && is_backlog_full) {
             if CLIENT_LOG_THROTTLE.is_due("backlog") {
                 tracing::warn!(
                     "too many events are waiting for a worker, so their clients reconnect. Start more workers, or see \
@@ -236,6 +238,7 @@ impl Router {
                 link.send_frame(&frame);
             }
         }
+
         if !client.inbox.is_empty() {
             tables.backlogged.insert(id);
         } else if client.sockets.is_empty() {

@@ -22,7 +22,9 @@ impl Router {
     /// order does not matter.
     pub fn receive(&mut self, worker: WorkerId, message: WorkerMessage, payload: Payload) {
         use WorkerMessage::*;
-        if let Heartbeat { .. } | Cors { .. } | HandshakeChecked { .. } | Propose { .. } = message {
+        let bypasses_barrier =
+            matches!(message, Heartbeat { .. } | Cors { .. } | HandshakeChecked { .. } | Propose { .. });
+        if bypasses_barrier {
             return self.dispatch(worker, message, payload);
         }
         self.with_link(worker, |link| link.push_input(message, payload));
@@ -73,7 +75,9 @@ impl Router {
             }
             Rooms { socket, rooms, join } => self.tables.sockets.change_rooms(socket, &rooms, join),
             Emit { socket, id, volatile } => {
-                self.emit(socket, &encode(None), id.map(|id| AckRoute { worker, id, is_broadcast: false }), volatile)
+                let event = encode(None);
+                let ack = id.map(|id| AckRoute { worker, id, is_broadcast: false });
+                self.emit(socket, &event, ack, volatile);
             }
             Ack { socket, id } => self.write(socket, |seat| seat.write_packet(&encode(None), PacketType::Ack(id))),
             Disconnect { socket, close } => self.disconnect(socket, close),

@@ -51,13 +51,16 @@ impl Router {
             self.close_link(worker, "the worker has reconnected");
             tracing::info!(worker = hello.name, "a worker has connected");
         }
+
         // The state may be ahead of the player, so `applied` only counts if the player has not seen this worker.
-        let played = self.unlinked_sequences.remove(&worker).unwrap_or(if applied > 0 { applied } else { confirmed });
+        let fallback = if applied > 0 { applied } else { confirmed };
+        let played = self.unlinked_sequences.remove(&worker).unwrap_or(fallback);
         let link = self.tables.links.entry(worker).or_insert_with(|| Link::new(hello));
         link.played = link.played.max(played);
         // A predecessor that ran an earlier release did not pass these fields on.
         link.hello.features = worker_features;
         link.hello.handover_version = handover_version;
+
         let session_ttl_ms = self.session_ttl.as_millis() as u64;
         let settings = &self.engine_settings;
         let features = &[Feature::Commit.name()];
@@ -108,10 +111,10 @@ impl Router {
     /// Asks a worker whether the page that made this request may read its handshake. `None` if no worker can decide.
     pub fn request_cors_decision(&mut self, request: String) -> Option<oneshot::Receiver<Option<CorsDecision>>> {
         let id = self.tables.next_id();
-        let deciders =
-            self.tables.links.values_mut().filter(|link| link.hello.has(Feature::Cors) && !link.is_congested());
-        let link =
-            deciders.filter(|link| link.current_phase() == WorkerPhase::Ready).max_by_key(|link| link.heard_at)?;
+        let can_decide = |link: &Link| {
+            link.hello.has(Feature::Cors) && !link.is_congested() && link.current_phase() == WorkerPhase::Ready
+        };
+        let link = self.tables.links.values_mut().filter(|link| can_decide(link)).max_by_key(|link| link.heard_at)?;
         link.send_frame(&encode_frame(&NodeMessage::CheckCors { id }, &request.into()));
         let (sender, decision) = oneshot::channel();
         self.cors_checks.insert(id, sender);
@@ -175,9 +178,12 @@ impl Router {
 
     /// Responds to `sync` requests, unless another worker is about to release a batch of clients.
     pub(super) fn respond_to_syncs(&mut self) {
-        let is_releasing = self.tables.links.values().any(|link| link.is_releasing);
-        // Only ready workers get clients, so only they wait. Two stopping ones would otherwise wait for each other.
-        for link in self.tables.links.values_mut().filter(|link| !is_releasing || link.phase != WorkerPhase::Ready) {
+        let is_any_releasing = self.tables.links.values().any(|link| link.is_releasing);
+        for link in self.tables.links.values_mut() {
+            // Only ready workers get clients, so only they wait. Two stopping ones would otherwise wait for each other.
+            if is_any_releasing && link.phase == WorkerPhase::Ready {
+                continue;
+            }
             for id in mem::take(&mut link.syncs) {
                 link.respond(id, &());
             }

@@ -28,6 +28,12 @@ use crate::{
 
 static UNMOVABLE_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AbortCause {
+    ClosedClient,
+    WorkerLost,
+}
+
 impl Router {
     /// Stops giving a worker clients, and tells all workers that it is no longer a successor.
     pub fn begin_stop(&mut self, worker: WorkerId) {
@@ -55,7 +61,9 @@ impl Router {
 
     /// Takes a client from its worker, and lets it wait for the next one.
     pub(super) fn release_client(&mut self, worker: WorkerId, id: ClientId, snapshot: String) {
-        if self.begin_move(worker, id, Assignment::Waiting { state: snapshot, moved: true, since: Instant::now() }) {
+        let waiting = Assignment::Waiting { state: snapshot, moved: true, since: Instant::now() };
+        let has_begun = self.begin_move(worker, id, waiting);
+        if has_begun {
             self.totals.moved += 1;
             self.tables.waiting.insert(id);
             self.assign_waiting_clients();
@@ -65,12 +73,14 @@ impl Router {
     /// Begins a two-phase move. If the last successor has just gone, the client stays with its worker.
     pub(super) fn release_to_successor(&mut self, from: WorkerId, id: ClientId, snapshot: String) {
         let successors = self.tables.links.values().filter(|link| link.hello.worker != from && self.is_successor(link));
-        let Some(to) = successors.min_by_key(|link| (link.is_paused, link.clients)).map(|link| link.hello.worker)
-        else {
+        let Some(successor) = successors.min_by_key(|link| (link.is_paused, link.clients)) else {
             return self.with_link(from, |link| link.send(&NodeMessage::NoSuccessor { client: id }));
         };
-        if self.begin_move(from, id, Assignment::Moving { from, to, is_held: false }) {
-            self.attach_client(id, to, snapshot, true);
+        let to = successor.hello.worker;
+        let has_begun = self.begin_move(from, id, Assignment::Moving { from, to, is_held: false });
+        if has_begun {
+            let moved = true;
+            self.attach_client(id, to, snapshot, moved);
         }
     }
 
@@ -124,7 +134,7 @@ impl Router {
         } else {
             "its worker does not use the handover option"
         });
-        self.abort_move(id, worker, false, claims);
+        self.abort_move(id, worker, AbortCause::ClosedClient, claims);
         let was_moving = self.end_move_with_reconnect(id, why);
         if !was_moving && self.is_stopping(worker) {
             self.tables.stops.count_reconnect(worker, why);
@@ -141,17 +151,18 @@ impl Router {
         } else {
             format!("its worker was lost without a graceful shutdown: {cause}")
         };
-        let mut is_recorded = was_stopping;
+        let mut is_in_stop_log = was_stopping;
         for id in clients {
             self.totals.worker_lost += 1;
-            self.abort_move(id, worker, true, None);
-            let comes_from_other = self.tables.clients.get(&id).is_some_and(|client| client.moves_from != Some(worker));
-            let why_in_move = if comes_from_other { "the new worker was lost during the move" } else { &why };
+            self.abort_move(id, worker, AbortCause::WorkerLost, None);
+            let is_from_other_worker =
+                self.tables.clients.get(&id).is_some_and(|client| client.moves_from != Some(worker));
+            let why_in_move = if is_from_other_worker { "the new worker was lost during the move" } else { &why };
             let was_moving = self.end_move_with_reconnect(id, why_in_move);
             if !was_moving {
-                if !is_recorded {
+                if !is_in_stop_log {
                     self.tables.stops.begin_stop(&link.hello, self.node.time());
-                    is_recorded = true;
+                    is_in_stop_log = true;
                 }
                 self.tables.stops.count_reconnect(worker, &why);
             }
@@ -186,14 +197,13 @@ impl Router {
         true
     }
 
-    /// Tells the other side of a two-phase move that `worker` has ended it, or is `lost`.
-    fn abort_move(&mut self, id: ClientId, worker: WorkerId, lost: bool, claims: Option<Vec<SocketId>>) {
-        if let Some(&Assignment::Moving { from, to, .. }) =
-            self.tables.clients.get(&id).map(|client| &client.assignment)
-        {
-            let other = if worker == from { to } else { from };
-            self.with_link(other, |link| link.send(&NodeMessage::Aborted { client: id, lost, claims }));
-        }
+    /// Tells the other side of a two-phase move that `worker` has ended it.
+    fn abort_move(&mut self, id: ClientId, worker: WorkerId, cause: AbortCause, claims: Option<Vec<SocketId>>) {
+        let Some(client) = self.tables.clients.get(&id) else { return };
+        let Assignment::Moving { from, to, .. } = client.assignment else { return };
+        let other = if worker == from { to } else { from };
+        let lost = cause == AbortCause::WorkerLost;
+        self.with_link(other, |link| link.send(&NodeMessage::Aborted { client: id, lost, claims }));
     }
 
     fn is_stopping(&self, worker: WorkerId) -> bool {

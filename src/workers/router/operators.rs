@@ -96,11 +96,15 @@ impl Router {
                 && sid.as_ref().is_none_or(|sid| socket.sid.as_str() == sid)
                 && room.as_ref().is_none_or(|names| socket.is_in_any(names))
         };
+        let selected = self.tables.sockets.accepted().filter(|(_, socket)| is_selected(socket));
+
         let mut total = 0;
-        let selected = self.tables.sockets.accepted().filter(|(_, socket)| is_selected(socket)).inspect(|_| total += 1);
-        let first = smallest_keys(selected.map(|(id, socket)| (socket.sid.as_str(), id)), after, limit, |_, _| {});
-        let reports = first.into_iter().filter_map(|(sid, id)| Some((sid, self.report_socket(id, with_rooms, node)?)));
-        Page { total, ..Page::first_of(reports, limit, |_, report| report.rooms.iter().map(String::len).sum()) }
+        let rows = selected.inspect(|_| total += 1).map(|(id, socket)| (socket.sid.as_str(), id));
+        let ids_by_sid = smallest_keys(rows, after, limit, |_, _| {});
+        let reports =
+            ids_by_sid.into_iter().filter_map(|(sid, id)| Some((sid, self.report_socket(id, with_rooms, node)?)));
+        let page = Page::first_of(reports, limit, |_, report| report.rooms.iter().map(String::len).sum());
+        Page { total, ..page }
     }
 
     fn report_socket(&self, id: SocketId, with_rooms: bool, node: &str) -> Option<SocketReport> {
@@ -125,11 +129,11 @@ impl Router {
         let ids = &selected - &self.select_recipients(ns, except);
         let event = EncodedEvent::broadcast(json, &[], None);
         // Forget the seats that this fills, so that no worker is slowed down for an event that it did not send.
-        let half_full = self.half_full.len();
+        let half_full_before = self.half_full.len();
         for id in &ids {
             self.emit(*id, &event, None, *volatile);
         }
-        self.half_full.truncate(half_full);
+        self.half_full.truncate(half_full_before);
         ids.len()
     }
 
@@ -152,7 +156,8 @@ impl Router {
             if reconnect {
                 self.cut_socket(*id);
             } else {
-                self.disconnect(*id, false);
+                let closes_transport = false;
+                self.disconnect(*id, closes_transport);
             }
         }
         ids.len()

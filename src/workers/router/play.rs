@@ -63,7 +63,8 @@ impl Router {
     pub fn await_session(&mut self, id: SocketId, sid: Sid) {
         // In an earlier attempt, the socket may have received the session through another connection's command.
         if self.sessions.get(&sid) == Some(&id) {
-            self.release_session(id, true);
+            let is_recoverable = true;
+            self.release_session(id, is_recoverable);
         }
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
         socket.sid = sid.clone();

@@ -24,9 +24,8 @@ impl Router {
         operation: Operation,
         payload: Payload,
     ) {
-        let Some(operation) =
-            self.parse_operation(operation, payload).filter(|parsed| parsed.bytes() <= TEXT_BYTES_MAX)
-        else {
+        let valid = self.parse_operation(operation, payload).filter(|parsed| parsed.bytes() <= TEXT_BYTES_MAX);
+        let Some(operation) = valid else {
             return self.close_link(worker, "it has proposed an invalid operation");
         };
         let command = WorkerCommand { worker, sequence, confirmed, operation };

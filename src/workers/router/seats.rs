@@ -37,10 +37,11 @@ impl Router {
     fn new_seat(&self, id: SocketId, seam: Position, gap: Option<Duration>) -> Option<Arc<Seat>> {
         let socket = self.tables.sockets.get(id)?;
         let epoch = SessionEpoch { sid: socket.sid.clone(), generation: socket.generation.unwrap_or(FIRST_GENERATION) };
-        // Only the worker knows who the client is, so the user is named after the sid, as in the log.
         let ns = Namespace::new(&socket.ns)?;
+        // Only the worker knows who the client is, so the user is named after the sid, as in the log.
         let user = User::new(socket.sid.as_str())?;
-        let mut seat = Seat::new(epoch, ns, user, seam, Vec::new(), self.node.seat_bounds()).with_policy(SEAT_POLICY);
+        let chat_rooms = Vec::new();
+        let mut seat = Seat::new(epoch, ns, user, seam, chat_rooms, self.node.seat_bounds()).with_policy(SEAT_POLICY);
         seat.gap = gap;
         seat.set_wants_offsets(socket.generation.is_some());
         seat.add_skipped_broadcasts(socket.skipped);

@@ -23,7 +23,8 @@ impl Router {
         let except = BTreeSet::from_iter(except.iter().filter(|room| !own_sids.contains(room.as_str())).cloned());
         let is_selected = |socket: &Socket| !socket.is_in_any(&except) && !own_sids.contains(socket.sid.as_str());
         let mut ids = self.tables.sockets.in_rooms(ns, rooms);
-        if !(except.is_empty() && own.is_empty()) {
+        let has_exclusions = !except.is_empty() || !own.is_empty();
+        if has_exclusions {
             ids.retain(|id| self.tables.sockets.get(*id).is_some_and(is_selected));
         }
         ids.extend(own.iter().filter_map(|socket| self.successor_of(socket)));
@@ -49,10 +50,9 @@ impl Router {
         // exception is a backlogged client, whose worker cannot tell if earlier changes are still in the inbox.
         let mut ids = self.select(to);
         ids.retain(|id| {
-            self.tables.sockets.get(*id).is_some_and(|socket| {
-                rooms.iter().any(|room| socket.rooms().contains(room) != join)
-                    || self.tables.backlogged.contains(&socket.client)
-            })
+            let Some(socket) = self.tables.sockets.get(*id) else { return false };
+            let needs_change = rooms.iter().any(|room| socket.rooms().contains(room) != join);
+            needs_change || self.tables.backlogged.contains(&socket.client)
         });
         let handled = self.sockets_by_worker(call, &ids);
         let epochs = ids.into_iter().filter_map(|id| self.change_rooms_remotely(id, rooms, join)).collect();
@@ -90,8 +90,8 @@ impl Router {
         let others = self.tables.links.iter().filter(|(worker, link)| **worker != call.worker && link.clients > 0);
         let mut sockets: BTreeMap<_, _> = others.map(|(worker, _)| (*worker, Vec::new())).collect();
         for id in ids {
-            if let Some(served) = self.worker_of(*id).and_then(|hello| sockets.get_mut(&hello.worker)) {
-                served.push(*id);
+            if let Some(worker_sockets) = self.worker_of(*id).and_then(|hello| sockets.get_mut(&hello.worker)) {
+                worker_sockets.push(*id);
             }
         }
         sockets

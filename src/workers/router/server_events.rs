@@ -25,17 +25,19 @@ impl Router {
         payload: &Payload,
     ) {
         let frame = encode_frame(&NodeMessage::ServerEvent { ns, worker: sender, id, calls, serial }, payload);
-        let mut count = 0;
+        let mut receivers = 0;
         for link in self.tables.links.values_mut().filter(|link| link.hello.worker != sender && !link.hello.emit_only) {
             link.send_frame(&frame);
-            link.owed_acks.extend(id.map(|id| (sender, id)));
+            if let Some(id) = id {
+                link.owed_acks.push_back((sender, id));
+            }
             if link.owed_acks.len() > OWED_SERVER_ACKS_MAX {
                 link.owed_acks.pop_front();
             }
-            count += 1;
+            receivers += 1;
         }
         if let Some(id) = id {
-            self.with_link(sender, |link| link.respond(id, &count));
+            self.with_link(sender, |link| link.respond(id, &receivers));
         }
     }
 

@@ -32,26 +32,31 @@ impl Router {
         sid: Sid,
         transport: &Transport,
         ticket: Option<HandshakeTicket>,
-        request: impl FnOnce(bool) -> String,
+        encode_request: impl FnOnce(bool) -> String,
     ) -> SocketId {
         let is_polling = !transport.is_websocket();
-        let client =
-            self.client_of(transport).unwrap_or_else(|| self.add_client(transport, request(is_polling), is_polling));
+        let client = match self.client_of(transport) {
+            Some(client) => client,
+            None => self.add_client(transport, encode_request(is_polling), is_polling),
+        };
         let id = self.tables.next_id();
         self.tables.sockets.insert(id, Socket::new(client, ns.as_str(), sid));
         self.replace_seat(id, Position(0), None);
         self.tables.clients.entry(client).and_modify(|client| client.sockets.push(id));
-        if let Some(worker) = ticket.and_then(|ticket| self.redeem_ticket(ticket))
-            && self.tables.waiting.remove(&client)
-        {
-            self.assign_client(client, worker);
+
+        if let Some(worker) = ticket.and_then(|ticket| self.redeem_ticket(ticket)) {
+            let was_waiting = self.tables.waiting.remove(&client);
+            if was_waiting {
+                self.assign_client(client, worker);
+            }
         }
         self.assign_waiting_clients();
         id
     }
 
     pub fn worker_of(&self, id: SocketId) -> Option<&Hello> {
-        let worker = self.tables.clients.get(&self.tables.sockets.get(id)?.client)?.worker()?;
+        let socket = self.tables.sockets.get(id)?;
+        let worker = self.tables.clients.get(&socket.client)?.worker()?;
         Some(&self.tables.links.get(&worker)?.hello)
     }
 
@@ -65,6 +70,7 @@ impl Router {
         let socket = self.tables.sockets.get_mut(id)?;
         let (sender, decision) = oneshot::channel();
         socket.decision = Some(sender);
+
         let client = socket.client;
         let ns = &socket.ns;
         let sid = &socket.sid;
@@ -87,15 +93,16 @@ impl Router {
         Some(decision)
     }
 
-    pub(super) fn accept_socket(&mut self, id: SocketId, recovery: bool) {
+    pub(super) fn accept_socket(&mut self, id: SocketId, wants_recovery: bool) {
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
         let Some(decision) = socket.decision.take() else { return };
         let Some(seat) = &socket.seat else { return };
+        let has_session = socket.generation.is_some();
         // The log refused the session. The client gets no decision, and therefore reconnects.
-        if recovery != socket.generation.is_some() {
+        if wants_recovery != has_session {
             return;
         }
-        if !recovery {
+        if !wants_recovery {
             self.awaited_sessions.remove(&socket.sid);
         }
         socket.is_accepted = true;
@@ -126,8 +133,10 @@ impl Router {
         let has_session = self.tables.sockets.get(id).is_some_and(|socket| socket.generation.is_some());
         self.release_session(id, reason.is_recoverable());
         let Some(Socket { client, sid, seat, is_accepted, acks, .. }) = self.tables.sockets.remove(id) else { return };
+
         // `end` may wait in the inbox for the next worker, and a stopping one must not wait for these acks meanwhile.
-        for worker in BTreeSet::from_iter(acks.values().filter(|ack| !ack.is_broadcast).map(|ack| ack.worker)) {
+        let owed_workers = BTreeSet::from_iter(acks.values().filter(|ack| !ack.is_broadcast).map(|ack| ack.worker));
+        for worker in owed_workers {
             self.with_link(worker, |link| link.send(&NodeMessage::NoAcks { client, socket: id }));
         }
         if has_session && reason.is_recoverable() {
@@ -163,9 +172,9 @@ impl Router {
     }
 
     /// Sends a client's ack to the worker that wants it. It skips the inbox, because a stopping worker waits for it.
-    pub fn receive_ack(&mut self, socket: SocketId, id: i64, payload: &Payload) {
+    pub fn receive_ack(&mut self, socket: SocketId, ack_id: i64, payload: &Payload) {
         let Some(Socket { client, acks, .. }) = self.tables.sockets.get_mut(socket) else { return };
-        let Some(AckRoute { worker, id, is_broadcast }) = acks.remove(&id) else { return };
+        let Some(AckRoute { worker, id, is_broadcast }) = acks.remove(&ack_id) else { return };
         let message =
             if is_broadcast { NodeMessage::Ack { id } } else { NodeMessage::SocketAck { client: *client, socket, id } };
         self.with_link(worker, |link| link.send_frame(&encode_frame(&message, payload)));
@@ -178,16 +187,17 @@ impl Router {
         {
             return;
         }
-        let ack = ack.map(|route| {
+        let mut ack_id = None;
+        if let Some(route) = ack {
             self.tables.last_ack += 1;
-            let ack =
-                REWRITTEN_ACK_IDS.start + self.tables.last_ack % (REWRITTEN_ACK_IDS.end - REWRITTEN_ACK_IDS.start);
+            let id_count = REWRITTEN_ACK_IDS.end - REWRITTEN_ACK_IDS.start;
+            let new_id = REWRITTEN_ACK_IDS.start + self.tables.last_ack % id_count;
             if acks.len() >= OWED_ACKS_MAX {
                 acks.pop_first();
             }
-            acks.insert(ack, route);
-            ack
-        });
-        self.write(id, |seat| seat.write_packet(event, PacketType::Event(ack)));
+            acks.insert(new_id, route);
+            ack_id = Some(new_id);
+        }
+        self.write(id, |seat| seat.write_packet(event, PacketType::Event(ack_id)));
     }
 }

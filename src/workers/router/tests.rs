@@ -108,7 +108,8 @@ impl RouterRunner {
         match name {
             "link" => {
                 fields["worker"] = json!(worker);
-                match self.router.open_link(serde_json::from_value(fields)?, 0) {
+                let applied_sequence = 0;
+                match self.router.open_link(serde_json::from_value(fields)?, applied_sequence) {
                     Ok(_) => {}
                     Err(LinkRefusal::Pausing) => self.output.push(format!("worker {worker} has to retry")),
                     Err(LinkRefusal::OtherProgram(_)) => {
@@ -139,7 +140,8 @@ impl RouterRunner {
                 client.decision = router.request_decision(client.socket, String::new(), pid_hashes::of_worker(name))
             }
             "renew" => {
-                router.release_session(client.socket, false);
+                let is_recoverable = false;
+                router.release_session(client.socket, is_recoverable);
                 router.continue_as_new_socket(client.socket, sid_of(name));
             }
             "event" => router.receive_event(client.socket, id, &payload),
@@ -202,6 +204,7 @@ impl RouterRunner {
             table.sort_all_objects();
             self.output.push(format!("{name}: {table}"));
         }
+
         self.router = new_router(&self.node);
         self.router.import_tables(tables.get())?;
         self.clients.retain(|name, _| kept.contains(&name.as_str()));
@@ -293,6 +296,7 @@ impl goldenscript::Runner for RouterRunner {
             (name, [client, args @ ..]) => self.run_client_command(name, client, args)?,
             _ => return Err("unknown command".into()),
         }
+
         for worker in Vec::from_iter(self.router.tables.links.keys().copied()) {
             self.print_frames(worker)?;
         }

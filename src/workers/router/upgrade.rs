@@ -15,7 +15,8 @@ use crate::{
 impl Router {
     /// Returns a seat's upgrade record, and saves its state in the tables. Returns `None` if its socket has ended.
     pub fn export_socket(&mut self, seat: &Seat) -> Option<InheritedSocket> {
-        let mut ids = self.sockets_of(self.client_of(&seat.transport()?)?).into_iter();
+        let client = self.client_of(&seat.transport()?)?;
+        let mut ids = self.sockets_of(client).into_iter();
         let id = ids.find(|id| self.seat_of(*id).is_some_and(|current| current.holder == seat.holder))?;
         let socket = self.tables.sockets.get_mut(id)?;
         socket.skipped = seat.skipped_broadcasts();

@@ -10,7 +10,7 @@ use super::Hub;
 use crate::{
     peer,
     peer::{PeerEvent, PeerRequest, PeerResponse, SocketSelection},
-    socketio::PeerAdapter,
+    socketio::{PeerAdapter, adapter::RoomChange},
 };
 
 impl Hub {
@@ -52,14 +52,14 @@ impl Hub {
 
     fn handle_adapter_request_sync(&self, request: PeerRequest) -> PeerResponse {
         let to_strings = |sids: Vec<Sid>| sids.iter().map(Sid::to_string).collect();
-        let rooms = |names: Vec<String>| names.into_iter().map(Room::Owned).collect::<Vec<Room>>();
+        let to_rooms = |names: Vec<String>| names.into_iter().map(Room::Owned).collect::<Vec<Room>>();
         match request {
-            PeerRequest::Join { ns, to, rooms: names } => self.with_adapter(&ns, PeerResponse::Done, |adapter| {
-                adapter.join_or_leave_local(to.into_options(), rooms(names), true);
+            PeerRequest::Join { ns, to, rooms } => self.with_adapter(&ns, PeerResponse::Done, |adapter| {
+                adapter.join_or_leave_local(to.into_options(), to_rooms(rooms), RoomChange::Join);
                 PeerResponse::Done
             }),
-            PeerRequest::Leave { ns, to, rooms: names } => self.with_adapter(&ns, PeerResponse::Done, |adapter| {
-                adapter.join_or_leave_local(to.into_options(), rooms(names), false);
+            PeerRequest::Leave { ns, to, rooms } => self.with_adapter(&ns, PeerResponse::Done, |adapter| {
+                adapter.join_or_leave_local(to.into_options(), to_rooms(rooms), RoomChange::Leave);
                 PeerResponse::Done
             }),
             PeerRequest::Disconnect { ns, to } => self.with_adapter(&ns, PeerResponse::Done, |adapter| {
