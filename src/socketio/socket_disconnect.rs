@@ -43,7 +43,7 @@ pub fn corrected_disconnect_reason<A: Adapter>(socket: &Socket<A>, reported: Dis
     }
 }
 
-/// Each socket's transport, and a token that is cancelled when the socket has finished. Cheap to clone.
+/// The local sockets that have not finished, by session and generation. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct SocketLifetimes(Arc<Mutex<BTreeMap<SessionEpoch, UnfinishedSocket>>>);
 

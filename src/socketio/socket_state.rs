@@ -245,6 +245,7 @@ impl SocketStateSaver {
         }
 
         let transport = self.transport.clone();
+        // This job holds back the client's output until the change is committed.
         let job = self.transport.app_work().commits.begin();
         let misses_broadcasts = overflows && self.keeps_events;
         // A refusal needs no handling, because the session has ended or moved, and its seat with it.

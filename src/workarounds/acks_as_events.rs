@@ -12,7 +12,8 @@ use super::event_name_escapes::{ACK_EVENT_PREFIX, EventNameRewrite, skip_while};
 /// Ids that socketioxide's own counter never reaches, and that fit the 32-bit integers of the Java client.
 pub const REWRITTEN_ACK_IDS: Range<i64> = 1_000_000_000..2_000_000_000;
 
-/// Decides how an ack is rewritten. `rest` is the part of `packet` after its namespace.
+/// Decides how an ack is rewritten. `rest` is the part of `packet` after its namespace. The error is `Unchanged` or
+/// `Incomplete`.
 pub(super) fn plan_ack_rewrite(packet: &[u8], rest: &[u8]) -> Result<EventNameRewrite, EventNameRewrite> {
     let from_bracket = skip_while(rest, u8::is_ascii_digit)?;
     let id_digits = &rest[..rest.len() - from_bracket.len()];

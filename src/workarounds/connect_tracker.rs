@@ -69,6 +69,7 @@ impl ConnectTracker {
                 namespaces.push(NamespaceConnectState { name: ns.into(), pending_connect: Some(head.into()) });
                 namespaces.len() <= NAMESPACES_PER_TRANSPORT_MAX
             }
+            // A DISCONNECT.
             (_, Some(index)) => {
                 namespaces.swap_remove(index);
                 true

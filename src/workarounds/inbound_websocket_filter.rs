@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! * A message that needs neither change is not copied.
-//! * Only a message's head is held here, until it is clear how to forward the message. A packet that arrives too early
-//!   (see `filter_bytes`) is held with everything read after it.
+//! * Only a message's *head*, its first bytes, is held here, until it is clear how to forward the message. A packet
+//!   that arrives too early, such as before its CONNECT reply, is held with everything read after it.
 //! * CONNECT and DISCONNECT packets are reported to the caller.
 
 mod frame;
@@ -270,6 +270,8 @@ impl InboundFrameFilter {
         if let EventNameRewrite::Replace { bytes, replacement } = event_name_escapes::plan_name_rewrite(&head) {
             head.splice(..bytes, replacement);
         }
+
+        // The head is already unmasked, so its mask is zero. The rest of its last frame follows as a continuation.
         let header = FrameHeader {
             is_final: is_whole,
             opcode: OpCode::Data(Data::Text),

@@ -107,6 +107,7 @@ impl OutboundEditor {
 
     /// Edits one packet. `wake` is `None` if nothing is pending.
     fn edit(&self, packet: FramedPacket<'_>, wake: Option<&impl Fn()>) -> Option<PacketEdit> {
+        // Any other packet is an attachment.
         let FramedPacket::Text(packet) = packet else {
             return self.offsets.record_attachment().map(PacketEdit::Append);
         };

@@ -1,4 +1,6 @@
 //! Reads and writes one worker's connection.
+//!
+//! A *barrier* holds back a worker's later messages until this node has played a given log operation.
 
 use std::{convert::Infallible, io, mem, time::Duration};
 

@@ -1,4 +1,6 @@
 //! Encodes and decodes the frames between a node and a worker: see `src/docs/reference/worker-protocol.md`.
+//!
+//! A frame is its length, followed by length-prefixed parts: the message, the payload's JSON and any attachments.
 
 use std::io;
 

@@ -54,8 +54,9 @@ pub struct Link {
     /// Other workers' events that this one has not acked, oldest first.
     #[serde(default)]
     pub owed_acks: VecDeque<(WorkerId, RequestId)>,
-    /// The worker's last sequence number that this node has played, and the last that it has confirmed to the worker.
+    /// The sequence number of the worker's last operation that this node has played from the log.
     pub played: u64,
+    /// The last sequence number that this node has confirmed to the worker.
     confirmed: u64,
     /// Frames for the next connection. `None` unless the link is paused.
     held: Option<Vec<u8>>,

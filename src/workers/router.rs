@@ -99,6 +99,7 @@ pub struct Tables {
     backlogged: BTreeSet<ClientId>,
     backlog_bytes: usize,
     last_id: u64,
+    /// The counter for the ack ids that are sent to clients.
     last_ack: i64,
     #[serde(default)]
     stops: StopLog,

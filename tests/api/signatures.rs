@@ -88,6 +88,7 @@ impl Api {
         let mut result = String::new();
         for piece in line.split_inclusive(is_outside_path) {
             let path = piece.trim_end_matches(is_outside_path).trim_end_matches(':');
+            // Replace the longest prefix of the path that names a type. In a declaration, the whole path is exempt.
             let is_declared = TYPE_DECLARATIONS.iter().any(|keywords| result.ends_with(keywords));
             let whole_path_end = (!is_declared).then_some(path.len());
             let mut prefix_ends = whole_path_end.into_iter().chain(path.rmatch_indices("::").map(|(at, _)| at));

@@ -1,5 +1,6 @@
-//! Pauses a seat, so that a read's result can be inserted at the right position among its events. Packets are deferred
-//! until the reader has encoded the result. A pause never depends on the client, so it is short.
+//! Pauses a seat (a socket's outgoing queue), so that a read's result can be inserted at the right position among its
+//! events. Packets are deferred until the reader has encoded the result. A pause never depends on the client, so it is
+//! short.
 
 use std::sync::Arc;
 

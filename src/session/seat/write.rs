@@ -1,4 +1,7 @@
-//! The methods that write events and acks to a seat. Depending on its stage, a packet is sent, batched or queued.
+//! The methods that write events and acks to a seat, a socket's outgoing queue.
+//!
+//! A live seat sends a packet immediately, or *holds* an event briefly for a batch. A paused seat *defers* packets,
+//! and one that still waits for its socket or replay queues them.
 
 use std::sync::atomic::Ordering;
 

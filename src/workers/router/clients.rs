@@ -68,6 +68,7 @@ pub(super) enum Assignment {
         since: Instant,
     },
     Active(WorkerId),
+    /// The worker is stopping, so the client's messages stay in the inbox.
     Held(WorkerId),
     /// Both workers have the client's sockets. `is_held` is true if `to` has also begun to stop.
     Moving {

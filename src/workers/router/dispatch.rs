@@ -148,6 +148,7 @@ impl Router {
             Stopped => self.with_link(worker, |link| link.hello.emit_only = true),
             Drained { client } => {
                 if let Some(client) = self.tables.clients.get_mut(&client) {
+                    // Dropping the sender wakes the task that waits for this drain.
                     client.drains.pop_front();
                 }
             }

@@ -1,4 +1,4 @@
-//! Plays the log's effects to the workers' sockets that have a session.
+//! Plays the log's effects to the workers' sockets that have a session. The *player* task calls this in log order.
 
 use std::{collections::BTreeSet, time::Duration};
 

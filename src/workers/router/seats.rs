@@ -23,7 +23,8 @@ impl Router {
         self.tables.sockets.get(id)?.seat.as_ref()
     }
 
-    /// Gives a socket a seat for its current sid and generation. The packets in its earlier seat are dropped.
+    /// Gives a socket a seat for its current sid and generation. The packets in its earlier seat are dropped. `seam` is
+    /// the log position where its session was attached, and `gap` is how long that session had no transport.
     pub(super) fn replace_seat(&mut self, id: SocketId, seam: Position, gap: Option<Duration>) {
         let Some(seat) = self.new_seat(id, seam, gap) else { return };
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };

@@ -25,7 +25,8 @@ const OWED_ACKS_MAX: usize = 16_384;
 const VOLATILE_QUEUE_BYTES_MAX: usize = 64 << 10;
 
 impl Router {
-    /// Adds a socket, and also its client if this is the first one. `request` encodes the client's first request.
+    /// Adds a socket, and also its client if this is the first one. `encode_request` is told whether the client is
+    /// polling, and encodes its first request.
     pub fn add_socket(
         &mut self,
         ns: &Namespace,
