@@ -21,8 +21,8 @@ async fn start_three_namespace_node() -> (ClientPortFixture, Arc<Semaphore>) {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     #[expect(clippy::disallowed_methods, reason = "a test")]
-    let gate = Arc::new(Semaphore::new(0));
-    let permits = gate.clone();
+    let slow_permits = Arc::new(Semaphore::new(0));
+    let permits = slow_permits.clone();
     let wait_for_permit = async move |socket: SocketRef| {
         permits.acquire().await.unwrap().forget();
         socket.on("hey", async |socket: SocketRef, Data::<Value>(data)| _ = socket.emit("heard", &data));
@@ -34,7 +34,7 @@ async fn start_three_namespace_node() -> (ClientPortFixture, Arc<Semaphore>) {
     node.io.ns("/slow", connected.with(wait_for_permit));
     let refuses = async |Data::<Value>(auth)| if auth == json!({"n": 1}) { Err("unauthorized") } else { Ok(()) };
     node.io.ns("/never", connected.with(refuses));
-    (node, gate)
+    (node, slow_permits)
 }
 
 async fn expect_packet_prefixes(ws: &mut WebSocket, prefixes: &[&str]) {
@@ -52,7 +52,7 @@ async fn send_packets(ws: &mut WebSocket, packets: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
-    let (node, _gate) = start_three_namespace_node().await;
+    let (node, _slow_permits) = start_three_namespace_node().await;
     for (first, second) in [
         ("40", "40"),
         ("40", "40/,{}"),
@@ -65,6 +65,7 @@ async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
         send_packets(&mut ws, &[second]).await;
         assert_eq!(next_websocket_text(&mut ws).await, None, "{first} {second}");
     }
+
     // The first CONNECT is still pending, and the second has different credentials.
     let mut ws = node.open_websocket().await;
     send_packets(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":2}"]).await;
@@ -75,11 +76,11 @@ async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
 /// rust_socketio sends events this early if an app emits right after `connect()`.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_right_behind_a_connect_wait_for_its_reply() {
-    let (node, gate) = start_three_namespace_node().await;
+    let (node, slow_permits) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
     send_packets(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]", "42/slow,[\"hey\",2]"]).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    gate.add_permits(1);
+    slow_permits.add_permits(1);
     let mut seen = Vec::new();
     for _ in 0..4 {
         seen.push(next_websocket_text(&mut ws).await.expect("it stays connected"));
@@ -87,6 +88,7 @@ async fn events_right_behind_a_connect_wait_for_its_reply() {
     assert!(seen[0].starts_with("40/slow,{"), "{seen:?}");
     // socketioxide runs the handlers concurrently.
     assert!((1..=2).all(|n| seen.contains(&format!("42/slow,[\"heard\",{n}]"))), "{seen:?}");
+
     // Cutting the transport while events are pending must not hang anything.
     let mut ws = node.open_websocket().await;
     send_packets(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]"]).await;
@@ -97,21 +99,22 @@ async fn events_right_behind_a_connect_wait_for_its_reply() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn duplicate_connect_gets_one_reply() {
-    let (node, gate) = start_three_namespace_node().await;
+    let (node, slow_permits) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
     send_packets(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":1}", "40/never,{\"n\":2}"]).await;
     expect_packet_prefixes(&mut ws, &["40/never,{", "42/never,"]).await;
-    gate.add_permits(2);
+    slow_permits.add_permits(2);
     expect_packet_prefixes(&mut ws, &["40/slow,{", "42/slow,"]).await;
+
     tokio::time::sleep(Duration::from_millis(50)).await;
     send_packets(&mut ws, &["40"]).await;
     expect_packet_prefixes(&mut ws, &["40{", "42["]).await;
-    assert_eq!(gate.available_permits(), 1);
+    assert_eq!(slow_permits.available_permits(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_may_be_repeated_after_a_leave_or_refusal() {
-    let (node, _gate) = start_three_namespace_node().await;
+    let (node, _slow_permits) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
     for _ in 0..3 {
         send_packets(&mut ws, &["40"]).await;
@@ -128,7 +131,7 @@ async fn connect_may_be_repeated_after_a_leave_or_refusal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ignored_connect_in_any_post_closes_the_polling_session() {
-    let (node, _gate) = start_three_namespace_node().await;
+    let (node, _slow_permits) = start_three_namespace_node().await;
     let unknown = unknown_sid_response();
     let path = node.open_polling_session().await;
     node.post(&path, "40\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":1}\x1e40/nowhere,").await;
@@ -149,13 +152,14 @@ async fn ignored_connect_in_any_post_closes_the_polling_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connects_sent_by_post_are_remembered_after_the_upgrade() {
-    let (node, _gate) = start_three_namespace_node().await;
+    let (node, _slow_permits) = start_three_namespace_node().await;
     let path = node.open_polling_session().await;
     node.post(&path, "40\x1e40/never,{\"n\":2}").await;
     poll_for_packet(&node, &path, "42").await;
     let mut ws = node.try_upgrade(&path).await.unwrap();
     send_packets(&mut ws, &["2probe"]).await;
     while next_websocket_text(&mut ws).await.unwrap() != "3probe" {}
+
     // Send everything at once: the packets behind the upgrade packet (`5`) must not be lost.
     send_packets(&mut ws, &["5", "41/never,", "40/never,{\"n\":2}"]).await;
     while !next_websocket_text(&mut ws).await.unwrap().starts_with("40/never,") {}

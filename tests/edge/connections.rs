@@ -23,6 +23,8 @@ use tokio_tungstenite::tungstenite::{Error as WebSocketError, Message, client::I
 
 use crate::harness::client_port::*;
 
+const SERVICE_RESTART_CODE: u16 = 1012;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_reply_is_replaced_in_each_namespace() {
     let node = ClientPortFixture::start_default().await;
@@ -64,6 +66,7 @@ async fn header_timeout_closes_slow_and_silent_connections() {
     .await;
     let mut silent = TcpStream::connect(&node.address).await.unwrap();
     read_http_response(&mut silent).await;
+
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let (mut reads, mut writes) = tcp.split();
     let trickle = async {
@@ -97,6 +100,7 @@ async fn drain_rejects_new_handshakes_and_keeps_sessions() {
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "").await;
     node.admit.store(false, SeqCst);
+
     let path = "/socket.io/?EIO=4&transport=websocket";
     assert_eq!(node.get(path).await, (503, "draining".to_owned()));
     // A browser's WebSocket is accepted and then closed, because after any other refusal a stock client with
@@ -104,13 +108,14 @@ async fn drain_rejects_new_handshakes_and_keeps_sessions() {
     let mut rejected = node.open_browser_websocket().await;
     send_packet(&mut rejected, "40").await;
     match next_non_ping_message(&mut rejected).await {
-        Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
+        Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), SERVICE_RESTART_CODE),
         other => panic!("{other:?}"),
     }
     // Other clients get the HTTP status.
     let rejected = node.try_open_websocket("").await;
     assert!(matches!(rejected, Err(WebSocketError::Http(response)) if response.status() == 503));
     assert_eq!(node.transports.len(), 1);
+
     // An existing session is still served.
     connect_until_ready(&mut ws, "/group-chat,").await;
     node.admit.store(true, SeqCst);
@@ -121,7 +126,8 @@ async fn drain_rejects_new_handshakes_and_keeps_sessions() {
 async fn first_offered_subprotocol_is_selected() {
     let node = ClientPortFixture::start_default().await;
     let path = node.open_polling_session().await;
-    for query in ["", &path.replace("/socket.io/?EIO=4&transport=polling", "")] {
+    let upgrade_query = path.replace("/socket.io/?EIO=4&transport=polling", "");
+    for query in ["", upgrade_query.as_str()] {
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket{query}", node.address);
         let mut request = url.into_client_request().unwrap();
         request.headers_mut().insert("sec-websocket-protocol", "v1.token, v2".parse().unwrap());
@@ -149,12 +155,14 @@ async fn unknown_transports_and_sids_get_socket_io_errors() {
     assert_eq!(node.get("/socket.io/").await, unknown);
     let old = (400, r#"{"code":5,"message":"Unsupported protocol version"}"#.to_owned());
     assert_eq!(node.get("/socket.io/?EIO=3&transport=polling").await, old);
+
     let stale = polling_id::encode_polling_id(TEST_NODE_ID, "AAAAAAAAAAAAAAHs".parse().unwrap());
     let elsewhere = polling_id::encode_polling_id(TEST_NODE_ID + 1, "AAAAAAAAAAAAAAHs".parse().unwrap());
     for sid in ["AAAAAAAAAAAAAAHs", "x", "", &stale, &elsewhere] {
         let response = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={sid}")).await;
         assert_eq!(response, unknown_sid_response(), "{sid}");
     }
+
     let bad = (400, r#"{"code":3,"message":"Bad request"}"#.to_owned());
     assert_eq!(node.get("/socket.io/?EIO=4&transport=websocket").await, bad, "without an upgrade");
     let post = node.request("POST", "/socket.io/?EIO=4&transport=polling", "x").await;
@@ -172,13 +180,14 @@ async fn connection_over_capacity_is_rejected_until_a_slot_is_free() {
     let _second = node.open_websocket().await;
     assert_eq!(node.get("/socket.io/?EIO=4&transport=polling").await, (503, "full".to_owned()));
     assert_eq!(node.get("/livez").await, (200, "live".to_owned()), "a supervisor would restart it");
+
     drop(ws);
-    let again = async {
+    let reconnect = async {
         while node.try_open_websocket("").await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(TEST_WAIT_TIMEOUT, again).await.expect("a closed WebSocket frees its slot");
+    timeout(TEST_WAIT_TIMEOUT, reconnect).await.expect("a closed WebSocket frees its slot");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -204,13 +213,15 @@ async fn a_thousand_connects_leak_no_transport() {
         for n in 0..50 {
             let mut ws = node.open_websocket().await;
             send_packet(&mut ws, "40").await;
-            if n % 2 == 0 {
+            let waits_for_reply = n % 2 == 0;
+            if waits_for_reply {
                 next_websocket_text(&mut ws).await.unwrap();
             }
             batch.push(ws);
         }
         for (n, mut ws) in batch.into_iter().enumerate() {
-            if n % 3 == 0 {
+            let closes_cleanly = n % 3 == 0;
+            if closes_cleanly {
                 ws.close(None).await.ok();
             }
         }
@@ -249,7 +260,9 @@ async fn graceful_close_sends_queued_packets_and_only_to_a_browser_code_1012() {
         assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));
         assert_eq!(next_websocket_text(&mut ws).await.unwrap(), r#"42["moim:drain",{"within":1}]"#);
         match next_non_ping_message(&mut ws).await {
-            Some(Ok(Message::Close(Some(frame)))) if is_browser => assert_eq!(u16::from(frame.code), 1012),
+            Some(Ok(Message::Close(Some(frame)))) if is_browser => {
+                assert_eq!(u16::from(frame.code), SERVICE_RESTART_CODE)
+            }
             Some(Err(WebSocketError::Protocol(_))) if !is_browser => {}
             other => panic!("{other:?}"),
         }
@@ -277,12 +290,14 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
         });
         socket.emit("ready", &1).ok();
     });
+
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "/group-chat,").await;
     send_packet(&mut ws, r#"42/group-chat,1234["ask"]"#).await;
     let event = next_websocket_text(&mut ws).await.unwrap();
     let ack = next_websocket_text(&mut ws).await.unwrap();
     let volatile = next_websocket_text(&mut ws).await.unwrap();
+
     assert_eq!(event, r#"42/group-chat,["mess\"age",{"text":[1,"é\u0000"]},"m1.abcd.0"]"#);
     assert_eq!(ack, r#"43/group-chat,1234[{"ok":true}]"#);
     assert_eq!(volatile, r#"42/group-chat,["typing",{}]"#);
@@ -291,52 +306,55 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_delivered_after_a_queue_overflow() {
+    const QUEUE_LIMIT: usize = 200_000;
     let node = ClientPortFixture::start_default().await;
-    let (done, mut result) = mpsc::unbounded_channel();
-    let (gone, mut ended) = mpsc::unbounded_channel();
+    let (outcome_tx, mut outcome_rx) = mpsc::unbounded_channel();
+    let (disconnect_tx, mut disconnect_rx) = mpsc::unbounded_channel();
     let hub = node.hub.clone();
     node.io.ns("/", async move |socket: SocketRef| {
-        let gone = gone.clone();
+        let disconnect_tx = disconnect_tx.clone();
         socket.on_disconnect(async move || {
-            gone.send(()).ok();
+            disconnect_tx.send(()).ok();
         });
         let transport = service::transport_of_socket(&socket).unwrap();
-        let sink = Arc::new(SocketSink::new(&hub, socket.clone(), transport).unwrap().with_limit(200_000));
-        let done = done.clone();
+        let sink = Arc::new(SocketSink::new(&hub, socket.clone(), transport).unwrap().with_limit(QUEUE_LIMIT));
+        let outcome_tx = outcome_tx.clone();
         socket.on("go", async move |ack: AckHandle| {
             let filler = "x".repeat(10_000);
             let mut sent = 0;
-            let mut stuck = false;
+            let mut is_writer_stuck = false;
             let why = loop {
                 let json = format!(r#"{{"n":{sent},"f":"{filler}"}}"#);
                 match sink.send_event(&EncodedEvent::from_json("message", json).unwrap()) {
                     Ok(()) => sent += 1,
                     Err(why) => break why,
                 }
-                if !stuck {
-                    stuck = timeout(Duration::from_millis(200), sink.transport().wait_until_drained(100_000))
-                        .await
-                        .is_err();
+                if !is_writer_stuck {
+                    let half_drained = sink.transport().wait_until_drained(QUEUE_LIMIT / 2);
+                    is_writer_stuck = timeout(Duration::from_millis(200), half_drained).await.is_err();
                 }
             };
+
             let small = EncodedEvent::from_json("message", r#"{"n":"after the gap"}"#.to_owned()).unwrap();
             assert_eq!(sink.send_event(&small), Err(why));
             assert_eq!(sink.send_ack(ack, &RawValue::from_string("true".to_owned()).unwrap()), Err(why));
             sink.send_volatile(&small);
-            done.send((sent, why, sink.close_reason())).ok();
+            outcome_tx.send((sent, why, sink.close_reason())).ok();
         });
         socket.emit("ready", &1).ok();
     });
+
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "").await;
     send_packet(&mut ws, r#"421["go"]"#).await;
     // The client reads nothing until the server has stopped sending because the queue is full.
-    let (sent, why, close_reason) = timeout(TEST_WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
+    let (sent, why, close_reason) = timeout(TEST_WAIT_TIMEOUT, outcome_rx.recv()).await.unwrap().unwrap();
     assert_eq!((why, close_reason), (SocketSinkError::Full, Some(SocketSinkError::Full)));
-    timeout(TEST_WAIT_TIMEOUT, ended.recv())
+    timeout(TEST_WAIT_TIMEOUT, disconnect_rx.recv())
         .await
         .expect("socketioxide disconnects it, though its writer was stuck")
         .unwrap();
+
     let mut received = 0;
     while let Some(packet) = next_websocket_text(&mut ws).await {
         assert!(
@@ -352,33 +370,35 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_one_namespace_keeps_the_connection_open() {
     let node = ClientPortFixture::start_default().await;
-    let (sinks, mut new_sinks) = mpsc::unbounded_channel();
-    let (left, mut gone) = mpsc::unbounded_channel();
+    let (sink_tx, mut sink_rx) = mpsc::unbounded_channel();
+    let (disconnect_tx, mut disconnect_rx) = mpsc::unbounded_channel();
     for path in ["/", "/group-chat"] {
-        let sinks = sinks.clone();
-        let left = left.clone();
+        let sink_tx = sink_tx.clone();
+        let disconnect_tx = disconnect_tx.clone();
         let hub = node.hub.clone();
         node.io.ns(path, async move |socket: SocketRef| {
-            let left = left.clone();
+            let disconnect_tx = disconnect_tx.clone();
             socket.on_disconnect(async move || {
-                left.send(()).ok();
+                disconnect_tx.send(()).ok();
             });
             let transport = service::transport_of_socket(&socket).unwrap();
-            sinks.send(SocketSink::new(&hub, socket, transport).unwrap()).ok();
+            sink_tx.send(SocketSink::new(&hub, socket, transport).unwrap()).ok();
         });
     }
+
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40").await;
-    let stays = timeout(TEST_WAIT_TIMEOUT, new_sinks.recv()).await.unwrap().unwrap();
+    let root_sink = timeout(TEST_WAIT_TIMEOUT, sink_rx.recv()).await.unwrap().unwrap();
     send_packet(&mut ws, "40/group-chat,").await;
-    let leaves = timeout(TEST_WAIT_TIMEOUT, new_sinks.recv()).await.unwrap().unwrap();
+    let group_sink = timeout(TEST_WAIT_TIMEOUT, sink_rx.recv()).await.unwrap().unwrap();
     send_packet(&mut ws, "41/group-chat,").await;
-    timeout(TEST_WAIT_TIMEOUT, gone.recv()).await.unwrap().unwrap();
+    timeout(TEST_WAIT_TIMEOUT, disconnect_rx.recv()).await.unwrap().unwrap();
+
     let event = EncodedEvent::from_json("message", "1".to_owned()).unwrap();
-    assert_eq!(leaves.send_event(&event), Err(SocketSinkError::Closed));
-    assert_eq!(leaves.close_reason(), Some(SocketSinkError::Closed));
-    assert_eq!(leaves.transport().queued_bytes(), 0, "nobody waits for bytes that were not written");
-    stays.send_event(&event).unwrap();
+    assert_eq!(group_sink.send_event(&event), Err(SocketSinkError::Closed));
+    assert_eq!(group_sink.close_reason(), Some(SocketSinkError::Closed));
+    assert_eq!(group_sink.transport().queued_bytes(), 0, "nobody waits for bytes that were not written");
+    root_sink.send_event(&event).unwrap();
     assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));
     assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40/group-chat,{"));
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), r#"42["message",1]"#);

@@ -29,22 +29,25 @@ async fn fetch_response_head(node: &ClientPortFixture, method: &str, path: &str,
 #[tokio::test(flavor = "multi_thread")]
 async fn cors_headers_are_sent_on_success_and_on_refusal() {
     let node = ClientPortFixture::start_default().await;
-    let page = "origin: http://localhost:5173\r\n";
+    let origin_header = "origin: http://localhost:5173\r\n";
     for (path, status) in [(POLLING_HANDSHAKE_PATH, "200"), ("/socket.io/?EIO=3&transport=polling", "400")] {
-        let response = fetch_response_head(&node, "GET", path, page).await;
+        let response = fetch_response_head(&node, "GET", path, origin_header).await;
         assert!(response.starts_with(&format!("http/1.1 {status}")), "{response}");
         assert!(response.contains("access-control-allow-origin: http://localhost:5173"), "{response}");
         assert!(response.contains("allow-credentials: true") && response.contains("vary: origin"), "{response}");
     }
+
     node.admit.store(false, std::sync::atomic::Ordering::SeqCst);
-    let response = fetch_response_head(&node, "GET", POLLING_HANDSHAKE_PATH, page).await;
+    let response = fetch_response_head(&node, "GET", POLLING_HANDSHAKE_PATH, origin_header).await;
     assert!(
         response.starts_with("http/1.1 503") && response.contains("allow-origin: http://localhost:5173"),
         "{response}"
     );
+
     // A browser sends a preflight request first if the page adds custom headers.
-    let preflight =
-        format!("{page}access-control-request-method: GET\r\naccess-control-request-headers: authorization\r\n");
+    let preflight = format!(
+        "{origin_header}access-control-request-method: GET\r\naccess-control-request-headers: authorization\r\n"
+    );
     let response = fetch_response_head(&node, "OPTIONS", POLLING_HANDSHAKE_PATH, &preflight).await;
     assert!(response.starts_with("http/1.1 204") && response.contains("allow-headers: authorization"), "{response}");
     assert!(

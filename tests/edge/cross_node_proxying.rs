@@ -41,20 +41,20 @@ impl TunnelEndpoint {
     }
 }
 
-fn new_tunnel_proxy(me: u64, peers: &Peers) -> Proxy {
-    let dialed = peers.clone();
-    let checked = peers.clone();
+fn new_tunnel_proxy(node_id: u64, peers: &Peers) -> Proxy {
+    let peers_for_dial = peers.clone();
+    let peers_for_is_up = peers.clone();
     let dial: DialPeerFn = Arc::new(move |to| {
-        let address = dialed.lock().unwrap().get_mut(&to).map(|endpoint| {
+        let address = peers_for_dial.lock().unwrap().get_mut(&to).map(|endpoint| {
             endpoint.dial_count += 1;
             endpoint.address
         });
         async move { TcpStream::connect(address.expect("only nodes that are up are dialed")).await }.boxed()
     });
     Proxy::new(ProxyCallbacks {
-        node_id: me,
+        node_id,
         dial,
-        is_up: Arc::new(move |node| checked.lock().unwrap().contains_key(&node)),
+        is_up: Arc::new(move |node| peers_for_is_up.lock().unwrap().contains_key(&node)),
         close_transport: Arc::new(|transport| async move { transport.close_gracefully().await }.boxed()),
     })
 }
@@ -62,8 +62,15 @@ fn new_tunnel_proxy(me: u64, peers: &Peers) -> Proxy {
 async fn start_proxying_node(node_id: u64, peers: &Peers, limits: ClientPortLimits) -> (ClientPortFixture, Proxy) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     peers.lock().unwrap().insert(node_id, TunnelEndpoint::new(&listener));
-    let (feed, tunnels) = mpsc::channel(16);
-    tokio::spawn(async move { while feed.send(listener.accept().await.unwrap().0).await.is_ok() {} });
+    let (tunnel_tx, tunnels) = mpsc::channel(16);
+    tokio::spawn(async move {
+        loop {
+            let (tunnel, _) = listener.accept().await.unwrap();
+            if tunnel_tx.send(tunnel).await.is_err() {
+                break;
+            }
+        }
+    });
     let proxy = new_tunnel_proxy(node_id, peers);
     let node =
         ClientPortFixture::with_proxy(limits, service::SocketIoSettings::default(), proxy.clone(), tunnels).await;
@@ -71,11 +78,18 @@ async fn start_proxying_node(node_id: u64, peers: &Peers, limits: ClientPortLimi
     (node, proxy)
 }
 
-async fn start_proxying_node_pair() -> (ClientPortFixture, Proxy, ClientPortFixture, Peers) {
+struct NodePair {
+    a: ClientPortFixture,
+    proxy: Proxy,
+    b: ClientPortFixture,
+    peers: Peers,
+}
+
+async fn start_proxying_node_pair() -> NodePair {
     let peers = Peers::default();
     let (a, proxy) = start_proxying_node(1, &peers, ClientPortLimits::default()).await;
     let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
-    (a, proxy, b, peers)
+    NodePair { a, proxy, b, peers }
 }
 
 /// Sends a GET to node `to` through a tunnel, as another node would.
@@ -89,7 +103,7 @@ async fn get_through_tunnel(peers: &Peers, to: u64, path: &str) -> (u16, String)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
-    let (a, proxy, b, peers) = start_proxying_node_pair().await;
+    let NodePair { a, proxy, b, peers } = start_proxying_node_pair().await;
     let path = b.open_polling_session().await;
     a.post(&path, "40").await;
     // On a busy machine, `ready` arrives in a later poll than the CONNECT reply.
@@ -99,10 +113,12 @@ async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
     }
     assert_eq!(packets[0], r#"40{"sid":"ours","pid":"secret"}"#);
     assert_eq!((a.transports.len(), b.transports.len()), (0, 1));
+
     for _ in 0..50 {
         a.post(&path, "3").await;
     }
     assert!(peers.lock().unwrap()[&2].dial_count < 10, "tunnels are reused");
+
     let mut ws = a.try_upgrade(&path).await.expect("upgraded");
     send_packet(&mut ws, "2probe").await;
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
@@ -113,6 +129,7 @@ async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
     assert!(transport.is_proxied() && transport.is_websocket());
     assert_eq!(transport.client_address(), ws.get_ref().local_addr().unwrap(), "the client's address came along");
     assert_eq!((proxy.websocket_count(), b.transports.proxied_count()), (1, 1));
+
     drop(ws);
     timeout(TEST_WAIT_TIMEOUT, transport.closed()).await.expect("it closes when its client does");
     wait_until("no longer counted", || proxy.is_empty()).await;
@@ -122,7 +139,8 @@ async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_address_from_a_balancer_is_forwarded() {
     let peers = Peers::default();
-    let proxies = TrustedProxies::new(&["127.0.0.1/32".parse().unwrap()], "x-forwarded-for", false).unwrap();
+    let proxy_protocol = false;
+    let proxies = TrustedProxies::new(&["127.0.0.1/32".parse().unwrap()], "x-forwarded-for", proxy_protocol).unwrap();
     let (a, _) = start_proxying_node(1, &peers, ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;
     let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
     let path = b.open_polling_session().await;
@@ -141,12 +159,13 @@ async fn client_address_from_a_balancer_is_forwarded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ignored_connect_is_detected_on_the_sessions_node() {
-    let (a, _, b, _) = start_proxying_node_pair().await;
+    let NodePair { a, b, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
     a.post(&path, "41\x1e40").await;
     poll_for_packet(&a, &path, "42").await;
     assert_eq!(a.request("POST", &path, "40").await, unknown_sid_response());
     wait_until("no transport is left", || b.transports.is_empty()).await;
+
     let path = b.open_ready_polling_session().await;
     let mut ws = a.try_upgrade(&path).await.expect("upgraded");
     send_packet(&mut ws, "2probe").await;
@@ -162,7 +181,7 @@ async fn ignored_connect_is_detected_on_the_sessions_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxied_request_is_not_proxied_again() {
-    let (_a, _, b, peers) = start_proxying_node_pair().await;
+    let NodePair { a: _a, b, peers, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
     assert_eq!(get_through_tunnel(&peers, 1, &path).await, unknown_sid_response(), "for a session of another node");
     assert_eq!(peers.lock().unwrap()[&2].dial_count, 0, "no tunnel was opened");
@@ -173,11 +192,12 @@ async fn proxied_request_is_not_proxied_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_address_header_is_trusted_only_from_a_tunnel() {
-    let (a, ..) = start_proxying_node_pair().await;
-    let (sent, mut seen) = mpsc::unbounded_channel();
+    let NodePair { a, .. } = start_proxying_node_pair().await;
+    let (address_tx, mut address_rx) = mpsc::unbounded_channel();
     a.io.ns("/peer", async move |socket: SocketRef| {
-        sent.send(service::transport_of_socket(&socket).unwrap().client_address()).ok();
+        address_tx.send(service::transport_of_socket(&socket).unwrap().client_address()).ok();
     });
+
     let mut tcp = TcpStream::connect(&a.address).await.unwrap();
     let head = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nhost: x\r\nmoim-client: 192.0.2.7:99\r\n";
     tcp.write_all(format!("{head}connection: close\r\n\r\n").as_bytes()).await.unwrap();
@@ -186,12 +206,12 @@ async fn client_address_header_is_trusted_only_from_a_tunnel() {
     let open: serde_json::Value = serde_json::from_str(&open_packet[1..]).unwrap();
     let path = format!("/socket.io/?EIO=4&transport=polling&sid={}", open["sid"].as_str().unwrap());
     a.post(&path, "40/peer,").await;
-    assert_eq!(timeout(TEST_WAIT_TIMEOUT, seen.recv()).await.unwrap(), Some(real_address));
+    assert_eq!(timeout(TEST_WAIT_TIMEOUT, address_rx.recv()).await.unwrap(), Some(real_address));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_disconnect_cancels_its_proxied_poll() {
-    let (a, proxy, b, _) = start_proxying_node_pair().await;
+    let NodePair { a, proxy, b, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
     let waiting = a.start_request("GET", &path, "").await;
     wait_until("proxied", || proxy.len() == 1).await;
@@ -203,15 +223,16 @@ async fn client_disconnect_cancels_its_proxied_poll() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_node_releases_its_proxied_clients() {
-    let (a, proxy, b, _) = start_proxying_node_pair().await;
+    let NodePair { a, proxy, b, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
     let mut waiting = a.start_request("GET", &path, "").await;
-    let websocket = b.open_ready_polling_session().await;
-    let mut ws = a.try_upgrade(&websocket).await.unwrap();
+    let upgraded_path = b.open_ready_polling_session().await;
+    let mut ws = a.try_upgrade(&upgraded_path).await.unwrap();
     send_packet(&mut ws, "2probe").await;
     next_websocket_text(&mut ws).await.unwrap();
     send_packet(&mut ws, "5").await;
     wait_until("both", || proxy.len() == 2 && b.transports.proxied_count() == 1).await;
+
     let release_all = async {
         while !proxy.is_empty() {
             proxy.drain(std::iter::repeat(tokio::time::Instant::now())).await;
@@ -226,25 +247,25 @@ async fn leaving_node_releases_its_proxied_clients() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
-    let (a, _, b, peers) = start_proxying_node_pair().await;
+    let NodePair { a, b, peers, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
     // This node accepts tunnels and never responds.
     let unresponsive = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let real = peers.lock().unwrap().insert(2, TunnelEndpoint::new(&unresponsive)).unwrap();
-    let held = tokio::spawn(async move {
+    let real_endpoint = peers.lock().unwrap().insert(2, TunnelEndpoint::new(&unresponsive)).unwrap();
+    let acceptor = tokio::spawn(async move {
         let mut tunnels = Vec::new();
         loop {
             tunnels.push(unresponsive.accept().await.unwrap());
         }
     });
     assert_eq!(a.get(&path).await, unknown_sid_response());
-    held.abort();
+    acceptor.abort();
     // Now the node is not there at all.
     assert_eq!(a.get(&path).await, unknown_sid_response());
     peers.lock().unwrap().remove(&2);
     assert_eq!(a.get(&path).await, unknown_sid_response());
     // The node is back.
-    peers.lock().unwrap().insert(2, real);
+    peers.lock().unwrap().insert(2, real_endpoint);
     a.post(&path, "3").await;
     // The node dies while a poll waits.
     let mut waiting = a.start_request("GET", &path, "").await;
@@ -279,6 +300,7 @@ async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
             }
         }
     });
+
     let path = b.open_polling_session().await;
     let mut ws = a.try_upgrade(&path).await.expect("upgraded");
     send_packet(&mut ws, "2probe").await;
@@ -319,7 +341,7 @@ async fn full_node_still_serves_the_clients_that_other_nodes_proxy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_post_is_rejected_before_proxying() {
-    let (a, _, b, peers) = start_proxying_node_pair().await;
+    let NodePair { a, b, peers, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
     let large = "x".repeat(service::SocketIoSettings::default().max_payload + 1);
     assert_eq!(a.request("POST", &path, &large).await.0, 413);

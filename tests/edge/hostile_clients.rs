@@ -99,10 +99,11 @@ async fn packet_closes_connection(node: &ClientPortFixture, packet: &str) -> boo
     timeout(TEST_WAIT_TIMEOUT, async { while next_websocket_text(&mut ws).await.is_some() {} }).await.is_ok()
 }
 
-/// Builds a client's WebSocket frame with an all-zero mask.
-fn masked_websocket_frame(head: u8, payload: &[u8]) -> Vec<u8> {
+/// Builds a client's WebSocket frame with an all-zero mask. `flags_and_opcode` is the frame's first byte.
+fn masked_websocket_frame(flags_and_opcode: u8, payload: &[u8]) -> Vec<u8> {
+    const MASKED: u8 = 0x80;
     assert!(payload.len() < 126, "the length must fit into one byte");
-    [&[head, 0x80 | payload.len() as u8, 0, 0, 0, 0], payload].concat()
+    [&[flags_and_opcode, MASKED | payload.len() as u8, 0, 0, 0, 0], payload].concat()
 }
 
 /// Sends bytes on a new connection, and returns the start of the response, or nothing if the server closes it.
@@ -201,27 +202,40 @@ async fn send_missing_attachments(node: &ClientPortFixture) {
 }
 
 async fn send_invalid_frames(node: &ClientPortFixture) {
-    let endless = [&[0x81, 0xff][..], &[0x7f; 8], &[0; 4]].concat();
+    const FIN: u8 = 0x80;
+    const RESERVED_BIT: u8 = 0x40;
+    const CONTINUATION: u8 = 0x0;
+    const TEXT: u8 = 0x1;
+    const RESERVED_OPCODE: u8 = 0x3;
+    const CLOSE: u8 = 0x8;
+    const PING: u8 = 0x9;
+
+    let invalid_utf8 = [0xff, 0xfe];
+    let unmasked = vec![FIN | TEXT, 0x01, b'2'];
+    let huge_declared_length = [&[FIN | TEXT, 0xff][..], &[0x7f; 8], &[0; 4]].concat();
     for bytes in [
-        masked_websocket_frame(0xc1, b"42[\"a\"]"),
-        masked_websocket_frame(0x83, b"x"),
-        masked_websocket_frame(0x80, b"a continuation of nothing"),
-        masked_websocket_frame(0x09, b"a ping in two parts"),
-        masked_websocket_frame(0x88, b"x"),
-        masked_websocket_frame(0x81, &[0xff, 0xfe]),
-        vec![0x81, 0x01, b'2'],
-        endless,
+        masked_websocket_frame(FIN | RESERVED_BIT | TEXT, b"42[\"a\"]"),
+        masked_websocket_frame(FIN | RESERVED_OPCODE, b"x"),
+        masked_websocket_frame(FIN | CONTINUATION, b"a continuation of nothing"),
+        masked_websocket_frame(PING, b"a ping in two parts"),
+        masked_websocket_frame(FIN | CLOSE, b"x"),
+        masked_websocket_frame(FIN | TEXT, &invalid_utf8),
+        unmasked,
+        huge_declared_length,
     ] {
         let mut ws = node.open_websocket().await;
         connect_until_ready(&mut ws, "").await;
         ws.get_mut().write_all(&bytes).await.unwrap();
         while next_websocket_text(&mut ws).await.is_some() {}
     }
+
     // One message, split into 100,000 frames.
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "").await;
-    let parts = masked_websocket_frame(0x00, b"x").repeat(100_000);
-    for bytes in [masked_websocket_frame(0x01, b"42[\"a\",\""), parts, masked_websocket_frame(0x80, b"\"]")] {
+    let first = masked_websocket_frame(TEXT, b"42[\"a\",\"");
+    let middle = masked_websocket_frame(CONTINUATION, b"x").repeat(100_000);
+    let last = masked_websocket_frame(FIN | CONTINUATION, b"\"]");
+    for bytes in [first, middle, last] {
         ws.get_mut().write_all(&bytes).await.ok();
     }
 }

@@ -18,7 +18,7 @@ use crate::harness::client_port::*;
 
 enum Client<'a> {
     WebSocket(Box<WebSocketStream<TcpStream>>),
-    Polling(&'a ClientPortFixture, String),
+    Polling { node: &'a ClientPortFixture, path: String },
 }
 
 impl<'a> Client<'a> {
@@ -26,7 +26,7 @@ impl<'a> Client<'a> {
         let mut ws = node.open_websocket().await;
         connect_until_ready(&mut ws, "").await;
         let path = node.open_ready_polling_session().await;
-        [Self::WebSocket(Box::new(ws)), Self::Polling(node, path)]
+        [Self::WebSocket(Box::new(ws)), Self::Polling { node, path }]
     }
 
     /// Sends packets, and waits for a packet that begins with `start`.
@@ -43,7 +43,7 @@ impl<'a> Client<'a> {
                     }
                 }
             }
-            Self::Polling(node, path) => {
+            Self::Polling { node, path } => {
                 let body = packets.iter().map(|packet| match packet {
                     Message::Text(text) => text.to_string(),
                     // Three zero bytes in base64.
@@ -112,7 +112,8 @@ async fn an_event_gets_to_its_handler_whatever_its_name() {
 }
 
 fn event_packet_of_length(length: usize) -> String {
-    format!(r#"421["{}"]"#, "x".repeat(length - 7))
+    let envelope_length = r#"421[""]"#.len();
+    format!(r#"421["{}"]"#, "x".repeat(length - envelope_length))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,12 +122,14 @@ async fn oversized_packet_closes_the_websocket_with_code_1009() {
     let max_payload = service::SocketIoSettings::default().max_payload;
     assert_eq!(max_payload, 1_000_000);
     let [mut client, _] = Client::connect_on_each_transport(&node).await;
-    assert!(
-        client.send_and_await(&[Message::text(event_packet_of_length(max_payload))], "431").await.len() > max_payload
-    );
+    let ack = client.send_and_await(&[Message::text(event_packet_of_length(max_payload))], "431").await;
+    assert!(ack.len() > max_payload);
+
     let head = Message::text(r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#);
     let half = Message::binary(vec![0; max_payload / 2]);
-    for packets in [vec![Message::text(event_packet_of_length(max_payload + 1))], vec![head, half.clone(), half]] {
+    let oversized_text = vec![Message::text(event_packet_of_length(max_payload + 1))];
+    let oversized_attachments = vec![head, half.clone(), half];
+    for packets in [oversized_text, oversized_attachments] {
         let mut ws = node.open_websocket().await;
         connect_until_ready(&mut ws, "").await;
         for packet in packets {
@@ -208,6 +211,7 @@ async fn aborted_session_ends_without_a_close_packet() {
     node.add_namespace("/");
     // The causes: no pong, no CONNECT in time, an event for a namespace that was not joined, and an invalid packet.
     let cases: [&[&str]; 4] = [&["40"], &["3"], &["40", "42/other,[\"a\"]"], &["40", "42[rubbish"]];
+
     for (packets, is_browser) in cases.into_iter().flat_map(|packets| [(packets, true), (packets, false)]) {
         let mut ws = if is_browser { node.open_browser_websocket().await } else { node.open_websocket().await };
         for packet in packets {
@@ -220,6 +224,7 @@ async fn aborted_session_ends_without_a_close_packet() {
         }
         assert_eq!(matches!(last, Some(Message::Close(_))), is_browser, "{packets:?}: {last:?}");
     }
+
     for packets in cases {
         let path = node.open_polling_session().await;
         let mut responses = Vec::new();

@@ -85,9 +85,12 @@ impl FuzzRng {
 /// Returns the seeds of a test: `default_count` of them, or as many as fit into `MOIM_TEST_SECONDS`.
 fn fuzz_seeds(default_count: u64) -> impl Iterator<Item = u64> {
     let seconds = std::env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
-    let time = seconds.map(Duration::from_secs);
-    let begun = Instant::now();
-    (1..).take_while(move |seed| time.map_or(*seed <= default_count, |time| begun.elapsed() < time))
+    let duration = seconds.map(Duration::from_secs);
+    let start = Instant::now();
+    (1..).take_while(move |seed| match duration {
+        Some(duration) => start.elapsed() < duration,
+        None => *seed <= default_count,
+    })
 }
 
 #[test]
@@ -97,6 +100,7 @@ fn rewriting_any_packet_preserves_the_framing() {
         let packet = random.mutated_packet();
         event_name_escapes::strip_event_name_mark(&packet);
         event_name_escapes::plan_name_rewrite(packet.as_bytes());
+
         let old = packet.as_bytes();
         let new = b"40{\"sid\":\"ours\"}";
         let edit = |framed: FramedPacket<'_>| match framed {
@@ -110,6 +114,7 @@ fn rewriting_any_packet_preserves_the_framing() {
         // Bytes that are not frames may stay or be replaced, but must not cause a panic.
         let cut = &written[random.below(written.len())..];
         frame::edit_framed_packets(cut, edit);
+
         let body = [VALID_PACKET_CORPUS[2], &packet, VALID_PACKET_CORPUS[6]].join("\x1e");
         assert_eq!(
             polling_body::body_packets(body.as_bytes()).count(),
@@ -119,6 +124,7 @@ fn rewriting_any_packet_preserves_the_framing() {
         polling_body::edit_body_packets(body.as_bytes(), edit);
         event_name_escapes::rewrite_event_names_in_post(body.clone().into());
         moim::workarounds::outbound_packet_editor::strip_close_packet(body.clone().into());
+
         let (first, rest) = polling_body::split_body_after_packets(body.clone().into(), 1 + random.below(4));
         let joined = if rest.is_empty() { first.to_vec() } else { [&first[..], b"\x1e", &rest[..]].concat() };
         assert_eq!(String::from_utf8_lossy(&joined), body, "seed {seed}");
@@ -134,8 +140,8 @@ async fn server_survives_mutated_packets() {
             socket.emit("ready", &1).ok();
         });
     }
-    let mut other = node.open_websocket().await;
-    connect_until_ready(&mut other, "").await;
+    let mut bystander = node.open_websocket().await;
+    connect_until_ready(&mut bystander, "").await;
     for seed in fuzz_seeds(SERVER_FUZZ_CASE_COUNT) {
         let mut random = FuzzRng::new(seed);
         let mut ws = node.open_websocket().await;
@@ -144,13 +150,15 @@ async fn server_survives_mutated_packets() {
                 break;
             }
         }
+
         let path = node.open_polling_session().await;
         let body = (0..1 + random.below(5)).map(|_| random.mutated_packet()).collect::<Vec<_>>().join("\x1e");
         let (status, _) = node.request("POST", &path, &body).await;
         assert!([200, 400].contains(&status), "seed {seed}: {status} for {body:?}");
         drop(ws);
-        send_packet(&mut other, "421[\"echo\"]").await;
-        assert_eq!(next_websocket_text(&mut other).await.as_deref(), Some("431[\"here\"]"), "seed {seed}");
+
+        send_packet(&mut bystander, "421[\"echo\"]").await;
+        assert_eq!(next_websocket_text(&mut bystander).await.as_deref(), Some("431[\"here\"]"), "seed {seed}");
     }
 }
 
@@ -181,13 +189,15 @@ fn client_address_is_found_despite_forged_headers() {
     for seed in fuzz_seeds(PARSER_FUZZ_CASE_COUNT) {
         let mut random = FuzzRng::new(seed);
         let name = random.pick(&["x-forwarded-for", "forwarded"]);
-        let proxies = TrustedProxies::new(&trusted, name, false).unwrap();
-        let claimed: String = (0..random.below(12)).map(|_| random.pick(&FORWARDED_HEADER_FRAGMENTS)).collect();
+        let proxy_protocol = false;
+        let proxies = TrustedProxies::new(&trusted, name, proxy_protocol).unwrap();
+        let forged: String = (0..random.below(12)).map(|_| random.pick(&FORWARDED_HEADER_FRAGMENTS)).collect();
         let client = random.pick(&["203.0.113.9:50123", "203.0.113.9:0", "[2001:db8::1]:443"]);
         let trusted_hops: Vec<&str> =
             (0..random.below(3)).map(|_| random.pick(&["10.1.2.3", "10.4.5.6:80", "[fd00::7]:80"])).collect();
+
         let mut headers = HeaderMap::new();
-        let mut line = claimed.clone();
+        let mut line = forged.clone();
         for hop in [client].into_iter().chain(trusted_hops) {
             let hop = if name == "forwarded" { format!("proto=https;for=\"{hop}\"") } else { hop.to_owned() };
             // A balancer either extends the header line or adds another.
@@ -199,6 +209,7 @@ fn client_address_is_found_despite_forged_headers() {
             }
         }
         headers.append(name, HeaderValue::from_bytes(line.as_bytes()).unwrap());
+
         let found = proxies.client_address("10.0.0.1:7".parse().unwrap(), &headers).to_string();
         assert_eq!(found, client, "seed {seed}: {headers:?}");
     }
@@ -206,7 +217,8 @@ fn client_address_is_found_despite_forged_headers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_survives_mutated_proxy_headers() {
-    let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", true).unwrap();
+    let proxy_protocol = true;
+    let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", proxy_protocol).unwrap();
     let node = ClientPortFixture::start(ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;
     let headers = [
         b"PROXY TCP4 203.0.113.9 10.0.0.1 50123 3000\r\n".to_vec(),
@@ -217,21 +229,26 @@ async fn server_survives_mutated_proxy_headers() {
         ]
         .concat(),
     ];
-    let probe_status = async |header: &[u8], is_whole: bool| {
+    enum Header {
+        Intact,
+        Mutated,
+    }
+    let probe_status = async |header: &[u8], state: Header| {
         let mut tcp = TcpStream::connect(&node.address).await.unwrap();
         let request = b"GET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
         // Ignore errors, because the server may already have closed the connection.
         tcp.write_all(&[header, request].concat()).await.ok();
-        if !is_whole {
+        if matches!(state, Header::Mutated) {
             // A damaged header may announce more bytes than it has, so the server would wait for the rest.
             tcp.shutdown().await.ok();
         }
         read_http_response(&mut tcp).await.0
     };
+
     for seed in fuzz_seeds(SERVER_FUZZ_CASE_COUNT) {
         let mut random = FuzzRng::new(seed);
         let mut header = headers[random.below(headers.len())].clone();
-        assert_eq!(probe_status(&header, true).await, 200, "seed {seed}");
+        assert_eq!(probe_status(&header, Header::Intact).await, 200, "seed {seed}");
         for _ in 0..=random.below(3) {
             let at = random.below(header.len());
             match random.below(3) {
@@ -241,7 +258,7 @@ async fn server_survives_mutated_proxy_headers() {
                 _ => header[at] ^= 1 << random.below(8),
             }
         }
-        let status = probe_status(&header, false).await;
+        let status = probe_status(&header, Header::Mutated).await;
         assert!([0, 200, 400].contains(&status), "seed {seed}: {status} for {header:?}");
     }
 }

@@ -38,6 +38,7 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
     node.add_namespace("/");
     node.add_namespace("/group-chat");
     let path = node.open_ready_polling_session().await;
+
     let mut waiting = node.start_request("GET", &path, "").await;
     let mut ws = node.try_upgrade(&path).await.expect("upgraded");
     assert!(node.try_upgrade(&path).await.is_err(), "one at a time");
@@ -45,6 +46,7 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
     assert_eq!(read_http_response(&mut waiting).await, (200, "6".to_owned()), "the pending poll was released");
     send_packet(&mut ws, "5").await;
+
     // A WebSocket takes a different code path, which must also send moim's CONNECT reply.
     connect_until_ready(&mut ws, "/group-chat,").await;
     let bad = (400, r#"{"code":3,"message":"Bad request"}"#.to_owned());
@@ -53,6 +55,7 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
     let transport = node.transports.all().pop().expect("one");
     assert!(transport.is_websocket() && !transport.is_proxied());
     transport.wait_until_drained(0).await;
+
     drop(ws);
     timeout(TEST_WAIT_TIMEOUT, transport.closed()).await.expect("the session ends with its WebSocket");
     assert_eq!(node.get(&path).await, unknown_sid_response());
@@ -76,7 +79,8 @@ async fn large_poll_response_is_compressed_for_a_client_that_accepts_gzip() {
         tcp.write_all(request.as_bytes()).await.unwrap();
         let mut response = Vec::new();
         tcp.read_to_end(&mut response).await.unwrap();
-        let (head, body) = response.split_at(response.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4);
+        let head_length = response.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4;
+        let (head, body) = response.split_at(head_length);
         assert_eq!(String::from_utf8_lossy(head).contains("content-encoding: gzip"), is_compressed, "{accepted}");
         let text = if is_compressed {
             std::io::read_to_string(flate2::read::GzDecoder::new(body))
@@ -122,7 +126,7 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     let path = node.open_ready_polling_session().await;
-    let lost = async {
+    let response_after_loss = async {
         // The session may end while the last poll's noop is being written. The next poll then reports the end.
         while !node.transports.all().is_empty() {
             let Ok(mut ws) = node.try_upgrade(&path).await else { continue };
@@ -132,6 +136,7 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
             for _ in 0..6 {
                 assert_eq!(node.get(&path).await, (200, "6".to_owned()));
             }
+
             let mut waiting = node.start_request("GET", &path, "").await;
             let mut pending_response = pin!(read_http_response(&mut waiting));
             let response = tokio::select! {
@@ -149,7 +154,7 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
         }
         node.get(&path).await
     };
-    assert_eq!(timeout(TEST_WAIT_TIMEOUT, lost).await.expect("in time"), unknown_sid_response());
+    assert_eq!(timeout(TEST_WAIT_TIMEOUT, response_after_loss).await.expect("in time"), unknown_sid_response());
     assert_eq!(node.get(&path).await, unknown_sid_response());
 }
 
@@ -164,11 +169,12 @@ async fn upgrade_timeout_ends_the_session_only_if_its_client_has_stopped_polling
         assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
         (path, ws)
     };
-    let (polling, mut first_ws) = probe().await;
-    let (stuck, mut second_ws) = probe().await;
+    let (polling_path, mut first_ws) = probe().await;
+    let (silent_path, mut second_ws) = probe().await;
+
     let keep_polling = async {
         loop {
-            assert_eq!(node.get(&polling).await.0, 200);
+            assert_eq!(node.get(&polling_path).await.0, 200);
         }
     };
     let mut keep_polling = pin!(keep_polling);
@@ -178,8 +184,9 @@ async fn upgrade_timeout_ends_the_session_only_if_its_client_has_stopped_polling
             text = next_websocket_text(ws) => assert_eq!(text, None),
         }
     }
-    assert_eq!(node.request("POST", &polling, "3").await.0, 200);
-    let ended = async { while node.request("POST", &stuck, "3").await != unknown_sid_response() {} };
+
+    assert_eq!(node.request("POST", &polling_path, "3").await.0, 200);
+    let ended = async { while node.request("POST", &silent_path, "3").await != unknown_sid_response() {} };
     timeout(TEST_WAIT_TIMEOUT, ended).await.expect("in time");
 }
 
@@ -240,15 +247,16 @@ async fn socket_id_gives_no_access_to_the_polling_session() {
 #[tokio::test(flavor = "multi_thread")]
 async fn server_can_cut_a_polling_transport() {
     let node = ClientPortFixture::start_default().await;
-    let (gone, mut ended) = mpsc::unbounded_channel();
+    let (disconnect_tx, mut disconnect_rx) = mpsc::unbounded_channel();
     node.io.ns("/", async move |socket: SocketRef| {
-        let gone = gone.clone();
-        socket.on_disconnect(async move || gone.send(()).unwrap());
+        let disconnect_tx = disconnect_tx.clone();
+        socket.on_disconnect(async move || disconnect_tx.send(()).unwrap());
         socket.emit("ready", &1).ok();
     });
     let path = node.open_ready_polling_session().await;
     let mut waiting = node.start_request("GET", &path, "").await;
     wait_for_pending_poll(&node).await;
+
     node.transports.all()[0].cut();
     let unknown = unknown_sid_response();
     assert_eq!(
@@ -256,7 +264,7 @@ async fn server_can_cut_a_polling_transport() {
         unknown,
         "an error makes every client reconnect, whereas some treat a close packet as final"
     );
-    timeout(TEST_WAIT_TIMEOUT, ended.recv()).await.expect("socketioxide disconnects it").unwrap();
+    timeout(TEST_WAIT_TIMEOUT, disconnect_rx.recv()).await.expect("socketioxide disconnects it").unwrap();
     assert_eq!(node.get(&path).await, unknown);
     assert!(node.transports.is_empty());
 }
@@ -322,6 +330,7 @@ async fn every_end_of_a_polling_session_is_detected() {
     let path = node.open_polling_session().await;
     node.post(&path, "40\x1e1").await;
     wait_until("its own close", no_transports).await;
+
     // Pings are 25 s apart on this node.
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
@@ -346,20 +355,20 @@ async fn two_polls_at_once_end_the_session() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_does_not_poll_is_cut_at_the_queue_limit() {
     let node = ClientPortFixture::start_default().await;
-    let (done, mut result) = mpsc::unbounded_channel();
+    let (outcome_tx, mut outcome_rx) = mpsc::unbounded_channel();
     let hub = node.hub.clone();
     node.io.ns("/", async move |socket: SocketRef| {
         let transport = service::transport_of_socket(&socket).unwrap();
         let sink = SocketSink::new(&hub, socket, transport).unwrap().with_limit(200_000);
         let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
         let sent = (0..1000).take_while(|_| sink.send_event(&filler).is_ok()).count();
-        done.send((sent, sink.close_reason())).ok();
+        outcome_tx.send((sent, sink.close_reason())).ok();
     });
     let path = node.open_polling_session().await;
     node.post(&path, "40").await;
-    let (sent, lost) = timeout(TEST_WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
+    let (sent, close_reason) = timeout(TEST_WAIT_TIMEOUT, outcome_rx.recv()).await.unwrap().unwrap();
     assert!((15..=20).contains(&sent), "{sent}");
-    assert_eq!(lost, Some(SocketSinkError::Full));
+    assert_eq!(close_reason, Some(SocketSinkError::Full));
     assert_eq!(node.get(&path).await, unknown_sid_response());
 }
 

@@ -150,12 +150,12 @@ async fn https_get(node: &ClientPortFixture, files: &CertFiles, preamble: &str, 
 async fn tls_polls_work_with_and_without_a_proxy_header() {
     let files = CertFiles::new();
     let handshake = "/socket.io/?EIO=4&transport=polling";
-    assert!(
-        https_get(&start_tls_node(files.load_port_tls().unwrap()).await, &files, "", handshake)
-            .await
-            .contains("\"upgrades\":[\"websocket\"]")
-    );
-    let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", true).unwrap();
+    let direct_node = start_tls_node(files.load_port_tls().unwrap()).await;
+    assert!(https_get(&direct_node, &files, "", handshake).await.contains("\"upgrades\":[\"websocket\"]"));
+    drop(direct_node);
+
+    let proxy_protocol = true;
+    let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", proxy_protocol).unwrap();
     let node = ClientPortFixture::start(ClientPortLimits {
         tls: Some(files.load_port_tls().unwrap()),
         proxies,
@@ -179,22 +179,26 @@ async fn plain_http_gets_an_error_and_a_stalled_handshake_times_out() {
     };
     let begin_stalled_handshake = async |node: &ClientPortFixture| {
         let mut silent = TcpStream::connect(&node.address).await.unwrap();
-        silent.write_all(&[0x16, 3, 1, 2, 0, 1]).await.unwrap();
+        let start_of_client_hello = [0x16, 3, 1, 2, 0, 1];
+        silent.write_all(&start_of_client_hello).await.unwrap();
         silent
     };
-    let long_timeout = start_one_slot_node(TEST_WAIT_TIMEOUT).await;
-    let (status, why) = long_timeout.get("/livez").await;
+
+    let long_timeout_node = start_one_slot_node(TEST_WAIT_TIMEOUT).await;
+    let (status, why) = long_timeout_node.get("/livez").await;
     assert!(status == 400 && why.contains("https://"), "{status} {why}");
+
     let full = async {
         loop {
             // The previous connection may still hold the only slot.
-            let _silent = begin_stalled_handshake(&long_timeout).await;
-            if https_get(&long_timeout, &files, "", "/readyz").await.ends_with("full") {
+            let _silent = begin_stalled_handshake(&long_timeout_node).await;
+            if https_get(&long_timeout_node, &files, "", "/readyz").await.ends_with("full") {
                 return;
             }
         }
     };
     timeout(TEST_WAIT_TIMEOUT, full).await.expect("a handshake counts as a connection");
+
     let mut silent = begin_stalled_handshake(&start_one_slot_node(Duration::from_millis(50)).await).await;
     assert_eq!(timeout(TEST_WAIT_TIMEOUT, silent.read(&mut [0; 8])).await.expect("closed").unwrap_or(0), 0);
 }
@@ -233,25 +237,31 @@ async fn commands_reach_an_admin_port_over_tls() {
     let _running = in_process_node::InProcessNode::start(config);
     let address = format!("https://localhost:{}", admin.port());
     let ca = files.path("cert.pem");
+
     let succeeded = async {
         while run_moim_command(["status", "--admin", &address, "--admin-ca", ca.to_str().unwrap()]).await.0 != Some(0) {
             sleep(Duration::from_millis(100)).await;
         }
     };
     timeout(TEST_WAIT_TIMEOUT, succeeded).await.expect("a response");
+
     let plain = admin.to_string();
     let (code, why) = run_moim_command(["status", "--admin", &plain, "--admin-ca", ca.to_str().unwrap()]).await;
     assert!(code == Some(1) && why.contains("needs https://"), "{why}");
+
     let mut by_variable = binary::moim_command(&["status"]);
     by_variable.env("MOIM_NODES", &address).env("MOIM_ADMIN_CA", &ca);
     let (code, why) = tokio::task::spawn_blocking(|| binary::run_for_exit_code_and_stderr(by_variable)).await.unwrap();
     assert_eq!(code, Some(0), "{why}");
+
     let (code, why) =
         run_moim_command(["status", "--admin", &address, "--admin-ca", files.path("key.pem").to_str().unwrap()]).await;
     assert!(code == Some(2) && why.contains("contains no PEM certificate"), "{why}");
-    let other = CertFiles::new();
+
+    let unrelated = CertFiles::new();
     let (code, why) =
-        run_moim_command(["status", "--admin", &address, "--ca-file", other.path("cert.pem").to_str().unwrap()]).await;
+        run_moim_command(["status", "--admin", &address, "--ca-file", unrelated.path("cert.pem").to_str().unwrap()])
+            .await;
     assert!(code == Some(1) && why.contains("--admin-ca"), "{why}");
 }
 
@@ -259,13 +269,16 @@ async fn commands_reach_an_admin_port_over_tls() {
 #[test]
 fn certificate_chain_is_sorted_leaf_first() {
     let files = CertFiles::new();
-    let authority = |by: Option<&Issuer<'static, KeyPair>>, name: &str| {
+    let authority = |issuer: Option<&Issuer<'static, KeyPair>>, name: &str| {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
-        let generated = by.map_or_else(|| params.self_signed(&key), |by| params.signed_by(&key, by)).unwrap();
-        (generated.pem(), Issuer::new(params, key))
+        let certificate = match issuer {
+            Some(issuer) => params.signed_by(&key, issuer).unwrap(),
+            None => params.self_signed(&key).unwrap(),
+        };
+        (certificate.pem(), Issuer::new(params, key))
     };
     let (root, root_issuer) = authority(None, "root");
     let (middle, middle_issuer) = authority(Some(&root_issuer), "middle");
@@ -276,10 +289,11 @@ fn certificate_chain_is_sorted_leaf_first() {
         files.write("cert.pem", &texts.iter().map(|text| text.as_str()).collect::<String>());
         files.load_port_tls().map(|tls| tls.certificates().iter().map(|der| der.to_vec()).collect::<Vec<_>>())
     };
-    let right = load_chain(&[&leaf, &middle, &root]).unwrap();
-    assert_eq!(right[0], CertificateDer::from_pem_slice(leaf.as_bytes()).unwrap().to_vec());
-    for wrong in [[&root, &middle, &leaf], [&middle, &leaf, &root], [&leaf, &root, &middle]] {
-        assert_eq!(load_chain(&wrong).unwrap(), right);
+
+    let sorted = load_chain(&[&leaf, &middle, &root]).unwrap();
+    assert_eq!(sorted[0], CertificateDer::from_pem_slice(leaf.as_bytes()).unwrap().to_vec());
+    for shuffled in [[&root, &middle, &leaf], [&middle, &leaf, &root], [&leaf, &root, &middle]] {
+        assert_eq!(load_chain(&shuffled).unwrap(), sorted);
     }
     let why = load_chain(&[&middle, &root]).unwrap_err();
     assert!(why.contains("is not the key of the certificate"), "{why}");
@@ -296,18 +310,20 @@ fn run_openssl(directory: &Path, arguments: &str) {
 fn common_key_and_certificate_formats_are_read() {
     let files = CertFiles::new();
     let directory = files.0.path();
-    let make = |kind: &str| {
+    let generate_key_and_certificate = |kind: &str| {
         run_openssl(
             directory,
             &format!("req -x509 -newkey {kind} -nodes -keyout pkcs8.pem -out cert.pem -subj /CN=localhost -days 9"),
         );
     };
-    make("rsa:2048");
+
+    generate_key_and_certificate("rsa:2048");
     run_openssl(directory, "rsa -in pkcs8.pem -traditional -out pkcs1.pem");
     for key in ["pkcs8.pem", "pkcs1.pem"] {
         PortTls::open(&directory.join("cert.pem"), &directory.join(key)).expect(key);
     }
-    make("ec -pkeyopt ec_paramgen_curve:P-256");
+
+    generate_key_and_certificate("ec -pkeyopt ec_paramgen_curve:P-256");
     run_openssl(directory, "ec -in pkcs8.pem -out sec1.pem");
     run_openssl(directory, "ecparam -name prime256v1 -out parameters.pem");
     let read = |name: &str| std::fs::read_to_string(directory.join(name)).unwrap();
@@ -315,9 +331,11 @@ fn common_key_and_certificate_formats_are_read() {
     for key in ["pkcs8.pem", "sec1.pem", "both.pem"] {
         PortTls::open(&directory.join("cert.pem"), &directory.join(key)).expect(key);
     }
+
     // HAProxy uses one file for key and certificates.
     files.write("all.pem", &(read("cert.pem") + &read("pkcs8.pem")));
     PortTls::open(&directory.join("all.pem"), &directory.join("all.pem")).expect("all.pem");
+
     run_openssl(directory, "pkcs8 -topk8 -in pkcs8.pem -out locked.pem -passout pass:secret");
     for (cert, key, why) in [
         ("cert.pem", "key.pem", "is not the key of the certificate"),

@@ -82,9 +82,9 @@ impl ClientPortFixture {
         let address = listener.local_addr().unwrap().to_string();
         let admit = Arc::new(AtomicBool::new(true));
         let ready = Arc::new(AtomicBool::new(true));
-        let check = |flag: &Arc<AtomicBool>, word| {
+        let check = |flag: &Arc<AtomicBool>, reason| {
             let flag = flag.clone();
-            Arc::new(move || if flag.load(SeqCst) { Ok(()) } else { Err(word) })
+            Arc::new(move || if flag.load(SeqCst) { Ok(()) } else { Err(reason) })
                 as moim::client::accept::health_and_admission::HealthCheckFn
         };
         let gate = AdmissionGate {
@@ -232,7 +232,9 @@ pub async fn read_http_response(tcp: &mut TcpStream) -> (u16, String) {
     timeout(TEST_WAIT_TIMEOUT, tcp.read_to_end(&mut bytes)).await.expect("closed in time").ok();
     let text = String::from_utf8(bytes).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
-    (head.get(9..12).and_then(|status| status.parse().ok()).unwrap_or(0), body.to_owned())
+    let status_digits = head.get("HTTP/1.1 ".len().."HTTP/1.1 200".len());
+    let status = status_digits.and_then(|digits| digits.parse().ok()).unwrap_or(0);
+    (status, body.to_owned())
 }
 
 /// Returns the next message, skipping Engine.IO's pings, which may arrive at any time.

@@ -42,12 +42,12 @@ struct Whisper {
 #[tokio::main]
 async fn main() -> Result<(), moim::Error> {
     let players = PlayerCount::default();
-    let checks = Arc::new(AtomicUsize::new(0));
+    let ticket_checks = Arc::new(AtomicUsize::new(0));
     let handlers = Handlers::default();
     let cluster = handlers.cluster();
     let handlers = handlers
         .state(players.clone())
-        .admit(TABLE_NAMESPACE, move |client| check_ticket(client, checks.fetch_add(1, Relaxed)))
+        .admit(TABLE_NAMESPACE, move |client| check_ticket(client, ticket_checks.fetch_add(1, Relaxed)))
         .on(TABLE_NAMESPACE, on_connect)
         .middleware(TABLE_NAMESPACE, validate_event)
         .middleware_with_verdict(TABLE_NAMESPACE, roll_dice)
@@ -61,8 +61,8 @@ async fn main() -> Result<(), moim::Error> {
 
 /// Admits clients that have a ticket. Every third check fails as if the ticket service were down, and the client
 /// retries automatically.
-async fn check_ticket(client: Handshake, nth: usize) -> Result<(), Refusal> {
-    if nth.is_multiple_of(3) {
+async fn check_ticket(client: Handshake, check_number: usize) -> Result<(), Refusal> {
+    if check_number.is_multiple_of(3) {
         return Err(Refusal::ForNow);
     }
     match client.auth::<Auth>() {

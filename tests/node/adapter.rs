@@ -29,18 +29,18 @@ async fn query(client: &SocketIoTestClient, event: &str, payload: Value) -> BTre
 
 /// Returns the sids of the clients that received the event `name`. A later `fence` event, which takes the same path,
 /// shows that nothing is still in flight.
-async fn event_recipients(by: &SocketIoTestClient, clients: &[SocketIoTestClient], name: &str) -> BTreeSet<String> {
-    by.emit_and_await_ack("fence", json!(null)).await;
-    let mut received = BTreeSet::new();
+async fn event_recipients(sender: &SocketIoTestClient, clients: &[SocketIoTestClient], name: &str) -> BTreeSet<String> {
+    sender.emit_and_await_ack("fence", json!(null)).await;
+    let mut recipients = BTreeSet::new();
     for client in clients {
         client.expect_event("fence").await;
         match client.take_events(name).len() {
             0 => {}
-            1 => _ = received.insert(client.sid.clone()),
+            1 => _ = recipients.insert(client.sid.clone()),
             more => panic!("{} received {name} {more} times", client.sid),
         }
     }
-    received
+    recipients
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,22 +95,23 @@ async fn broadcasts_select_by_room_sender_and_node() {
         "a client in both rooms gets it once"
     );
     a.emit_and_await_ack("to_room", json!(["few"])).await;
-    assert_eq!(
-        event_recipients(a, &clients, "to_room").await,
-        without(&clients.iter().filter(|x| x.sid != b.sid).collect::<Vec<_>>())
-    );
+    let only_b = client_sids(&clients[1..2]);
+    assert_eq!(event_recipients(a, &clients, "to_room").await, only_b);
     c.emit_and_await_ack("to_room", json!([a.sid])).await;
     assert_eq!(event_recipients(c, &clients, "to_room").await, client_sids(&clients[..1]), "a socket's own room");
+
     a.emit_and_await_ack("within_room", json!(["few"])).await;
     assert_eq!(event_recipients(a, &clients, "within_room").await, client_sids(&clients[..2]));
     c.emit_and_await_ack("except_rooms", json!(["other"])).await;
     assert_eq!(event_recipients(c, &clients, "except_rooms").await, without(&[b]));
     c.emit_and_await_ack("except_rooms", json!([a.sid, b.sid])).await;
     assert_eq!(event_recipients(c, &clients, "except_rooms").await, without(&[a, b]));
+
     for client in &clients[..3] {
         client.emit_and_await_ack("local", json!(null)).await;
-        let here = clients.iter().filter(|other| other.node == client.node).map(|other| other.sid.clone()).collect();
-        assert_eq!(event_recipients(client, &clients, "local").await, here);
+        let same_node =
+            clients.iter().filter(|other| other.node == client.node).map(|other| other.sid.clone()).collect();
+        assert_eq!(event_recipients(client, &clients, "local").await, same_node);
     }
     cluster.stop().await;
 }
@@ -127,6 +128,7 @@ async fn acks_come_back_from_all_nodes() {
     // Acks carry the public sids, which clients know.
     let all: BTreeSet<String> = client_sids(&clients);
     assert_eq!(query(&clients[0], "who_acks", json!(null)).await, all);
+
     // A missing ack becomes an error after the timeout, without affecting the others.
     clients[4].set_auto_ack(false);
     let began = Instant::now();
@@ -148,6 +150,7 @@ async fn sockets_and_rooms_are_seen_and_moved_from_any_node() {
         assert_eq!(json_to_unique_strings(&fetched[0]), client_sids(&clients), "public sids, and no Engine.IO id");
         assert_eq!(query(client, "rooms", json!(null)).await, initial_rooms);
     }
+
     let a = &clients[0];
     a.emit_and_await_ack("join_room", json!(null)).await;
     let joined: BTreeSet<String> = initial_rooms.iter().cloned().chain(["room7".to_owned()]).collect();
@@ -183,6 +186,7 @@ async fn remote_socket_operations_reach_only_their_target() {
     for client in &clients {
         assert!(client.take_events("emit").is_empty(), "no other client received it");
     }
+
     for (from, to) in [(0, 3), (0, 4), (0, 5)] {
         clients[from].emit_and_await_ack("disconnect_remote_sock", json!(clients[to].sid)).await;
         clients[to].wait_disconnected().await;
@@ -201,8 +205,8 @@ async fn remote_socket_operations_reach_only_their_target() {
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_socket_follows_its_client_across_nodes() {
     let cluster = ChildProcessCluster::start().await;
-    let [here, _, mut client] = cluster.connect_clients(3).await.try_into().ok().unwrap();
-    here.emit_and_await_ack("keep_remote_sock", json!(client.sid)).await;
+    let [holder, _, mut client] = cluster.connect_clients(3).await.try_into().ok().unwrap();
+    holder.emit_and_await_ack("keep_remote_sock", json!(client.sid)).await;
     // The client moves to a third node, to the handler's own node, and back to where it was fetched.
     for node in [2, 1, 0, 2] {
         if client.node != node {
@@ -212,10 +216,11 @@ async fn remote_socket_follows_its_client_across_nodes() {
             client = moved;
             // A linearizable read makes sure that the handler's node has applied the move.
             let path = format!("/v1/sids/{}?consistency=linearizable", client.sid);
-            assert!(http::send_http_get(cluster.admin_addresses[0], &path).await.unwrap().0.contains(" 200 "));
+            let (head, _) = http::send_http_get(cluster.admin_addresses[0], &path).await.unwrap();
+            assert!(head.contains(" 200 "));
         }
-        here.emit_and_await_ack("emit_to_kept_sock", json!(null)).await;
-        assert_eq!(client.expect_event("kept").await[0], json!(format!("hello from {}", here.sid)), "on node {node}");
+        holder.emit_and_await_ack("emit_to_kept_sock", json!(null)).await;
+        assert_eq!(client.expect_event("kept").await[0], json!(format!("hello from {}", holder.sid)), "on node {node}");
     }
     cluster.stop().await;
 }
@@ -246,24 +251,24 @@ async fn slow_consumer_is_cut_without_affecting_others() {
 async fn dead_node_does_not_block_the_others() {
     let mut cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(9).await;
-    let (here, doomed): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
+    let (survivors, doomed): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
         clients.into_iter().partition(|client| client.node != 2);
     for client in &doomed[1..] {
         client.set_auto_ack(false);
     }
     // Acks that a dead node still owes fail immediately, not after the 30 s timeout.
-    let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
-    wait_for_ack_from(&here[0], &doomed[0]).await;
+    let pending = survivors[0].emit_with_ack("acks_within", json!(30_000)).await;
+    wait_for_ack_from(&survivors[0], &doomed[0]).await;
     cluster.kill_node(2).await;
     let acks = pending.await.unwrap();
-    for client in &here {
+    for client in &survivors {
         assert_eq!(acks[0][&client.sid], json!("ok"), "{acks}");
     }
     assert_eq!(acks[0][&doomed[0].sid], json!("ok"), "acks that had come are kept");
     for client in &doomed[1..] {
         assert!(acks[0][&client.sid].as_str().unwrap().contains("Closed"), "{acks}");
     }
-    assert_surviving_nodes_work(&here).await;
+    assert_surviving_nodes_work(&survivors).await;
     cluster.stop().await;
 }
 
@@ -271,20 +276,20 @@ async fn dead_node_does_not_block_the_others() {
 async fn hung_node_does_not_block_the_others() {
     let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(9).await;
-    let (here, doomed): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
+    let (survivors, doomed): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
         clients.into_iter().partition(|client| client.node != 2);
     for client in &doomed[1..] {
         client.set_auto_ack(false);
     }
-    let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
-    wait_for_ack_from(&here[0], &doomed[0]).await;
+    let pending = survivors[0].emit_with_ack("acks_within", json!(30_000)).await;
+    wait_for_ack_from(&survivors[0], &doomed[0]).await;
     cluster.pause_node(2);
     let acks = pending.await.unwrap();
     assert_eq!(acks[0].as_object().unwrap().len(), 9, "{acks}");
     for client in &doomed[1..] {
         assert!(acks[0][&client.sid].as_str().unwrap().contains("Closed"), "{acks}");
     }
-    assert_surviving_nodes_work(&here).await;
+    assert_surviving_nodes_work(&survivors).await;
     cluster.stop().await;
 }
 
@@ -294,15 +299,15 @@ async fn wait_for_ack_from(requester: &SocketIoTestClient, responder: &SocketIoT
 }
 
 /// Checks that everything works for the clients of the surviving nodes.
-async fn assert_surviving_nodes_work(here: &[SocketIoTestClient]) {
-    let done = async |name: &str| here[0].emit_and_await_ack(name, json!(null)).await;
-    assert_eq!(json_to_unique_strings(&done("fetch_sockets").await[0]), client_sids(here));
-    assert_eq!(json_to_unique_strings(&done("broadcast_with_ack").await[0]).len(), here.len());
-    done("rooms").await;
-    done("join_room").await;
-    done("leave_room").await;
-    done("broadcast").await;
-    for client in here {
+async fn assert_surviving_nodes_work(survivors: &[SocketIoTestClient]) {
+    let request = async |name: &str| survivors[0].emit_and_await_ack(name, json!(null)).await;
+    assert_eq!(json_to_unique_strings(&request("fetch_sockets").await[0]), client_sids(survivors));
+    assert_eq!(json_to_unique_strings(&request("broadcast_with_ack").await[0]).len(), survivors.len());
+    request("rooms").await;
+    request("join_room").await;
+    request("leave_room").await;
+    request("broadcast").await;
+    for client in survivors {
         client.expect_event("broadcast").await;
         let rooms = query(client, "own_rooms", json!(null)).await;
         assert!(rooms.contains("room7") && !rooms.contains("room4"));

@@ -74,6 +74,7 @@ async fn all_error_responses_have_the_same_json_shape() {
         assert_eq!((actual_status, &body["error"]["code"]), (status, &json!(code)), "{method} {path}: {body}");
         assert!(body["error"]["message"].as_str().is_some_and(|text| !text.is_empty()), "{method} {path}: {body}");
     }
+
     for (method, path, hint) in [
         ("POST", "/v1/rooms/a%2Fb", "accepts GET or DELETE"),
         ("GET", "/v1/drain", "accepts POST"),
@@ -82,6 +83,7 @@ async fn all_error_responses_have_the_same_json_shape() {
         let (_, body) = node.admin_request_json(method, path).await;
         assert!(body["error"]["message"].as_str().is_some_and(|text| text.contains(hint)), "{method} {path}: {body}");
     }
+
     assert_eq!(node.try_admin_get("/readyz?unknown=1").await.expect("a response").0, 200, "a probe accepts any query");
     assert_eq!(node.try_admin_get("/v1/rooms?ns=/group-chat").await.expect("a response").0, 200, "nobody is there yet");
     assert_eq!(node.try_admin_get("/readyz").await, Some((200, "ready".to_owned())), "nothing was drained by that");
@@ -94,7 +96,7 @@ async fn admin_lists_are_paged_without_gaps_and_are_consistent() {
     let names: Vec<String> = (0..5).map(|i| format!("room-{i}")).collect();
     let rooms: Vec<&str> = names.iter().map(String::as_str).chain(["elsewhere"]).collect();
     let _ann = node.connect_client("ann", &rooms).await;
-    let _again = node.connect_client("ann", &[]).await;
+    let _ann_again = node.connect_client("ann", &[]).await;
     let _bo = node.connect_client("bo", &["room-0"]).await;
 
     let pages = async |path: &str, list: &str, key: &str| {
@@ -187,14 +189,17 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
         let (status, response) = emit(body.clone()).await;
         assert_eq!((status, &response["error"]["code"]), (400, &json!("bad_request")), "{body}");
     }
+
     // Database ids are often numbers, so operators may send them unquoted, as clients can.
     let (status, joined) = node.admin_post("/v1/users/bo/join", r#"{ "room": 42 }"#).await;
     assert_eq!((status, &joined["room"]), (200, &json!("42")));
     assert_eq!(recipient_count(json!({ "rooms": [42], "users": [7], "event": "x" })).await, json!(1));
     assert_eq!(node.admin_post("/v1/rooms/42/messages", r#"{ "text": "x", "user": 7 }"#).await.0, 200);
     assert_eq!(node.admin_get_json("/v1/rooms/42/messages").await["messages"][1]["user"], json!("7"));
+
     let (status, response) = emit(json!({ "ns": "/nothing", "rooms": ["here"], "event": "x" })).await;
     assert_eq!((status, &response["error"]["code"]), (404, &json!("not_found")), "nobody can be there");
+
     // A body one byte over the limit is refused.
     let event = json!({ "rooms": ["here"], "event": "x", "args": [""] });
     let blob = "x".repeat((1 << 20) + 1 - event.to_string().len());
@@ -216,7 +221,8 @@ async fn a_client_that_does_not_read_is_cut_off_and_counted() {
     let large = json!({ "users": ["ann"], "event": "x", "args": ["x".repeat(1_000_000)] }).to_string();
     // The kernel's buffers hold a few events and the queue holds one. After that, the client is disconnected.
     for _ in 0..64 {
-        if node.admin_post("/v1/emit", &large).await.1["sockets"] == json!(0) || slow_consumer_count().await == "1" {
+        let (_, response) = node.admin_post("/v1/emit", &large).await;
+        if response["sockets"] == json!(0) || slow_consumer_count().await == "1" {
             break;
         }
     }
@@ -230,8 +236,8 @@ async fn a_client_that_does_not_read_is_cut_off_and_counted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_request_does_not_block_shutdown() {
     let node = SingleNodeFixture::start().await;
-    let mut half = TcpStream::connect(node.admin).await.expect("a connection");
-    half.write_all(b"GET /v1/cluster HTTP/1.1\r\nHost: local").await.expect("sent");
+    let mut partial_head = TcpStream::connect(node.admin).await.expect("a connection");
+    partial_head.write_all(b"GET /v1/cluster HTTP/1.1\r\nHost: local").await.expect("sent");
     // Request bodies have no timeout, so a node that waited for this one would never exit.
     let mut bodiless = TcpStream::connect(node.admin).await.expect("a connection");
     let head = "POST /v1/emit HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n";

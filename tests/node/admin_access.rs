@@ -61,16 +61,24 @@ fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
     }
 }
 
+struct RoleToken {
+    role: Role,
+    token: String,
+    line: String,
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn each_route_is_for_the_roles_that_may_use_it() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("operators");
-    let tokens = Role::ALL.map(|role| (role, create_admin_token(role.as_str(), "ada")));
-    fs::write(&file, tokens.each_ref().map(|(_, (_, line))| format!("{line}\n")).concat()).expect("written");
+    let tokens = Role::ALL.map(|role| {
+        let (token, line) = create_admin_token(role.as_str(), "ada");
+        RoleToken { role, token, line }
+    });
+    fs::write(&file, tokens.each_ref().map(|entry| format!("{}\n", entry.line)).concat()).expect("written");
     let node = start_node_with_admin_tokens(&file).await;
 
-    let (_, (_, line)) = &tokens[2];
-    let hash = line.rsplit(' ').next().expect("a hash");
+    let hash = tokens[2].line.rsplit(' ').next().expect("a hash");
     let invalid_tokens = [None, Some("0".repeat(64)), Some(hash.to_owned()), Some(String::new())];
     let mut paths: Vec<&str> = ROUTES.iter().map(|route| route.path).chain(["/v1/nothing"]).collect();
     paths.dedup();
@@ -87,7 +95,7 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
                 let status = remote_admin_request_status(&node, method, &url_path, token.as_deref()).await;
                 assert_eq!(status, if is_open { 200 } else { 401 }, "{method} {path} with the token {token:?}");
             }
-            for (role, (token, _)) in &tokens {
+            for RoleToken { role, token, .. } in &tokens {
                 let status = remote_admin_request_status(&node, method, &url_path, Some(token)).await;
                 let refused = !is_open && !role_may_use_route(*role, method, path);
                 assert_eq!(status == 403, refused, "{method} {path} for {role}: {status}");
@@ -99,9 +107,10 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
             }
         }
     }
-    let [(_, (metrics, _)), (_, (monitor, _)), ..] = &tokens;
+
+    let [RoleToken { token: metrics_token, .. }, RoleToken { token: monitor_token, .. }, ..] = &tokens;
     let (_, scraped) = node
-        .admin_request("GET", "/metrics", &format!("Host: a\r\nAuthorization: Bearer {metrics}\r\n"))
+        .admin_request("GET", "/metrics", &format!("Host: a\r\nAuthorization: Bearer {metrics_token}\r\n"))
         .await
         .expect("a response");
     for cause in ["no_token", "unknown_token", "role"] {
@@ -109,8 +118,12 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
         let count = scraped.lines().find_map(|line| line.strip_prefix(&name)).expect("it exists");
         assert_ne!(count, "0", "{cause}");
     }
+
     let verbose = async |token| remote_admin_request_status(&node, "GET", "/readyz?verbose", token).await;
-    assert_eq!((verbose(None).await, verbose(Some(metrics)).await, verbose(Some(monitor)).await), (401, 403, 200));
+    assert_eq!(verbose(None).await, 401);
+    assert_eq!(verbose(Some(metrics_token)).await, 403);
+    assert_eq!(verbose(Some(monitor_token)).await, 200);
+
     let (_, error) = node.admin_request("GET", "/v1/cluster", "Host: a\r\n").await.expect("a response");
     let error: Value = serde_json::from_str(&error).expect("JSON");
     assert_eq!(error["error"]["code"], json!("unauthorized"));
@@ -138,6 +151,7 @@ async fn token_file_is_reloaded() {
     fs::write(&file, format!("{old_line}\n{new_line}\n")).expect("written");
     wait_for_new_token_status(200).await;
     assert_eq!(read(&old).await, 200, "both are valid during a rotation");
+
     let mut stream = TcpStream::connect(node.admin).await.expect("a connection");
     let request =
         format!("GET /v1/events HTTP/1.1\r\nhost: a\r\nconnection: close\r\nauthorization: Bearer {new}\r\n\r\n");
@@ -171,6 +185,7 @@ async fn commands_take_a_token_from_a_file_or_the_environment() {
 
     let (code, error) = run(&["status", "--admin", &admin], &[]).await;
     assert!(code == Some(1) && error.contains("--admin-token-file"), "{error}");
+
     // Simulate a node that is down by closing every connection. The command then tries the next address.
     let down = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let down_address = down.local_addr().expect("bound").to_string();
@@ -179,12 +194,14 @@ async fn commands_take_a_token_from_a_file_or_the_environment() {
     for flag in ["--admin-token-file", "--token-file"] {
         assert_eq!(run(&["status", "--admin", &both, flag, &token_file], &[]).await, (Some(0), String::new()));
     }
+
     for (name, value) in [("MOIM_ADMIN_TOKEN_FILE", &token_file), ("MOIM_TOKEN", &token)] {
         let variables = [("MOIM_NODES", &*admin), ("MOIM_ADMIN", &*down_address), (name, value)];
         assert_eq!(run(&["node", "list"], &variables).await, (Some(0), String::new()), "{name}");
     }
     assert_eq!(run(&["status"], &[("MOIM_ADMIN", &admin), ("MOIM_TOKEN", &token)]).await.0, Some(0));
     assert_eq!(run(&["undrain", "node1", "--admin", &admin, "--token-file", &token_file], &[]).await.0, Some(0));
+
     let (code, error) = run(&["undrain", "node1", "--admin", &admin], &[("MOIM_TOKEN", &reader)]).await;
     assert!(code == Some(1) && error.contains("the operate role"), "{error}");
     let (code, error) = run(&["status", "--token-file", "/nowhere"], &[]).await;

@@ -109,11 +109,11 @@ async fn table_of_routes_has_each_route_and_no_success_is_shown_as_an_error() {
 async fn page_of_metrics_has_each_metric() {
     let node = SingleNodeFixture::start().await;
     let (_, scraped) = node.try_admin_get("/metrics").await.expect("a response");
-    let of_node = scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    let node_metrics = scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
     // Only a node with workers reports these, so take them from the source.
-    let of_workers = include_str!("../../src/admin/monitoring/worker_metrics.rs").split('"');
+    let worker_source_strings = include_str!("../../src/admin/monitoring/worker_metrics.rs").split('"');
     let is_metric = |name: &&str| name.starts_with("moim_") || name.starts_with("process_");
-    let metrics: BTreeSet<_> = of_node.chain(of_workers.filter(is_metric)).collect();
+    let metrics: BTreeSet<_> = node_metrics.chain(worker_source_strings.filter(is_metric)).collect();
     assert_eq!(code_in_first_column(METRICS_PAGE).filter(is_metric).collect::<BTreeSet<_>>(), metrics);
     node.stop().await;
 }

@@ -95,6 +95,7 @@ async fn event_flood_is_throttled_and_then_rate_limited() {
     let node = NodeWithLimits::start(|config| config.limits.events = 100).await;
     let mut loud = node.connect_client().await;
     let mut quiet = node.connect_client().await;
+
     let began = Instant::now();
     let acks = flood_events(&mut loud, 1800).await;
     assert!(began.elapsed() > Duration::from_secs(2), "500 at once, then 400 a second: {:?}", began.elapsed());
@@ -106,19 +107,21 @@ async fn event_flood_is_throttled_and_then_rate_limited() {
             .all(|response| response["error"]["code"] == "rate_limited" && response["error"]["retry"] == true)
     );
     assert!(node.limit_hit_count("events").await > 0);
+
     let calm = async {
         while flood_events(&mut loud, 1).await[0]["ok"] != true {
             sleep(Duration::from_millis(50)).await;
         }
     };
     timeout(TEST_WAIT_TIMEOUT, calm).await.expect("it is served again once it has slowed down");
-    let without_end = async {
+
+    let endless_flood = async {
         loop {
             flood_events(&mut loud, 100).await;
         }
     };
     tokio::select! {
-        () = without_end => {}
+        () = endless_flood => {}
         acks = flood_events(&mut quiet, 1) => assert_eq!(acks[0]["ok"], true, "its neighbour is served meanwhile"),
     }
 }
@@ -174,6 +177,7 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
             }
         }
     };
+
     let mut accepted = Vec::new();
     for room in ["a", "b", "c", "d"] {
         let mut count = 0;
@@ -215,6 +219,7 @@ async fn connect_rate_limit_admits_returning_clients_first() {
     // Wait for `ready`, because a client that leaves earlier has its session closed immediately.
     assert!(next_websocket_text(&mut ws).await.unwrap().contains("ready"));
     drop(ws);
+
     let began = Instant::now();
     let mut new_clients = Vec::new();
     for _ in 0..20 {
@@ -242,13 +247,14 @@ async fn connect_rate_limit_admits_returning_clients_first() {
 async fn full_node_is_not_ready_but_live() {
     let node = NodeWithLimits::start(|config| config.limits.connections = 2).await;
     let clients = [node.connect_client().await, node.connect_client().await];
-    let get = async |at: SocketAddr, path: &str| {
-        http::try_http_request(at, "GET", path, http::LOCALHOST_HOST_HEADER, "").await.expect("a response")
+    let get = async |address: SocketAddr, path: &str| {
+        http::try_http_request(address, "GET", path, http::LOCALHOST_HOST_HEADER, "").await.expect("a response")
     };
-    let full = async |at| get(at, "/readyz").await == (503, "full".to_owned());
-    let both = async { while !(full(node.client_address).await && full(node.admin).await) {} };
+    let reports_full = async |address| get(address, "/readyz").await == (503, "full".to_owned());
+    let both = async { while !(reports_full(node.client_address).await && reports_full(node.admin).await) {} };
     timeout(TEST_WAIT_TIMEOUT, both).await.expect("both ports report it");
     assert_eq!(get(node.client_address, "/livez").await, (200, "live".to_owned()));
+
     let cluster: Value = serde_json::from_str(&get(node.admin, "/v1/cluster").await.1).expect("JSON");
     let [warnings, ready] = ["warnings", "ready"].map(|field| &cluster["nodes"][0][field]);
     assert!(ready == true && warnings[0].as_str().is_some_and(|why| why.contains("limits.connections")), "{cluster}");
@@ -259,9 +265,16 @@ async fn full_node_is_not_ready_but_live() {
 
 const POLLING_HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
+#[derive(PartialEq)]
+enum AddressSource {
+    ForwardedHeader,
+    ProxyProtocol,
+}
+
 /// Starts a client port behind a local balancer, with a limit of two sessions per client address.
-async fn start_address_limited_port(speaks_proxy: bool) -> client_port::ClientPortFixture {
-    let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", speaks_proxy).unwrap();
+async fn start_address_limited_port(source: AddressSource) -> client_port::ClientPortFixture {
+    let proxy_protocol = source == AddressSource::ProxyProtocol;
+    let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", proxy_protocol).unwrap();
     client_port::ClientPortFixture::start(client::ClientPortLimits {
         proxies,
         address_limit: AddressConnectionLimit::new(2, Default::default()),
@@ -280,19 +293,20 @@ async fn send_polling_handshake(node: &client_port::ClientPortFixture, preamble:
 
 /// Reads a response's status without closing the connection.
 async fn read_http_status(tcp: &mut TcpStream) -> String {
-    let mut start = [0; 12];
-    tokio::io::AsyncReadExt::read_exact(tcp, &mut start).await.unwrap();
-    String::from_utf8(start[9..].to_vec()).unwrap()
+    let mut status_line = [0; "HTTP/1.1 200".len()];
+    tokio::io::AsyncReadExt::read_exact(tcp, &mut status_line).await.unwrap();
+    String::from_utf8(status_line["HTTP/1.1 ".len()..].to_vec()).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_are_limited_per_forwarded_address() {
-    let node = start_address_limited_port(false).await;
+    let node = start_address_limited_port(AddressSource::ForwardedHeader).await;
     for (address, wanted) in
         [("203.0.113.9", "200"), ("203.0.113.9", "200"), ("203.0.113.9", "503"), ("203.0.113.8", "200")]
     {
         assert_eq!(read_http_status(&mut send_polling_handshake(&node, "", address).await).await, wanted, "{address}");
     }
+
     // The WebSocket is accepted and then closed, because a refused upgrade would leave the client on long-polling
     // permanently.
     let request = node.browser_handshake().with_header("x-forwarded-for", "203.0.113.9");
@@ -301,6 +315,7 @@ async fn sessions_are_limited_per_forwarded_address() {
     assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("0{"));
     let message = next_non_ping_message(&mut ws).await;
     assert!(matches!(message, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1012));
+
     // A slot becomes free when its session ends.
     node.transports.all().iter().for_each(|transport| transport.cut());
     let again = async {
@@ -313,7 +328,7 @@ async fn sessions_are_limited_per_forwarded_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_are_limited_per_proxy_protocol_address() {
-    let node = start_address_limited_port(true).await;
+    let node = start_address_limited_port(AddressSource::ProxyProtocol).await;
     let header = "PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n";
     let mut one = send_polling_handshake(&node, header, "").await;
     let mut two = send_polling_handshake(&node, header, "").await;

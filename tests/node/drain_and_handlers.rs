@@ -203,6 +203,7 @@ async fn tiny_text_limit_allows_connects_and_reports_too_large() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_recovers_messages_that_each_fill_its_queue() {
     const LARGE_MESSAGE_BYTES: usize = 1000 << 10;
+    const MESSAGE_COUNT: usize = 12;
     let node = NodeWithAppHandlers::with_config(Handlers::default(), |config| {
         config.limits.text = LARGE_MESSAGE_BYTES + 2;
         config.limits.queue_bytes = 1 << 20;
@@ -221,7 +222,7 @@ async fn client_recovers_messages_that_each_fill_its_queue() {
     let mut sender = node.connect_client().await;
     send_packet(&mut sender, r#"421["join","r"]"#).await;
     wait_for_packet(&mut sender, "431").await;
-    for _ in 0..12 {
+    for _ in 0..MESSAGE_COUNT {
         send_packet(
             &mut sender,
             &format!(r#"422["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(LARGE_MESSAGE_BYTES)),
@@ -235,20 +236,20 @@ async fn client_recovers_messages_that_each_fill_its_queue() {
     socket2::SockRef::from(back.get_ref()).set_recv_buffer_size(64 << 10).expect("it is open");
     send_packet(&mut back, &format!(r#"40{{"user":"away","pid":{}}}"#, reply["pid"])).await;
     assert!(wait_for_packet(&mut back, r#"42["ready""#).await.contains(r#""recovered":true"#));
-    for _ in 0..12 {
+    for _ in 0..MESSAGE_COUNT {
         wait_for_packet(&mut back, r#"42["message""#).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejoined_socket_stays_listed_when_its_old_socket_is_dropped() {
-    let kept = Arc::new(Mutex::new(None));
+    let last_socket = Arc::new(Mutex::new(None));
     let handlers = Handlers::default().on_connect("/kept", move |socket: SocketRef| {
         socket.on("who", async |io: SocketIo, ack: AckSender| {
             let all = io.of("/kept").expect("it is served").fetch_sockets().await.expect("fetched");
             ack.send(&all.len()).ok();
         });
-        drop(kept.lock().expect("no panic").replace(socket));
+        drop(last_socket.lock().expect("no panic").replace(socket));
         std::future::ready(())
     });
     let node = NodeWithAppHandlers::start(handlers).await;

@@ -64,6 +64,7 @@ async fn fill_room_with_members(data: &Path, port: TcpListener) -> Vec<Vec<Effec
         disk: Default::default(),
     };
     let (store, Feeds { mut plays, .. }) = Box::pin(Store::open(config, port.try_into().unwrap())).await.unwrap();
+
     let player = tokio::spawn(async move {
         while let Some(play) = plays.recv().await {
             let Play::Commands(commands) = play else { continue };
@@ -78,6 +79,7 @@ async fn fill_room_with_members(data: &Path, port: TcpListener) -> Vec<Vec<Effec
         }
     };
     timeout(TEST_WAIT_TIMEOUT, at_level).await.unwrap();
+
     let ns = Namespace::new("/").unwrap();
     let room = Room::new("large").unwrap();
     let mut effects = Vec::new();
@@ -188,10 +190,11 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     let mut joiner = ChatTestClient::connect(client, "joiner").await;
     let (ack, bytes) = joiner.request("join", json!("large")).await;
     assert_eq!(ack["count"], json!(LARGE_ROOM_MEMBER_COUNT + 2));
-    let first: Vec<String> = (0..99).map(|n| nth_room_member(n).as_str().to_owned()).collect();
+    let first_members: Vec<String> = (0..99).map(|n| nth_room_member(n).as_str().to_owned()).collect();
     let listed: Vec<&str> = ack["users"].as_array().unwrap().iter().map(|user| user.as_str().unwrap()).collect();
     assert_eq!(listed.len(), 100, "the first of them");
-    assert_eq!((listed[0], &listed[1..]), ("joiner", first.iter().map(String::as_str).collect::<Vec<_>>().as_slice()));
+    assert_eq!(listed[0], "joiner");
+    assert_eq!(listed[1..], first_members);
     assert!(bytes < 100 * 20 + 200, "{bytes} bytes");
 
     // No client is notified of the joins, leaves or presence of others.
@@ -199,6 +202,7 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     assert_eq!(member.events[0][1]["rooms"], json!(["large"]));
     member.send("41".to_owned()).await;
     joiner.send("41".to_owned()).await;
+
     let mut members = BTreeSet::new();
     let mut after = Value::Null;
     let mut pages = 0;
@@ -217,9 +221,10 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
         }
     }
     assert_eq!((pages, members.len()), (21, LARGE_ROOM_MEMBER_COUNT + 2), "each once");
+
     watcher.request("message", json!({ "room": "large", "text": "mark" })).await;
     let received = watcher.events_named(&["joined", "left", "online", "offline"]);
-    assert!(matches!(received[..], [own] if own[0] == "joined" && own[1]["user"] == "watcher"), "{received:?}");
+    assert!(matches!(received[..], [event] if event[0] == "joined" && event[1]["user"] == "watcher"), "{received:?}");
 
     running.request_stop();
     running.exit_result(TEST_WAIT_TIMEOUT).await.unwrap();

@@ -15,6 +15,14 @@ use crate::harness::{
     ports::reserve_addresses,
 };
 
+/// A command's exit code, stdout and stderr.
+#[derive(Debug, PartialEq)]
+struct CliOutput {
+    code: Option<i32>,
+    out: String,
+    error: String,
+}
+
 struct MembershipTestNode {
     name: String,
     admin: SocketAddr,
@@ -31,7 +39,7 @@ impl MembershipTestCluster {
     /// Starts three voters and waits until they are ready.
     async fn start() -> Self {
         let addresses = reserve_addresses(9);
-        let peers = (0..3).map(|i| addresses[i * 3].to_string()).collect();
+        let peers = addresses.iter().step_by(3).map(SocketAddr::to_string).collect();
         let mut cluster = Self { nodes: Vec::new(), peers };
         for i in 0..3 {
             cluster.add_node(&format!("node{}", i + 1), &addresses[i * 3..i * 3 + 3], Some(3));
@@ -50,31 +58,31 @@ impl MembershipTestCluster {
         self.nodes.push(MembershipTestNode { name: name.to_owned(), admin, running, _data: data });
     }
 
-    async fn wait_ready(&self, i: usize) {
-        http::wait_for_node_ready(self.nodes[i].admin).await;
+    async fn wait_ready(&self, node: usize) {
+        http::wait_for_node_ready(self.nodes[node].admin).await;
     }
 
-    async fn admin_request(&self, i: usize, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
-        http::try_http_request(self.nodes[i].admin, method, path, http::LOCALHOST_HOST_HEADER, body).await
+    async fn admin_request(&self, node: usize, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
+        http::try_http_request(self.nodes[node].admin, method, path, http::LOCALHOST_HOST_HEADER, body).await
     }
 
-    async fn admin_request_json(&self, i: usize, method: &str, path: &str, body: Value) -> (u16, Value) {
+    async fn admin_request_json(&self, node: usize, method: &str, path: &str, body: Value) -> (u16, Value) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let (status, response) = self.admin_request(i, method, path, &body).await.expect("a response");
+        let (status, response) = self.admin_request(node, method, path, &body).await.expect("a response");
         (status, serde_json::from_str(&response).unwrap_or_else(|_| panic!("{path} is not JSON: {response}")))
     }
 
-    async fn list_nodes(&self, i: usize) -> Value {
-        let (status, body) = self.admin_request_json(i, "GET", "/v1/nodes", Value::Null).await;
+    async fn list_nodes(&self, node: usize) -> Value {
+        let (status, body) = self.admin_request_json(node, "GET", "/v1/nodes", Value::Null).await;
         assert_eq!(status, 200, "{body}");
         body
     }
 
-    /// Polls `/v1/nodes` of node `i` until the response satisfies `holds`.
-    async fn wait_for_node_list(&self, i: usize, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    /// Polls `/v1/nodes` of `node` until the response satisfies `holds`.
+    async fn wait_for_node_list(&self, node: usize, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let seen = async {
             loop {
-                let nodes = self.list_nodes(i).await;
+                let nodes = self.list_nodes(node).await;
                 if holds(&nodes) {
                     return nodes;
                 }
@@ -83,7 +91,7 @@ impl MembershipTestCluster {
         };
         match timeout(TEST_WAIT_TIMEOUT, seen).await {
             Ok(nodes) => nodes,
-            Err(_) => panic!("{what}: {}", self.list_nodes(i).await),
+            Err(_) => panic!("{what}: {}", self.list_nodes(node).await),
         }
     }
 
@@ -93,19 +101,19 @@ impl MembershipTestCluster {
         self.nodes.iter().position(|node| leader == node.name.as_str()).expect("it is one of them")
     }
 
-    /// Runs `moim node …` against node `i`.
-    async fn run_node_command(&self, i: usize, args: &[&str]) -> (Option<i32>, String, String) {
-        self.run_cli_command(i, &[&["node"], args].concat()).await
+    /// Runs `moim node …` against `node`.
+    async fn run_node_command(&self, node: usize, args: &[&str]) -> CliOutput {
+        self.run_cli_command(node, &[&["node"], args].concat()).await
     }
 
-    /// Runs a command against node `i`, and returns its exit code, stdout and stderr.
-    async fn run_cli_command(&self, i: usize, args: &[&str]) -> (Option<i32>, String, String) {
+    /// Runs a command against `node`.
+    async fn run_cli_command(&self, node: usize, args: &[&str]) -> CliOutput {
         let mut command = Command::new(env!("CARGO_BIN_EXE_moim"));
-        command.args(args).args(["--admin", &self.nodes[i].admin.to_string()]);
+        command.args(args).args(["--admin", &self.nodes[node].admin.to_string()]);
         let output = timeout(TEST_WAIT_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
         let output = output.expect("it ends").expect("it runs");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        (output.status.code(), text(&output.stdout), text(&output.stderr))
+        CliOutput { code: output.status.code(), out: text(&output.stdout), error: text(&output.stderr) }
     }
 
     async fn stop(mut self) {
@@ -133,27 +141,28 @@ fn node_names_with_role<'a>(nodes: &'a Value, role: &str) -> Vec<&'a str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
-    let mut c = MembershipTestCluster::start().await;
-    let four = reserve_addresses(3);
-    c.add_node("node4", &four, None);
-    c.wait_ready(3).await;
-    let leader = c.leader().await;
+    let mut cluster = MembershipTestCluster::start().await;
+    let node4_addresses = reserve_addresses(3);
+    cluster.add_node("node4", &node4_addresses, None);
+    cluster.wait_ready(3).await;
+    let leader = cluster.leader().await;
     let queried = (leader + 1) % 3;
     let other = (leader + 2) % 3;
 
     let why = "3 were expected; ";
-    let nodes = c
+    let nodes = cluster
         .wait_for_node_list(queried, "the list shows why it is a learner", |nodes| {
             find_node_row(nodes, "name", &json!("node4"))
-                .is_some_and(|row| row["note"].as_str().is_some_and(|n| n.contains(why)))
+                .is_some_and(|row| row["note"].as_str().is_some_and(|note| note.contains(why)))
         })
         .await;
     assert_eq!((&nodes["expected"], &nodes["voters"], &nodes["consistency"]), (&json!(3), &json!(3), &json!("local")));
     assert_eq!(node_names_with_role(&nodes, "learner"), ["node4"]);
     assert_eq!(node_names_with_role(&nodes, "voter"), ["node1", "node2", "node3"]);
+
     let reported = async {
         loop {
-            let (status, text) = c.admin_request(3, "GET", "/readyz?verbose", "").await.expect("a response");
+            let (status, text) = cluster.admin_request(3, "GET", "/readyz?verbose", "").await.expect("a response");
             if status == 200 && text.contains("learner: ") && text.contains(why) {
                 return text;
             }
@@ -162,54 +171,57 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     };
     let text = timeout(TEST_WAIT_TIMEOUT, reported).await.expect("the node reports the reason itself");
     assert!(text.starts_with("ready\n"), "a learner may have clients: {text}");
-    assert_eq!(c.admin_request(3, "GET", "/readyz", "").await.expect("a response"), (200, "ready".to_owned()));
-    let (code, out, _) = c.run_node_command(other, &["list"]).await;
+    assert_eq!(cluster.admin_request(3, "GET", "/readyz", "").await.expect("a response"), (200, "ready".to_owned()));
+    let CliOutput { code, out, .. } = cluster.run_node_command(other, &["list"]).await;
     assert!(
         code == Some(0) && out.contains("node4 (learner): ") && out.contains("3 voters; can tolerate losing 1 of them"),
         "{out}"
     );
 
-    let (code, out, error) = c.run_node_command(other, &["promote", "node4"]).await;
+    let CliOutput { code, out, error } = cluster.run_node_command(other, &["promote", "node4"]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("node4 votes: 4 voters, 3 were expected; can tolerate losing 1 of them"), "{out}");
-    let (status, body) = c.admin_request_json(queried, "POST", "/v1/nodes", json!({ "name": "node4" })).await;
+    let (status, body) = cluster.admin_request_json(queried, "POST", "/v1/nodes", json!({ "name": "node4" })).await;
     assert_eq!((status, &body["role"]), (200, &json!("voter")), "a second request succeeds at once");
 
     // Ask another node to remove the leader, which transfers leadership first.
-    let (code, out, error) = c.run_node_command(other, &["remove", &c.nodes[leader].name]).await;
+    let CliOutput { code, out, error } =
+        cluster.run_node_command(other, &["remove", &cluster.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("was removed for good: 3 voters; can tolerate losing 1 of them"), "{out}");
-    let removed = c.nodes.remove(leader);
+    let removed = cluster.nodes.remove(leader);
     let ended = removed.running.exit_result(TEST_WAIT_TIMEOUT).await;
     assert_eq!(ended.expect("no error"), ExitReason::Removed);
-    let (status, body) = c.admin_request_json(1, "DELETE", &format!("/v1/nodes/{}", removed.name), Value::Null).await;
+    let (status, body) =
+        cluster.admin_request_json(1, "DELETE", &format!("/v1/nodes/{}", removed.name), Value::Null).await;
     assert_eq!((status, &body["error"]["code"]), (404, &json!("not_found")));
-    let nodes = c.list_nodes(0).await;
+    let nodes = cluster.list_nodes(0).await;
     assert!(
         node_names_with_role(&nodes, "voter").len() == 3 && node_names_with_role(&nodes, "learner").is_empty(),
         "{nodes}"
     );
 
     // Ask the leader to remove itself. Afterwards it no longer knows the voters.
-    let leader = c.leader().await;
-    let (code, out, error) = c.run_node_command(leader, &["remove", &c.nodes[leader].name]).await;
+    let leader = cluster.leader().await;
+    let CliOutput { code, out, error } =
+        cluster.run_node_command(leader, &["remove", &cluster.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("was removed for good: 2 voters, 3 were expected; none of them may fail"), "{out}");
     assert_eq!(
-        c.nodes.remove(leader).running.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error"),
+        cluster.nodes.remove(leader).running.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error"),
         ExitReason::Removed
     );
-    c.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
-    let mut c = MembershipTestCluster::start().await;
-    let leader = c.leader().await;
+    let mut cluster = MembershipTestCluster::start().await;
+    let leader = cluster.leader().await;
     let dead = (leader + 1) % 3;
     let alive = (leader + 2) % 3;
-    let dead_name = c.nodes[dead].name.clone();
-    let alive_name = c.nodes[alive].name.clone();
+    let dead_name = cluster.nodes[dead].name.clone();
+    let alive_name = cluster.nodes[alive].name.clone();
     let invalid_requests = [
         ("POST", "/v1/nodes", json!({}), 400, "bad_request"),
         ("POST", "/v1/nodes", json!({ "name": "node1", "id": "1" }), 400, "bad_request"),
@@ -228,133 +240,147 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
         ("POST", "/v1/nodes/node9/upgrade", Value::Null, 404, "not_found"),
     ];
     for (method, path, body, status, code) in invalid_requests {
-        let (actual_status, response) = c.admin_request_json(alive, method, path, body.clone()).await;
+        let (actual_status, response) = cluster.admin_request_json(alive, method, path, body.clone()).await;
         assert_eq!(
             (actual_status, &response["error"]["code"]),
             (status, &json!(code)),
             "{method} {path} {body}: {response}"
         );
     }
-    let (code, _, error) = c.run_node_command(leader, &["replace", &alive_name]).await;
+    let CliOutput { code, error, .. } = cluster.run_node_command(leader, &["replace", &alive_name]).await;
     assert!(code == Some(3) && error.contains("no new node") && error.contains("an empty data directory"), "{error}");
 
     // Any node can transfer leadership to a named node, and back.
-    let (status, body) = c.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": alive_name })).await;
+    let (status, body) =
+        cluster.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": alive_name })).await;
     assert_eq!(status, 200, "{body}");
-    c.wait_for_node_list(dead, "it leads", |nodes| {
-        leader_row(nodes).is_some_and(|row| row["name"] == alive_name.as_str())
-    })
-    .await;
-    let back = c.nodes[leader].name.clone();
-    assert_eq!(c.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": back })).await.0, 200);
-    c.wait_for_node_list(alive, "it leads again", |nodes| {
-        leader_row(nodes).is_some_and(|row| row["name"] == back.as_str())
-    })
-    .await;
+    cluster
+        .wait_for_node_list(dead, "it leads", |nodes| {
+            leader_row(nodes).is_some_and(|row| row["name"] == alive_name.as_str())
+        })
+        .await;
+    let leader_name = cluster.nodes[leader].name.clone();
+    assert_eq!(
+        cluster.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": leader_name })).await.0,
+        200
+    );
+    cluster
+        .wait_for_node_list(alive, "it leads again", |nodes| {
+            leader_row(nodes).is_some_and(|row| row["name"] == leader_name.as_str())
+        })
+        .await;
 
     // With one voter down, only that voter may be removed.
-    c.nodes[dead].running.request_stop();
-    c.wait_for_node_list(alive, "it is shown as down", |nodes| {
-        find_node_row(nodes, "name", &json!(dead_name)).is_some_and(|row| row["up"] == json!(false))
-    })
-    .await;
-    let (code, _, error) = c.run_node_command(leader, &["remove", &alive_name]).await;
+    cluster.nodes[dead].running.request_stop();
+    cluster
+        .wait_for_node_list(alive, "it is shown as down", |nodes| {
+            find_node_row(nodes, "name", &json!(dead_name)).is_some_and(|row| row["up"] == json!(false))
+        })
+        .await;
+    let CliOutput { code, error, .. } = cluster.run_node_command(leader, &["remove", &alive_name]).await;
     assert_eq!(code, Some(3), "{error}");
     assert!(error.contains("1 of 2 voters would be up, and 2 are needed: first bring the others back"), "{error}");
-    let (code, _, error) = c.run_node_command(leader, &["remove", "node9"]).await;
+    let CliOutput { code, error, .. } = cluster.run_node_command(leader, &["remove", "node9"]).await;
     assert!(code == Some(2) && error.contains("no node \"node9\""), "{code:?} {error}");
-    let (code, out, error) = c.run_node_command(leader, &["remove", &dead_name]).await;
+    let CliOutput { code, out, error } = cluster.run_node_command(leader, &["remove", &dead_name]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("2 voters, 3 were expected; none of them may fail"), "{out}");
-    let (code, out, _) = c.run_node_command(alive, &["list", "--json"]).await;
+    let CliOutput { code, out, .. } = cluster.run_node_command(alive, &["list", "--json"]).await;
     let listed: Value = serde_json::from_str(&out).expect("JSON");
     assert_eq!((code, node_names_with_role(&listed, "voter").len(), &listed["voters"]), (Some(0), 2, &json!(2)));
 
     // A node without a quorum does not report itself as leader, even if it was one.
-    c.nodes[alive].running.request_stop();
+    cluster.nodes[alive].running.request_stop();
     let leaderless = async {
-        while c.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await.1["leader"] != Value::Null {
+        while cluster.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await.1["leader"] != Value::Null {
             sleep(Duration::from_millis(50)).await;
         }
     };
     timeout(TEST_WAIT_TIMEOUT, leaderless).await.expect("nobody leads");
-    let (_, cluster) = c.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await;
-    assert!(leader_row(&cluster).is_none(), "{cluster}");
-    c.stop().await;
+    let (_, report) = cluster.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await;
+    assert!(leader_row(&report).is_none(), "{report}");
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_awaiting_cluster_formation_is_listed_by_name() {
     let addresses = reserve_addresses(5);
     let peers = [addresses[0], addresses[3], addresses[4]].map(|peer| peer.to_string());
-    let mut c = MembershipTestCluster { nodes: Vec::new(), peers: peers.to_vec() };
-    c.add_node("first", &addresses[..3], Some(3));
+    let mut cluster = MembershipTestCluster { nodes: Vec::new(), peers: peers.to_vec() };
+    cluster.add_node("first", &addresses[..3], Some(3));
     let queried = async {
         loop {
-            match c.admin_request(0, "GET", "/v1/cluster", "").await {
+            match cluster.admin_request(0, "GET", "/v1/cluster", "").await {
                 Some((200, body)) => return serde_json::from_str::<Value>(&body).expect("JSON"),
                 _ => sleep(Duration::from_millis(20)).await,
             }
         }
     };
-    let cluster = timeout(TEST_WAIT_TIMEOUT, queried).await.expect("a response");
-    let row = find_node_row(&cluster, "role", &json!("joining")).expect("itself");
-    assert_eq!((&row["name"], &row["peer"]), (&json!("first"), &json!(peers[0])), "{cluster}");
-    c.stop().await;
+    let report = timeout(TEST_WAIT_TIMEOUT, queried).await.expect("a response");
+    let row = find_node_row(&report, "role", &json!("joining")).expect("itself");
+    assert_eq!((&row["name"], &row["peer"]), (&json!("first"), &json!(peers[0])), "{report}");
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_no_leader_is_shown_and_errors_name_the_quorum() {
-    let mut c = MembershipTestCluster::start().await;
-    let leader = c.leader().await;
+    let mut cluster = MembershipTestCluster::start().await;
+    let leader = cluster.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    assert_eq!(c.run_cli_command(leader, &["status", "--check"]).await, (Some(0), String::new(), String::new()));
+    assert_eq!(
+        cluster.run_cli_command(leader, &["status", "--check"]).await,
+        CliOutput { code: Some(0), out: String::new(), error: String::new() }
+    );
+
     // The leader takes a while to notice.
-    others.iter().for_each(|other| c.nodes[*other].running.request_stop());
-    c.wait_for_node_list(leader, "it has no quorum", |nodes| leader_row(nodes).is_none()).await;
-    let (_, metrics) = c.admin_request(leader, "GET", "/metrics", "").await.expect("a response");
+    others.iter().for_each(|other| cluster.nodes[*other].running.request_stop());
+    cluster.wait_for_node_list(leader, "it has no quorum", |nodes| leader_row(nodes).is_none()).await;
+    let (_, metrics) = cluster.admin_request(leader, "GET", "/metrics", "").await.expect("a response");
     assert!(metrics.contains("\nmoim_raft_leader 0\n"), "{metrics}");
-    assert!(c.list_nodes(leader).await["nodes"].as_array().expect("rows").iter().all(|row| row["up"].is_null()));
-    let (code, out, _) = c.run_node_command(leader, &["list"]).await;
+    assert!(cluster.list_nodes(leader).await["nodes"].as_array().expect("rows").iter().all(|row| row["up"].is_null()));
+    let CliOutput { code, out, .. } = cluster.run_node_command(leader, &["list"]).await;
     assert!(code == Some(0) && out.contains("there is no leader with a quorum now"), "{out}");
-    let (code, out, error) = c.run_cli_command(leader, &["status"]).await;
+    let CliOutput { code, out, error } = cluster.run_cli_command(leader, &["status"]).await;
     assert!(
         code == Some(1) && out.contains("this node cannot reach any of the others") && error.is_empty(),
         "{out}{error}"
     );
-    let (code, out, error) = c.run_cli_command(leader, &["status", "--check"]).await;
+    let CliOutput { code, out, error } = cluster.run_cli_command(leader, &["status", "--check"]).await;
     assert!(code == Some(1) && out.is_empty() && error.contains("cannot reach any of the others"), "{out}{error}");
 
-    let gone = c.nodes[others[0]].name.clone();
-    for what in ["replace", "promote", "remove"] {
-        let (code, _, error) = c.run_node_command(leader, &[what, &gone]).await;
-        assert_eq!(code, Some(1), "{what}: {error}");
+    let stopped_name = cluster.nodes[others[0]].name.clone();
+    for action in ["replace", "promote", "remove"] {
+        let CliOutput { code, error, .. } = cluster.run_node_command(leader, &[action, &stopped_name]).await;
+        assert_eq!(code, Some(1), "{action}: {error}");
         assert!(error.contains("there is no leader with a quorum now") && !error.contains("new node"), "{error}");
     }
-    let (status, body) = c.admin_request_json(leader, "POST", "/v1/cluster/leader", Value::Null).await;
+    let (status, body) = cluster.admin_request_json(leader, "POST", "/v1/cluster/leader", Value::Null).await;
     assert_eq!((status, &body["error"]["code"]), (503, &json!("unavailable")), "{body}");
-    c.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_add_prints_the_command_and_waits_for_the_voter() {
-    let mut c = MembershipTestCluster::start().await;
-    let leader = c.leader().await;
-    let (code, _, error) = c.run_node_command(leader, &["add", "node1"]).await;
+    let mut cluster = MembershipTestCluster::start().await;
+    let leader = cluster.leader().await;
+    let CliOutput { code, error, .. } = cluster.run_node_command(leader, &["add", "node1"]).await;
     assert!(code == Some(2) && error.contains("node1 is already running"), "{code:?} {error}");
-    let (code, out, error) = c.run_node_command(leader, &["add", "node4", "--wait", "0"]).await;
+    let CliOutput { code, out, error } = cluster.run_node_command(leader, &["add", "node4", "--wait", "0"]).await;
     assert_eq!(code, Some(1), "{error}");
-    assert!(out.contains("moim serve --name node4 --join ") && c.peers.iter().all(|peer| out.contains(peer)), "{out}");
+    assert!(
+        out.contains("moim serve --name node4 --join ") && cluster.peers.iter().all(|peer| out.contains(peer)),
+        "{out}"
+    );
     assert!(error.contains("node4 has not joined"), "{error}");
 
-    let four = reserve_addresses(3);
-    c.add_node("node4", &four, None);
-    let (code, out, error) = c.run_node_command(leader, &["add", "node4", "--voter"]).await;
+    let node4_addresses = reserve_addresses(3);
+    cluster.add_node("node4", &node4_addresses, None);
+    let CliOutput { code, out, error } = cluster.run_node_command(leader, &["add", "node4", "--voter"]).await;
     // The node may have joined before the command's first check, in which case the command says so.
     if code == Some(2) {
         assert!(error.contains("moim node promote node4"), "{error}");
     } else {
         assert!(code == Some(0) && out.contains("node4 votes: 4 voters"), "{code:?} {out} {error}");
     }
-    c.stop().await;
+    cluster.stop().await;
 }

@@ -90,7 +90,7 @@ async fn scrape_all_node_metrics(cluster: &ChildProcessCluster) -> Vec<MetricsSc
 async fn reconnect_to_other_nodes(
     cluster: &ChildProcessCluster,
     clients: Vec<SocketIoTestClient>,
-    to: [usize; 2],
+    target_nodes: [usize; 2],
 ) -> Vec<SocketIoTestClient> {
     for client in &clients {
         client.wait_disconnected().await;
@@ -98,7 +98,7 @@ async fn reconnect_to_other_nodes(
     tokio::time::sleep(CLIENT_RECONNECT_DELAY).await;
     let mut moved = Vec::new();
     for (n, client) in clients.into_iter().enumerate() {
-        let node = to[n % 2];
+        let node = target_nodes[n % 2];
         let back =
             SocketIoTestClient::connect_with_auth(cluster.client_addresses[node], node, &json!({ "pid": client.pid }))
                 .await;

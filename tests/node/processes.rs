@@ -32,19 +32,19 @@ pub struct ChildProcessCluster {
 impl ChildProcessCluster {
     pub async fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
-        let addrs = ports::reserve_addresses(9);
-        let clients = addrs[..3].to_vec();
-        let admin_addresses = addrs[3..6].to_vec();
-        let peers = &addrs[6..];
+        let addresses = ports::reserve_addresses(9);
+        let client_addresses = addresses[..3].to_vec();
+        let admin_addresses = addresses[3..6].to_vec();
+        let peers = &addresses[6..];
         let settings = (0..3).map(|n| {
             json!({
                 "name": format!("node{n}"), "data": data.path().join(n.to_string()), "join": peers,
-                "client": clients[n], "admin": admin_addresses[n], "peer": peers[n],
+                "client": client_addresses[n], "admin": admin_addresses[n], "peer": peers[n],
             })
         });
         let settings = settings.collect();
         let mut cluster =
-            Self { nodes: vec![None, None, None], settings, client_addresses: clients, admin_addresses, _data: data };
+            Self { nodes: vec![None, None, None], settings, client_addresses, admin_addresses, _data: data };
         (0..3).for_each(|n| cluster.spawn_node(n));
         cluster.wait_ready().await;
         cluster

@@ -100,9 +100,10 @@ impl OurAndReferenceLog {
     }
 
     async fn append(&mut self, term: u64, indexes: std::ops::Range<u64>) {
-        queue_append(&mut self.ours, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
-        let pair = |index| ((term, index), log_entry_payload_text(entry(term, index)));
-        self.reference.append(indexes.map(pair)).unwrap();
+        let flushed = queue_append(&mut self.ours, term, indexes.clone()).await.unwrap();
+        flushed.await.unwrap().unwrap();
+        let reference_entry = |index| ((term, index), log_entry_payload_text(entry(term, index)));
+        self.reference.append(indexes.map(reference_entry)).unwrap();
     }
 
     async fn truncate(&mut self, next: u64, last: Option<TermAndIndex>) {
@@ -189,54 +190,57 @@ async fn compare_with_reference_log(seed: u64) {
     let mut rng = SeededRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let cache_bytes = [0, 700, 1 << 20][rng.below(3) as usize];
     let segment_bytes = [1, 300, 3000][rng.below(3) as usize];
-    let mut pair = OurAndReferenceLog::new(WalOptions { cache_bytes, ..options(segment_bytes) });
+    let mut logs = OurAndReferenceLog::new(WalOptions { cache_bytes, ..options(segment_bytes) });
     let mut term = 1;
     for step in 0..LOG_OPERATIONS_PER_SEED {
-        let state = pair.reference_contents();
-        let next = index_after(state.last);
-        let committed = index_after(state.committed).max(index_after(state.purged));
-        let id_at =
-            |wanted: u64| state.entries.iter().map(|(id, _)| *id).find(|(_, index)| *index == wanted).or(state.purged);
+        let state = logs.reference_contents();
+        let next_index = index_after(state.last);
+        let first_uncommitted = index_after(state.committed).max(index_after(state.purged));
+        let has_uncommitted = next_index > first_uncommitted;
+        let id_at = |wanted: u64| {
+            let mut ids = state.entries.iter().map(|(id, _)| *id);
+            ids.find(|(_, index)| *index == wanted).or(state.purged)
+        };
         match rng.below(12) {
             0 => {
                 term += 1;
-                pair.save_vote(term).await;
+                logs.save_vote(term).await;
             }
             // Simulate a conflict: replace uncommitted entries with entries of an older or newer term.
-            1 | 2 if next > committed => {
-                let from = committed + rng.below(next - committed);
-                let last = from.checked_sub(1).and_then(id_at);
-                pair.truncate(from, last).await;
-                let older = last.map_or(1, |(term, _)| term);
+            1 | 2 if has_uncommitted => {
+                let from = first_uncommitted + rng.below(next_index - first_uncommitted);
+                let last_kept = from.checked_sub(1).and_then(id_at);
+                logs.truncate(from, last_kept).await;
+                let older_term = last_kept.map_or(1, |(term, _)| term);
                 let count = 1 + rng.below(4);
-                let term = if rng.below(2) == 0 { older } else { term };
-                pair.append(term, from..from + count).await;
+                let term = if rng.below(2) == 0 { older_term } else { term };
+                logs.append(term, from..from + count).await;
             }
-            3 if committed > 0 => {
-                if let Some(upto) = id_at(rng.below(committed)).filter(|id| Some(*id) > state.purged) {
-                    pair.purge(upto).await;
+            3 if first_uncommitted > 0 => {
+                if let Some(upto) = id_at(rng.below(first_uncommitted)).filter(|id| Some(*id) > state.purged) {
+                    logs.purge(upto).await;
                 }
             }
             // Simulate installing a snapshot that reaches beyond the end of the log.
             4 if rng.below(4) == 0 => {
-                let upto = (term, next + rng.below(20));
-                pair.purge(upto).await;
-                pair.commit(upto).await;
+                let upto = (term, next_index + rng.below(20));
+                logs.purge(upto).await;
+                logs.commit(upto).await;
             }
-            5 => pair = pair.reopen().await,
-            6 | 7 if next > committed => {
-                let upto = id_at(committed + rng.below(next - committed)).unwrap();
-                pair.commit(upto).await;
+            5 => logs = logs.reopen().await,
+            6 | 7 if has_uncommitted => {
+                let upto = id_at(first_uncommitted + rng.below(next_index - first_uncommitted)).unwrap();
+                logs.commit(upto).await;
             }
             _ => {
                 let count = 1 + rng.below(6);
-                pair.append(term, next..next + count).await;
+                logs.append(term, next_index..next_index + count).await;
             }
         }
-        assert_eq!(pair.our_contents().await, pair.reference_contents(), "MOIM_TEST_SEED={seed}, step {step}");
+        assert_eq!(logs.our_contents().await, logs.reference_contents(), "MOIM_TEST_SEED={seed}, step {step}");
     }
-    pair = pair.reopen().await;
-    assert_eq!(pair.our_contents().await, pair.reference_contents(), "MOIM_TEST_SEED={seed}, at the end");
+    logs = logs.reopen().await;
+    assert_eq!(logs.our_contents().await, logs.reference_contents(), "MOIM_TEST_SEED={seed}, at the end");
 }
 
 #[tokio::test]

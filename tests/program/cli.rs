@@ -186,6 +186,7 @@ fn full_stdout_fails_the_command_but_a_closed_pipe_does_not() {
         full.stdout(File::create("/dev/full").expect("Linux has it"));
         let (code, error) = run_for_exit_code_and_stderr(full);
         assert!(code == Some(1) && error.contains("standard output cannot be written"), "{command:?}: {error}");
+
         let mut unread = moim_command(command);
         let (_, closed_pipe) = std::io::pipe().expect("a pipe");
         unread.stdout(closed_pipe);
@@ -230,7 +231,8 @@ fn a_restored_directory_belongs_to_the_owner_of_the_directory_above() {
     let parent = tempfile::tempdir().expect("a directory");
     let owner = |path: &Path| path.symlink_metadata().expect("it is there").uid();
     if owner(parent.path()) == 0 {
-        chown(parent.path(), Some(65_534), Some(65_534)).expect("root may");
+        let nobody = Some(65_534);
+        chown(parent.path(), nobody, nobody).expect("root may");
     }
     let data = parent.path().join("node");
     let restore = || {
@@ -240,6 +242,7 @@ fn a_restored_directory_belongs_to_the_owner_of_the_directory_above() {
     };
     let (code, error) = restore();
     assert_eq!(code, Some(0), "{error}");
+
     let mut directories = vec![parent.path().to_owned()];
     let mut file_count = 0;
     while let Some(directory) = directories.pop() {
@@ -252,8 +255,10 @@ fn a_restored_directory_belongs_to_the_owner_of_the_directory_above() {
         }
     }
     assert!(file_count > 5, "{file_count} files");
+
     let (code, error) = restore();
     assert!(code == Some(3) && error.contains("is not empty") && error.contains("Nothing was written"), "{error}");
+
     // Recovering the restored node must not create another cluster, because the other nodes would not belong to it.
     let mut recover = moim_command(&["node", "recover", "--force", "--data"]);
     let Output { status, stdout, .. } = recover.arg(&data).output().expect("the binary runs");
@@ -284,12 +289,12 @@ async fn drain_and_undrain_name_the_target_node_in_the_path() {
     let post = async move |uri: Uri| sender.send(uri.to_string()).map(|()| Json(json!({}))).map_err(|e| e.to_string());
     let routes = Router::new().route("/v1/cluster", get(Json(json!({ "nodes": nodes })))).fallback(post);
     let _server = AbortOnDropHandle::new(tokio::spawn(async move { axum::serve(listener, routes).await }));
-    for what in ["drain", "undrain"] {
-        let command = moim_command(&[what, "b", "--admin", &address]);
+    for action in ["drain", "undrain"] {
+        let command = moim_command(&[action, "b", "--admin", &address]);
         let (code, error) =
             tokio::task::spawn_blocking(|| run_for_exit_code_and_stderr(command)).await.expect("no panic");
         assert_eq!(code, Some(0), "{error}");
-        assert_eq!(posted.recv().await, Some(format!("/v1/nodes/b/{what}")));
+        assert_eq!(posted.recv().await, Some(format!("/v1/nodes/b/{action}")));
     }
 }
 
@@ -362,7 +367,8 @@ impl Drop for DevClusterFixture {
 /// Returns true if the process is gone or a zombie.
 fn has_process_exited(pid: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit(')').next().is_none_or(|rest| rest.is_empty() || rest.trim_start().starts_with('Z'))
+    let state = stat.rsplit(')').next().unwrap_or_default();
+    state.is_empty() || state.trim_start().starts_with('Z')
 }
 
 #[test]

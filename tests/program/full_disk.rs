@@ -154,9 +154,11 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
     let disk = SmallTmpfsDisk::mount();
     let mut node = SmallDiskNode::start(&disk);
     node.wait_for_readiness("200 OK");
+
     disk.fill_to_percent(83);
     node.wait_for_response("/v1/cluster", "more than 80 % full (disk.warn): free up space");
     assert!(node.get_readiness().unwrap().contains("200 OK"), "it still takes clients");
+
     disk.fill_to_percent(94);
     node.wait_for_readiness("disk");
     assert!(node.get_readiness().unwrap().contains("503"));

@@ -55,19 +55,19 @@ type ModulePath = Vec<String>;
 
 #[test]
 fn no_module_imports_from_a_higher_layer() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (directory, order) in MODULE_LAYER_ORDER {
         let layers = DirectoryModuleLayers::from_root_module(directory, order);
         for_each_source_file(Path::new(directory), &mut |file, text| {
             let module = module_path_of_file(file);
-            let Some(own) = layers.layer_of(&module) else { return };
+            let Some(file_layer) = layers.layer_of(&module) else { return };
             // Importing the whole directory would expose every layer under a name that this check cannot follow.
-            let is_upward = |path: &ModulePath| *path == layers.module || layers.layer_of(path) > Some(own);
+            let is_upward = |path: &ModulePath| *path == layers.module || layers.layer_of(path) > Some(file_layer);
             let upward = used_module_paths(text, &module).into_iter().filter(is_upward);
-            wrong.extend(upward.map(|path| format!("{} uses {}", file.display(), path.join("::"))));
+            violations.extend(upward.map(|path| format!("{} uses {}", file.display(), path.join("::"))));
         });
     }
-    assert_eq!(wrong, [""; 0], "see MODULE_LAYER_ORDER in tests/program/layers.rs");
+    assert_eq!(violations, [""; 0], "see MODULE_LAYER_ORDER in tests/program/layers.rs");
 }
 
 #[test]
@@ -92,8 +92,9 @@ fn lib_rs_lists_the_internal_modules_by_layer() {
         source.split("\n\n// ").find(|section| section.starts_with("Internals")).expect("the section's heading");
     let declared: Vec<_> = section.lines().filter_map(|line| line.split_once("mod ")?.1.strip_suffix(';')).collect();
     let (_, order) = MODULE_LAYER_ORDER[0];
-    let elsewhere = ["config", "handlers", "server", "aliases"];
-    assert_eq!(declared, order.split_whitespace().filter(|module| !elsewhere.contains(module)).collect::<Vec<_>>());
+    let in_other_sections = ["config", "handlers", "server", "aliases"];
+    let expected: Vec<_> = order.split_whitespace().filter(|module| !in_other_sections.contains(module)).collect();
+    assert_eq!(declared, expected);
 }
 
 #[test]
@@ -134,10 +135,11 @@ impl DirectoryModuleLayers {
         });
         let module = module_path_of_file(&root);
         let order = order.split_whitespace().collect::<Vec<_>>();
-        let text = fs::read_to_string(root).expect("a source file");
-        let text = order
-            .iter()
-            .fold(text, |text, layer| text.replace(&format!("use {layer}::"), &format!("use self::{layer}::")));
+        let mut text = fs::read_to_string(root).expect("a source file");
+        // `used_module_paths` finds only paths that begin with `crate`, `super` or `self`.
+        for layer in &order {
+            text = text.replace(&format!("use {layer}::"), &format!("use self::{layer}::"));
+        }
         Self { re_exports: used_module_paths(&text, &module), module, order }
     }
 
@@ -145,9 +147,12 @@ impl DirectoryModuleLayers {
     fn layer_of(&self, path: &[String]) -> Option<usize> {
         let name = path.strip_prefix(&self.module[..])?.first()?;
         let position = |name: &str| self.order.iter().position(|layer| *layer == name);
-        let source =
-            || self.re_exports.iter().find(|path| path.last() == Some(name))?.strip_prefix(&self.module[..])?.first();
-        position(name).or_else(|| position(source()?))
+        if let Some(layer) = position(name) {
+            return Some(layer);
+        }
+        let re_export = self.re_exports.iter().find(|path| path.last() == Some(name))?;
+        let source_module = re_export.strip_prefix(&self.module[..])?.first()?;
+        position(source_module)
     }
 }
 
@@ -193,7 +198,9 @@ fn parse_use_tree<'a>(text: &'a str, mut path: ModulePath, paths: &mut Vec<Modul
         }
         return &rest.trim_start()[1..];
     }
-    let (name, rest) = text.split_at(text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len()));
+
+    let name_length = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
+    let (name, rest) = text.split_at(name_length);
     match name {
         "crate" => path.clear(),
         "super" => _ = path.pop(),

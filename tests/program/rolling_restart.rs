@@ -167,7 +167,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
          test {{name}} != '{failing_node}' && echo {{name}} >> {0}/order && touch {0}/{{name}}",
         directory.path().display()
     );
-    let out = || {
+    let output_pipe = || {
         if output_closed {
             let (_, closed_pipe) = std::io::pipe().expect("a pipe");
             Stdio::from(closed_pipe)
@@ -179,8 +179,8 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
         .args(["rolling-restart", "--json", "--timeout", "1", "--admin", &address, "--restart", &restart])
         .args(in_place)
         .stdin(Stdio::null())
-        .stdout(out())
-        .stderr(out())
+        .stdout(output_pipe())
+        .stderr(output_pipe())
         .output()
         .await
         .expect("the binary runs");

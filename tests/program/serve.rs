@@ -112,21 +112,21 @@ fn node_stays_in_its_cluster_and_warns_if_join_names_another() {
     let directory = tempfile::tempdir().expect("a directory");
     let a = directory.path().join("a");
     let b = directory.path().join("b");
-    let free = ports::reserve_address().to_string();
-    let one = NodeProcessWithLog::start(&a, &free, &["--name", "a"]);
-    one.wait_for_log("forming the cluster");
-    let other = NodeProcessWithLog::start(&b, "127.0.0.1:0", &["--name", "b"]);
-    other.wait_for_log("forming the cluster");
-    other.stop();
-    let ids = [&a, &b].map(|data| std::fs::read_to_string(data.with_extension("cluster")).expect("a marker"));
-    let [theirs, ours] = ids.each_ref().map(|text| text.lines().next().expect("an id"));
+    let peer_a = ports::reserve_address().to_string();
+    let node_a = NodeProcessWithLog::start(&a, &peer_a, &["--name", "a"]);
+    node_a.wait_for_log("forming the cluster");
+    let node_b = NodeProcessWithLog::start(&b, "127.0.0.1:0", &["--name", "b"]);
+    node_b.wait_for_log("forming the cluster");
+    node_b.stop();
+    let markers = [&a, &b].map(|data| std::fs::read_to_string(data.with_extension("cluster")).expect("a marker"));
+    let [cluster_a, cluster_b] = markers.each_ref().map(|text| text.lines().next().expect("an id"));
 
-    let other = NodeProcessWithLog::start(&b, "127.0.0.1:0", &["--name", "b", "--join", &free]);
-    let warning = other.wait_for_log("--join leads to a node that refuses this one");
-    assert!(warning.contains("WARN") && warning.contains(theirs) && warning.contains(ours), "{warning}");
-    assert!(warning.contains(&free) && warning.contains("an empty data directory"), "{warning}");
-    other.stop();
-    one.stop();
+    let node_b = NodeProcessWithLog::start(&b, "127.0.0.1:0", &["--name", "b", "--join", &peer_a]);
+    let warning = node_b.wait_for_log("--join leads to a node that refuses this one");
+    assert!(warning.contains("WARN") && warning.contains(cluster_a) && warning.contains(cluster_b), "{warning}");
+    assert!(warning.contains(&peer_a) && warning.contains("an empty data directory"), "{warning}");
+    node_b.stop();
+    node_a.stop();
 }
 
 #[test]
@@ -134,17 +134,19 @@ fn node_warns_once_for_each_setting_that_differs_from_the_cluster() {
     let directory = tempfile::tempdir().expect("a directory");
     let a = directory.path().join("a");
     let b = directory.path().join("b");
-    let [free, learner] = [(); 2].map(|()| ports::reserve_address().to_string());
-    let leader = NodeProcessWithLog::start(&a, &free, &["--name", "a", "--history-ttl", "2d"]);
+    let [peer_a, peer_b] = [(); 2].map(|()| ports::reserve_address().to_string());
+    let leader = NodeProcessWithLog::start(&a, &peer_a, &["--name", "a", "--history-ttl", "2d"]);
     // This node is a learner, so it never leads.
-    let learner_args = ["--name", "b", "--join", &free, "--history-size", "10", "--history-ttl", "2d"];
-    let other = NodeProcessWithLog::start(&b, &learner, &learner_args);
-    let warning = other.wait_for_log("settings differ from the cluster's");
+    let learner_args = ["--name", "b", "--join", &peer_a, "--history-size", "10", "--history-ttl", "2d"];
+    let learner = NodeProcessWithLog::start(&b, &peer_b, &learner_args);
+    let warning = learner.wait_for_log("settings differ from the cluster's");
     assert!(warning.contains("WARN") && warning.contains("history.size is 10 here and 1000 there"), "{warning}");
     assert!(!warning.contains("history.ttl"), "{warning}");
+
     leader.stop();
-    let leader = NodeProcessWithLog::start(&a, &free, &["--name", "a", "--history-size", "10", "--history-ttl", "3d"]);
-    let warning = other.wait_for_log("settings differ from the cluster's");
+    let leader =
+        NodeProcessWithLog::start(&a, &peer_a, &["--name", "a", "--history-size", "10", "--history-ttl", "3d"]);
+    let warning = learner.wait_for_log("settings differ from the cluster's");
     assert!(warning.contains("history.ttl is 2d here and 3d there") && !warning.contains("history.size"), "{warning}");
     leader.stop();
 }
@@ -161,10 +163,10 @@ fn serve_as_nobody(directory: &Path, data: &Path) -> Command {
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_moim")).arg(&binary).status();
         assert!(copied.expect("cp runs").success());
     }
-    let built = moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
+    let template = moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
     let mut command = Command::new(binary);
-    command.args(built.get_args()).args(["--peer", "127.0.0.1:0", "--data"]).arg(data).stdin(Stdio::null());
-    built.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
+    command.args(template.get_args()).args(["--peer", "127.0.0.1:0", "--data"]).arg(data).stdin(Stdio::null());
+    template.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
     if is_running_as_root(directory) {
         command.uid(NOBODY_UID).gid(NOBODY_UID);
     }
@@ -289,18 +291,18 @@ fn root_does_not_take_over_the_node_of_another_user() {
 fn node_that_always_runs_as_root_starts_in_the_directory_of_another_user() {
     let parent = tempfile::tempdir().expect("a directory");
     let data = parent.path().join("ada's node");
-    let [refused, repaired] = [(); 2].map(|()| serve_as_nobody(parent.path(), &data));
+    let [before_remedy, after_remedy] = [(); 2].map(|()| serve_as_nobody(parent.path(), &data));
     chown(parent.path(), Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
     // The restored files belong to the other user.
     restore(&data);
     run_until_ready(serve_command(&data));
     run_until_ready(serve_command(&data));
 
-    let (code, error) = run_for_exit_code_and_stderr(refused);
+    let (code, error) = run_for_exit_code_and_stderr(before_remedy);
     assert_eq!(code, Some(3), "{error}");
     let (_, remedy) = error.split_once("run as root: ").expect("a remedy");
     assert!(Command::new("sh").args(["-c", remedy]).status().expect("sh runs").success());
-    run_until_ready(repaired);
+    run_until_ready(after_remedy);
 }
 
 #[test]
@@ -323,11 +325,11 @@ fn node_stopped_before_serving_logs_no_lost_sessions() {
 fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
     let data = tempfile::tempdir().expect("a directory");
     let client = ports::reserve_address();
-    let node = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
+    let template = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
     let mut command = Command::new("sh");
-    command.args(["-c", "ulimit -n 600; ulimit -S -n 100; exec \"$0\" \"$@\""]).arg(node.get_program());
-    command.args(node.get_args()).args(["--client", &client.to_string(), "--data"]).arg(data.path());
-    node.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
+    command.args(["-c", "ulimit -n 600; ulimit -S -n 100; exec \"$0\" \"$@\""]).arg(template.get_program());
+    command.args(template.get_args()).args(["--client", &client.to_string(), "--data"]).arg(data.path());
+    template.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
     let node = NodeProcessWithLog::spawn_from_command(command);
     let warning = node.wait_for_log("may have only 600 files open");
     assert!(warning.contains("allow 20512 for 20000 clients") && warning.contains("LimitNOFILE="), "{warning}");
@@ -366,6 +368,7 @@ fn unwritable_log_only_loses_its_lines() {
             });
             exchanged.is_ok() && response.starts_with("HTTP/1.1 200 ")
         };
+
         // Together, these requests log more than a pipe can hold.
         assert!(becomes_true_within(30, ready) && (0..200).all(|_| ready()), "{case}");
         send_signal(node.id(), Signal::HUP);
@@ -420,21 +423,21 @@ fn node_logs_its_status_and_notifies_systemd() {
     // Skip watchdog pings and, on a busy machine, requests for more time. Both may come at any moment.
     let is_state_change = |text: &String| !text.starts_with("WATCHDOG=") && !text.starts_with("EXTEND_TIMEOUT");
     let next_state = || std::iter::repeat_with(next).find(is_state_change).expect("the iterator is endless");
+
     let data = directory.path().join("data");
     std::fs::create_dir(&data).expect("made");
-    let used = File::create(data.join("lock")).expect("made");
-    used.lock().expect("nobody else has it");
+    let lock = File::create(data.join("lock")).expect("made");
+    lock.lock().expect("nobody else has it");
     let admin = ports::reserve_address().to_string();
     let mut command =
         moim_command(&["serve", "--auth", "open", "--name", "n1", "--client", "127.0.0.1:0", "--admin", &admin]);
     command.args(["--peer", "127.0.0.1:0", "--data"]).arg(data);
-    let node = NodeProcessWithLog::spawn_from_command({
-        command.env("NOTIFY_SOCKET", directory.path().join("notify")).env("WATCHDOG_USEC", "300000");
-        command
-    });
+    command.env("NOTIFY_SOCKET", directory.path().join("notify")).env("WATCHDOG_USEC", "300000");
+    let node = NodeProcessWithLog::spawn_from_command(command);
+
     // While the data directory is locked, the node asks for more time.
     while next() != "EXTEND_TIMEOUT_USEC=60000000\n" {}
-    drop(used);
+    drop(lock);
     let start = node.wait_for_log("moim starts");
     assert!(start.contains(env!("CARGO_PKG_VERSION")) && start.contains("name=\"n1\""), "{start}");
     assert_eq!(next_state(), "READY=1\n");

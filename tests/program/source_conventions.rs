@@ -134,8 +134,9 @@ fn compares_levels(code: &str) -> bool {
     let code = code.replace("moim_raft::", "").replace("crate::", "").replace("Some(", "");
     let operators = [" < ", " <= ", " > ", " >= ", "..", "..="];
     let mut levels = code.match_indices("level::").chain(code.match_indices("proposal_level()"));
-    levels.any(|(at, matched)| {
-        let after = code[at + matched.len()..].trim_start_matches(|c: char| c.is_alphanumeric() || "_)".contains(c));
-        operators.iter().any(|operator| code[..at].ends_with(operator) || after.starts_with(operator))
+    levels.any(|(start, matched)| {
+        let before = &code[..start];
+        let after = code[start + matched.len()..].trim_start_matches(|c: char| c.is_alphanumeric() || "_)".contains(c));
+        operators.iter().any(|operator| before.ends_with(operator) || after.starts_with(operator))
     })
 }

@@ -52,15 +52,16 @@ const SECRET_FILE_VARIANTS: [FileFormatVariant; 3] = [
 #[test]
 fn every_setting_accepts_its_file_in_each_form() {
     let directory = tempfile::tempdir().unwrap();
-    let key = KeyPair::generate().unwrap();
+    let authority_key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = params.self_signed(&key).unwrap().pem();
-    let issuer = Issuer::new(params, key);
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-    let certificate = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &issuer).unwrap().pem();
-    let public = key.public_key_pem();
-    let key = key.serialize_pem();
+    let authority = params.self_signed(&authority_key).unwrap().pem();
+    let issuer = Issuer::new(params, authority_key);
+    let key_pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
+    let certificate =
+        CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key_pair, &issuer).unwrap().pem();
+    let public = key_pair.public_key_pem();
+    let key = key_pair.serialize_pem();
     let secret = "5ec4e7".repeat(8) + "\n";
     let operator = format!("ada operate sha256:{}\n", "0a".repeat(32));
     let files = [
@@ -88,13 +89,15 @@ fn every_setting_accepts_its_file_in_each_form() {
         let config = Settings::default().open(&path("moim.toml")).and_then(Settings::finish)?;
         node::check_config_and_files(&config.into())
     };
-    for (form, write) in TEXT_ENCODING_VARIANTS {
-        fs::write(path("moim.toml"), write(&settings)).unwrap();
+
+    for (form, convert) in TEXT_ENCODING_VARIANTS {
+        fs::write(path("moim.toml"), convert(&settings)).unwrap();
         assert_eq!(check(), Ok(()), "the settings with {form}");
     }
+
     for (name, clean, forms) in files {
-        for (form, write) in TEXT_ENCODING_VARIANTS.iter().chain(forms) {
-            fs::write(path(name), write(clean)).unwrap();
+        for (form, convert) in TEXT_ENCODING_VARIANTS.iter().chain(forms) {
+            fs::write(path(name), convert(clean)).unwrap();
             assert_eq!(check(), Ok(()), "{name} with {form}");
         }
         fs::write(path(name), "nothing of use").unwrap();

@@ -80,20 +80,22 @@ async fn all_handlers_of_a_namespace_and_of_a_node_are_called_in_order() {
     let (calls_tx, mut calls_rx) = mpsc::unbounded_channel();
     let module = |name: &'static str| {
         let calls_tx = calls_tx.clone();
-        let call = move || std::future::ready(_ = calls_tx.send(name));
-        let ended = call.clone();
-        let requested = call.clone();
+        let record_call = move || std::future::ready(_ = calls_tx.send(name));
+        let record_session_end = record_call.clone();
+        let record_server_side = record_call.clone();
         Handlers::default()
-            .event("/", "hello", call)
-            .on_session_end("/", move |_| ended())
-            .on_server_side("hello", move |(): ()| requested())
+            .event("/", "hello", record_call)
+            .on_session_end("/", move |_| record_session_end())
+            .on_server_side("hello", move |(): ()| record_server_side())
     };
     let nodes = TestCluster::start(2, |server| server.handlers(module("first")).handlers(module("second")));
     let nodes = nodes.await.expect("started");
     let mut expect_both_calls =
         async || assert_eq!([calls_rx.recv().await, calls_rx.recv().await], [Some("first"), Some("second")]);
+
     let (mut ws, _) = connect_resumable_client(&nodes, 0, &json!({})).await;
-    for packet in [r#"42["hello"]"#, "41"] {
+    let disconnect = "41";
+    for packet in [r#"42["hello"]"#, disconnect] {
         send_packet(&mut ws, packet).await;
         timeout(TEST_WAIT_TIMEOUT, expect_both_calls()).await.expect("called");
     }
@@ -114,9 +116,11 @@ async fn rooms_joined_through_a_socketioxide_socket_are_recovered() {
         socket.on_disconnect(async |socket: SocketRef| socket.leave_all());
     };
     let mut nodes = TestCluster::start(3, |server| server.on("/", connected)).await.expect("started");
+
     let (mut ws, auth) = connect_resumable_client(&nodes, 0, &json!({})).await;
     send_packet(&mut ws, r#"42["sit","oak"]"#).await;
     assert_eq!(emit_with_ack(&mut ws, json!(["sits"])).await, true);
+
     drop(ws);
     nodes.stop_node(0).await.expect("no failure");
     let (mut resumed, _) = connect_resumable_client(&nodes, 1, &auth).await;
@@ -133,6 +137,7 @@ async fn a_wait_for_a_node_that_has_failed_ends_with_the_reason() {
     let cluster = server.cluster();
     let waiter = server.cluster();
     let waiting = tokio::spawn(async move { waiter.started().await });
+
     let why = server.run().await.expect_err("a file is not a directory").to_string();
     assert!(timeout(TEST_WAIT_TIMEOUT, waiting).await.expect("it ends").is_err_and(|ended| ended.is_panic()));
     assert!(cluster.try_started().await.is_err_and(|error| error.message.ends_with(&why)));

@@ -70,20 +70,21 @@ async fn on_connect_with_any_adapter<A: Adapter>(socket: extract::SocketRef<A>) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handlers_of_the_first_release_compile_and_run() {
-    let kept = SocketsBySid::default();
-    let keeps = kept.clone();
+    let sockets = SocketsBySid::default();
+    let sockets_for_handler = sockets.clone();
     let handlers = Handlers::default()
         .on_connect("/named", on_named_namespace_connect)
         .on_connect("/untyped", |socket| async move {
             socket.on("ask", async |ack: AckSender| ack.send(&json!({ "ok": true })).expect("connected"));
         })
         .on_connect("/kept", move |socket| {
-            keeps.lock().expect("no panic").insert(public_sid_of_socket(&socket), socket);
+            sockets_for_handler.lock().expect("no panic").insert(public_sid_of_socket(&socket), socket);
             std::future::ready(())
         })
         .on("/generic", on_connect_with_any_adapter);
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
+
     // Wait for `ready`, because a generic handler misses events that arrive before it has registered them.
     send_packet(&mut ws, "40/generic,").await;
     wait_for_packet(&mut ws, r#"42/generic,["ready""#).await;
@@ -96,9 +97,10 @@ async fn handlers_of_the_first_release_compile_and_run() {
     assert_eq!(wait_for_packet(&mut ws, "43/generic,").await, "43/generic,2[7]");
     send_packet(&mut ws, r#"42/named,["tell","hello"]"#).await;
     assert!(wait_for_packet(&mut ws, r#"42/named,["told""#).await.ends_with(r#","hello"]"#));
+
     send_packet(&mut ws, "40/kept,").await;
     wait_for_packet(&mut ws, r#"42/kept,["ready""#).await;
-    for (id, socket) in &*kept.lock().expect("no panic") {
+    for (id, socket) in &*sockets.lock().expect("no panic") {
         socket.emit("you", &json!({ "id": id })).expect("connected");
     }
     wait_for_packet(&mut ws, r#"42/kept,["you""#).await;

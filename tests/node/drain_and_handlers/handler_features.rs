@@ -16,14 +16,14 @@ use super::{handler_guarantees::list_sessions, *};
 async fn connect_namespace(ws: &mut WebSocketStream<TcpStream>, ns: &str, auth: &str) -> Value {
     send_packet(ws, &format!("40{ns},{auth}")).await;
     let reply = wait_for_packet(ws, &format!("40{ns},")).await;
-    serde_json::from_str(&reply[3 + ns.len()..]).expect("JSON")
+    serde_json::from_str(&reply["40,".len() + ns.len()..]).expect("JSON")
 }
 
 /// Sends an event with the ack id 7, and returns the ack.
 async fn emit_with_ack(ws: &mut WebSocketStream<TcpStream>, ns: &str, event: Value) -> Value {
     send_packet(ws, &format!("42{ns},7{event}")).await;
     let ack = wait_for_packet(ws, &format!("43{ns},7")).await;
-    serde_json::from_str::<Value>(&ack[4 + ns.len()..]).expect("JSON")[0].clone()
+    serde_json::from_str::<Value>(&ack["43,7".len() + ns.len()..]).expect("JSON")[0].clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -38,7 +38,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
 
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
-    let (ended, mut disconnect_counts) = mpsc::unbounded_channel();
+    let (disconnect_counts_tx, mut disconnect_counts) = mpsc::unbounded_channel();
     let handlers = Handlers::default()
         .state(SharedEventCounter::default())
         .state(gate.clone())
@@ -48,7 +48,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
                         Data(auth): Data<TeamNameAuthPayload>,
                         State(gate): State<Arc<Semaphore>>| {
                 socket.on_disconnect(async move |State(count): State<SharedEventCounter>| {
-                    _ = ended.send(count.load(Relaxed))
+                    _ = disconnect_counts_tx.send(count.load(Relaxed))
                 });
                 gate.acquire().await.expect("never closed").forget();
                 socket.extensions.insert(TeamName(auth.team));
@@ -69,6 +69,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
             _ if event.name == "join" => Err("nobody joins"),
             _ => Ok(()),
         });
+
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     connect_namespace(&mut ws, "/game", r#"{"user":"ada","team":"red"}"#).await;
@@ -76,6 +77,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     // The event waits until the connect handler has returned.
     gate.add_permits(1);
     assert_eq!(wait_for_packet(&mut ws, "43/game,1").await, r#"43/game,1[{"count":0,"team":"red"}]"#);
+
     // The first middleware that refuses an event decides the error.
     let refused = |message| json!({ "ok": false, "error": { "code": "refused", "message": message, "retry": false } });
     assert_eq!(emit_with_ack(&mut ws, "/game", json!(["team", 13])).await, refused("ada has bad luck"));
@@ -87,8 +89,10 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     assert_eq!(emit_with_ack(&mut ws, "/game", json!(["team", 2])).await["count"], 1);
     send_packet(&mut ws, r#"42/game,["join","lobby"]"#).await;
     assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("nobody joins"), "without an ack");
+
     send_packet(&mut ws, "41/game,").await;
     assert_eq!(timeout(TEST_WAIT_TIMEOUT, disconnect_counts.recv()).await.expect("called"), Some(2));
+
     // A client whose `auth` the handler cannot parse gets an error event.
     connect_namespace(&mut ws, "/game", r#"{"user":"eve"}"#).await;
     assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("missing field `team`"));
@@ -147,6 +151,7 @@ async fn chat_can_be_disabled_for_a_namespace() {
         config.rights.read = patterns(&["news"]);
     })
     .await;
+
     let ns = "/t/a/game";
     let mut ws = node.open_websocket().await;
     let reply = connect_namespace(&mut ws, ns, r#"{"user":"ada"}"#).await;
@@ -158,6 +163,7 @@ async fn chat_can_be_disabled_for_a_namespace() {
     for event in [json!(["join", "r"]), json!(["message", { "room": "r", "text": 1 }]), json!(["rooms"])] {
         assert_eq!(emit_with_ack(&mut ws, ns, event).await["error"]["code"], "unknown_event");
     }
+
     drop(ws);
     let mut ws = node.open_websocket().await;
     let again = connect_namespace(&mut ws, ns, &json!({ "user": "ada", "pid": reply["pid"] }).to_string()).await;
@@ -169,21 +175,21 @@ async fn chat_can_be_disabled_for_a_namespace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_selection_of_a_dynamic_namespace_reaches_later_clients() {
-    let (selections, mut stored) = mpsc::unbounded_channel();
+    let (selections_tx, mut selections_rx) = mpsc::unbounded_channel();
     let handlers =
         Handlers::default().without_chat("/t/{tenant}").on("/t/{tenant}", move |io: SocketIo, socket: SocketRef| {
-            selections.send([io.of("/t/later").expect("it is served"), socket.local()]).ok();
+            selections_tx.send([io.of("/t/later").expect("it is served"), socket.local()]).ok();
             async {}
         });
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     connect_namespace(&mut ws, "/t/left", r#"{"user":"ada"}"#).await;
-    let [without_clients, of_gone_socket] = stored.recv().await.expect("selections");
+    let [without_clients, of_gone_socket] = selections_rx.recv().await.expect("selections");
     send_packet(&mut ws, "41/t/left,").await;
 
     for (ns, selection) in [("/t/later", without_clients), ("/t/left", of_gone_socket)] {
         connect_namespace(&mut ws, ns, r#"{"user":"bob"}"#).await;
-        stored.recv().await.expect("the handler has run");
+        selections_rx.recv().await.expect("the handler has run");
         selection.emit("news", &1).await.expect("sent");
         wait_for_packet(&mut ws, &format!(r#"42{ns},["news",1]"#)).await;
     }
@@ -213,36 +219,42 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
             ack.send(&(report, io.sockets().len())).expect("connected");
         },
     );
+
     let node = NodeWithAppHandlers::start(handlers).await;
-    let mut one = node.open_websocket().await;
-    let mut two = node.open_websocket().await;
-    let id = |reply: Value| reply["sid"].as_str().expect("text").to_owned();
-    let first = id(connect_namespace(&mut one, "/game", "").await);
-    let second = id(connect_namespace(&mut two, "/game", "").await);
-    wait_for_packet(&mut one, r#"42/game,["ready""#).await;
-    send_packet(&mut two, r#"42/game,7["ids"]"#).await;
-    let ack = wait_for_packet(&mut two, "43/game,7").await;
+    let mut first_ws = node.open_websocket().await;
+    let mut second_ws = node.open_websocket().await;
+    let sid_of = |reply: Value| reply["sid"].as_str().expect("text").to_owned();
+    let first_sid = sid_of(connect_namespace(&mut first_ws, "/game", "").await);
+    let second_sid = sid_of(connect_namespace(&mut second_ws, "/game", "").await);
+    wait_for_packet(&mut first_ws, r#"42/game,["ready""#).await;
+    send_packet(&mut second_ws, r#"42/game,7["ids"]"#).await;
+    let ack = wait_for_packet(&mut second_ws, "43/game,7").await;
     let (report, main_namespace_sockets): (Value, usize) =
         serde_json::from_str(&ack["43/game,7".len()..]).expect("JSON");
+
     let sorted = |name: &str| {
         let mut values: Vec<String> = serde_json::from_value(report[name].clone()).expect("strings");
         values.sort();
         values
     };
-    let mut both = vec![first.clone(), second.clone()];
+    let mut both = vec![first_sid.clone(), second_sid.clone()];
     both.sort();
     for name in ["of", "nsps", "within", "fetched"] {
         assert_eq!(sorted(name), both, "{name}");
     }
-    assert_eq!((sorted("to"), sorted("own")), (vec![first], vec![second.clone()]));
+    assert_eq!(sorted("to"), vec![first_sid]);
+    assert_eq!(sorted("own"), vec![second_sid.clone()]);
+
     let with_table = |ids: &[String]| {
         let mut rooms = [ids, &["table".to_owned()]].concat();
         rooms.sort();
         rooms
     };
-    assert_eq!((sorted("rooms"), sorted("all rooms")), (with_table(std::slice::from_ref(&second)), with_table(&both)));
+    assert_eq!(sorted("rooms"), with_table(std::slice::from_ref(&second_sid)));
+    assert_eq!(sorted("all rooms"), with_table(&both));
+
     let debug = report["debug"].as_str().expect("text");
-    assert_eq!(debug.matches(&second).count(), 2, "{debug}");
+    assert_eq!(debug.matches(&second_sid).count(), 2, "{debug}");
     assert!(!debug.contains("sid:") && main_namespace_sockets == 0, "{debug}");
 }
 

@@ -31,7 +31,7 @@ async fn connect_namespace_and_wait(ws: &mut WebSocketStream<TcpStream>, ns: &st
     send_packet(ws, &format!("40{ns},{auth}")).await;
     let reply = wait_for_packet(ws, &format!("40{ns},")).await;
     wait_for_packet(ws, &format!("42{ns},[\"ready\"")).await;
-    serde_json::from_str(&reply[3 + ns.len()..]).expect("JSON")
+    serde_json::from_str(&reply["40,".len() + ns.len()..]).expect("JSON")
 }
 
 /// What a disconnect handler saw.
@@ -47,19 +47,19 @@ struct Disconnect {
 async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
     let (disconnects_tx, mut disconnects) = mpsc::unbounded_channel();
     #[expect(clippy::disallowed_methods, reason = "a test")]
-    let gate = Arc::new(Semaphore::new(0));
+    let may_register = Arc::new(Semaphore::new(0));
     #[expect(clippy::disallowed_methods, reason = "a test")]
-    let begun = Arc::new(Semaphore::new(0));
+    let has_started = Arc::new(Semaphore::new(0));
     let register_late = {
         let disconnects_tx = disconnects_tx.clone();
-        let gate = gate.clone();
-        let begun = begun.clone();
+        let may_register = may_register.clone();
+        let has_started = has_started.clone();
         move |socket: SocketRef| {
-            begun.add_permits(1);
-            let gate = gate.clone();
+            has_started.add_permits(1);
+            let may_register = may_register.clone();
             let disconnects_tx = disconnects_tx.clone();
             async move {
-                gate.acquire().await.expect("never closed").forget();
+                may_register.acquire().await.expect("never closed").forget();
                 socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
                     let disconnect =
                         Disconnect { sid: socket.id.to_string(), reason, in_table: false, received: vec![] };
@@ -84,6 +84,7 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         });
         std::future::ready(())
     });
+
     let mut next_disconnect =
         async || timeout(TEST_WAIT_TIMEOUT, disconnects.recv()).await.expect("called").expect("open");
     let node = NodeWithAppHandlers::start(handlers).await;
@@ -94,11 +95,11 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         let reply = connect_namespace_and_wait(&mut ws, "/game", "").await;
         send_packet(&mut ws, r#"42/game,["say",1]"#).await;
         send_packet(&mut ws, r#"42/game,["say",2]"#).await;
-        let (last, reason) = match n % 2 {
+        let (last_packet, reason) = match n % 2 {
             0 => ("41/game,", DisconnectReason::ClientNSDisconnect),
             _ => (r#"42/game,["go"]"#, DisconnectReason::ServerNSDisconnect),
         };
-        send_packet(&mut ws, last).await;
+        send_packet(&mut ws, last_packet).await;
         let sid = reply["sid"].as_str().expect("text").to_owned();
         assert_eq!(next_disconnect().await, Disconnect { sid, reason, in_table: true, received: vec![1, 2] });
     }
@@ -112,12 +113,12 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
     send_packet(&mut ws, "40/late,").await;
     let reply: Value =
         serde_json::from_str(&wait_for_packet(&mut ws, "40/late,").await["40/late,".len()..]).expect("JSON");
-    begun.acquire().await.expect("never closed").forget();
+    has_started.acquire().await.expect("never closed").forget();
     send_packet(&mut ws, "41/late,").await;
     while !list_sessions(&node, "/late").await.is_empty() {
         sleep(Duration::from_millis(20)).await;
     }
-    gate.add_permits(1);
+    may_register.add_permits(1);
     let Disconnect { sid, reason, .. } = next_disconnect().await;
     assert_eq!((sid.as_str(), reason), (reply["sid"].as_str().expect("text"), DisconnectReason::ClientNSDisconnect));
 
@@ -146,6 +147,7 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
             });
         }
     });
+
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40/game,").await;
@@ -155,6 +157,7 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
     }
     send_packet(&mut ws, r#"42/game,["slow"]"#).await;
     send_packet(&mut ws, r#"42/game,7["join","lobby"]"#).await;
+
     gate.add_permits(1);
     for n in 0..ORDERED_EVENT_COUNT {
         assert_eq!(wait_for_packet(&mut ws, r#"42/game,["moved""#).await, format!(r#"42/game,["moved",{n}]"#));
@@ -184,18 +187,21 @@ async fn handlers_see_the_same_socket_id_as_the_client() {
             ack.send(&json!({ "rooms": socket.rooms(), "debug": format!("{socket:?}") })).expect("connected");
         });
     });
+
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut one = node.open_websocket().await;
     let mut two = node.open_websocket().await;
     send_packet(&mut one, "40/game,").await;
     let reply = wait_for_packet(&mut one, "40/game,").await;
-    let one_id: Value = serde_json::from_str(&reply["40/game,".len()..]).expect("JSON");
-    let one_id = one_id["sid"].as_str().expect("text");
+    let one_reply: Value = serde_json::from_str(&reply["40/game,".len()..]).expect("JSON");
+    let one_id = one_reply["sid"].as_str().expect("text");
     assert_eq!(wait_for_packet(&mut one, r#"42/game,["you""#).await, format!(r#"42/game,["you",{{"id":"{one_id}"}}]"#));
-    let two_id = connect_namespace_and_wait(&mut two, "/game", "").await;
-    let two_id = two_id["sid"].as_str().expect("text");
+
+    let two_reply = connect_namespace_and_wait(&mut two, "/game", "").await;
+    let two_id = two_reply["sid"].as_str().expect("text");
     send_packet(&mut two, r#"42/game,0["me"]"#).await;
     assert_eq!(wait_for_packet(&mut two, "43/game,0").await, "43/game,0[true,true]");
+
     send_packet(&mut two, &format!(r#"42/game,1["whisper","{one_id}"]"#)).await;
     assert_eq!(
         wait_for_packet(&mut one, r#"42/game,["whisper""#).await,
@@ -225,7 +231,7 @@ impl RecoveringClient {
         let prefix = if ns == "/" { String::new() } else { format!("{ns},") };
         send_packet(&mut ws, &format!("40{prefix}{auth}")).await;
         let reply = wait_for_packet(&mut ws, &format!("40{prefix}")).await;
-        let reply: Value = serde_json::from_str(&reply[2 + prefix.len()..]).expect("JSON");
+        let reply: Value = serde_json::from_str(&reply["40".len() + prefix.len()..]).expect("JSON");
         Self { ws, ns, pid: reply["pid"].as_str().expect("text").to_owned(), offset: None }
     }
 
@@ -286,6 +292,7 @@ async fn a_client_recovers_after_an_event_that_ends_in_a_string() {
     // Recovery works although the client has received only the handler's events.
     let mut ada = ada.reconnect(&node).await;
     assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true);
+
     send_packet(&mut ada.ws, r#"42/game,["join","r"]"#).await;
     ada.wait_for_event("joined").await;
     send_message("first").await;
@@ -350,6 +357,7 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
             socket.emit("answered", &all.len()).expect("connected");
         });
     });
+
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut other = node.connect_client().await;
     let mut ada = RecoveringClient::connect_to(&node, "/", json!({ "user": "ada" })).await;
@@ -372,6 +380,7 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
         ada = ada.reconnect(&node).await;
         assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true, "{method}");
     }
+
     send_packet(&mut ada.ws, r#"42["ask"]"#).await;
     let request = wait_for_packet(&mut ada.ws, "42").await;
     let id = request
@@ -405,6 +414,7 @@ async fn app_admits_clients_and_reads_their_identity() {
             });
             socket.emit("known", &identity).expect("connected");
         });
+
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, r#"40/t/a/game,{"user":"eve"}"#).await;
@@ -423,6 +433,7 @@ async fn app_admits_clients_and_reads_their_identity() {
     assert_eq!(next_identity(&mut ws).await, json!({ "user": "ada", "invite": "x", "recovered": false, "rooms": [] }));
     send_packet(&mut ws, r#"42/t/a/game,1["join","r"]"#).await;
     wait_for_packet(&mut ws, "43/t/a/game,1").await;
+
     drop(ws);
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, &format!(r#"40/t/a/game,{{"user":"ada","invite":"y","pid":{}}}"#, reply["pid"])).await;

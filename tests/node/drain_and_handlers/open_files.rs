@@ -14,8 +14,9 @@ use super::*;
 /// The files below `dir` that this process has open. Only Linux lists them.
 fn open_files(dir: &Path) -> Vec<PathBuf> {
     let dir = dir.canonicalize().expect("the directory exists");
-    let descriptors = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).filter(|file| file.starts_with(&dir)).collect()
+    let Ok(descriptors) = fs::read_dir("/proc/self/fd") else { return Vec::new() };
+    let files = descriptors.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
+    files.filter(|file| file.starts_with(&dir)).collect()
 }
 
 pub async fn wait_until_closed(dir: &Path) {
@@ -46,7 +47,9 @@ async fn node_with_every_kind_of_namespace_closes_its_files() {
     wait_for_packet(&mut ws, "40/games/1,").await;
     send_packet(&mut ws, "40/unknown,").await;
     wait_for_packet(&mut ws, "44/unknown,").await;
-    assert!(!cfg!(target_os = "linux") || !open_files(data.path()).is_empty());
+    if cfg!(target_os = "linux") {
+        assert!(!open_files(data.path()).is_empty());
+    }
 
     stop.send(()).expect("the node runs");
     wait_for_websocket_close(&mut ws).await;

@@ -84,6 +84,7 @@ async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
         .await
         .expect("a response")
     };
+
     let (status, open) = polling("GET", "EIO=4&transport=polling").await;
     assert_eq!(status, 200);
     let mut ws = websocket("EIO=4&transport=websocket").await.expect("upgraded");
@@ -96,6 +97,7 @@ async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
         });
         assert_eq!(open, wanted);
     }
+
     for query in ["transport=", "EIO=abc&transport=", "EIO=4", "EIO=4&transport=abc"] {
         let query_for = |transport| if query.ends_with('=') { format!("{query}{transport}") } else { query.to_owned() };
         assert_eq!(polling("GET", &query_for("polling")).await.0, 400, "{query}");

@@ -50,14 +50,14 @@ async fn app_serves_its_routes_and_handlers_on_one_port() {
     let running = tokio::spawn(server.serve(listener, app));
 
     // The application's routes are served before the node is ready, and moim adds no CORS headers to them.
-    let page = "Host: localhost\r\nOrigin: https://other.example\r\n";
-    let (head, score) = http::send_http_request(address, "GET", "/score", page, "").await.expect("a response");
+    let headers = "Host: localhost\r\nOrigin: https://other.example\r\n";
+    let (head, score) = http::send_http_request(address, "GET", "/score", headers, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200") && score.starts_with("127.0.0.1:"), "{head}\n{score}");
     assert!(!head.contains("access-control"), "{head}");
-    let (head, _) = http::send_http_request(address, "GET", "/", page, "").await.expect("a response");
+    let (head, _) = http::send_http_request(address, "GET", "/", headers, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 404"), "the application has no such page: {head}");
     let (head, _) =
-        http::send_http_request(address, "GET", "/socket.io/socket.io.js", page, "").await.expect("a response");
+        http::send_http_request(address, "GET", "/socket.io/socket.io.js", headers, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("allow-origin: https://other.example"), "{head}");
     assert!(head.contains("vary: Origin") && head.to_lowercase().contains("vary: accept-encoding"), "{head}");
 
@@ -68,7 +68,7 @@ async fn app_serves_its_routes_and_handlers_on_one_port() {
     client_port::send_packet(&mut ws, "40/game,").await;
     client_port::send_packet(&mut ws, r#"42/game,["add",2,3]"#).await;
     assert_eq!(wait_for_packet(&mut ws, r#"42/game,["sum""#).await, r#"42/game,["sum",5]"#);
-    let (head, _) = http::send_http_request(address, "GET", "/bell", page, "").await.expect("a response");
+    let (head, _) = http::send_http_request(address, "GET", "/bell", headers, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
     assert_eq!(wait_for_packet(&mut ws, r#"42/game,["bell""#).await, r#"42/game,["bell",1]"#);
 

@@ -147,8 +147,9 @@ fn register_remote_socket_ops(socket: &SocketRef) {
         ack.send(&()).unwrap();
     });
     socket.on("emit_with_ack_from_remote_sock", async |io: SocketIo, Data::<Sid>(id), ack: AckSender| {
-        let response: String =
-            fetch_remote_socket(&io, id).await.emit_with_ack("with_ack", &1).await.unwrap().await.unwrap();
+        let remote = fetch_remote_socket(&io, id).await;
+        let pending_ack = remote.emit_with_ack("with_ack", &1).await.unwrap();
+        let response: String = pending_ack.await.unwrap();
         ack.send(&response).unwrap();
     });
     socket.on("join_room_from_remote_sock", async |io: SocketIo, me: SocketRef, Data::<Sid>(id), ack: AckSender| {

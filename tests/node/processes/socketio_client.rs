@@ -39,8 +39,8 @@ struct TestClientSharedState {
     send_queue: mpsc::UnboundedSender<Message>,
     events: Mutex<Vec<(String, Value)>>,
     attachments: Mutex<Vec<Vec<u8>>>,
-    acks: Mutex<HashMap<u64, oneshot::Sender<Value>>>,
-    acking: AtomicBool,
+    pending_acks: Mutex<HashMap<u64, oneshot::Sender<Value>>>,
+    auto_ack: AtomicBool,
     paused: watch::Sender<bool>,
     disconnected: AtomicBool,
     changed: Notify,
@@ -64,15 +64,16 @@ impl SocketIoTestClient {
             send_queue,
             events: Mutex::default(),
             attachments: Mutex::default(),
-            acks: Mutex::default(),
-            acking: true.into(),
+            pending_acks: Mutex::default(),
+            auto_ack: true.into(),
             paused: watch::Sender::new(false),
             disconnected: false.into(),
             changed: Notify::new(),
         });
+
         let state = shared.clone();
-        let (sid_sender, sid) = oneshot::channel();
-        let mut sid_sender = Some(sid_sender);
+        let (ids_sender, ids_receiver) = oneshot::channel();
+        let mut ids_sender = Some(ids_sender);
         let task = tokio::spawn(async move {
             let mut own_sid = String::new();
             let mut pid = String::new();
@@ -87,7 +88,7 @@ impl SocketIoTestClient {
                                 pid = reply["pid"].as_str().unwrap().to_owned();
                             }
                             state.handle_packet(&text, &own_sid);
-                            if text.contains("[\"ready\"") && let Some(sender) = sid_sender.take() {
+                            if text.contains("[\"ready\"") && let Some(sender) = ids_sender.take() {
                                 sender.send((own_sid.clone(), pid.clone())).ok();
                             }
                         }
@@ -103,13 +104,14 @@ impl SocketIoTestClient {
             state.disconnected.store(true, SeqCst);
             state.changed.notify_waiters();
         });
+
         shared.send_queue.send(Message::text(format!("40{ADAPTER_NAMESPACE},{auth}"))).ok()?;
-        let (sid, pid) = sid.await.ok()?;
+        let (sid, pid) = ids_receiver.await.ok()?;
         Some(Self { sid, pid, node, shared, next_ack_id: AtomicU64::new(0), _task: AbortOnDropHandle::new(task) })
     }
 
-    pub fn set_auto_ack(&self, acking: bool) {
-        self.shared.acking.store(acking, SeqCst);
+    pub fn set_auto_ack(&self, auto_ack: bool) {
+        self.shared.auto_ack.store(auto_ack, SeqCst);
     }
 
     pub fn set_reading_paused(&self, paused: bool) {
@@ -124,7 +126,7 @@ impl SocketIoTestClient {
     pub async fn emit_with_ack(&self, name: &str, arg: Value) -> oneshot::Receiver<Value> {
         let id = self.next_ack_id.fetch_add(1, SeqCst);
         let (sender, receiver) = oneshot::channel();
-        self.shared.acks.lock().unwrap().insert(id, sender);
+        self.shared.pending_acks.lock().unwrap().insert(id, sender);
         self.shared
             .send_queue
             .send(Message::text(format!("42{ADAPTER_NAMESPACE},{id}{}", json!([name, arg]))))
@@ -192,15 +194,16 @@ impl TestClientSharedState {
     }
 
     fn handle_packet(&self, text: &str, own_sid: &str) {
-        if text == "2" {
+        let is_ping = text == "2";
+        if is_ping {
             self.send_queue.send(Message::text("3")).ok();
         } else if text == format!("41{ADAPTER_NAMESPACE},") {
             self.disconnected.store(true, SeqCst);
-        } else if let Some((kind, id, args)) = parse_socketio_packet(text) {
+        } else if let Some(Packet { kind, ack_id, args }) = parse_socketio_packet(text) {
             match kind {
-                EVENT | BINARY_EVENT => self.handle_event(id, args, own_sid),
+                EVENT | BINARY_EVENT => self.handle_event(ack_id, args, own_sid),
                 ACK => {
-                    let waiting = id.and_then(|id| self.acks.lock().unwrap().remove(&id));
+                    let waiting = ack_id.and_then(|id| self.pending_acks.lock().unwrap().remove(&id));
                     if let Some(waiting) = waiting {
                         waiting.send(args.into()).ok();
                     }
@@ -211,11 +214,11 @@ impl TestClientSharedState {
         self.changed.notify_waiters();
     }
 
-    fn handle_event(&self, id: Option<u64>, mut args: Vec<Value>, own_sid: &str) {
+    fn handle_event(&self, ack_id: Option<u64>, mut args: Vec<Value>, own_sid: &str) {
         let name = args.remove(0).as_str().unwrap().to_owned();
         self.events.lock().unwrap().push((name, args.into()));
-        if let Some(id) = id
-            && self.acking.load(SeqCst)
+        if let Some(id) = ack_id
+            && self.auto_ack.load(SeqCst)
         {
             self.send_queue
                 .send(Message::text(format!("43{ADAPTER_NAMESPACE},{id}{}", json!([format!("ack from {own_sid}")]))))
@@ -224,11 +227,18 @@ impl TestClientSharedState {
     }
 }
 
-/// Splits a packet of the test namespace into its Socket.IO type, ack id and arguments.
-fn parse_socketio_packet(text: &str) -> Option<(char, Option<u64>, Vec<Value>)> {
+struct Packet {
+    kind: char,
+    ack_id: Option<u64>,
+    args: Vec<Value>,
+}
+
+/// Parses a packet of the test namespace, such as `42/adapter,7["name",1]`.
+fn parse_socketio_packet(text: &str) -> Option<Packet> {
     let packet = text.strip_prefix('4')?;
     let kind = packet.chars().next()?;
     let (_, rest) = packet[1..].split_once(&format!("{ADAPTER_NAMESPACE},"))?;
-    let digits = rest.len() - rest.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    Some((kind, rest[..digits].parse().ok(), serde_json::from_str(&rest[digits..]).ok()?))
+    let args = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+    let ack_id = &rest[..rest.len() - args.len()];
+    Some(Packet { kind, ack_id: ack_id.parse().ok(), args: serde_json::from_str(args).ok()? })
 }
