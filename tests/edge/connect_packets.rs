@@ -16,7 +16,7 @@ use crate::harness::client_port::*;
 type WebSocket = WebSocketStream<TcpStream>;
 
 /// Starts a node with three namespaces: `/` accepts immediately, `/slow` waits for a permit from the returned
-/// semaphore, and `/never` refuses the auth `{"n":1}`.
+/// semaphore, and `/never` refuses the auth `{"n":1}` but accepts any other. Each emits `ready` to an accepted client.
 async fn start_three_namespace_node() -> (ClientPortFixture, Arc<Semaphore>) {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
@@ -133,17 +133,23 @@ async fn connect_may_be_repeated_after_a_leave_or_refusal() {
 async fn ignored_connect_in_any_post_closes_the_polling_session() {
     let (node, _slow_permits) = start_three_namespace_node().await;
     let unknown = unknown_sid_response();
+
+    // These repeats are harmless.
     let path = node.open_polling_session().await;
     node.post(&path, "40\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":1}\x1e40/nowhere,").await;
     poll_for_packet(&node, &path, "42").await;
     node.post(&path, "41\x1e40\x1e40/nowhere,").await;
     poll_for_packet(&node, &path, "42").await;
     node.post(&path, "41").await;
+
+    // The conflicting CONNECTs are in one POST.
     for body in ["40\x1e40/,", "42[1]\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":2}"] {
         let path = node.open_polling_session().await;
         assert_eq!(node.request("POST", &path, body).await, unknown, "{body}");
         assert_eq!(node.get(&path).await, unknown);
     }
+
+    // The first CONNECT was in an earlier POST.
     let path = node.open_ready_polling_session().await;
     let mut poll = node.start_request("GET", &path, "").await;
     assert_eq!(node.request("POST", &path, "40").await, unknown);
@@ -163,6 +169,8 @@ async fn connects_sent_by_post_are_remembered_after_the_upgrade() {
     // Send everything at once: the packets behind the upgrade packet (`5`) must not be lost.
     send_packets(&mut ws, &["5", "41/never,", "40/never,{\"n\":2}"]).await;
     while !next_websocket_text(&mut ws).await.unwrap().starts_with("40/never,") {}
+
+    // `/` was already joined by POST.
     send_packets(&mut ws, &["40"]).await;
     while next_websocket_text(&mut ws).await.is_some() {}
     wait_until("no transport is left", || node.transports.is_empty()).await;

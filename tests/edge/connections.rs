@@ -1,4 +1,6 @@
 //! Tests the life cycle of connections to the client port: handshakes, limits, drains, delivery and closing.
+//!
+//! In raw packets, `40` is CONNECT, `41` DISCONNECT, `42` EVENT and `43` ACK.
 
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
@@ -320,6 +322,7 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
         let sink = Arc::new(SocketSink::new(&hub, socket.clone(), transport).unwrap().with_limit(QUEUE_LIMIT));
         let outcome_tx = outcome_tx.clone();
         socket.on("go", async move |ack: AckHandle| {
+            // Keep pace with the writer until TCP blocks it, then overflow the queue.
             let filler = "x".repeat(10_000);
             let mut sent = 0;
             let mut is_writer_stuck = false;

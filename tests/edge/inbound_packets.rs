@@ -1,5 +1,7 @@
 //! Tests packets from clients on both transports: events with unusual names, oversized packets, and sessions that
 //! socketioxide aborts.
+//!
+//! In raw packets, `42` is EVENT, `43` ACK and `45N-` an event with N attachments. An ack id may follow.
 
 use std::time::Duration;
 

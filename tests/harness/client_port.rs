@@ -51,7 +51,9 @@ pub struct ClientPortFixture {
     pub transports: Transports,
     pub io: SocketIo,
     pub hub: Hub,
+    /// While false, handshakes are refused as `draining`.
     pub admit: Arc<AtomicBool>,
+    /// While false, `/readyz` reports `behind`.
     pub ready: Arc<AtomicBool>,
     pub shutdown: CancellationToken,
     pub server_task: JoinHandle<()>,
@@ -122,7 +124,7 @@ impl ClientPortFixture {
         });
     }
 
-    /// Adds a namespace whose middleware replaces socketioxide's CONNECT reply with moim's.
+    /// Adds a namespace that emits `ready`, and whose middleware replaces socketioxide's CONNECT reply with moim's.
     pub fn add_namespace(&self, path: &'static str) {
         let middleware = async move |socket: SocketRef| {
             let transport = service::transport_of_socket(&socket).expect("it came through the listener");
@@ -260,7 +262,7 @@ pub async fn send_packet(ws: &mut WebSocketStream<TcpStream>, packet: &str) {
 }
 
 /// Sends a CONNECT and waits for `ready`. socketioxide sends the CONNECT reply before it runs the connect handler, and
-/// drops events until then.
+/// drops events until then. `namespace` is in wire form: `""` or `"/name,"`.
 pub async fn connect_until_ready(ws: &mut WebSocketStream<TcpStream>, namespace: &str) {
     send_packet(ws, &format!("40{namespace}")).await;
     assert!(next_websocket_text(ws).await.unwrap().starts_with("40"));

@@ -129,7 +129,7 @@ async fn count_players(io: SocketIo, State(players): State<PlayerCount>, ack: Ac
 }
 
 /// Notifies a table that a player has left permanently. If this node dies meanwhile, another one runs the handler
-/// again. The publish is idempotent, because both use the session's id as its `mid`.
+/// again. The publish is idempotent, because both use the session's id as the message id (`mid`).
 async fn announce_departure(cluster: Cluster, end: SessionEnd) {
     println!("the session {} of {} has ended: {:?}", end.id, end.user, end.reason);
     if end.user == "slow" {

@@ -140,6 +140,8 @@ async fn a_client_that_sends_too_many_bytes_is_read_more_slowly() {
     let mut ws = node.connect_client().await;
     send_packet(&mut ws, r#"421["join","a"]"#).await;
     while !next_websocket_text(&mut ws).await.unwrap().starts_with("431") {}
+
+    // The ack ids are `100` to `1011`.
     let began = Instant::now();
     let long = "x".repeat(50 << 10);
     for n in 0..12 {

@@ -1,5 +1,7 @@
 //! Tests drains and application handlers as clients see them, and provides the fixtures for the submodules. Most tests
 //! use a single node; `cluster_api` uses three.
+//!
+//! In raw packets, `40` is CONNECT, `41` DISCONNECT, `42` EVENT and `43` ACK. A namespace and an ack id may follow.
 
 mod app_guarantees;
 mod cluster_api;
@@ -191,6 +193,8 @@ async fn tiny_text_limit_allows_connects_and_reports_too_large() {
     connect_until_ready(&mut ws, &auth).await;
     send_packet(&mut ws, r#"421["join","r"]"#).await;
     wait_for_packet(&mut ws, "431[{\"ok\":true").await;
+
+    // The limit applies to the text as JSON, so its two quotes count.
     for (id, length, expected) in
         [(2, 6, r#"{"ok":true"#), (3, 7, r#""code":"too_large""#), (4, 60 << 10, r#""code":"too_large""#)]
     {

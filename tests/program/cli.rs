@@ -322,7 +322,7 @@ struct DevClusterFixture {
     directory: PathBuf,
 }
 
-/// Returns a base port that leaves all the ports of `moim dev` free.
+/// Returns a base port that leaves all the ports of `moim dev` free. Node n uses the offsets n, 100 + n and 200 + n.
 fn find_free_base_port() -> u16 {
     ports::reserve_port_group(&[1, 2, 3, 101, 102, 103, 201, 202, 203])
 }
@@ -346,6 +346,7 @@ impl DevClusterFixture {
         (1..=3).map(|n| read(n).trim().to_string()).collect()
     }
 
+    /// Node 0 is the balancer on the base port.
     fn is_node_ready(&self, node: u16) -> bool {
         use std::io::{Read, Write};
         let Ok(mut stream) = std::net::TcpStream::connect(("127.0.0.1", self.port + node)) else { return false };

@@ -1,6 +1,8 @@
 //! Enforces the source conventions, each of which has one module that implements it. Code that bypasses one fails a
 //! test here or a rule in `.clippy.toml`, which restricts the wall clock, semaphores and syncs of a whole file system.
 //!
+//! A *level* is a feature level: a feature is used only once every node supports it.
+//!
 //! - An irreversible step needs evidence. `src/docs/develop/design.md` lists each one, and
 //!   `raft/tests/state/invariants/trimming.rs` and `tests/clients/clocks.test.mjs` test this.
 //! - Unauthenticated clients have a quota per address: `limits::address_quota`, tested in

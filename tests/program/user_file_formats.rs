@@ -64,6 +64,8 @@ fn every_setting_accepts_its_file_in_each_form() {
     let key = key_pair.serialize_pem();
     let secret = "5ec4e7".repeat(8) + "\n";
     let operator = format!("ada operate sha256:{}\n", "0a".repeat(32));
+
+    // Each setting, its file's clean text, and the forms that it accepts besides the text encodings.
     let files = [
         ("tls.cert", &certificate, &PEM_FORMAT_VARIANTS[..]),
         ("tls.key", &key, &PEM_FORMAT_VARIANTS),

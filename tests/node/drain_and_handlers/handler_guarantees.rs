@@ -297,6 +297,8 @@ async fn a_client_recovers_after_an_event_that_ends_in_a_string() {
     ada.wait_for_event("joined").await;
     send_message("first").await;
     assert_eq!(ada.wait_for_event("message").await[1]["text"], "first");
+
+    // The client takes a trailing string for its offset, so `moim:offset` follows to correct it.
     send_packet(&mut ada.ws, r#"42/game,["greet"]"#).await;
     assert_eq!(ada.next_event().await, json!(["greeting", 1, "hello"]));
     assert_eq!(ada.next_event().await[0], "moim:offset");
