@@ -1,5 +1,5 @@
 //! A server with all three kinds of namespace owner: the chat, Rust handlers and workers. The handlers mimic the chat's
-//! `join` and `message` events, so that `tests/clients/session.test.mjs` can run the same clients against each.
+//! `join` and `message` events, so that `tests/clients/session/session.test.mjs` can run the same clients against each.
 
 use moim::{AckSender, Builder, Data, FullConfig, SocketRef};
 use serde_json::{Value, json};

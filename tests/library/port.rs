@@ -1,8 +1,9 @@
-//! A Rust port of `tests/clients/parity/app.mjs`, a Socket.IO app for Node.js. `tests/clients/parity.test.mjs` runs the
-//! same clients against both, and checks that they contain the API equivalents in `src/docs/extend/rust-handlers.md`.
+//! A Rust port of `tests/clients/library/parity/app.mjs`, a Socket.IO app for Node.js.
+//! `tests/clients/library/parity.test.mjs` runs the same clients against both, and checks that they contain the API
+//! equivalents in `src/docs/extend/rust-handlers.md`.
 //!
-//! The `/work` namespace and route exist only here: `tests/clients/team_work.test.mjs` stops the node while they run.
-//! The `KEEP` environment variable is `events`, `connections` or empty.
+//! The `/work` namespace and route exist only here: `tests/clients/library/application_work.test.mjs` stops the node
+//! while they run. The `KEEP` environment variable is `events`, `connections` or empty.
 
 use std::{collections::BTreeSet, env, path::PathBuf, sync::Arc, time::Duration};
 
