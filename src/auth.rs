@@ -162,13 +162,16 @@ impl Authenticator {
     ///
     /// # Errors
     /// Names a missing file that is new in `next`, or whose keys are still in use.
-    pub(crate) fn check_next_key_files(&self, now: &Config, next: &Config) -> Result<(), String> {
+    pub(crate) fn check_next_key_files(&self, current: &Config, next: &Config) -> Result<(), String> {
         if next.auth != Some(Auth::Jwt) {
             return Ok(());
         }
         let is_in_use = |file: &Path| self.keyring().is_some_and(|keys| keys.keeps_keys_of_lost_file(file));
-        let is_needed =
-            |name: &&String| !name.contains("://") && (!now.jwt.keys.contains(name) || is_in_use(name.as_ref()));
+        let is_needed = |name: &&String| {
+            let is_file = !name.contains("://");
+            let is_new = !current.jwt.keys.contains(name);
+            is_file && (is_new || is_in_use(name.as_ref()))
+        };
         let missing = next.jwt.keys.iter().filter(is_needed).map(Path::new).find(|file| !file.exists());
         match missing {
             Some(file) => Err(format!(
@@ -258,9 +261,12 @@ impl TokenVerifier {
         let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         // If origins are listed, requests from other origins were refused earlier.
         let is_trusted_origin = || {
-            !self.allows_any_origin
-                || AllowedOrigins::Listed(Vec::new()).check(headers, SameOriginCheckContext::default())
-                    != OriginVerdict::Refused
+            // If origins are listed, requests from other origins were refused earlier.
+            if !self.allows_any_origin {
+                return true;
+            }
+            let same_origin_only = AllowedOrigins::Listed(Vec::new());
+            same_origin_only.check(headers, SameOriginCheckContext::default()) != OriginVerdict::Refused
         };
         (scheme.eq_ignore_ascii_case("bearer") && is_trusted_origin()).then(|| token.trim())
     }
@@ -277,10 +283,10 @@ impl TokenVerifier {
             None => Err(TokenRefusal::Missing),
         };
         admitted.inspect_err(|why| {
-            let is_logged = *why == TokenRefusal::NoKeys;
-            let why = why.to_string();
             // The keyring has already logged that there are no keys, and the client retries.
-            if !is_logged && self.refusal_log.is_due(&why) {
+            let is_already_logged = *why == TokenRefusal::NoKeys;
+            let why = why.to_string();
+            if !is_already_logged && self.refusal_log.is_due(&why) {
                 tracing::info!("a client was refused: {why}. Others with the same reason are not logged for an hour");
             }
         })
@@ -293,8 +299,8 @@ impl TokenVerifier {
     /// Names the check that failed.
     pub async fn check(&self, token: &str, time: Duration) -> Result<Identity, TokenRefusal> {
         #[expect(clippy::disallowed_methods, reason = "the second witness for the time of a token")]
-        let wall = now();
-        self.rules.check_with_two_clocks(&self.keys.verify_token(token).await?, [time, wall])
+        let wall_clock = now();
+        self.rules.check_with_two_clocks(&self.keys.verify_token(token).await?, [time, wall_clock])
     }
 
     /// Reads a token with a valid signature, without checking its claims.

@@ -137,6 +137,17 @@ impl ClaimRules {
         let SignatureCheckedClaims { json, is_key_published, key } = signed;
         let claims = std::str::from_utf8(json).ok().and_then(RawJsonObject::read);
         let claims = Claims(claims.ok_or(TokenRefusal::Malformed)?);
+
+        let expires = self.check_validity_period(&claims, now)?;
+        self.check_issuer(&claims)?;
+        self.check_audience(&claims, *is_key_published)?;
+        let rights = self.read_rights(&claims)?;
+        let user = self.read_user(&claims)?;
+        let info = extract_user_info(&claims.0, self.names.info.as_deref());
+        Ok(Identity { user, expires: Some(expires), rights, key: *key, info })
+    }
+
+    fn check_validity_period(&self, claims: &Claims<'_>, now: Duration) -> Result<Duration, TokenRefusal> {
         let exp = claims.get("exp")?.ok_or(TokenRefusal::Claim("exp is missing"))?;
         let expires = parse_claim_timestamp(&exp).ok_or(TokenRefusal::Claim("exp is no number of seconds"))?;
         if now >= expires.saturating_add(self.leeway) {
@@ -148,57 +159,65 @@ impl ClaimRules {
                 return Err(TokenRefusal::Early);
             }
         }
+        Ok(expires)
+    }
+
+    fn check_issuer(&self, claims: &Claims<'_>) -> Result<(), TokenRefusal> {
         let issuer = claims.get("iss")?;
         let issuer = issuer.as_ref().and_then(Value::as_str);
-        if !self.issuers.is_empty()
-            && !issuer.is_some_and(|issuer| self.issuers.iter().any(|allowed| allowed == issuer))
-        {
-            return Err(TokenRefusal::Issuer);
-        }
+        let is_listed = issuer.is_some_and(|issuer| self.issuers.iter().any(|allowed| allowed == issuer));
+        if self.issuers.is_empty() || is_listed { Ok(()) } else { Err(TokenRefusal::Issuer) }
+    }
+
+    fn check_audience(&self, claims: &Claims<'_>, is_key_published: bool) -> Result<(), TokenRefusal> {
         let aud = claims.get("aud")?;
         // Some login services omit `aud`, and name the token's application in `client_id` or `azp`.
         let application = match aud {
-            None if *is_key_published || !self.audiences.is_empty() => claims.get("client_id")?.or(claims.get("azp")?),
+            None if is_key_published || !self.audiences.is_empty() => claims.get("client_id")?.or(claims.get("azp")?),
             _ => None,
         };
         match aud.or(application) {
-            Some(_) if self.audiences.is_empty() => return Err(TokenRefusal::NoAudience),
-            None if self.audiences.is_empty() => {}
-            Some(audience) if self.accepts_audience(&audience) => {}
-            _ => return Err(TokenRefusal::Audience),
+            Some(_) if self.audiences.is_empty() => Err(TokenRefusal::NoAudience),
+            None if self.audiences.is_empty() => Ok(()),
+            Some(audience) if self.accepts_audience(&audience) => Ok(()),
+            _ => Err(TokenRefusal::Audience),
         }
-        let ClaimNames { user, namespaces, rooms, read, info: published } = &self.names;
-        let [namespaces, rooms, read] =
-            [claims.rights_claim(namespaces)?, claims.rights_claim(rooms)?, claims.rights_claim(read)?];
+    }
+
+    fn read_rights(&self, claims: &Claims<'_>) -> Result<Arc<Rights>, TokenRefusal> {
+        let namespaces = claims.rights_claim(&self.names.namespaces)?;
+        let rooms = claims.rights_claim(&self.names.rooms)?;
+        let read = claims.rights_claim(&self.names.read)?;
         let claimed = ClaimedRights { namespaces: namespaces.as_ref(), rooms: rooms.as_ref(), read: read.as_ref() };
         let rights = self.rights.with_claimed_patterns(claimed).map_err(TokenRefusal::Claim)?;
-        let rights =
-            rights.with_read_only_claim(claims.rights_claim(READ_ONLY_CLAIM)?.as_ref()).map_err(TokenRefusal::Claim)?;
-        let invalid_user = |if_sub, if_custom| TokenRefusal::Claim(if user == "sub" { if_sub } else { if_custom });
-        let user = claims.get(user)?.ok_or(invalid_user("sub is missing", "the one of jwt.user-claim is missing"))?;
-        let user = parse_user_name(&user).ok_or(invalid_user(
+        let read_only = claims.rights_claim(READ_ONLY_CLAIM)?;
+        rights.with_read_only_claim(read_only.as_ref()).map_err(TokenRefusal::Claim)
+    }
+
+    fn read_user(&self, claims: &Claims<'_>) -> Result<User, TokenRefusal> {
+        let is_sub = self.names.user == "sub";
+        let invalid_user = |if_sub, if_custom| TokenRefusal::Claim(if is_sub { if_sub } else { if_custom });
+        let claim = claims.get(&self.names.user)?;
+        let claim = claim.ok_or(invalid_user("sub is missing", "the one of jwt.user-claim is missing"))?;
+        let name = parse_user_name(&claim).ok_or(invalid_user(
             "sub is neither text nor a whole number",
             "the one of jwt.user-claim is neither text nor a whole number",
         ))?;
-        let user = User::new(&user).ok_or(invalid_user(
+        User::new(&name).ok_or(invalid_user(
             "sub is not 1 to 128 bytes without control characters",
             "the one of jwt.user-claim is not 1 to 128 bytes without control characters",
-        ))?;
-        Ok(Identity {
-            user,
-            expires: Some(expires),
-            rights,
-            key: *key,
-            info: extract_user_info(&claims.0, published.as_deref()),
-        })
+        ))
     }
 
     pub(super) fn describe(&self, signed: &SignatureCheckedClaims) -> Option<SignedToken> {
         let claims = Claims(RawJsonObject::read(std::str::from_utf8(&signed.json).ok()?)?);
-        let user = |name| User::new(&parse_user_name(&claims.get(name).ok()??)?);
+        let user_in = |name| {
+            let claim = claims.get(name).ok().flatten()?;
+            User::new(&parse_user_name(&claim)?)
+        };
         let kind = ["iss", "aud", "client_id", "azp"].map(|name| claims.0.get_non_null(name).unwrap_or_default());
         // Fall back to `sub`, because `jwt.user-claim` may be the misconfigured setting.
-        Some(SignedToken { user: user(&self.names.user).or_else(|| user("sub"))?, kind: kind.join(",") })
+        Some(SignedToken { user: user_in(&self.names.user).or_else(|| user_in("sub"))?, kind: kind.join(",") })
     }
 
     fn accepts_audience(&self, aud: &Value) -> bool {

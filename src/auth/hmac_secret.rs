@@ -52,11 +52,13 @@ pub fn parse_hmac_secrets(text: &str) -> Result<Vec<TokenKey>, String> {
     if !is_line(secret) {
         return Err("it is neither a secret, which is one line of text, nor PEM, nor a JWK".to_owned());
     }
-    let inner = TokenKey::secret(secret.as_bytes());
+    let bare_key = TokenKey::secret(secret.as_bytes());
     if whole != secret && is_line(whole) {
-        Ok([TokenKey::secret(whole.as_bytes())?].into_iter().chain(inner.ok()).collect())
+        let mut keys = vec![TokenKey::secret(whole.as_bytes())?];
+        keys.extend(bare_key.ok());
+        Ok(keys)
     } else {
-        Ok(vec![inner?])
+        Ok(vec![bare_key?])
     }
 }
 
@@ -92,9 +94,9 @@ fn looks_like_key_fingerprint(text: &str) -> bool {
 
 /// Returns every successful decoding of `text` as hex or base64. The text may be truncated.
 fn decode_hex_and_base64(text: &str) -> impl Iterator<Item = Vec<u8>> {
-    let whole = text.trim_end_matches('=');
-    let from_base64 = BASE64_DECODERS.iter().filter_map(move |alphabet| {
-        alphabet.decode(whole).or_else(|_| alphabet.decode(&whole[..whole.len() / 4 * 4])).ok()
+    let unpadded = text.trim_end_matches('=');
+    let from_base64 = BASE64_DECODERS.iter().filter_map(move |decoder| {
+        decoder.decode(unpadded).or_else(|_| decoder.decode(&unpadded[..unpadded.len() / 4 * 4])).ok()
     });
     let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect();
     let from_hex = digits.map(|digits| digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect());
@@ -118,7 +120,7 @@ fn why_bytes_are_not_a_secret(bytes: &[u8]) -> Option<&'static str> {
 /// True if these bytes are probably an RSA modulus. A random secret of the same length has a 7% chance of matching.
 fn looks_like_rsa_modulus(bytes: &[u8]) -> bool {
     let divides = |prime: &u32| bytes.iter().fold(0, |rest, byte| (rest << 8 | u32::from(*byte)) % prime) == 0;
-    matches!(bytes, [0x80..=0xff, .., last] if last % 2 == 1)
-        && matches!(bytes.len(), 256 | 384 | 512)
-        && !RSA_CHECK_SMALL_PRIMES.iter().any(divides)
+    let has_top_bit_and_is_odd = matches!(bytes, [0x80..=0xff, .., last] if last % 2 == 1);
+    let has_rsa_size = matches!(bytes.len() * 8, 2048 | 3072 | 4096);
+    has_top_bit_and_is_odd && has_rsa_size && !RSA_CHECK_SMALL_PRIMES.iter().any(divides)
 }

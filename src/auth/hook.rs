@@ -52,6 +52,8 @@ const HOOK_RESPONSE_BYTES_MAX: usize = 16 << 10;
 /// do not wait for it.
 const HOOK_OUTAGE_WINDOW: Duration = Duration::from_secs(5);
 const HOOK_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Client addresses that must be affected for an outage, because a single client may have caused its own failure.
+const OUTAGE_ADDRESSES_MIN: usize = 2;
 
 /// Client for the application's backend, configured by the `hook.*` settings.
 pub struct AuthHookClient {
@@ -171,13 +173,16 @@ fn deserialize_nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Op
 #[derive(Serialize, Deserialize)]
 struct CachedAuthHookResponse {
     /// Time of the response, in seconds since the Unix epoch.
-    at: u64,
+    #[serde(rename = "at")]
+    received_at: u64,
     /// Hash of the data that the client sent.
-    of: Vec<u8>,
+    #[serde(rename = "of")]
+    request_hash: Vec<u8>,
     /// Fingerprint of the `hook.url` that responded. Earlier versions did not store it.
-    #[serde(default)]
-    by: Option<String>,
-    answer: AuthHookResponse,
+    #[serde(default, rename = "by")]
+    url_fingerprint: Option<String>,
+    #[serde(rename = "answer")]
+    response: AuthHookResponse,
 }
 
 impl AuthHookClient {
@@ -217,17 +222,19 @@ impl AuthHookClient {
         let cached = note.and_then(|note| serde_json::from_slice::<CachedAuthHookResponse>(&note).ok());
         let mut fallback = None;
         if let Some(cached) = cached
-            && let Ok(identity) = self.identity_from_response(&cached.answer, now)
+            && let Ok(identity) = self.identity_from_response(&cached.response, now)
         {
             let admission = AuthHookAdmission { identity, note: None };
-            let is_fresh = now < Duration::from_secs(cached.at).saturating_add(self.cache_ttl);
+            let is_fresh = now < Duration::from_secs(cached.received_at).saturating_add(self.cache_ttl);
             // Cached responses from a previous `hook.url` could hide that the new one refuses everyone.
-            let is_trusted = cached.by.is_none_or(|by| by == self.url_fingerprint) || self.has_admitted.load(Relaxed);
-            if cached.of == request_hash && ((is_fresh && is_trusted) || self.is_backend_down()) {
+            let is_same_url = cached.url_fingerprint.is_none_or(|fingerprint| fingerprint == self.url_fingerprint);
+            let is_trusted = is_same_url || self.has_admitted.load(Relaxed);
+            if cached.request_hash == request_hash && ((is_fresh && is_trusted) || self.is_backend_down()) {
                 return Ok(admission);
             }
             fallback = Some(admission);
         }
+
         let begun = Instant::now();
         let result = self.authenticate(body, request.address, now).await;
         let outcome = match &result {
@@ -236,11 +243,16 @@ impl AuthHookClient {
             Err(_) => HookOutcome::Failed,
         };
         observe(outcome, begun.elapsed());
+
         match result {
             Ok(BackendDecision::Admitted(identity, response)) => {
                 self.has_admitted.store(true, Relaxed);
-                let by = Some(self.url_fingerprint.clone());
-                let cached = CachedAuthHookResponse { at: now.as_secs(), of: request_hash, by, answer: *response };
+                let cached = CachedAuthHookResponse {
+                    received_at: now.as_secs(),
+                    request_hash,
+                    url_fingerprint: Some(self.url_fingerprint.clone()),
+                    response: *response,
+                };
                 Ok(AuthHookAdmission { identity, note: serde_json::to_vec(&cached).ok() })
             }
             Ok(BackendDecision::Refused(reason)) => Err(AuthHookDenial::Final(reason)),
@@ -355,7 +367,8 @@ impl AuthHookClient {
     /// True if requests for at least two client addresses failed recently, and the backend has not responded since.
     fn is_backend_down(&self) -> bool {
         let outage = self.outage.lock();
-        outage.addresses.len() > 1 && outage.last_failure.is_some_and(|last| last.elapsed() < HOOK_OUTAGE_WINDOW)
+        outage.addresses.len() >= OUTAGE_ADDRESSES_MIN
+            && outage.last_failure.is_some_and(|last| last.elapsed() < HOOK_OUTAGE_WINDOW)
     }
 
     /// True if another client received a response since `begun`, which means that the backend is not down.
@@ -369,7 +382,7 @@ impl AuthHookClient {
             Err(AuthHookFailure::Unreachable(why) | AuthHookFailure::ServerError(why)) => {
                 outage.last_failure = Some(Instant::now());
                 let address = ip_to_quota_network(address);
-                if outage.addresses.len() < 2 && !outage.addresses.contains(&address) {
+                if outage.addresses.len() < OUTAGE_ADDRESSES_MIN && !outage.addresses.contains(&address) {
                     outage.addresses.push(address);
                 }
                 why

@@ -123,7 +123,8 @@ fn key_from_jwk(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
         bytes.ok_or_else(|| format!("a key in it has no usable \"{name}\""))
     };
     let only_encrypts = |name: &String| ENCRYPTION_NAMES.iter().any(|start| name.starts_with(start));
-    if jwk.usage.as_ref().is_some_and(|usage| usage != "sig") || jwk.alg.iter().chain(&jwk.crv).any(only_encrypts) {
+    let has_other_usage = jwk.usage.as_ref().is_some_and(|usage| usage != "sig");
+    if has_other_usage || jwk.alg.iter().chain(&jwk.crv).any(only_encrypts) {
         return Ok(None);
     }
     let unsupported = || {

@@ -30,6 +30,7 @@ const ED25519_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112"
 const DAMAGED_KEY_ERROR: &str = "the key in it is truncated or damaged";
 const KEY_TYPE_ERROR: &str = "the key in it is not RSA, P-256, P-384 or Ed25519";
 const SSH_KEY_ERROR: &str = "it contains an SSH key; \"ssh-keygen -e -m PKCS8 -f FILE\" writes its public key as PEM";
+const ENCRYPTED_KEY_ERROR: &str = "the key in it is encrypted; \"openssl pkey -pubout -in FILE\" writes its public key";
 
 /// Returns the file's keys, of which there is at least one.
 ///
@@ -55,10 +56,10 @@ impl From<Vec<TokenKey>> for KeySet {
 
 /// Like [`parse_key_file`], but also returns the warnings.
 pub(crate) fn parse_key_set(content: &[u8]) -> Result<KeySet, String> {
-    let blocks = user_file::pem(content)?;
+    let pem_text = user_file::pem(content)?;
     match user_file::text(content) {
         Ok(text) if is_json(&text) => jwk::parse_jwk_keys(user_file::extract_bare_secret(&text)),
-        _ if !blocks.is_empty() => parse_pem(&blocks).map(KeySet::from),
+        _ if !pem_text.is_empty() => parse_pem(&pem_text).map(KeySet::from),
         text => hmac_secret::parse_hmac_secrets(&text?).map(KeySet::from),
     }
 }
@@ -113,8 +114,6 @@ fn parse_pem_block(block: &Pem) -> Result<TokenKey, String> {
         _ => Err("it contains something other than keys".to_owned()),
     }
 }
-
-const ENCRYPTED_KEY_ERROR: &str = "the key in it is encrypted; \"openssl pkey -pubout -in FILE\" writes its public key";
 
 fn parse_public_key(der: &[u8]) -> Result<TokenKey, String> {
     let info = SubjectPublicKeyInfoRef::from_der(der).map_err(|_| DAMAGED_KEY_ERROR)?;

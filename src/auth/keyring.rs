@@ -84,6 +84,12 @@ struct LastKeyFetch {
     has_failed: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FetchTrigger {
+    Schedule,
+    Token,
+}
+
 /// A file or URL, with the last usable keys that it held.
 struct KeySource {
     name: String,
@@ -122,6 +128,7 @@ impl Keyring {
         let (uris, paths): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
         let watcher = FileWatcher::open(paths.iter().map(PathBuf::from).collect(), KEY_FILE_POLL_INTERVAL);
         let has_source = !uris.is_empty() || (0..paths.len()).any(|index| !watcher.is_deleted(index));
+
         for (index, content) in watcher.contents().iter().enumerate() {
             let name = redacted_path(&watcher.files()[index]);
             let is_deleted = watcher.is_deleted(index);
@@ -145,21 +152,21 @@ impl Keyring {
                 deleted_polls: 0,
             });
         }
+
         for name in uris {
             let endpoint = JwksEndpoint::new(name, plain_http)
-                .map_err(|why| format!("jwt.keys: {}: {why}", strip_url_query(name)));
-            endpoints.push((sources.len(), endpoint?));
-            let version = KeySourceDigest::Unreadable(String::new());
-            let failure = Some(String::new());
+                .map_err(|why| format!("jwt.keys: {}: {why}", strip_url_query(name)))?;
+            endpoints.push((sources.len(), endpoint));
             sources.push(KeySource {
                 name: name.clone(),
                 keys: Vec::new(),
                 key_warnings: Vec::new(),
-                version,
-                failure,
+                version: KeySourceDigest::Unreadable(String::new()),
+                failure: Some(String::new()),
                 deleted_polls: 0,
             });
         }
+
         let keyring = Self { sources: RwLock::new(sources), watcher, endpoints, ..Self::default() };
         keyring.file_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         Ok(keyring)
@@ -178,9 +185,11 @@ impl Keyring {
         match self.verify_with_known_keys(token) {
             Err(why) if may_need_new_key(&why) && !self.endpoints.is_empty() => {
                 // Boxed, because otherwise every task would reserve memory for this future.
-                let has_fetched = Box::pin(self.fetch_endpoints(Instant::now(), true)).await;
-                self.verify_with_known_keys(token)
-                    .map_err(|why| if may_need_new_key(&why) && !has_fetched { TokenRefusal::NoKeys } else { why })
+                let has_fetched = Box::pin(self.fetch_endpoints(Instant::now(), FetchTrigger::Token)).await;
+                match self.verify_with_known_keys(token) {
+                    Err(why) if may_need_new_key(&why) && !has_fetched => Err(TokenRefusal::NoKeys),
+                    result => result,
+                }
             }
             result => result,
         }
@@ -276,7 +285,7 @@ impl Keyring {
             let LastKeyFetch { begun, has_failed, .. } = *self.last_fetch.lock().await;
             let interval = if has_failed { KEY_FETCH_RETRY_DELAY } else { KEY_URL_REFRESH_INTERVAL };
             if begun.is_none_or(|begun| begun.elapsed() >= interval) || self.missing_keys().is_some() {
-                self.fetch_endpoints(Instant::now(), false).await;
+                self.fetch_endpoints(Instant::now(), FetchTrigger::Schedule).await;
             }
             sleep(KEY_URL_POLL_INTERVAL).await;
         }
@@ -302,19 +311,24 @@ impl Keyring {
 
     /// Fetches the URLs, unless another task has started a fetch since `requested_at`. Returns true if all of them
     /// returned keys.
-    async fn fetch_endpoints(&self, requested_at: Instant, for_token: bool) -> bool {
+    async fn fetch_endpoints(&self, requested_at: Instant, trigger: FetchTrigger) -> bool {
         let mut last = self.last_fetch.lock().await;
-        if last.begun.is_none_or(|begun| begun < requested_at) {
-            if for_token {
-                if let Some(caused) = last.caused_by_token {
-                    sleep_until(caused + KEY_FETCH_INTERVAL_MIN).await;
-                }
-                last.caused_by_token = Some(Instant::now());
+        if last.begun.is_some_and(|begun| begun >= requested_at) {
+            return !last.has_failed;
+        }
+        if trigger == FetchTrigger::Token {
+            if let Some(previous) = last.caused_by_token {
+                sleep_until(previous + KEY_FETCH_INTERVAL_MIN).await;
             }
-            last.begun = Some(Instant::now());
-            last.has_failed = false;
-            for (index, endpoint) in &self.endpoints {
-                last.has_failed |= !self.update_source(*index, endpoint.fetch().await);
+            last.caused_by_token = Some(Instant::now());
+        }
+
+        last.begun = Some(Instant::now());
+        last.has_failed = false;
+        for (index, endpoint) in &self.endpoints {
+            let has_keys = self.update_source(*index, endpoint.fetch().await);
+            if !has_keys {
+                last.has_failed = true;
             }
         }
         !last.has_failed

@@ -94,7 +94,7 @@ impl Operator {
 
     /// Compares in constant time, so that the time taken reveals nothing about the hash.
     fn matches_token_hash(&self, hash: &[u8; 32]) -> bool {
-        self.hash.iter().zip(hash).fold(0, |differing, (a, b)| differing | (a ^ b)) == 0
+        self.hash.iter().zip(hash).fold(0, |differing_bits, (ours, theirs)| differing_bits | (ours ^ theirs)) == 0
     }
 }
 

@@ -70,7 +70,8 @@ impl Rights {
     /// # Errors
     /// If the value is neither true nor false.
     pub(super) fn with_read_only_claim(self: Arc<Self>, claim: Option<&Value>) -> Result<Arc<Self>, &'static str> {
-        match claim.unwrap_or(&Value::Null).to_string().trim_matches('"').to_ascii_lowercase().as_str() {
+        let text = claim.unwrap_or(&Value::Null).to_string().to_ascii_lowercase();
+        match text.trim_matches('"') {
             "null" | "false" | "0" => Ok(self),
             "true" | "1" => Ok(Arc::new(Self {
                 namespaces: self.namespaces.clone(),

@@ -218,6 +218,7 @@ fn keys_are_read_as_login_services_publish_them() {
         );
     }
     assert_eq!(keys_from_file_text(&by_id)[0].id.as_deref(), Some("a"));
+
     let truncated = json!({ "a": certificate, "cut": certificate[..100] }).to_string();
     let set = key_file::parse_key_set(truncated.as_bytes()).unwrap();
     assert!(
@@ -225,14 +226,17 @@ fn keys_are_read_as_login_services_publish_them() {
         "{:?}",
         set.warnings
     );
+
     let bytes = [0xfb; 33];
     let secret = keys_from_file_text(&json!({ "kty": "oct", "k": STANDARD.encode(bytes) }).to_string());
     assert_eq!(secret[0].fingerprint(), TokenKey::secret(&bytes).unwrap().fingerprint());
+
     let marked = format!("\u{feff}{by_id}");
     assert!(
         key_file::is_pem_or_json(marked.as_bytes()) && keys_from_file_text(&marked).len() == 1,
         "some programs write a byte-order mark"
     );
+
     let why = key_file_error(format!("{certificate}{certificate}"));
     assert!(why.contains("several certificates"), "the authority's key would sign tokens: {why}");
     let why = key_file_error(r#"{ "issuer": "https://login.example", "jwks_uri": "https://login.example/keys" }"#);
@@ -286,10 +290,13 @@ fn key_accepts_each_algorithm_of_its_type() {
         let token = signed(name, algorithm);
         assert!(token::verify_token_signature(&token, keys_from_file_text(TEST_SECRET).iter()).is_ok(), "{name}");
         assert!(token::verify_token_signature(&token, limited_to(name).iter()).is_ok(), "{name}");
+
         let other_keys = limited_to(if name == "HS256" { "HS512" } else { "HS256" });
         assert_eq!(token::verify_token_signature(&token, other_keys.iter()), Err(TokenRefusal::Algorithm));
+
         let created = token::create(&limited_to(name)[0], &claims).unwrap();
         assert!(token::verify_token_signature(&created, limited_to(name).iter()).is_ok(), "{name}");
+
         let other = signed(if name == "HS256" { "HS384" } else { "HS256" }, algorithm);
         assert_eq!(
             token::verify_token_signature(&other, keys_from_file_text(TEST_SECRET).iter()),
@@ -305,10 +312,12 @@ fn key_and_not_token_header_decides_the_algorithm() {
     let pem = pem::encode(&Pem::new("PUBLIC KEY", public_key_der(&ed25519)));
     let public_keys = keys_from_file_text(&pem);
     let claims = json!({ "sub": "ada", "exp": NOW + 60 });
+
     for public in [pem.as_bytes(), pem.trim().as_bytes(), &public_key_der(&ed25519)] {
         let token = token::create(&TokenKey::secret(public).unwrap(), &claims).unwrap();
         assert_eq!(token::verify_token_signature(&token, public_keys.iter()), Err(TokenRefusal::Algorithm));
     }
+
     for (header, expected) in [
         (json!({ "alg": "none" }), TokenRefusal::Algorithm),
         (json!({ "alg": "None" }), TokenRefusal::Algorithm),
@@ -323,6 +332,7 @@ fn key_and_not_token_header_decides_the_algorithm() {
             assert_eq!(result, Err(expected.clone()), "{header}");
         }
     }
+
     for other in ["<html><h1>502 Bad Gateway</h1></html>", "{\"error\":\"login\"}", "TypeError: Failed to fetch"] {
         let why = token::verify_token_signature(other, public_keys.iter()).unwrap_err();
         assert!(why.is_transient(), "{other}");
@@ -477,9 +487,10 @@ fn claimed_rights_override_configured_defaults() {
 
 #[test]
 fn secret_given_as_a_file_name_is_not_quoted_in_the_error() {
-    let why = Keyring::open(&["hunter2".repeat(5)], false).err().unwrap();
+    let plain_http = false;
+    let why = Keyring::open(&["hunter2".repeat(5)], plain_http).err().unwrap();
     assert!(!why.contains("hunter") && why.contains("put it in a file"), "{why}");
-    let ring = Keyring::open(&["hunter2".repeat(5), "https://login.example/keys".to_owned()], false).unwrap();
+    let ring = Keyring::open(&["hunter2".repeat(5), "https://login.example/keys".to_owned()], plain_http).unwrap();
     let warning = ring.file_warnings().concat();
     assert!(!warning.contains("hunter") && warning.contains("put it in a file"), "{warning}");
 }
@@ -500,22 +511,26 @@ async fn reload_applies_a_valid_key_file_and_ignores_an_invalid_one() {
     let old = TEST_SECRET.to_owned();
     let new = TEST_SECRET.to_uppercase();
     std::fs::write(&path, &old).unwrap();
-    let ring = Keyring::open(&[path.display().to_string()], false).unwrap();
+    let plain_http = false;
+    let ring = Keyring::open(&[path.display().to_string()], plain_http).unwrap();
+    let reload = || ring.reload_key_files(&FileWatcher::open(vec![path.clone()], Duration::ZERO));
     let is_accepted = async |secret: &str| {
         let token = token::create(&TokenKey::secret(secret.as_bytes()).unwrap(), &json!({})).unwrap();
         ring.verify_token(&token).await.is_ok()
     };
     assert!(is_accepted(&old).await && !is_accepted(&new).await);
+
     for broken in ["", "short", "-----BEGIN PUBLIC KEY-----"] {
         std::fs::write(&path, broken).unwrap();
-        ring.reload_key_files(&FileWatcher::open(vec![path.clone()], Duration::ZERO));
+        reload();
         assert!(is_accepted(&old).await, "{broken:?}");
     }
     std::fs::remove_file(&path).unwrap();
-    ring.reload_key_files(&FileWatcher::open(vec![path.clone()], Duration::ZERO));
+    reload();
     assert!(is_accepted(&old).await);
+
     std::fs::write(&path, &new).unwrap();
-    ring.reload_key_files(&FileWatcher::open(vec![path.clone()], Duration::ZERO));
+    reload();
     assert!(is_accepted(&new).await && !is_accepted(&old).await);
 }
 
@@ -542,7 +557,8 @@ impl RotatedKeys {
     }
 
     fn open(&self, names: [&str; 2]) -> Result<Keyring, String> {
-        Keyring::open(&names.map(|name| self.directory.path().join(name).display().to_string()), false)
+        let plain_http = false;
+        Keyring::open(&names.map(|name| self.directory.path().join(name).display().to_string()), plain_http)
     }
 
     /// Polls the files `polls` times, and returns whether the old and the new key are then valid.
@@ -561,6 +577,7 @@ impl RotatedKeys {
 async fn key_is_revoked_when_its_file_stays_deleted_and_returns_with_it() {
     let keys = RotatedKeys::new();
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
+
     for _ in 0..2 {
         keys.delete("old");
         assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS - 1).await, [true, true]);
@@ -568,12 +585,14 @@ async fn key_is_revoked_when_its_file_stays_deleted_and_returns_with_it() {
         keys.write("old");
         assert_eq!(keys.poll(&ring, 1).await, [true, true]);
     }
+
     keys.delete("old");
     assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS).await, [false, true]);
     assert!(futures_util::FutureExt::now_or_never(ring.wait_for_key_removal()).is_some());
     let restarted = keys.open(RotatedKeys::NAMES).unwrap();
     assert_eq!((ring.fingerprint(), ring.file_warnings()), (restarted.fingerprint(), restarted.file_warnings()));
     assert!(ring.file_warnings().concat().contains("provides no key") && ring.missing_keys().is_none());
+
     keys.write("old");
     for ring in [ring, restarted] {
         assert_eq!(keys.poll(&ring, 1).await, [true, true]);

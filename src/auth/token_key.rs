@@ -18,14 +18,22 @@ pub(super) const UNCOMPRESSED_POINT: u8 = 4;
 /// Java's jjwt chooses among these by the length of the secret.
 const HMAC_ALGORITHMS: [(&str, hmac::Algorithm); 3] =
     [("HS256", hmac::HMAC_SHA256), ("HS384", hmac::HMAC_SHA384), ("HS512", hmac::HMAC_SHA512)];
-/// Each algorithm's name, its parameters for verifying and its encoding for signing.
-const RSA_ALGORITHMS: [(&str, &signature::RsaParameters, &dyn signature::RsaEncoding); 6] = [
-    ("RS256", &signature::RSA_PKCS1_2048_8192_SHA256, &signature::RSA_PKCS1_SHA256),
-    ("RS384", &signature::RSA_PKCS1_2048_8192_SHA384, &signature::RSA_PKCS1_SHA384),
-    ("RS512", &signature::RSA_PKCS1_2048_8192_SHA512, &signature::RSA_PKCS1_SHA512),
-    ("PS256", &signature::RSA_PSS_2048_8192_SHA256, &signature::RSA_PSS_SHA256),
-    ("PS384", &signature::RSA_PSS_2048_8192_SHA384, &signature::RSA_PSS_SHA384),
-    ("PS512", &signature::RSA_PSS_2048_8192_SHA512, &signature::RSA_PSS_SHA512),
+
+#[derive(Clone, Copy)]
+struct RsaAlgorithm {
+    name: &'static str,
+    verification: &'static signature::RsaParameters,
+    signing: &'static dyn signature::RsaEncoding,
+}
+
+#[rustfmt::skip]
+const RSA_ALGORITHMS: [RsaAlgorithm; 6] = [
+    RsaAlgorithm { name: "RS256", verification: &signature::RSA_PKCS1_2048_8192_SHA256, signing: &signature::RSA_PKCS1_SHA256 },
+    RsaAlgorithm { name: "RS384", verification: &signature::RSA_PKCS1_2048_8192_SHA384, signing: &signature::RSA_PKCS1_SHA384 },
+    RsaAlgorithm { name: "RS512", verification: &signature::RSA_PKCS1_2048_8192_SHA512, signing: &signature::RSA_PKCS1_SHA512 },
+    RsaAlgorithm { name: "PS256", verification: &signature::RSA_PSS_2048_8192_SHA256, signing: &signature::RSA_PSS_SHA256 },
+    RsaAlgorithm { name: "PS384", verification: &signature::RSA_PSS_2048_8192_SHA384, signing: &signature::RSA_PSS_SHA384 },
+    RsaAlgorithm { name: "PS512", verification: &signature::RSA_PSS_2048_8192_SHA512, signing: &signature::RSA_PSS_SHA512 },
 ];
 
 /// An elliptic curve for ECDSA, with its only algorithm (RFC 7518, 3.4).
@@ -112,7 +120,10 @@ impl TokenKey {
 
     /// An RSA key from its modulus and exponent, big-endian.
     pub fn rsa(n: &[u8], e: &[u8]) -> Result<Self, String> {
-        let [n, e] = [n, e].map(|number| number.iter().copied().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
+        let strip_leading_zeros =
+            |number: &[u8]| -> Vec<u8> { number.iter().copied().skip_while(|byte| *byte == 0).collect() };
+        let n = strip_leading_zeros(n);
+        let e = strip_leading_zeros(e);
         let bits = n.len() * 8 - n.first().map_or(0, |byte| byte.leading_zeros() as usize);
         if bits < RSA_BITS_MIN {
             return Err(format!("the RSA key has {bits} bits, but needs at least {RSA_BITS_MIN}"));
@@ -176,7 +187,7 @@ impl TokenKey {
     fn algorithms(&self) -> impl Iterator<Item = &'static str> + use<> {
         let names: Vec<&'static str> = match &self.public {
             VerifyingKey::Secret(_) => HMAC_ALGORITHMS.iter().map(|(name, _)| *name).collect(),
-            VerifyingKey::Rsa(_) => RSA_ALGORITHMS.iter().map(|(name, ..)| *name).collect(),
+            VerifyingKey::Rsa(_) => RSA_ALGORITHMS.iter().map(|rsa| rsa.name).collect(),
             VerifyingKey::Ecdsa(curve, _) => vec![curve.algorithm],
             VerifyingKey::Ed25519(_) => vec!["EdDSA"],
         };
@@ -209,10 +220,7 @@ impl TokenKey {
         }
         let checked = match &self.public {
             VerifyingKey::Secret(secret) => hmac::verify(&hmac_key(algorithm, secret), text, signature),
-            VerifyingKey::Rsa(key) => {
-                let (_, parameters, _) = rsa_algorithm(algorithm);
-                key.verify(parameters, text, signature)
-            }
+            VerifyingKey::Rsa(key) => key.verify(rsa_algorithm(algorithm).verification, text, signature),
             VerifyingKey::Ecdsa(curve, point) => {
                 UnparsedPublicKey::new(curve.verification, point).verify(text, signature)
             }
@@ -229,7 +237,7 @@ impl TokenKey {
         match self.private.as_ref()? {
             PrivateKey::Rsa(pair) => {
                 let mut signature = vec![0; pair.public().modulus_len()];
-                let (_, _, encoding) = rsa_algorithm(self.algorithm());
+                let encoding = rsa_algorithm(self.algorithm()).signing;
                 let signed = pair.sign(encoding, &SystemRandom::new(), text, &mut signature);
                 signed.ok().map(|()| signature)
             }
@@ -262,8 +270,6 @@ fn hmac_key(algorithm: &str, secret: &[u8]) -> hmac::Key {
     hmac::Key::new(hash, secret)
 }
 
-fn rsa_algorithm(
-    algorithm: &str,
-) -> (&'static str, &'static signature::RsaParameters, &'static dyn signature::RsaEncoding) {
-    RSA_ALGORITHMS.into_iter().find(|(name, ..)| *name == algorithm).unwrap_or(RSA_ALGORITHMS[0])
+fn rsa_algorithm(name: &str) -> RsaAlgorithm {
+    RSA_ALGORITHMS.into_iter().find(|rsa| rsa.name == name).unwrap_or(RSA_ALGORITHMS[0])
 }

@@ -48,16 +48,19 @@ impl FailureStreak {
 
     pub fn record_failure(&self, why: String, is_connect: bool) {
         let mut last = self.last.lock();
-        let earlier =
-            last.take().filter(|(at, _)| at.elapsed() < RECENT_WINDOW).map_or(0, |(_, failure)| failure.count);
-        let failure = RecentFailure { why, age: Duration::ZERO, is_connect, count: earlier.saturating_add(1) };
+        let earlier_count = match last.take() {
+            Some((at, failure)) if at.elapsed() < RECENT_WINDOW => failure.count,
+            _ => 0,
+        };
+        let failure = RecentFailure { why, age: Duration::ZERO, is_connect, count: earlier_count.saturating_add(1) };
         *last = Some((Instant::now(), failure));
     }
 
     /// Returns `None` if the last request succeeded, or was long ago.
     pub fn last_failure(&self) -> Option<RecentFailure> {
         let (at, failure) = self.last.lock().clone()?;
-        Some(RecentFailure { age: at.elapsed(), ..failure }).filter(|failure| failure.age < RECENT_WINDOW)
+        let age = at.elapsed();
+        (age < RECENT_WINDOW).then_some(RecentFailure { age, ..failure })
     }
 }
 
@@ -69,7 +72,8 @@ mod tests {
     fn one_response_ends_the_streak() {
         let streak = FailureStreak::default();
         let fail = || {
-            streak.record_failure("status 404".to_owned(), false);
+            let is_connect = false;
+            streak.record_failure("status 404".to_owned(), is_connect);
             streak.last_failure().unwrap().is_repeated()
         };
         assert_eq!([fail(), fail(), fail()], [false, false, true]);

@@ -43,7 +43,8 @@ impl HeaderFile {
     pub fn read(setting: &'static str, file: Option<&Path>) -> Result<Self, String> {
         let watcher = FileWatcher::open(file.into_iter().map(PathBuf::from).collect(), HEADER_FILE_POLL_INTERVAL);
         let opened = Self { setting, watcher, headers: RwLock::default() };
-        opened.load(opened.watcher.contents()).map(|()| opened)
+        opened.load(opened.watcher.contents())?;
+        Ok(opened)
     }
 
     pub fn headers(&self) -> HeaderMap {

@@ -97,9 +97,12 @@ fn parse_refusal(status: StatusCode, body: &[u8]) -> Option<BackendRefusal> {
         200..300 | 400..500 => json["ok"] == false,
         _ => false,
     };
+    if !is_refusal {
+        return None;
+    }
     let error = json.get("error").filter(|error| error.is_object()).unwrap_or(&json);
     let code = json::name_from_json(&error["code"].to_string()).ok().filter(|code| !code.is_empty());
-    is_refusal.then(|| BackendRefusal {
+    Some(BackendRefusal {
         code: code.as_deref().unwrap_or("refused").chars().take(REFUSAL_CODE_CHARS_MAX).collect(),
         message: refusal_message(error),
         retry: error["retry"] == true,

@@ -26,7 +26,8 @@ impl RequestSigner {
     pub fn open(files: &[String]) -> Result<Self, String> {
         let watcher = FileWatcher::open(files.iter().map(PathBuf::from).collect(), SECRET_POLL_INTERVAL);
         let signer = Self { keys: RwLock::default(), watcher };
-        signer.load(signer.watcher.contents()).map(|()| signer)
+        signer.load(signer.watcher.contents())?;
+        Ok(signer)
     }
 
     /// Reloads the secrets when their files change. Never returns.

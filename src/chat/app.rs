@@ -124,7 +124,8 @@ pub fn start_handler_eagerly(run: HandlerFuture, guard: impl Send + 'static) {
     // A panic aborts only this handler, as it would in a separate task. The panic hook has already reported it.
     let mut run = AssertUnwindSafe(run).catch_unwind();
     // Without `unconstrained`, tokio would make a handler yield at an uncontended lock after many events.
-    if tokio::task::unconstrained(&mut run).now_or_never().is_none() {
+    let has_finished = tokio::task::unconstrained(&mut run).now_or_never().is_some();
+    if !has_finished {
         tokio::spawn(run.map(move |_| drop(guard)));
     }
 }

@@ -74,8 +74,8 @@ pub(crate) struct UserBudget {
     limit_hits: LimitHits,
     stored: RateMeter,
     logged: RateMeter,
-    is_log_rate_suspended: watch::Receiver<bool>,
     read: RateMeter,
+    is_log_rate_suspended: watch::Receiver<bool>,
     /// The total bytes charged to `read`, now and at the last yield.
     read_total: AtomicU64,
     read_total_at_yield: AtomicU64,
@@ -112,8 +112,9 @@ fn decide_admission(limit: u64, spent: u64, reserved: u64, growth: impl FnOnce()
     if expected < limit {
         return Admission::Admit;
     }
+    let is_within_overdraft = expected - limit < limit / OVERDRAFT_DIVISOR;
     match growth() {
-        Growth::Replaces | Growth::Bounded if expected - limit < limit / OVERDRAFT_DIVISOR => Admission::Admit,
+        Growth::Replaces | Growth::Bounded if is_within_overdraft => Admission::Admit,
         _ if reserved > 0 => Admission::Wait,
         Growth::Bounded => Admission::Admit,
         Growth::Adds | Growth::Replaces => Admission::Refuse,
@@ -148,12 +149,14 @@ impl UserBudget {
         growth: impl Fn() -> Growth,
     ) -> Result<Reservation, BudgetExhausted> {
         let _admitting = self.admitting.lock().await;
+
         let mut suspended = self.is_log_rate_suspended.clone();
         tokio::select! {
             biased;
             () = self.wait_for_rate(&self.logged, self.rates.logged) => {}
             Ok(_) = suspended.wait_for(|is_suspended| *is_suspended) => {}
         }
+
         loop {
             // A command is charged before its reservation is released, so reading in this order never misses it.
             let reserved = self.reserved.load(SeqCst);
@@ -164,6 +167,7 @@ impl UserBudget {
                 Admission::Refuse => return Err(BudgetExhausted),
             }
         }
+
         if !*suspended.borrow() {
             self.logged.spend(size as u64, self.rates.logged, Instant::now());
         }
@@ -175,10 +179,12 @@ impl UserBudget {
 
     /// Charges a command that was applied. Freed bytes are refunded, up to a full budget.
     pub fn charge_command(&self, Cost { stored, read }: Cost, now: Instant) {
-        match u64::try_from(stored) {
-            Ok(added) => self.stored.spend(added, self.rates.stored, now),
-            Err(_) => self.stored.refund(stored.unsigned_abs(), self.rates.stored),
+        if stored >= 0 {
+            self.stored.spend(stored.unsigned_abs(), self.rates.stored, now);
+        } else {
+            self.stored.refund(stored.unsigned_abs(), self.rates.stored);
         }
+
         let read = read.saturating_sub(FREE_READ_BYTES_PER_COMMAND);
         let average = self.average_command_read.load(SeqCst);
         self.average_command_read.store((average * (AVERAGED_COMMANDS - 1) + read) / AVERAGED_COMMANDS, SeqCst);

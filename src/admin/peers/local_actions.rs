@@ -28,22 +28,20 @@ const DRAIN_TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Starts draining this node, if that is safe.
 pub async fn drain_self(node: &Arc<Node>, force: bool) -> PeerResponse {
     let me = node.store.node();
-    let others = node.store.status().voters.into_iter().filter(|id| *id != me);
-    let others = fetch_node_reports(node, others).await;
-    await_drain_token_release(node, &others).await;
-    let ready = others.values().filter(|report| report.ready).count();
+    let other_voters = node.store.status().voters.into_iter().filter(|id| *id != me);
+    let reports = fetch_node_reports(node, other_voters).await;
+    await_drain_token_release(node, &reports).await;
+    let ready_voters = reports.values().filter(|report| report.ready).count();
     let drain = node.drain.clone();
-    run_drain_task(node, async move { drain.start(ready, force).await }).await
+    run_drain_task(node, async move { drain.start(ready_voters, force).await }).await
 }
 
 /// Waits briefly if the drain token belongs to a node that has restarted and is ready again. Such a node no longer
 /// needs the token, but releases it only a moment after it reports ready.
-async fn await_drain_token_release(node: &Node, others: &BTreeMap<NodeId, NodeStatusReport>) {
+async fn await_drain_token_release(node: &Node, reports: &BTreeMap<NodeId, NodeStatusReport>) {
     let is_token_stale = || {
-        let held = node.store.read(|state| state.drain_token());
-        held.is_some_and(|held| {
-            others.get(&held.node).is_some_and(|report| report.ready && report.incarnation > held.incarnation)
-        })
+        let Some(token) = node.store.read(|state| state.drain_token()) else { return false };
+        reports.get(&token.node).is_some_and(|holder| holder.ready && holder.incarnation > token.incarnation)
     };
     let deadline = Instant::now() + DRAIN_TOKEN_RELEASE_TIMEOUT;
     while is_token_stale() && Instant::now() < deadline {
@@ -55,13 +53,14 @@ async fn await_drain_token_release(node: &Node, others: &BTreeMap<NodeId, NodeSt
 pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     let me = node.store.node();
     let status = node.store.status();
-    let voters = || status.voters.iter().copied().filter(|id| *id != me);
-    let others = fetch_node_reports(node, voters()).await;
-    await_drain_token_release(node, &others).await;
-    let is_ready = |id: &NodeId| others.get(id).is_some_and(|report| report.ready);
-    let needed = majority(status.voters.len()).min(voters().count());
-    if voters().filter(is_ready).count() < needed {
-        let unready = status.peers.iter().filter(|(id, _)| voters().any(|voter| voter == *id) && !is_ready(id));
+    let other_voters = || status.voters.iter().copied().filter(|id| *id != me);
+    let reports = fetch_node_reports(node, other_voters()).await;
+    await_drain_token_release(node, &reports).await;
+
+    let is_ready = |id: &NodeId| reports.get(id).is_some_and(|report| report.ready);
+    let needed = majority(status.voters.len()).min(other_voters().count());
+    if other_voters().filter(is_ready).count() < needed {
+        let unready = status.peers.iter().filter(|(id, _)| other_voters().any(|voter| voter == *id) && !is_ready(id));
         let names: Vec<&str> = unready.map(|(_, peer)| peer.name.as_str()).collect();
         return PeerResponse::Refused(format!("{} must be ready first", names.join(" and ")));
     }
@@ -126,6 +125,7 @@ pub async fn transfer_own_leadership(node: &Node, to: Option<NodeId>) -> PeerRes
         },
         None => node.store.transfer_leadership().await,
     }
+
     match node.store.status().leader {
         leader if to.is_some() && leader != to => {
             PeerResponse::Refused("that node did not take over: it may be down or stalled. See moim status".to_owned())

@@ -153,6 +153,7 @@ impl NodeStatusReport {
         let withdrawal = node.health.withdrawal();
         let service = ServiceStatus { withdrawn: ready && withdrawal.is_some(), ..node.service_status() };
         let why = reasons.into_iter().map(|reason| reason.why).chain(withdrawal.map(|reason| reason.why)).collect();
+        let is_unreachable = |id: &NodeId| *id != status.node && !node.store.responds(*id);
         Self {
             committed: status.committed,
             applied: status.applied,
@@ -175,11 +176,7 @@ impl NodeStatusReport {
             last_backup: node.last_backup.get(),
             baseline: Some(node.baseline()),
             restrictions: None,
-            unreachable: status
-                .voters
-                .into_iter()
-                .filter(|id| *id != status.node && !node.store.responds(*id))
-                .collect(),
+            unreachable: status.voters.iter().copied().filter(is_unreachable).collect(),
         }
     }
 }
@@ -218,15 +215,16 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
 /// Warns if a member's `join` names no other node, because it could not find its cluster after losing its data
 /// directory.
 fn missing_join_warning(join: &[String], status: &StoreStatus) -> Option<String> {
-    let is_own = |addr: &String| status.peers.iter().any(|(id, peer)| *id == status.node && peer.addr == *addr);
-    (status.peers.len() > 1 && join.iter().all(is_own)).then(|| {
-        let addresses: Vec<&str> = status.peers.iter().map(|(_, peer)| peer.addr.as_str()).collect();
-        format!(
-            "join names no other node, so this node would not find its cluster after losing its data directory: start it \
-             with --join {}",
-            addresses.join(",")
-        )
-    })
+    let is_own_address = |addr: &String| status.peers.iter().any(|(id, peer)| *id == status.node && peer.addr == *addr);
+    if status.peers.len() <= 1 || !join.iter().all(is_own_address) {
+        return None;
+    }
+    let addresses: Vec<&str> = status.peers.iter().map(|(_, peer)| peer.addr.as_str()).collect();
+    Some(format!(
+        "join names no other node, so this node would not find its cluster after losing its data directory: start it \
+         with --join {}",
+        addresses.join(",")
+    ))
 }
 
 fn compaction_failure(node: &Node) -> Option<String> {

@@ -58,10 +58,13 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         PeerRequest::HandOver { to } => local_actions::transfer_own_leadership(node, to).await,
         PeerRequest::Emit(emit) => emit.parse().map_or(PeerResponse::Unknown, |emit| emit_locally(node, emit)),
         PeerRequest::Upgrade => local_actions::upgrade_self(node).await,
-        PeerRequest::Check => match local_actions::plan_own_deploy(node, false).await {
-            PeerResponse::Plan(_) => PeerResponse::Done,
-            refused => refused,
-        },
+        PeerRequest::Check => {
+            let in_place = false;
+            match local_actions::plan_own_deploy(node, in_place).await {
+                PeerResponse::Plan(_) => PeerResponse::Done,
+                refused => refused,
+            }
+        }
         PeerRequest::Plan { in_place } => local_actions::plan_own_deploy(node, in_place).await,
         PeerRequest::Events { scope, upto } => PeerResponse::Events(node.store.events().backfill_page(scope, upto)),
         PeerRequest::WebhookInFlight => PeerResponse::WebhookInFlight(!node.webhook.in_flight.is_idle()),

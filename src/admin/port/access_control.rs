@@ -27,23 +27,24 @@ use crate::{
 /// Middleware that checks every request before its handler runs, even if the path matches no route.
 pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
-    let needed = routes::required_role(request.method(), path);
-    let origin = dashboard_page_and_cors::cluster_page_origin(&node, request.headers());
-    let caller = match identify_admin_caller(&node, &request, origin.is_some()) {
+    let required_role = routes::required_role(request.method(), path);
+    let dashboard_origin = dashboard_page_and_cors::cluster_page_origin(&node, request.headers());
+    let caller = match identify_admin_caller(&node, &request, dashboard_origin.is_some()) {
         Ok(caller) => caller,
         Err(why) => return AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", why).into_response(),
     };
-    if let Some(origin) = &origin
+    if let Some(origin) = &dashboard_origin
         && dashboard_page_and_cors::is_preflight(request.method(), request.headers())
     {
         return dashboard_page_and_cors::preflight_response(origin.clone());
     }
-    let allowed = needed.map_or(Ok(()), |role| caller.require_role(role));
-    let change = match caller {
+
+    let role_check = required_role.map_or(Ok(()), |role| caller.require_role(role));
+    let audited_request = match caller {
         AdminCaller::Unauthenticated => None,
         AdminCaller::Local | AdminCaller::Operator(_) => AuditedRequest::of(&request),
     };
-    let mut response = match allowed {
+    let mut response = match role_check {
         Ok(()) => {
             request.extensions_mut().insert(caller.clone());
             next.run(request).await
@@ -57,10 +58,11 @@ pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request:
             refused.into_response()
         }
     };
-    if let Some(change) = change {
-        change.log(&caller, &response);
+
+    if let Some(audited_request) = audited_request {
+        audited_request.log(&caller, &response);
     }
-    if let Some(origin) = origin {
+    if let Some(origin) = dashboard_origin {
         dashboard_page_and_cors::add_cors_headers(&mut response, origin);
     }
     response

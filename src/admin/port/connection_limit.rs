@@ -89,6 +89,7 @@ mod tests {
         let connections = AdminConnections::default();
         let mut guards: Vec<AdminConnectionGuard> =
             (0..ADMIN_CONNECTIONS_MAX).map(|_| connections.register()).collect();
+
         guards[0].record_request();
         let late = connections.register();
         let evicted_count = guards.iter().filter(|guard| guard.evicted.is_cancelled()).count();

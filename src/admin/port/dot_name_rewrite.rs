@@ -18,9 +18,9 @@ fn uri_with_name_from_query(uri: &Uri) -> Option<Uri> {
     let (_, name) = pairs.into_iter().find(|(key, _)| key == "name")?;
     let (before, after) =
         uri.path().split_once("/-").filter(|(_, after)| after.is_empty() || after.starts_with('/'))?;
-    let name: String = name.bytes().map(|byte| format!("%{byte:02X}")).collect();
-    let others = uri.query()?.split('&').filter(|pair| !pair.starts_with("name="));
-    let path = format!("{before}/{name}{after}?{}", others.collect::<Vec<_>>().join("&"));
+    let encoded_name: String = name.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let other_pairs: Vec<&str> = uri.query()?.split('&').filter(|pair| !pair.starts_with("name=")).collect();
+    let path = format!("{before}/{encoded_name}{after}?{}", other_pairs.join("&"));
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(PathAndQuery::try_from(path).ok()?);
     Uri::from_parts(parts).ok()

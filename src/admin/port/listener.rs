@@ -35,17 +35,17 @@ const ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Serves until `token` is cancelled.
-pub async fn serve(listener: TcpListener, tls: Option<PortTls>, node: Arc<Node>, token: CancellationToken) {
+/// Serves until `shutdown` is cancelled.
+pub async fn serve(listener: TcpListener, tls: Option<PortTls>, node: Arc<Node>, shutdown: CancellationToken) {
     let routes = admin_router(node);
     let connections = AdminConnections::default();
     let tasks = TaskTracker::new();
-    while let Some((tcp, from)) = token.run_until_cancelled(accept_admin_connection(&listener)).await {
+    while let Some((tcp, from)) = shutdown.run_until_cancelled(accept_admin_connection(&listener)).await {
         // Worker links carry small messages, which must not be delayed. A failure only costs latency.
         _ = tcp.set_nodelay(true);
         // Each request carries its caller's address, for the audit log.
         let routes = routes.clone().layer(Extension(ConnectInfo(from)));
-        tasks.spawn(tls_handshake_and_serve(tcp, tls.clone(), routes, connections.register(), token.clone()));
+        tasks.spawn(tls_handshake_and_serve(tcp, tls.clone(), routes, connections.register(), shutdown.clone()));
     }
     tasks.close();
     tasks.wait().await;
@@ -68,14 +68,14 @@ async fn tls_handshake_and_serve(
     tls: Option<PortTls>,
     routes: Router,
     guard: AdminConnectionGuard,
-    token: CancellationToken,
+    shutdown: CancellationToken,
 ) {
-    let Some(tls) = tls else { return serve_admin_connection(tcp, routes, guard, token).await };
+    let Some(tls) = tls else { return serve_admin_connection(tcp, routes, guard, shutdown).await };
     let handshake = timeout(ADMIN_HEADER_TIMEOUT, TlsAcceptor::from(tls.config).accept(tcp));
     let handshake = guard.evicted.run_until_cancelled(handshake);
-    let Some(Ok(accepted)) = token.run_until_cancelled(handshake).await.flatten() else { return };
+    let Some(Ok(accepted)) = shutdown.run_until_cancelled(handshake).await.flatten() else { return };
     match accepted {
-        Ok(stream) => serve_admin_connection(stream, routes, guard, token).await,
+        Ok(stream) => serve_admin_connection(stream, routes, guard, shutdown).await,
         Err(error) => tracing::debug!(%error, "an admin connection did not complete the TLS handshake"),
     }
 }
@@ -84,7 +84,7 @@ async fn serve_admin_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     routes: Router,
     guard: AdminConnectionGuard,
-    token: CancellationToken,
+    shutdown: CancellationToken,
 ) {
     let service = service_fn(|request| {
         guard.record_request();
@@ -99,12 +99,12 @@ async fn serve_admin_connection(
     tokio::select! {
         biased;
         result = &mut http => return log_connection_error(result),
-        () = token.cancelled() => {}
+        () = shutdown.cancelled() => {}
         () = guard.evicted.cancelled() => http.as_mut().graceful_shutdown(),
     }
     let result = tokio::select! {
         result = &mut http => result,
-        () = token.cancelled() => {
+        () = shutdown.cancelled() => {
             http.as_mut().graceful_shutdown();
             timeout(ADMIN_SHUTDOWN_TIMEOUT, http).await.unwrap_or(Ok(()))
         }

@@ -58,10 +58,11 @@ mod tests {
     use super::*;
 
     fn passes_loopback_guard(uri: &str, headers: &[(&'static str, &str)]) -> bool {
-        passes_guard_as_dashboard(uri, headers, false)
+        let is_dashboard = false;
+        passes_guard(uri, headers, is_dashboard)
     }
 
-    fn passes_guard_as_dashboard(uri: &str, headers: &[(&'static str, &str)], is_dashboard: bool) -> bool {
+    fn passes_guard(uri: &str, headers: &[(&'static str, &str)], is_dashboard: bool) -> bool {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.append(header::HeaderName::from_static(name), header::HeaderValue::from_str(value).expect("a header"));
@@ -141,11 +142,8 @@ mod tests {
     #[test]
     fn dashboard_of_this_cluster_is_admitted_only_from_loopback() {
         let page = |host, origin| {
-            passes_guard_as_dashboard(
-                "/",
-                &[("host", host), ("origin", origin), ("sec-fetch-site", "cross-site")],
-                true,
-            )
+            let is_dashboard = true;
+            passes_guard("/", &[("host", host), ("origin", origin), ("sec-fetch-site", "cross-site")], is_dashboard)
         };
         assert!(page("127.0.0.1:3100", "http://127.0.0.2:3100"));
         assert!(!page("127.0.0.1:3100", "http://node1.example:3100"), "that name could resolve to anything");

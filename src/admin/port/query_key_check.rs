@@ -23,11 +23,11 @@ pub async fn refuse_unknown_query_keys(
     Ok(next.run(request).await)
 }
 
-fn check_query_keys<'a>(keys: &[&str], mut given: impl Iterator<Item = &'a str>) -> Result<(), AdminFailure> {
-    let Some(other) = given.find(|key| !keys.contains(key)) else { return Ok(()) };
-    Err(AdminFailure::bad_request(match keys {
-        [] => format!("this route takes no query parameters, but {other:?} was given"),
-        keys => format!("unknown query parameter {other:?}; this route accepts {}", keys.join(", ")),
+fn check_query_keys<'a>(allowed: &[&str], mut given: impl Iterator<Item = &'a str>) -> Result<(), AdminFailure> {
+    let Some(unknown) = given.find(|key| !allowed.contains(key)) else { return Ok(()) };
+    Err(AdminFailure::bad_request(match allowed {
+        [] => format!("this route takes no query parameters, but {unknown:?} was given"),
+        _ => format!("unknown query parameter {unknown:?}; this route accepts {}", allowed.join(", ")),
     }))
 }
 

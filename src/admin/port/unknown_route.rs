@@ -51,8 +51,11 @@ fn similarity(typed: &str, segment: &str) -> Option<f64> {
         return Some(1.0);
     }
     // The length is checked first, because a path can be long.
-    let similarity = (typed.len() <= 2 * segment.len()).then(|| normalized_levenshtein(typed, segment));
-    similarity.filter(|similarity| *similarity > SIMILARITY_MIN)
+    if typed.len() > 2 * segment.len() {
+        return None;
+    }
+    let similarity = normalized_levenshtein(typed, segment);
+    (similarity > SIMILARITY_MIN).then_some(similarity)
 }
 
 #[cfg(test)]

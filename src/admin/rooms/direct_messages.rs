@@ -77,6 +77,7 @@ pub async fn post_direct_message(
             ));
         }
     };
+
     let IncomingMessage { text, fields, .. } = checked_content(
         body.text.to_string(),
         body.fields.as_deref().map(RawValue::get),

@@ -53,29 +53,35 @@ pub async fn import_messages(
     if messages().count() > IMPORT_MESSAGES_MAX {
         return Err(too_large());
     }
-    let checked: Vec<_> = rooms.iter().map(|room| checked_room(&node, room, explicit_ids)).collect::<Result<_, _>>()?;
+    let checked_rooms: Vec<_> =
+        rooms.iter().map(|room| checked_room(&node, room, explicit_ids)).collect::<Result<_, _>>()?;
     if dry_run {
         return Ok(MutationResponse::new(ImportCounts::default()).with_audit_detail("dry run"));
     }
-    if let resume @ Some(_) = backfill_ids(&node, &checked, resume).await? {
+
+    // Rooms that an older version imported need their ids first. If that is unfinished, the caller must resend.
+    let resume = backfill_ids(&node, &checked_rooms, resume).await?;
+    if resume.is_some() {
         return Ok(MutationResponse::new(ImportCounts { resume, ..ImportCounts::default() }));
     }
+
     // Explicit ids always use the newer command, so that a cluster with older nodes refuses them rather than ignore
     // them.
-    let command = if node.store.cluster_supports(level::IMPORT_IDS) || checked.iter().any(has_given_ids) {
-        Command::ImportWithIds(checked)
+    let command = if node.store.cluster_supports(level::IMPORT_IDS) || checked_rooms.iter().any(has_given_ids) {
+        Command::ImportWithIds(checked_rooms)
     } else {
-        Command::Import(checked.into_iter().map(|room| room.import).collect())
+        Command::Import(checked_rooms.into_iter().map(|room| room.import).collect())
     };
     if command.size() > TEXT_BYTES_MAX {
         return Err(too_large());
     }
     wait_for_raised_limits(&node).await;
-    let (outcome, changed, duplicates) = match propose_bulk_write(&node, command).await? {
+    let (outcome, changed_indexes, duplicates) = match propose_bulk_write(&node, command).await? {
         Reply::Imported(outcome) => (outcome, Vec::new(), 0),
         Reply::ImportedWithIds { outcome, changed, possible_duplicates } => (outcome, changed, possible_duplicates),
         reply => return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}"))),
     };
+
     let ImportOutcome { imported, skipped, out_of_order, refusal } = outcome;
     if let Some(refusal) = refusal
         && let Some((room, index)) = messages().nth((imported + skipped) as usize)
@@ -83,8 +89,8 @@ pub async fn import_messages(
         let why = node.store.read(|state| describe_refusal(refusal, room, state.limits()));
         return Err(with_location(change_refused_error(why), room, index));
     }
-    let changed = messages().enumerate().filter(|(nth, _)| changed.binary_search(nth).is_ok());
-    let changed = changed.filter_map(|(_, (room, index))| given_id(&room.messages[index])).collect();
+    let changed_messages = messages().enumerate().filter(|(nth, _)| changed_indexes.binary_search(nth).is_ok());
+    let changed = changed_messages.filter_map(|(_, (room, index))| given_id(&room.messages[index])).collect();
     let possible_duplicates = (duplicates > 0).then_some(duplicates);
     let counts = ImportCounts { imported, skipped, out_of_order, changed, possible_duplicates, resume: None };
     Ok(MutationResponse::new(counts).with_audit_detail(format!("messages: {imported}")))
@@ -110,7 +116,7 @@ pub(super) async fn wait_for_raised_limits(Node { config, explicit_defaults, sto
 }
 
 fn checked_room(node: &Node, import: &ImportRoom, explicit_ids: bool) -> Result<RoomImportWithIds, AdminFailure> {
-    let names = || {
+    let parse_names = || {
         let ns = import.ns.as_deref().unwrap_or("/");
         let ns = Namespace::new(ns).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("ns", ns)))?;
         require_chat_namespace(node, &ns)?;
@@ -118,10 +124,12 @@ fn checked_room(node: &Node, import: &ImportRoom, explicit_ids: bool) -> Result<
         check_imported_room(&room).map_err(AdminFailure::bad_request)?;
         Ok((room, ns))
     };
-    let (room, ns) = names().map_err(|failure| with_location(failure, import, 0))?;
+    let (room, ns) = parse_names().map_err(|failure| with_location(failure, import, 0))?;
+
     let check =
         |(index, message)| checked_message(node, &ns, message).map_err(|failure| with_location(failure, import, index));
     let messages: Vec<_> = import.messages.iter().enumerate().map(check).collect::<Result<_, _>>()?;
+
     let id_of = |(sent, checked): (&ImportMessage, &ImportedMessage)| match given_id(sent) {
         Some(id) => {
             let id = SourceId::new(&id);

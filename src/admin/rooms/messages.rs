@@ -92,21 +92,20 @@ impl From<EntryWithReactions> for HistoryEntry {
             RoomEntryBody::Left => ("left", None),
             RoomEntryBody::Deleted { message } => ("deleted", Some(message.to_string())),
         };
-        let body = entry.what.message();
-        let fields =
-            body.filter(|body| !body.fields.is_empty()).and_then(|body| readable_json(&format!("{{{}}}", body.fields)));
+        let content = entry.what.message();
+        let fields = content.map(|content| content.fields).filter(|fields| !fields.is_empty());
+        let reaction_counts: BTreeMap<_, _> = reactions.counts.into_iter().collect();
         Self {
-            text: body.and_then(|body| readable_json(body.text)),
-            fields,
-            mid: body.and_then(|body| body.mid).map(str::to_owned),
+            text: content.and_then(|content| readable_json(content.text)),
+            fields: fields.and_then(|fields| readable_json(&format!("{{{fields}}}"))),
+            mid: content.and_then(|content| content.mid).map(str::to_owned),
             id: entry.position.to_string(),
             at: entry.at,
             user: Some(entry.user).filter(|user| *user != User::SERVER),
             what,
             deleted,
             edited: entry.what.edited_at(),
-            reactions: Some(reactions.counts.into_iter().collect::<BTreeMap<_, _>>())
-                .filter(|counts| !counts.is_empty()),
+            reactions: (!reaction_counts.is_empty()).then_some(reaction_counts),
         }
     }
 }
@@ -146,11 +145,11 @@ pub async fn get_message(
     let ns = read.ns()?;
     let id = parse_message_id(&id)?;
     let room = parse_canonical_room(&read.node, &ns, &name)?;
-    Ok(read
-        .read_or_not_found("message", |state| {
-            Some(entry_with_reactions(state, &ns, &room, state.message(&ns, &room, id)?))
-        })?
-        .map(HistoryEntry::from))
+    let message = read.read_or_not_found("message", |state| {
+        let entry = state.message(&ns, &room, id)?;
+        Some(entry_with_reactions(state, &ns, &room, entry))
+    })?;
+    Ok(message.map(HistoryEntry::from))
 }
 
 #[derive(Deserialize, JsonSchema)]

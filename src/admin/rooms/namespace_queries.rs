@@ -53,12 +53,14 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
     let limit = if read.params.get("limit").is_some() { read.params.page_limit()? } else { usize::MAX };
     let mut after = read.params.parse_name("after", |text| Namespace::new(text))?;
     let store = &read.node.store;
+
     let lost_sessions = read.read_state(State::lost_sessions);
     let mut detached: HashMap<Namespace, usize> = HashMap::new();
     for batch in lost_sessions.data.chunks(STATE_SCAN_BATCH_ROWS) {
         store.read(|state| {
-            let sessions = batch.iter().filter_map(|epoch| state.session(&epoch.sid));
-            sessions.for_each(|session| *detached.entry(session.ns).or_default() += 1);
+            for session in batch.iter().filter_map(|epoch| state.session(&epoch.sid)) {
+                *detached.entry(session.ns).or_default() += 1;
+            }
         });
         yield_now().await;
     }
@@ -71,24 +73,26 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
     let mut namespaces = Vec::new();
     let mut next = None;
     loop {
-        let stored = store.read(|state| state.namespaces_after(after.as_ref()).next());
-        let Some(ns) = stored.into_iter().chain(worker_counts.keys().next().cloned()).min() else { break };
+        let next_stored = store.read(|state| state.namespaces_after(after.as_ref()).next());
+        let next_of_workers = worker_counts.keys().next().cloned();
+        let Some(ns) = next_stored.into_iter().chain(next_of_workers).min() else { break };
         if namespaces.len() == limit {
             next = after;
             break;
         }
+
         let rooms = count_in_batches(store, |state, after| state.count_rooms(&ns, after, STATE_SCAN_BATCH_ROWS)).await;
         let mut sids = 0;
         let users = count_in_batches(store, |state, after| {
             state.count_users(&ns, after, STATE_SCAN_BATCH_ROWS, |user_sids| sids += user_sids)
         });
         let users = users.await;
-        let away = detached.get(&ns).copied().unwrap_or(0);
-        let mut row = NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets: sids.saturating_sub(away) };
+        let detached_sids = detached.get(&ns).copied().unwrap_or(0);
+        let mut row = NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets: sids.saturating_sub(detached_sids) };
         let workers = worker_counts.remove(&ns).unwrap_or_default();
         if read.node.workers.serves(ns.as_str()) {
             row.rooms += workers.rooms;
-            row.sids = workers.sockets + away;
+            row.sids = workers.sockets + detached_sids;
             row.sockets = workers.sockets;
         }
         namespaces.push(row);
@@ -113,10 +117,10 @@ async fn count_worker_namespaces(
         after = page.next;
         for ((ns, room), sockets) in page.rows {
             let Some(ns) = Namespace::new(ns).filter(|ns| Some(ns) != first_after) else { continue };
-            let counts = counts.entry(ns).or_default();
+            let ns_counts = counts.entry(ns).or_default();
             match room {
-                Some(_) => counts.rooms += 1,
-                None => counts.sockets = sockets,
+                Some(_) => ns_counts.rooms += 1,
+                None => ns_counts.sockets = sockets,
             }
         }
         if after.is_none() || counts.len() > limit {

@@ -87,15 +87,16 @@ pub async fn list_unread_messages(
     let store = &read.node.store;
     let user = parse_canonical_user_in(&read.node, &ns, &name)?;
     let snapshot = read.read_state(|state| (state.rooms_of_user(&ns, &user), state.position()));
-    let (rooms, now) = &snapshot.data;
-    let upto = before.map_or(*now, |before| Position(before.0.saturating_sub(1)).min(*now));
-    let next_in = |room, after| {
+    let (rooms, latest) = &snapshot.data;
+    let upto = before.map_or(*latest, |before| Position(before.0.saturating_sub(1)).min(*latest));
+
+    let next_unread_in = |room, after| {
         let next = store.read(|state| state.messages_above_read_mark((&ns, room), &user, (after, upto)).next());
         next.map(|message| (message.position, room))
     };
     let mut next_per_room = BTreeMap::new();
     for room in rooms {
-        next_per_room.extend(next_in(room, after));
+        next_per_room.extend(next_unread_in(room, after));
         yield_now().await;
     }
     let mut messages = Vec::new();
@@ -111,7 +112,7 @@ pub async fn list_unread_messages(
             None => own_messages += 1,
         }
         after = id;
-        next_per_room.extend(next_in(room, after));
+        next_per_room.extend(next_unread_in(room, after));
         yield_now().await;
     }
     let next = (!next_per_room.is_empty()).then(|| after.to_string());

@@ -31,6 +31,7 @@ use crate::{
 };
 
 const DAY_MS: u64 = 86_400_000;
+const MIB: u64 = 1 << 20;
 
 impl BodyWithExample for RecordImportRequest {
     const EXAMPLE: &'static str = r#"{ "header": { "type": "moim-export", "version": 1, "cluster": "old", "position": "000000000mk", "at": 1767225600000 }, "records": [] }"#;
@@ -54,27 +55,32 @@ pub async fn import_records(
         continues: request.continues,
     };
     wait_for_raised_limits(&node).await;
+
     if let Some(needs) = &request.check {
         await_fresh_state(&node).await?;
         check_needs(&node, needs)?;
         let existing = existing_rooms(&node, &import.records, request.all_existing);
-        let response = node.store.read(|state| RecordImportResponse {
-            incomplete: existing
-                .iter()
-                .filter(|ExistingRoom { ns, room, .. }| internal::is_import_incomplete(state, ns, room))
-                .cloned()
-                .collect(),
-            predates_restore: state
-                .predecessors()
-                .iter()
-                .any(|old| old.cluster == header.cluster && header.position <= old.last),
-            result: RecordImportResult { existing, ..Default::default() },
-        });
+        let response = dry_run_response(&node, &header, existing);
         return Ok(MutationResponse::new(response).with_audit_detail("dry run"));
     }
+
     let result = commit(&node, &header, import, &request.records).await?;
     let detail = result.imported.with_nouns().map(|(count, noun)| format!("{noun}s: {count}")).join("; ");
     Ok(MutationResponse::new(RecordImportResponse { result, ..Default::default() }).with_audit_detail(detail))
+}
+
+fn dry_run_response(node: &Node, header: &ExportHeader, existing: Vec<ExistingRoom>) -> RecordImportResponse {
+    node.store.read(|state| {
+        let incomplete = existing
+            .iter()
+            .filter(|ExistingRoom { ns, room, .. }| internal::is_import_incomplete(state, ns, room))
+            .cloned()
+            .collect();
+        let predates_restore =
+            state.predecessors().iter().any(|old| old.cluster == header.cluster && header.position <= old.last);
+        let result = RecordImportResult { existing, ..Default::default() };
+        RecordImportResponse { result, incomplete, predates_restore }
+    })
 }
 
 /// Writes the import to the log. `lines` are the source lines of its records, for error messages.
@@ -102,8 +108,10 @@ async fn commit(
         let why = node.store.read(|state| describe_refusal(refusal, &record, state.limits()));
         return Err(at_line(change_refused_error(why), line));
     }
-    for (count, _) in counts.into_iter().zip(outcome.added).filter(|(_, is_added)| *is_added) {
-        result.imported += count;
+    for (count, is_added) in counts.into_iter().zip(outcome.added) {
+        if is_added {
+            result.imported += count;
+        }
     }
     Ok(result)
 }
@@ -167,11 +175,18 @@ fn lacking_settings(needs: &ImportNeeds, limits: &Limits, text_bytes_max: usize,
         let or_else = if unit == Limit::HistoryTtl { " (or import with --allow-expired)" } else { "" };
         (current < needed).then(|| format!("{name} from {} to at least {advised}{or_else}", show_limit(unit, current)))
     };
+    let no_rounding = 1;
     let advice = [
-        describe("history.size", Limit::HistorySize, limits.history_size, needs.room_messages, 1),
-        describe("history.bytes", Limit::HistoryBytes, limits.history_bytes, needs.room_bytes, 1 << 20),
-        describe("limits.text", Limit::HistoryBytes, text_bytes_max as u64, needs.message_bytes as u64, 1),
-        describe("limits.rooms-per-user", Limit::RoomsPerUser, limits.rooms_per_user, needs.rooms_per_user, 1),
+        describe("history.size", Limit::HistorySize, limits.history_size, needs.room_messages, no_rounding),
+        describe("history.bytes", Limit::HistoryBytes, limits.history_bytes, needs.room_bytes, MIB),
+        describe("limits.text", Limit::HistoryBytes, text_bytes_max as u64, needs.message_bytes as u64, no_rounding),
+        describe(
+            "limits.rooms-per-user",
+            Limit::RoomsPerUser,
+            limits.rooms_per_user,
+            needs.rooms_per_user,
+            no_rounding,
+        ),
         describe("history.ttl", Limit::HistoryTtl, limits.history_ttl_ms, age, DAY_MS),
     ];
     advice.into_iter().flatten().collect()

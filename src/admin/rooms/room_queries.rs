@@ -129,13 +129,14 @@ impl RoomRow {
         record: &RoomRecord,
         counter: &mut MemberSessionCounter,
     ) -> Self {
-        let sids = counter.count(store, ns, &room, record.members as usize).await;
+        // A room reaches its members' sessions and those that entered it individually, except those that silenced it.
+        let member_sids = counter.count(store, ns, &room, record.members as usize).await;
         let entered =
             count_in_batches(store, |state, after| state.count_entered_sids(ns, &room, after, STATE_SCAN_BATCH_ROWS));
-        let silent =
+        let silenced =
             count_in_batches(store, |state, after| state.count_silenced_sids(ns, &room, after, STATE_SCAN_BATCH_ROWS));
         // Sessions may come and go between these counts, so the subtraction must not underflow.
-        let sids = (sids + entered.await).saturating_sub(silent.await);
+        let sids = (member_sids + entered.await).saturating_sub(silenced.await);
         Self { summary: RoomSummary::of(store, ns, room, record).await, sids }
     }
 }
@@ -257,7 +258,8 @@ pub async fn get_room(
     let Some(mut routers) = Routers::of_namespace(&read.node, &ns) else { return stored };
 
     let filter = SocketFilter { ns: Some(ns.clone()), room: Some(name.clone()), sid: None };
-    let live = routers.sockets(filter, false, after.as_ref().map(User::to_string), limit).await;
+    let with_rooms = false;
+    let live = routers.sockets(filter, with_rooms, after.as_ref().map(User::to_string), limit).await;
     let unreachable = routers.unreachable();
     let mut response = match stored {
         Err(missing) if live.total == 0 && unreachable.is_empty() => return Err(missing),
@@ -272,6 +274,7 @@ pub async fn get_room(
         }),
         Ok(response) => response,
     };
+
     // A worker socket's user is its sid, so one cursor serves both lists.
     let room = &mut response.data;
     room.sids.extend(live.rows.into_iter().filter_map(|(sid, socket)| SessionLocation::of_worker_socket(&sid, socket)));
@@ -301,12 +304,14 @@ async fn read_stored_room(
     })?;
     let (room, record, entered) = &response.data;
     let store = &read.node.store;
+
     let mut sids = Vec::new();
     for batch in entered.chunks(STATE_SCAN_BATCH_ROWS) {
-        let session_row = |state: &State, sid| Some(SessionLocation::of(state, &state.session(sid)?));
-        store.read(|state| sids.extend(batch.iter().filter_map(|sid| session_row(state, sid))));
+        let location_of = |state: &State, sid| Some(SessionLocation::of(state, &state.session(sid)?));
+        store.read(|state| sids.extend(batch.iter().filter_map(|sid| location_of(state, sid))));
         yield_now().await;
     }
+
     let members = read.read_page(after, limit, |state, after, limit| {
         let members = state.members(ns, room, after, limit.min(STATE_SCAN_BATCH_ROWS) + 1).into_iter();
         scan_page(members, limit, |user| {
@@ -321,6 +326,7 @@ async fn read_stored_room(
     sids.extend(sessions.into_iter().flatten());
     sids.sort_by(|a, b| a.sid.cmp(&b.sid));
     sids.dedup_by(|a, b| a.sid == b.sid);
+
     let summary = RoomSummary::of(store, ns, room.clone(), record).await;
     Ok(response.map(|_| RoomDetailsResponse {
         summary,

@@ -52,9 +52,9 @@ pub async fn download_backup(
     let backup = backup.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
     let about = &backup.about;
     tracing::info!(position = %about.position, messages = about.counts.messages, "sending a backup");
-    let name = format!("attachment; filename=\"moim-{}-{}.backup\"", about.cluster, about.position);
+    let disposition = format!("attachment; filename=\"moim-{}-{}.backup\"", about.cluster, about.position);
     let body = streaming_body::body_from_writer("a backup", move |out| backup.write(out).map_err(io::Error::from));
-    let headers = [(CONTENT_TYPE, BACKUP_MEDIA_TYPE.to_owned()), (CONTENT_DISPOSITION, name)];
+    let headers = [(CONTENT_TYPE, BACKUP_MEDIA_TYPE.to_owned()), (CONTENT_DISPOSITION, disposition)];
     Ok(BackupResponse((headers, body).into_response()))
 }
 

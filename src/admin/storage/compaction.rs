@@ -90,6 +90,7 @@ async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position)
         let missing: Vec<_> = peers.iter().map(|(id, _)| *id).filter(|id| !reports.contains_key(id)).collect();
         reports.extend(fetch_node_reports(node, missing).await);
     }
+
     let nodes = peers.into_iter().map(|(id, peer)| {
         let (state, why) = match reports.remove(&id) {
             None => (CompactionState::Away, None),
@@ -100,7 +101,8 @@ async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position)
         NodeCompaction { name: peer.name, state, why }
     });
     let nodes: Vec<_> = nodes.collect();
-    let warning = node.store.read(|state| state.outbox().has_deferred_compaction).then_some(
+    let has_deferred_compaction = node.store.read(|state| state.outbox().has_deferred_compaction);
+    let warning = has_deferred_compaction.then_some(
         "deleted texts may remain, in events that the webhook had not received; compact again after their delivery",
     );
     let done = nodes.iter().all(|row| row.state == CompactionState::Done);

@@ -51,13 +51,13 @@ pub async fn apply_pending_fall(State(node): State<Arc<Node>>) -> Result<Mutatio
 async fn wait_for_agreement(store: &Store) -> Option<LimitSchedule> {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
     loop {
-        let ids = store.status().voters;
-        let (schedule, voters): (_, Vec<_>) = store.read(|state| {
-            (internal::limit_schedule(state), ids.iter().map(|id| internal::declared_settings(state, *id)).collect())
+        let voters = store.status().voters;
+        let (schedule, voter_settings): (_, Vec<_>) = store.read(|state| {
+            (internal::limit_schedule(state), voters.iter().map(|id| internal::declared_settings(state, *id)).collect())
         });
-        // A voter without settings declares nothing, unless the cluster has a grace period.
-        let is_complete = schedule.grace_ms == 0 || !voters.contains(&None);
-        if is_complete && schedule.with_voters(&voters, 0) == schedule {
+        // Only a cluster with a grace period waits for voters that have not declared their settings.
+        let is_complete = schedule.grace_ms == 0 || voter_settings.iter().all(Option::is_some);
+        if is_complete && schedule.with_voters(&voter_settings, 0) == schedule {
             return Some(schedule);
         }
         if Instant::now() >= deadline {

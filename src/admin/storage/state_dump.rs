@@ -70,13 +70,16 @@ pub async fn dump_state(read: AdminReadRequest) -> Result<StateDumpResponse, Adm
     let ns = read.ns()?;
     let workers = Routers::of_namespace(&read.node, &ns).map(|routers| WorkerMaps::new(ns.clone(), routers));
     let small_dump = read.node.store.read_at(|state, applied| {
-        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked(state, usize::MAX), applied);
-        (workers.is_none() && state.is_namespace_small(&ns, DUMP_SINGLE_READ_ROWS_MAX))
-            .then(|| Json(read.response_at_index(applied, reader.serializable_dump())).into_response())
+        if workers.is_some() || !state.is_namespace_small(&ns, DUMP_SINGLE_READ_ROWS_MAX) {
+            return None;
+        }
+        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked { state, batch_size: usize::MAX }, applied);
+        Some(Json(read.response_at_index(applied, reader.serializable_dump())).into_response())
     });
     if let Some(response) = small_dump {
         return Ok(StateDumpResponse(response));
     }
+
     let permit = match workers {
         Some(_) => timeout(WORKER_DUMP_PERMIT_TIMEOUT, STATE_DUMP_PERMITS.acquire()).await.ok().and_then(Result::ok),
         None => STATE_DUMP_PERMITS.try_acquire().ok(),
@@ -158,18 +161,18 @@ impl Serialize for SidsByRoomSerializer<'_> {
 
 impl Serialize for MembersByRoomSerializer<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let rooms = self.0.rooms().filter(|(_, record)| record.members > 0);
-        out.collect_map(rooms.map(|(room, _)| (room.clone(), RoomMembersSerializer(self.0, room))))
+        let Self(reader) = self;
+        let rooms = reader.rooms().filter(|(_, record)| record.members > 0);
+        out.collect_map(rooms.map(|(room, _)| (room.clone(), RoomMembersSerializer(reader, room))))
     }
 }
 
 impl Serialize for RoomMembersSerializer<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         let Self(reader, room) = self;
-        out.collect_seq(
-            reader
-                .read_batches(|state, after, limit| page_of_names(state.members(reader.ns, room, after, limit), limit)),
-        )
+        let members = reader
+            .read_batches(|state, after, limit| page_of_names(state.members(reader.ns, room, after, limit), limit));
+        out.collect_seq(members)
     }
 }
 
@@ -186,8 +189,8 @@ impl LastReadIndex<'_> {
 }
 
 enum DumpRowSource<'a> {
-    /// The state, locked for the whole dump, and the batch size.
-    Locked(&'a State, usize),
+    /// The state, locked for the whole dump.
+    Locked { state: &'a State, batch_size: usize },
     /// The store, read in batches of [`STATE_SCAN_BATCH_ROWS`] names. Pauses leave half of the time for applying
     /// commands.
     Shared(&'a Store),
@@ -236,30 +239,36 @@ impl<'a> NamespaceDumpReader<'a> {
         &self,
         read: impl Fn(&State, Option<&Name>, usize) -> ListPage<T, Name>,
     ) -> impl Iterator<Item = T> {
-        let next = move |after: Option<&Name>| {
+        let read_batch = move |after: Option<&Name>| {
             self.reads.update(|reads| reads + 1);
             match self.source {
-                DumpRowSource::Locked(state, limit) => read(state, after, limit),
+                DumpRowSource::Locked { state, batch_size } => read(state, after, batch_size),
                 DumpRowSource::Shared(store) => {
                     let begun = Instant::now();
                     let batch = store.read_at(|state, applied| {
                         self.last_index.set(applied);
                         state.kv().without_caching(|| read(state, after, STATE_SCAN_BATCH_ROWS))
                     });
-                    // Pause so that commands can be applied; otherwise this thread would usually win the lock again.
-                    // Short reads share one pause, because a sleep cannot be shorter than the timer resolution.
-                    let read_time = self.read_time.get() + begun.elapsed();
-                    let is_due = read_time >= DUMP_READ_PAUSE_MIN;
-                    self.read_time.set(if is_due { Duration::ZERO } else { read_time });
-                    if is_due {
-                        sleep(read_time);
-                    }
+                    self.pause_after_read(begun.elapsed());
                     batch
                 }
             }
         };
-        let batches = successors(Some(next(None)), move |(_, after)| after.as_ref().map(|after| next(Some(after))));
+        let first = read_batch(None);
+        let batches = successors(Some(first), move |(_, after)| after.as_ref().map(|after| read_batch(Some(after))));
         batches.flat_map(|(rows, _)| rows)
+    }
+
+    /// Sleeps as long as the reads took, so that commands can be applied; otherwise this thread would usually win the
+    /// lock again. Short reads share one pause, because a sleep cannot be shorter than the timer resolution.
+    fn pause_after_read(&self, elapsed: Duration) {
+        let read_time = self.read_time.get() + elapsed;
+        if read_time >= DUMP_READ_PAUSE_MIN {
+            self.read_time.set(Duration::ZERO);
+            sleep(read_time);
+        } else {
+            self.read_time.set(read_time);
+        }
     }
 
     fn rooms(&self) -> impl Iterator<Item = (Room, RoomRecord)> {
@@ -290,12 +299,12 @@ pub struct StateHashResponse {
 /// `GET /v1/state/hash?index=`: the state hash at an index. If it is unknown, the 404 names the range that is known.
 pub async fn get_state_hash(read: AdminReadRequest) -> Result<AdminReadResponse<StateHashResponse>, AdminFailure> {
     let index = read.params.parse_value("index", "a number", |text| text.parse().ok())?;
-    let AdminReadResponse { applied, consistency, data } = read.read_state(|state| state.hash());
+    let AdminReadResponse { applied, consistency, data: current_hash } = read.read_state(|state| state.hash());
     let (index, hash) = match index {
         Some(index) if index != applied => read.node.store.hash_at(Some(index)).map_err(|(oldest, newest)| {
             AdminFailure::not_found(format!("the hash is known from index {oldest} to index {newest}"))
         })?,
-        _ => (applied, data),
+        _ => (applied, current_hash),
     };
     Ok(AdminReadResponse { applied, consistency, data: StateHashResponse { index, hash: format!("{hash:032x}") } })
 }

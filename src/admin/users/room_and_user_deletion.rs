@@ -80,9 +80,10 @@ pub async fn delete_user(
         .store
         .read(|state| state.namespaces_of_user(&user).iter().map(|ns| state.rooms_of_user(ns, &user).len()).sum());
     repeat_command_until_done(&node, Command::DeleteUser { user: user.clone() }).await?;
+
     // The user's sessions have now ended on this node, so nothing can be added unless the user connects again.
     let mut messages = 0;
-    let entries = scan_rooms_and_delete(
+    let entry_deletion = scan_rooms_and_delete(
         &node,
         |state, after| {
             let (batch, next) = state.scan_user_entries(&user, after, DELETION_SCAN_ENTRIES);
@@ -91,13 +92,14 @@ pub async fn delete_user(
         },
         |(ns, room), entries| Command::DeleteEntries { ns, room, entries },
     );
-    let entries = entries.await?;
-    let reactions = scan_rooms_and_delete(
+    let entries = entry_deletion.await?;
+    let reaction_deletion = scan_rooms_and_delete(
         &node,
         |state, after| state.scan_user_reactions(&user, after, DELETION_SCAN_ENTRIES),
         |(ns, room), messages| Command::DeleteReactions { ns, room, messages, user: user.clone() },
     );
-    let reactions = reactions.await?;
+    let reactions = reaction_deletion.await?;
+
     if sessions + rooms + entries + reactions == 0 {
         return Err(AdminFailure::not_found("nothing is stored for this user"));
     }
@@ -138,10 +140,11 @@ async fn scan_rooms_and_delete(
         let commands =
             by_room.into_iter().map(|(room, positions)| propose_and_await_play(node, delete(room, positions)));
         for outcome in join_all(commands).await {
-            match outcome {
-                // A 404 is fine: the entries may have been trimmed in the meantime.
-                Err(failure) if failure.status != StatusCode::NOT_FOUND => return Err(failure),
-                _ => {}
+            // A 404 is fine: the entries may have been trimmed in the meantime.
+            if let Err(failure) = outcome
+                && failure.status != StatusCode::NOT_FOUND
+            {
+                return Err(failure);
             }
         }
         match next {

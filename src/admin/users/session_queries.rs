@@ -76,6 +76,7 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
     let members = moim_raft::internal::member_nodes(&read.node.store);
     let named_members = members.iter().filter(|member| Some(member.info.name.as_str()) == node_name);
     let node_id = named_members.max_by_key(|member| member.live).map(|member| member.id);
+
     let stored = read.read_page(after.clone(), limit, |state, after, limit| {
         let matching_row = |session: &Session| {
             let is_on_node = node_name.is_none() || node_id == Some(session.node);
@@ -98,7 +99,8 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
         routers.retain_node(name);
     }
     let filter = SocketFilter { ns: Some(ns), room: None, sid: user.as_ref().map(User::to_string) };
-    let sockets = routers.sockets(filter, false, after.as_ref().map(Sid::to_string), limit).await;
+    let with_rooms = false;
+    let sockets = routers.sockets(filter, with_rooms, after.as_ref().map(Sid::to_string), limit).await;
     Ok(stored.map(|stored| merge_with_sockets(stored, sockets, limit, routers.unreachable())))
 }
 
@@ -115,7 +117,7 @@ fn merge_with_sockets(
         total: 0,
     };
     let sockets = sockets.map(|sid, socket| SessionRow::of_worker_socket(sid, socket));
-    let merged = Page::merge(vec![sockets, stored], limit, |_, _| {});
+    let merged = Page::merge(vec![sockets, stored], limit, |_kept_socket, _stored_duplicate| {});
     SessionList {
         sids: merged.rows.into_iter().filter_map(|(_, row)| row).collect(),
         next: merged.next.as_deref().and_then(Sid::parse),
@@ -191,7 +193,9 @@ async fn fetch_transport(node: &Arc<Node>, session: &Session) -> Option<String> 
 
 async fn find_worker_socket(routers: &mut Routers, sid: &str) -> Option<SessionDetails> {
     let filter = SocketFilter { sid: Some(sid.to_owned()), ..SocketFilter::default() };
-    let (_, mut socket) = routers.sockets(filter, true, None, 1).await.rows.pop()?;
+    let with_rooms = true;
+    let limit = 1;
+    let (_, mut socket) = routers.sockets(filter, with_rooms, None, limit).await.rows.pop()?;
     let rooms = std::mem::take(&mut socket.rooms);
     let transport =
         socket.is_websocket.map(|is_websocket| if is_websocket { "websocket" } else { "polling" }.to_owned());

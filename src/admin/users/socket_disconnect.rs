@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use moim_raft::command::{Command, Sid};
+use moim_raft::{
+    command::{Command, Sid},
+    state::Session,
+};
 
 use super::user_actions::DisconnectUserRequest;
 use crate::{
@@ -29,13 +32,16 @@ pub async fn disconnect_socket(
     let not_found = || AdminFailure::not_found("there is no such sid");
     let sid = Sid::parse(&text).ok_or_else(not_found)?;
     let session = node.store.read(|state| state.session(&sid));
-    if !reconnect && session.as_ref().is_some_and(|session| !node.workers.serves(session.ns.as_str())) {
+    let is_chat_session = |session: &Session| !node.workers.serves(session.ns.as_str());
+    if !reconnect && session.as_ref().is_some_and(is_chat_session) {
         return Err(change_refused_error(
             "this session belongs to a user of the chat; set \"reconnect\": true, or disconnect the user",
         ));
     }
+
     let disconnected = disconnect_worker_socket(&node, sid, reconnect).await;
-    if !disconnected.as_ref().is_ok_and(|count| *count > 0) {
+    let was_found = disconnected.as_ref().is_ok_and(|count| *count > 0);
+    if !was_found {
         let Some(session) = session else { return Err(disconnected.err().unwrap_or_else(not_found)) };
         // No worker router had the socket: the client is away, on an unreachable node, or a chat client. The log
         // reaches all of these. A worker socket's user is its sid, so disconnecting that user affects only this socket.

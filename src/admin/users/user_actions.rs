@@ -83,7 +83,7 @@ pub struct BanRequest {
     /// Duration of the ban, such as `10m` or `7d`. If omitted, the ban is permanent.
     #[serde(rename = "for")]
     #[schemars(pattern(r"^( *[0-9]+ *(ms|s|sec|m|min|h|d|w|((milli)?second|minute|hour|day|week)s?))+ *$"))]
-    time: Option<String>,
+    duration: Option<String>,
     /// Explanation for the user.
     #[serde(default)]
     #[schemars(length(max = BAN_REASON_BYTES_MAX))]
@@ -113,18 +113,20 @@ pub async fn ban_user(
     JsonBody(body): JsonBody<BanRequest>,
 ) -> Result<MutationResponse<BanResponse>, AdminFailure> {
     let user = parse_canonical_user(&node, &name)?;
-    let time = body.time.as_deref().map(value::duration::parse).transpose();
-    let time = time.map_err(|why| AdminFailure::bad_request(format!("for: {why}")))?;
-    if time.is_some_and(|time| time.is_zero()) {
+    let duration = body.duration.as_deref().map(value::duration::parse).transpose();
+    let duration = duration.map_err(|why| AdminFailure::bad_request(format!("for: {why}")))?;
+    if duration.is_some_and(|duration| duration.is_zero()) {
         return Err(AdminFailure::bad_request("for must be longer than 0s; omit it for a permanent ban"));
     }
     if body.reason.len() > BAN_REASON_BYTES_MAX {
         return Err(AdminFailure::bad_request(format!("the reason must be at most {BAN_REASON_BYTES_MAX} bytes")));
     }
+
     let sessions = sessions_of_user(&node, &user).await?.len();
     let is_known = node.store.read(|state| state.is_known_user(&user));
-    let for_ms = time.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX));
+    let for_ms = duration.map(|duration| duration.as_millis().try_into().unwrap_or(u64::MAX));
     propose_removal(&node, Command::Ban { user: user.clone(), for_ms, reason: body.reason }).await?;
+
     let until = node.store.read(|state| state.active_ban(&user)?.until);
     let warning = match node.config.auth {
         _ if !is_known => Some("this name has no session and no room. Check its spelling with GET /v1/users"),
@@ -132,7 +134,8 @@ pub async fn ban_user(
         _ => None,
     };
     let response = BanResponse { sessions, until, warning };
-    Ok(MutationResponse::new(response).with_audit_detail(format!("for: {}", body.time.as_deref().unwrap_or("ever"))))
+    let detail = format!("for: {}", body.duration.as_deref().unwrap_or("ever"));
+    Ok(MutationResponse::new(response).with_audit_detail(detail))
 }
 
 /// `POST /v1/users/{user}/unban`

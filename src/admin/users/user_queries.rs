@@ -71,6 +71,6 @@ pub async fn list_blocks(
 ) -> AdminReadResult<BlockList> {
     let ns = read.ns()?;
     let user = parse_canonical_user_in(&read.node, &ns, &name)?;
-    Ok(read
-        .read_state(|state| BlockList { users: state.blocked_users(&ns, &user).names().map(str::to_owned).collect() }))
+    let blocked = read.read_state(|state| state.blocked_users(&ns, &user).names().map(str::to_owned).collect());
+    Ok(blocked.map(|users| BlockList { users }))
 }

@@ -45,8 +45,9 @@ impl Event {
         let unchangeable = || "the server could not change this event".to_owned();
         let Value::Str(json, _) = &mut self.data else { return Err(unchangeable()) };
         let parts: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| unchangeable())?;
-        let others: String = parts.iter().skip(2).flat_map(|part| [",", part.get()]).collect();
-        *json = format!("[{},{payload}{others}]", parts.first().ok_or_else(unchangeable)?).into();
+        let name = parts.first().ok_or_else(unchangeable)?;
+        let other_arguments: String = parts.iter().skip(2).flat_map(|part| [",", part.get()]).collect();
+        *json = format!("[{name},{payload}{other_arguments}]").into();
         Ok(())
     }
 }

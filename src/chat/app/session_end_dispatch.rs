@@ -92,27 +92,28 @@ pub(crate) async fn run_session_end_handlers(chat: Chat, stop: CancellationToken
     if chat.team.by_namespace.values().all(|handlers| handlers.ended.is_empty()) {
         return;
     }
-    let mut ends =
+    let mut worker =
         SessionEndWorker { chat, calls: JoinSet::new(), claimed: HashSet::new(), handled: Vec::new(), cursor: None };
     let mut tick = Ticker::new(SESSION_END_POLL_INTERVAL);
     loop {
         tokio::select! {
             () = stop.cancelled() => break,
-            Some(Ok(sid)) = ends.calls.join_next() => {
-                ends.handled.push(sid);
-                ends.delete_handled().await;
+            Some(Ok(sid)) = worker.calls.join_next() => {
+                worker.handled.push(sid);
+                worker.delete_handled().await;
             }
             _ = tick.tick() => {
-                ends.delete_handled().await;
-                ends.claim_ends().await;
+                worker.delete_handled().await;
+                worker.claim_ends().await;
             }
         }
     }
+
     let finish = async {
-        while let Some(Ok(sid)) = ends.calls.join_next().await {
-            ends.handled.push(sid);
+        while let Some(Ok(sid)) = worker.calls.join_next().await {
+            worker.handled.push(sid);
         }
-        ends.delete_handled().await;
+        worker.delete_handled().await;
     };
     if timeout(HANDLER_SHUTDOWN_TIMEOUT, finish).await.is_err() {
         tracing::warn!("the node is stopping before all session-end handlers have returned. They will be called again");
@@ -131,6 +132,11 @@ struct SessionEndWorker {
     cursor: Option<Sid>,
 }
 
+struct PolledEnd {
+    end: EndedSession,
+    is_claimed: bool,
+}
+
 impl SessionEndWorker {
     /// Claims unclaimed ended sessions, and calls their handlers.
     async fn claim_ends(&mut self) {
@@ -138,34 +144,35 @@ impl SessionEndWorker {
         let free_slots = SESSION_END_CALLS_MAX.saturating_sub(self.claimed.len());
         let claimable: Vec<Sid> = page
             .iter()
-            .filter(|(end, is_claimed)| !is_claimed && self.handlers_for_end(end).is_some())
+            .filter(|polled| !polled.is_claimed && self.handlers_for_end(&polled.end).is_some())
             .take(free_slots)
-            .map(|(end, _)| end.sid.clone())
+            .map(|polled| polled.end.sid.clone())
             .collect();
-        // If the proposal fails, a later poll finds the same ends.
-        if !claimable.is_empty() && self.chat.store.propose_and_wait(Command::TakeEnds(claimable)).await.is_ok() {
-            page = self.read_next_ends();
+        if !claimable.is_empty() {
+            // If the proposal fails, a later poll finds the same ends.
+            let is_applied = self.chat.store.propose_and_wait(Command::TakeEnds(claimable)).await.is_ok();
+            if is_applied {
+                // Read again to see which claims this node has won.
+                page = self.read_next_ends();
+            }
         }
         let is_full_page = page.len() == SESSION_END_CALLS_MAX;
-        self.cursor = if is_full_page { page.last().map(|(end, _)| end.sid.clone()) } else { None };
+        self.cursor = if is_full_page { page.last().map(|polled| polled.end.sid.clone()) } else { None };
+
         let this_incarnation = Some((self.chat.store.node(), self.chat.store.incarnation()));
-        for (end, _) in page.into_iter().filter(|(end, _)| end.taken == this_incarnation) {
+        for end in page.into_iter().map(|polled| polled.end).filter(|end| end.taken == this_incarnation) {
             let Some(handlers) = self.handlers_for_end(&end) else { continue };
-            if self.claimed.insert(end.sid.clone()) {
+            let is_new = self.claimed.insert(end.sid.clone());
+            if is_new {
                 self.calls.spawn(call_session_end_handlers(handlers, end, self.chat.hub.work().begin()));
             }
         }
     }
 
-    /// Reads the next page of ends, each paired with whether a live node has claimed it.
-    fn read_next_ends(&self) -> Vec<(EndedSession, bool)> {
+    fn read_next_ends(&self) -> Vec<PolledEnd> {
         self.chat.store.read(|state| {
             let ends = state.unhandled_session_ends(self.cursor.as_ref()).take(SESSION_END_CALLS_MAX);
-            ends.map(|end| {
-                let is_claimed = state.is_session_end_claimed(&end);
-                (end, is_claimed)
-            })
-            .collect()
+            ends.map(|end| PolledEnd { is_claimed: state.is_session_end_claimed(&end), end }).collect()
         })
     }
 

@@ -74,7 +74,7 @@ pub struct RegisteredHandlers {
     pub disconnect: Vec<OnDisconnect>,
     connect: ConnectHandlerProgress,
     /// The socket's disconnect, kept while a connect handler may still register a handler for it.
-    end: Option<(Arc<Socket<PeerAdapter>>, DisconnectReason)>,
+    pending_disconnect: Option<(Arc<Socket<PeerAdapter>>, DisconnectReason)>,
     /// True once no handler can be called any more.
     is_closed: bool,
     /// Shared with running disconnect handlers.
@@ -106,6 +106,7 @@ impl ConnectPhase {
             return;
         }
         chat.hub.ended_before(&seat.holder, last_node).await;
+
         let auth = socket.extensions.get::<HandshakeAuth>().and_then(|auth| auth.0);
         let auth = &auth.map(|json| Value::Str(json.get().to_owned().into(), None));
         let mut connect_handlers = pin!(try_join_all(ns_handlers.connect.iter().map(|handler| async move {
@@ -144,7 +145,7 @@ impl SocketHandlers {
         let is_watched = ns_handlers.as_ref().is_some_and(|ns_handlers| !ns_handlers.is_generic);
         let lifetime =
             is_watched.then(|| Arc::new(chat.hub.lifetimes().register(seat.holder.clone(), transport.clone())));
-        let app = Arc::new(Self {
+        let handlers = Arc::new(Self {
             chat: chat.clone(),
             seat: seat.clone(),
             of: ns_handlers.unwrap_or_default(),
@@ -153,8 +154,8 @@ impl SocketHandlers {
             handlers_changed: Notify::new(),
             final_rooms: OnceLock::new(),
         });
-        socket.extensions.insert(app.clone());
-        app
+        socket.extensions.insert(handlers.clone());
+        handlers
     }
 
     /// The handlers of a socket. `None` if it has no session, because the application serves its namespace with
@@ -248,7 +249,7 @@ impl SocketHandlers {
 
     /// Calls the disconnect handlers, including any that a connect handler registers later.
     pub fn notify_disconnect(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
-        self.update_and_fire_disconnect(|registered| registered.end = Some((socket, reason)));
+        self.update_and_fire_disconnect(|registered| registered.pending_disconnect = Some((socket, reason)));
     }
 
     /// Drops all handlers without calling any, because the successor process inherits the socket.
@@ -264,13 +265,16 @@ impl SocketHandlers {
         if registered.connect == ConnectHandlerProgress::Running {
             return;
         }
-        let Some((socket, reason)) = registered.end.clone() else { return };
+        let Some((socket, reason)) = registered.pending_disconnect.clone() else { return };
+
         let mut due = std::mem::take(&mut registered.disconnecting);
         due.append(&mut registered.disconnect);
         let lifetime = registered.lifetime.clone();
-        let _remaining_handlers =
-            (registered.connect != ConnectHandlerProgress::Suspended).then(|| registered.take_all());
+        let may_register_more = registered.connect == ConnectHandlerProgress::Suspended;
+        // Dropped outside the lock.
+        let _remaining_handlers = if may_register_more { None } else { Some(registered.take_all()) };
         drop(registered);
+
         if let Some(saved) = SocketStateSaver::of(&socket) {
             saved.stop_saving();
         }
@@ -296,7 +300,8 @@ impl Chat {
     pub fn save_sockets(&self, all: bool) {
         if all || self.team.by_namespace.values().any(|ns_handlers| ns_handlers.is_generic) {
             let sockets = self.seats.all().into_iter().filter_map(|seat| seat.socket());
-            let is_due = |socket: &SocketRef| all || SocketHandlers::of(socket).is_some_and(|app| app.of.is_generic);
+            let is_due =
+                |socket: &SocketRef| all || SocketHandlers::of(socket).is_some_and(|handlers| handlers.of.is_generic);
             sockets.filter(is_due).for_each(|socket| SocketStateSaver::save_changes_of(&socket));
         }
     }

@@ -97,8 +97,8 @@ impl UserBudgets {
             return None;
         }
         let mut table = self.table.lock();
-        let lease =
-            Arc::new(GuestLease(self.of_owner(&mut table, BudgetOwner::GuestsOf(ip_to_quota_network(address)))));
+        let owner = BudgetOwner::GuestsOf(ip_to_quota_network(address));
+        let lease = Arc::new(GuestLease(self.of_owner(&mut table, owner)));
         table.guests.insert(guest.clone(), Arc::downgrade(&lease));
         Some(lease)
     }
@@ -139,10 +139,12 @@ mod tests {
         let now = Instant::now();
         let connected = budgets.of(&user("ada"));
         assert!(budgets.of(&user("eve")).try_charge_stored(36_000, now));
+
         for n in 0..5000 {
             budgets.of(&user(n));
             budgets.bind_guest(&user(n), [203, 0, 113, 9].into());
         }
+
         assert!(budgets.table.lock().len() <= 2 * PRUNE_THRESHOLD);
         assert!(Arc::ptr_eq(&connected, &budgets.of(&user("ada"))));
         assert!(!budgets.of(&user("eve")).try_charge_stored(1000, now));

@@ -13,9 +13,11 @@ fn budget_of(bytes: usize) -> Arc<UserBudget> {
 
 #[test]
 fn admission_depends_on_the_growth_only_at_the_limit() {
+    // The overdraft is an eighth of this: 100.
+    let limit = 800;
     let decide = |spent, reserved| {
         [Growth::Adds, Growth::Replaces, Growth::Bounded]
-            .map(|growth| decide_admission(800, spent, reserved, || growth))
+            .map(|growth| decide_admission(limit, spent, reserved, || growth))
     };
     assert_eq!(decide(700, 99), [Admit, Admit, Admit]);
     assert_eq!(decide(700, 100), [Wait, Admit, Admit]);

@@ -40,6 +40,7 @@ fn open_session_and_join(nth: u64, room: &str) -> [Command; 2] {
 #[test]
 fn batched_reads_are_bounded_and_equal_a_single_read() {
     const USER_COUNT: u64 = 250;
+
     let mut commands = vec![Command::Started(NodeInfo::default())];
     commands
         .extend((0..USER_COUNT).flat_map(|nth| open_session_and_join(nth, if nth % 5 == 0 { "few" } else { "many" })));
@@ -53,7 +54,8 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
 
     let ns = test_namespace();
     let read = |batch_size| {
-        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked(&state, batch_size), 7);
+        let applied = 7;
+        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked { state: &state, batch_size }, applied);
         let text = serde_json::to_string(&reader.serializable_dump()).expect("JSON");
         (reader.reads.get(), serde_json::from_str::<Value>(&text).expect("JSON"))
     };
@@ -64,6 +66,7 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
     assert_eq!((whole["rooms"]["many"].as_array().map(Vec::len), whole["members"].get("apart")), (Some(200), None));
     assert!(whole.get("until").is_none(), "nothing changed meanwhile");
     assert!(reads < 20, "{reads}");
+
     for batch_size in [1, 7, 100] {
         let (reads, batched) = read(batch_size);
         assert_eq!(batched, whole, "{batch_size} at a time");

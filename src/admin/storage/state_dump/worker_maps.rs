@@ -39,21 +39,22 @@ impl WorkerMaps {
     }
 
     pub fn rooms_by_sid(&self) -> impl Iterator<Item = (String, Vec<String>)> {
-        self.sockets(true).map(|(sid, socket)| (sid, socket.rooms))
+        let with_rooms = true;
+        self.sockets(with_rooms).map(|(sid, socket)| (sid, socket.rooms))
     }
 
     pub fn sids_by_room(&self) -> impl Iterator<Item = (String, Vec<String>)> {
-        let mut pairs = self
-            .rows(async |routers, after: Option<(String, String)>| {
-                let request = OperatorRequest::Memberships { ns: self.ns.clone(), after, limit: BULK_PAGE_ROWS };
-                Page::merge(routers.request(&request).await, BULK_PAGE_ROWS, |(), ()| {})
-            })
-            .map(|(pair, ())| pair)
-            .peekable();
+        let rows = self.rows(async |routers, after: Option<(String, String)>| {
+            let request = OperatorRequest::Memberships { ns: self.ns.clone(), after, limit: BULK_PAGE_ROWS };
+            Page::merge(routers.request(&request).await, BULK_PAGE_ROWS, |(), ()| {})
+        });
+        let mut pairs = rows.map(|(pair, ())| pair).peekable();
         iter::from_fn(move || {
-            let (room, first) = pairs.next()?;
-            let others = iter::from_fn(|| pairs.next_if(|(next, _)| *next == room)).map(|(_, sid)| sid);
-            let sids = iter::once(first).chain(others).collect();
+            let (room, first_sid) = pairs.next()?;
+            let mut sids = vec![first_sid];
+            while let Some((_, sid)) = pairs.next_if(|(next_room, _)| *next_room == room) {
+                sids.push(sid);
+            }
             Some((room, sids))
         })
     }
@@ -78,11 +79,10 @@ impl WorkerMaps {
 
 impl Serialize for LocationsSerializer<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_map(
-            self.0
-                .sockets(false)
-                .map(|(sid, SocketReport { node, worker, .. })| (sid, SocketLocation { node, worker })),
-        )
+        let Self(maps) = self;
+        let with_rooms = false;
+        let sockets = maps.sockets(with_rooms);
+        out.collect_map(sockets.map(|(sid, SocketReport { node, worker, .. })| (sid, SocketLocation { node, worker })))
     }
 }
 
