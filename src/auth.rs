@@ -1,9 +1,9 @@
 //! Authentication and rights: who a client is, and what it may do. `src/docs/chat/authentication.md` is the guide.
 //!
 //! ```text
-//! jwt.keys ─▶ key_file, jwk, secret ─▶ key ─▶ keyring ┐
-//!                                                     ├─▶ TokenVerifier::admit ─▶ Identity, or a TokenRefusal
-//! { token } ─▶ token ─▶ claims ───────────────────────┘
+//! jwt.keys ─▶ key_file, jwk, hmac_secret ─▶ token_key ─▶ keyring ┐
+//!                                                                ├─▶ TokenVerifier::admit ─▶ Identity or TokenRefusal
+//! { token } ─▶ token ─▶ claims ──────────────────────────────────┘
 //! ```
 //!
 //! Log lines and errors never contain a secret, a private key or a token.
@@ -259,7 +259,6 @@ impl TokenVerifier {
     /// page's requests, letting other pages act as the user.
     pub fn bearer<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
         let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-        // If origins are listed, requests from other origins were refused earlier.
         let is_trusted_origin = || {
             // If origins are listed, requests from other origins were refused earlier.
             if !self.allows_any_origin {

@@ -116,9 +116,8 @@ impl ClaimRules {
         self.check_signed(&SignatureCheckedClaims { json: claims.to_vec(), is_key_published: false, key: None }, now)
     }
 
-    /// Like [`ClaimRules::check_signed`], but `time` decides and `witness` must confirm. A token is refused as expired
-    /// or early only if both clocks agree, because that refusal is permanent for a stock client and clocks can be
-    /// wrong.
+    /// Like [`ClaimRules::check_signed`] at `time`, with `witness` as a second clock. A token is refused as expired or
+    /// early only if both clocks agree, because that refusal is permanent for a stock client and clocks can be wrong.
     pub fn check_with_two_clocks(
         &self,
         signed: &SignatureCheckedClaims,

@@ -77,7 +77,6 @@ pub struct AuthHookClient {
 /// Requests that have failed since the backend last responded to anyone.
 #[derive(Debug, Default)]
 struct AuthHookOutage {
-    /// Addresses of the affected clients. It takes two, because a single client may have caused its own failure.
     addresses: Vec<IpAddr>,
     last_failure: Option<Instant>,
     last_response: Option<Instant>,
@@ -219,6 +218,8 @@ impl AuthHookClient {
     ) -> Result<AuthHookAdmission, AuthHookDenial> {
         let body = self.request_body(request);
         let request_hash = hash_hook_request(request.namespace, &body);
+
+        // A cached response admits the client right away, or else is the fallback for an outage.
         let cached = note.and_then(|note| serde_json::from_slice::<CachedAuthHookResponse>(&note).ok());
         let mut fallback = None;
         if let Some(cached) = cached

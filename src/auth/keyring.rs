@@ -112,6 +112,7 @@ struct JwksEndpoint {
 #[derive(PartialEq)]
 enum KeySourceDigest {
     Digest(Vec<u8>),
+    /// Holds the error, which is empty for a URL that has not been fetched yet.
     Unreadable(String),
 }
 

@@ -1,4 +1,5 @@
-//! Interprets the backend's responses to checked and forwarded events.
+//! Interprets the application backend's responses to client events. For a *checked* event, the backend allows, changes
+//! or refuses it. For a *forwarded* event, its response becomes the ack.
 //!
 //! Invariant: only a fully understood response allows an event. A misspelled `text` must not store the original text.
 
@@ -30,7 +31,6 @@ pub struct Changes {
 /// The inner result is the backend's decision. The outer error says why its response is not understood.
 pub type ParsedResponse<T> = Result<Result<T, BackendRefusal>, String>;
 
-/// Parses the response to a check.
 pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes> {
     if let Some(refusal) = parse_refusal(status, body) {
         return Ok(Err(refusal));
@@ -51,7 +51,6 @@ pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes>
     Ok(Ok(changes))
 }
 
-/// Parses the response to a forwarded event, which becomes its ack.
 pub fn parse_ack(status: StatusCode, body: &[u8]) -> ParsedResponse<Box<RawValue>> {
     if !status.is_success()
         && let Some(refusal) = parse_refusal(status, body)

@@ -118,8 +118,7 @@ impl AppHandlers {
 /// Runs a handler until it first yields. The remainder runs in a separate task, so that a slow handler does not delay
 /// the client's next events. Handlers therefore start in the order of their events, as in Socket.IO's own server.
 ///
-/// `guard` is dropped when the handler returns. It holds the [jobs](crate::client::work) that a graceful stop waits
-/// for.
+/// `guard` is dropped when the handler returns. It marks the handler as pending work, which a graceful stop waits for.
 pub fn start_handler_eagerly(run: HandlerFuture, guard: impl Send + 'static) {
     // A panic aborts only this handler, as it would in a separate task. The panic hook has already reported it.
     let mut run = AssertUnwindSafe(run).catch_unwind();

@@ -79,8 +79,8 @@ pub async fn plan_own_deploy(node: &Node, in_place: bool) -> PeerResponse {
     }
 }
 
-/// Cancels this node's drain or, if it is not draining, overrides its withdrawal. Ending a routine drain must not do
-/// both.
+/// Cancels this node's drain or, if it is not draining, overrides its withdrawal from service. Ending a routine
+/// drain must not override a withdrawal too.
 pub async fn undrain_self(node: &Arc<Node>) -> PeerResponse {
     if !node.health.is_draining() {
         node.override_withdrawal();

@@ -37,7 +37,7 @@ pub struct NodeStatusReport {
     /// Uptime in seconds.
     pub uptime: u64,
     pub draining: bool,
-    /// Also true for a withdrawn node, because its vote still counts when another node wants to drain.
+    /// Also true for a node that has withdrawn from serving clients, because its vote still counts for another's drain.
     pub ready: bool,
     /// Why the node is not ready, or has withdrawn.
     pub why: Vec<String>,

@@ -1,4 +1,5 @@
-//! Queries worker sockets across the cluster. They are not in the log, so each node responds from its worker router.
+//! Queries the cluster for worker sockets: the clients of namespaces that external worker processes serve. They are not
+//! in the log, so each node responds from its worker router.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -94,6 +94,8 @@ mod tests {
         let late = connections.register();
         let evicted_count = guards.iter().filter(|guard| guard.evicted.is_cancelled()).count();
         assert!(guards[1].evicted.is_cancelled() && evicted_count == 1);
+
+        // The second closes, so the third moves to index 1 and is evicted next.
         guards.remove(1);
         assert!(!late.evicted.is_cancelled());
         let _later = connections.register();

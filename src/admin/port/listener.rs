@@ -102,6 +102,7 @@ async fn serve_admin_connection(
         () = shutdown.cancelled() => {}
         () = guard.evicted.cancelled() => http.as_mut().graceful_shutdown(),
     }
+    // Let the current response finish. Only a shutdown puts a timeout on that.
     let result = tokio::select! {
         result = &mut http => result,
         () = shutdown.cancelled() => {

@@ -46,6 +46,7 @@ fn segments(path: &str) -> impl Iterator<Item = &str> {
     segments.skip_while(|segment| ["admin", "api", "v1", "v2"].contains(segment))
 }
 
+/// Returns `None` if the segments are too different. A placeholder such as `{room}` matches anything.
 fn similarity(typed: &str, segment: &str) -> Option<f64> {
     if segment.starts_with('{') || SYNONYMS.contains(&(typed, segment)) {
         return Some(1.0);

@@ -19,8 +19,7 @@ use crate::{admin::common::request_response::AdminFailure, json::RawJsonObject, 
 const ID_FIELDS: [&str; 3] = ["original_original_id", "original_id", "_id"];
 /// Common id fields of other systems, which a later export may turn into its `id`.
 const CANDIDATE_FIELDS: [&str; 5] = ["message_id", "messageid", "msg_id", "uuid", "ts"];
-/// A request with a cursor returns after this many steps, which stay below the timeout of `moim import` even with
-/// backpressure.
+/// A request with a cursor returns after this many steps, before `moim import` times out even with backpressure.
 const STEPS_PER_REQUEST: usize = 3;
 
 pub fn id_in_fields(fields: &str) -> Option<ImportId> {
@@ -36,6 +35,7 @@ pub fn alias_in_fields(fields: &str, given: SourceId) -> Option<SourceId> {
     find_id(fields, &ID_FIELDS, Some(given))
 }
 
+/// `fields` is a JSON object without its braces.
 fn find_id(fields: &str, names: &[&str], except: Option<SourceId>) -> Option<SourceId> {
     let json = format!("{{{fields}}}");
     let object = RawJsonObject::read(&json)?;

@@ -227,6 +227,7 @@ pub async fn delete_message(
             outcome => return outcome.map(|_| MutationResponse::new(EmptyResponseData {})),
         }
     }
+    // Clients may still show a message that was trimmed from the history, so its deletion is announced too.
     if !node.store.read(|state| state.is_trimmed_message(&ns, &room, id)) {
         return Err(AdminFailure::not_found("there is no such message"));
     }

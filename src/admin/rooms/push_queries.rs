@@ -99,6 +99,8 @@ pub async fn list_unread_messages(
         next_per_room.extend(next_unread_in(room, after));
         yield_now().await;
     }
+
+    // Repeatedly take the oldest candidate, and refill from its room.
     let mut messages = Vec::new();
     let mut bytes = 0;
     let mut own_messages = 0;

@@ -101,6 +101,8 @@ async fn commit(
     let Reply::RecordsImported(outcome) = reply else {
         return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}")));
     };
+
+    // `added` has one flag for each record before the refused one.
     if let Some(refusal) = outcome.refusal
         && let Some(line) = lines.get(outcome.added.len())
     {

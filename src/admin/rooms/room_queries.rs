@@ -1,5 +1,5 @@
-//! Queries for rooms and their users. In a worker namespace, the rooms that the worker routers report are merged with
-//! any that remain from the chat.
+//! Queries for rooms and their users. In a namespace that workers serve, the *live* rooms that each node's router
+//! reports are merged with any *stored* ones that remain from the chat.
 
 use moim_raft::{
     NodeId, Store,
@@ -148,6 +148,8 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
     let limit = read.params.page_limit()?;
     let prefix = read.params.get("prefix").unwrap_or_default();
     let routers = Routers::of_namespace(&read.node, &ns);
+
+    // A worker room's name may be invalid as a chat room's, so the scan of stored rooms starts at its valid prefix.
     let after = match routers {
         Some(_) => read.params.get("after").and_then(longest_room_prefix),
         None => read.params.parse_name("after", |text| Room::new(text))?,
@@ -167,6 +169,7 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
     let next = last_room.as_ref().map(Room::to_string);
     let Some(mut routers) = routers else { return Ok(page.map(|_| RoomList { rooms, next, unreachable: None })) };
 
+    // Drop the rows between that prefix and the real cursor, and merge in the live rooms.
     let after = read.params.get("after");
     rooms.retain(|row| Some(row.summary.room.as_str()) > after);
     let stored = Page { rows: rooms.into_iter().map(|row| (row.summary.room.clone(), row)).collect(), next, total: 0 };

@@ -37,7 +37,7 @@ pub async fn apply_pending_fall(State(node): State<Arc<Node>>) -> Result<Mutatio
     let seen = wait_for_agreement(&node.store).await.ok_or_else(unsettled)?;
     let limits = LimitFalls::pending(&seen).unwrap_or_default();
     let next = seen.after_fall();
-    // Even if nothing is pending, the command proves that this node's state was current.
+    // The command applies only if `seen` is still current, so it is proposed even if nothing is pending.
     propose_and_await_play(&node, Command::ScheduleLimits { seen: seen.into(), next: next.clone().into() }).await?;
     if node.store.read(internal::limit_schedule) != next {
         return Err(unsettled());

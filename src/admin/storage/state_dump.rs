@@ -45,7 +45,7 @@ use crate::admin::{
 /// A namespace with at most this many users, rooms and memberships is read in one go.
 const DUMP_SINGLE_READ_ROWS_MAX: usize = 1000;
 const DUMP_READ_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// How long a worker namespace's dump waits for a permit. Even small ones need one, and must not refuse each other.
+/// How long a worker namespace's dump waits for a permit. It does not fail at once, because even small ones need one.
 const WORKER_DUMP_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits the number of concurrent large dumps. Each may hold a large room's sessions in memory, 24 bytes per session.
 #[expect(clippy::disallowed_methods, reason = "only operators dump the state")]
@@ -196,7 +196,6 @@ enum DumpRowSource<'a> {
     Shared(&'a Store),
 }
 
-/// Reads the maps of a namespace.
 struct NamespaceDumpReader<'a> {
     ns: &'a Namespace,
     source: DumpRowSource<'a>,

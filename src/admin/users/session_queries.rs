@@ -1,4 +1,5 @@
 //! The admin routes that list sessions and users, or describe a single one.
+//! *Stored* sessions come from the replicated state, and worker sockets from the nodes' routers.
 
 use std::sync::Arc;
 

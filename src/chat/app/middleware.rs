@@ -44,6 +44,7 @@ impl Event {
     pub(super) fn replace_payload(&mut self, payload: &serde_json::Value) -> Result<(), String> {
         let unchangeable = || "the server could not change this event".to_owned();
         let Value::Str(json, _) = &mut self.data else { return Err(unchangeable()) };
+        // The JSON is `[name, payload, other arguments…]`.
         let parts: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| unchangeable())?;
         let name = parts.first().ok_or_else(unchangeable)?;
         let other_arguments: String = parts.iter().skip(2).flat_map(|part| [",", part.get()]).collect();

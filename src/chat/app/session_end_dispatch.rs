@@ -77,7 +77,7 @@ impl Chat {
     pub(crate) async fn track_session_end(&self, ns: &str, epoch: &SessionEpoch) -> moim_raft::Result<()> {
         let command = Command::AwaitEnd(epoch.clone());
         let is_due = self.team.session_end_handlers(ns).is_some()
-            // Below that level, the command is skipped. It is proposed again when the client reconnects.
+            // While some nodes are too old for the command, it is skipped. It is proposed again on a reconnect.
             && self.store.cluster_supports(command.level())
             && !self.store.read(|state| state.is_end_awaited(&epoch.sid));
         if is_due {
@@ -127,6 +127,7 @@ struct SessionEndWorker {
     calls: JoinSet<Sid>,
     /// Sessions whose handler has started, and whose end has not been deleted from the state yet.
     claimed: HashSet<Sid>,
+    /// The claimed sessions whose handler has returned.
     handled: Vec<Sid>,
     /// The next poll continues after this session. Set only while there are more ends than one poll reads.
     cursor: Option<Sid>,
@@ -208,7 +209,7 @@ async fn call_session_end_handlers(handlers: Vec<OnSessionEnd>, end: EndedSessio
 impl From<EndedSession> for SessionEnd {
     fn from(end: EndedSession) -> Self {
         Self {
-            // At the level that added session ends, session ids have the same length as socket ids.
+            // In every version that records session ends, session ids have the same length as socket ids.
             id: end.sid.as_str().parse().unwrap_or(socket::Sid::ZERO),
             namespace: end.ns.as_str().to_owned(),
             user: end.user.as_str().to_owned(),

@@ -77,7 +77,7 @@ pub struct RegisteredHandlers {
     pending_disconnect: Option<(Arc<Socket<PeerAdapter>>, DisconnectReason)>,
     /// True once no handler can be called any more.
     is_closed: bool,
-    /// Shared with running disconnect handlers.
+    /// Marks the socket as finished when dropped. Shared with running disconnect handlers.
     lifetime: Option<Arc<SocketLifetimeGuard>>,
 }
 
@@ -87,6 +87,7 @@ enum ConnectHandlerProgress {
     #[default]
     NotStarted,
     Running,
+    /// Waiting at an await point, or for the first poll.
     Suspended,
     Done,
 }
@@ -141,7 +142,8 @@ impl SocketHandlers {
     /// Creates a socket's handler table, and stores it in the socket's extensions.
     pub fn new(socket: &SocketRef, chat: &Chat, seat: &Arc<Seat>, transport: &Transport) -> Arc<Self> {
         let ns_handlers = chat.team.for_namespace(socket.ns());
-        // A generic handler may replace the chat's disconnect handler, so that moim never sees the disconnect.
+        // A generic handler (one that takes socketioxide's socket type) may replace the chat's disconnect handler, so
+        // that moim never sees the disconnect.
         let is_watched = ns_handlers.as_ref().is_some_and(|ns_handlers| !ns_handlers.is_generic);
         let lifetime =
             is_watched.then(|| Arc::new(chat.hub.lifetimes().register(seat.holder.clone(), transport.clone())));

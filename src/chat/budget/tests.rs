@@ -78,6 +78,7 @@ fn fewer_commands_are_in_flight_after_expensive_ones() {
         let reservations: Vec<_> = std::iter::from_fn(|| budget.reserve(100, || Growth::Adds).now_or_never()).collect();
         reservations.len()
     };
+    // Each cheap command reserves 100 + `RESERVED_ROW_BYTES`, so 641 of them reach `RESERVED_BYTES_MAX`.
     assert_eq!([1000, 300_000, 1000].map(in_flight_after), [641, 4, 641]);
 }
 
