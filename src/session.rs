@@ -39,7 +39,7 @@
 //! | `moim:offset` for an excluded socket | after each broadcast | after 256, and at a leave | `SEAT_POLICY` |
 //! | `socket.data` is too large | the session never recovers | it recovers once the data fits | `restore_data` |
 //!
-//! `tests/clients/session.test.mjs` runs the same steps against all three owners.
+//! `tests/clients/session/session.test.mjs` runs the same steps against all three owners.
 
 pub mod backpressure;
 pub mod clients;

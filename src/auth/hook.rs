@@ -93,7 +93,7 @@ enum BackendDecision {
 enum AuthHookFailure {
     /// No response: the connection failed or timed out, or a load balancer reports that it did.
     Unreachable(String),
-    /// Status 500. The backend may be unhealthy, or may be failing only for this client.
+    /// Any other 5xx status. The backend may be unhealthy, or may be failing only for this client.
     ServerError(String),
     /// The backend is up but did not identify the client: its response is unusable, or no slot became free.
     Inconclusive(String),
