@@ -13,7 +13,7 @@ use crate::{
     admin::status_types::DeploySummary,
     cli::{
         CliError,
-        admin_client::{ClusterPoller, ClusterStatus},
+        admin_client::ClusterPoller,
     },
 };
 
