@@ -354,7 +354,8 @@ impl Formation {
                 return Err(Error::refused(format!("has agreed to cluster {cluster} of node {founder:016x}")));
             }
             ClusterBinding::Settled { cluster, .. } => return Err(Error::refused(format!("is in cluster {cluster}"))),
-            // If this node has a proposal of its own, it gives that up, because `from` has a lower id.
+            // If this node has a proposal of its own, it gives that up, because `from` has a lower id. This is safe,
+            // since no other node can settle that proposal.
             ClusterBinding::Nowhere | ClusterBinding::Proposed { .. } if is_founder_allowed => {}
             ClusterBinding::Nowhere | ClusterBinding::Proposed { .. } => {
                 return Err(Error::refused(

@@ -38,6 +38,7 @@ const TIMER_TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a leader checks the nodes and the lost sessions.
 const LEADER_TIMERS_INTERVAL: Duration = Duration::from_millis(500);
 /// Shortens `node_timeout` for a node whose connections have closed, because a dead process cannot merely be slow.
+/// Its sessions then expire at most 5 s late, even with an election in between.
 const GONE_NODE_TIMEOUT_DIVISOR: u32 = 3;
 /// Most lost sessions that one check scans for *away* users: online, but without any transport. A batch is one lock.
 const AWAY_USER_SCAN_MAX: usize = 4 * AWAY_USER_SCAN_BATCH;

@@ -10,8 +10,8 @@
 //! and the round are over, so that a slow election is not interrupted by the next one. All three durations follow the
 //! measured [latency](Sample::latency).
 //!
-//! The lease does not apply to a real vote, whose raised term deposes the leader anyway. Refusing would only prolong
-//! the time without one.
+//! The lease does not apply to a real vote, whose candidate is backed by a majority or a leadership transfer. Its
+//! raised term deposes the leader anyway, so refusing would only prolong the time without one.
 
 use std::time::Duration;
 
