@@ -98,8 +98,8 @@ async fn handshake_as_dialer(
     lane: Lane,
     wanted: Option<NodeId>,
 ) -> Result<(PeerStream, RemoteNode)> {
-    let peer_lacks_tls = wanted.is_some_and(|node| local.peer_seems_to_lack_tls(node));
-    let mut stream = if local.uses_tls() && !peer_lacks_tls {
+    let peer_lacks_tls = || wanted.is_some_and(|node| local.peer_seems_to_lack_tls(node));
+    let mut stream = if local.uses_tls() && !peer_lacks_tls() {
         match local.tls_config()?.connect(connected).await {
             Err(_) if !local.requires_tls() => PeerStream::Plain(connect_tcp(addr).await?),
             encrypted => encrypted?,
