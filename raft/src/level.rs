@@ -144,7 +144,7 @@ features! {
     /// A session without profile data keeps the stored profile.
     KEPT_PROFILES = 8;
 
-    /// Starting all nodes at once skips positions, so that no id is reused if they were rolled back to older data.
+    /// A start while no other node runs skips positions, so that no id is reused if all nodes were rolled back.
     COLD_STARTS = 9;
 
     /// The state records deletions and compaction requests, and every node then compacts.

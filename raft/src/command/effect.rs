@@ -42,7 +42,8 @@ pub enum Effect {
     Member { ns: Namespace, user: User, room: Room, joined: bool },
     /// A single session entered or exited a room.
     Entered { sid: Sid, ns: Namespace, room: Room, entered: bool },
-    /// The user's sessions may use the room without an access right, until the user leaves it.
+    /// The user's sessions need no access right for the room while the user is a member, or while they have entered
+    /// this conversation.
     Granted { ns: Namespace, user: User, room: Room },
     /// A single session stops or resumes receiving in a room that its user is a member of.
     Silenced { sid: Sid, ns: Namespace, room: Room, silenced: bool },

@@ -77,7 +77,7 @@ impl Limits {
         }
     }
 
-    /// The `history_bytes` derived from a `history_size`: 4 MiB for every started 1000 messages.
+    /// The `history_bytes` derived from a `history_size`: 4 MiB per 1000 messages or part thereof.
     pub fn history_bytes_for(history_size: u64) -> u64 {
         let default = Self::default();
         history_size.div_ceil(default.history_size).saturating_mul(default.history_bytes)

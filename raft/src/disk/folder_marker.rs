@@ -60,7 +60,7 @@ struct FolderMarkerContents {
 #[derive(Debug)]
 pub struct FolderMarker {
     path: PathBuf,
-    /// `None` if there is no file. The lock is current during writes.
+    /// `None` if there is no file. The lock is held during writes.
     contents: Mutex<Option<FolderMarkerContents>>,
 }
 
@@ -130,7 +130,7 @@ impl FolderMarker {
         loop {
             sleep(MARKER_UPDATE_INTERVAL).await;
             let applied = *applied.borrow();
-            // An entry that other nodes have committed can be applied before it log_end this node's disk.
+            // An entry that other nodes have committed can be applied before it reaches this node's disk.
             if !log.is_stored(applied) {
                 continue;
             }

@@ -146,8 +146,8 @@ impl EventBuffer {
         Some(BackfillPage { ring, erased: rings.erased, is_backfilled: self.backfill.borrow().is_none() })
     }
 
-    /// Adds a page from another node, which may not be erased as far. Returns false if it has nothing that is missing
-    /// here.
+    /// Adds a page from another node, which may have applied fewer erasures than this one. Returns false if the page
+    /// has nothing that is missing here.
     pub fn prepend(&self, scope: EventScope, page: BackfillPage) -> bool {
         let mut rings = self.rings.lock();
         let is_added = rings.by_scope[scope as usize].prepend(page.ring);

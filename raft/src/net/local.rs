@@ -108,7 +108,7 @@ pub struct LocalNode {
     pub(super) address_hints: MovedNodeAddresses,
     pub(super) known_processes: VerifiedPeerProcesses,
     pub(crate) tunnels: TunnelRegistry,
-    /// Passes tunnels that other nodes open to the layers above, as in-process pipes. If unset, loopback TCP is used.
+    /// Passes incoming encrypted tunnels to the layers above, as in-process pipes. If unset, loopback TCP is used.
     pub(crate) tunnel_pipes: OnceLock<mpsc::Sender<Pipe>>,
     pub(crate) runtimes: StoreAndAppRuntimes,
 }

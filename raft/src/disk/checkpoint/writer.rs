@@ -111,8 +111,7 @@ impl CheckpointWriter {
                 self.verifier.as_ref().map_or(READ_MEMORY_CHECK_INTERVAL, |verifier| verifier.delay)
             };
             let job = jobs.recv_timeout(timeout);
-            // sled sometimes panics. Uncaught, that would look like a call that hangs, as only `heartbeat` would
-            // notice.
+            // sled sometimes panics instead of returning an error. Uncaught, that would look like a call that hangs.
             let heartbeat = self.health.write_heartbeat.clone();
             let work = || {
                 match job {

@@ -134,7 +134,7 @@ async fn send_refusal(stream: &mut PeerStream, why: &str) -> Result<()> {
     send_handshake_step(stream, &HandshakeStep::Refuse(why.to_owned())).await
 }
 
-/// Records a *claim* if the dialer, which has proved the secret, expected a member of its cluster at this address.
+/// Records a *claim* if the dialer, which has proved the secret, expected a different node at this address.
 fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) {
     let wants_other = theirs.settled && theirs.wanted.is_some_and(|wanted| wanted != local.node());
     // A version without TLS may claim an address too, unless certificates are required.
