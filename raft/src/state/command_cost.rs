@@ -40,7 +40,7 @@ impl State {
         (output, (self.kv.cost() - before).read)
     }
 
-    /// How a client's command is expected to change the state's size. Any other command counts as `Bounded`.
+    /// How a client's command is expected to change the state's size. One that no session requested is `Bounded`.
     pub fn expected_growth(&self, command: &Command) -> Growth {
         let Some(session) = requesting_session(command).and_then(|by| self.session(&by.sid)) else {
             return Growth::Bounded;

@@ -319,14 +319,15 @@ fn receives_since(ranges: &[PositionRange], seam: Position) -> Option<Position> 
 fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
     ranges.retain(|range| range.after < range.upto);
     ranges.sort_unstable();
-    let mut merged: Vec<PositionRange> = Vec::new();
-    for next in ranges {
-        match merged.last_mut() {
-            Some(last) if next.after <= last.upto => last.upto = last.upto.max(next.upto),
-            _ => merged.push(next),
+    // Merge in place: `dedup_by` removes `next` if the closure returns true.
+    ranges.dedup_by(|next, last| {
+        let overlaps = next.after <= last.upto;
+        if overlaps {
+            last.upto = last.upto.max(next.upto);
         }
-    }
-    merged
+        overlaps
+    });
+    ranges
 }
 
 fn subtract_silenced_range(

@@ -38,7 +38,7 @@ impl Store {
         self.0.own_vote.is_held()
     }
 
-    /// Why this new node is not ready: it has no vote yet, and the cluster cannot afford to lose another voter.
+    /// Why this new node is not ready: even with it running, the cluster cannot yet afford to lose a voter.
     pub(crate) fn no_vote_reason(&self) -> Option<String> {
         self.0.own_vote.unready_reason()
     }

@@ -35,9 +35,9 @@ pub struct Outbox {
     pub deleted: EventId,
     /// Total number of dropped events.
     pub dropped: u64,
-    /// Position of the last deletion or edit of a message while the outbox had events, which may contain its old text.
+    /// Position of the last deletion or edit while the outbox had events, which may contain the deleted content.
     pub last_deletion: Position,
-    /// True if such events were still here at the last compaction, which therefore could not erase that text from disk.
+    /// True if such events were still here at the last compaction, which therefore could not erase it from disk.
     pub has_deferred_compaction: bool,
 }
 
@@ -71,8 +71,8 @@ impl State {
     pub fn outbox_gap(&self) -> Option<EventId> {
         let gap = self.outbox.gap()?;
         let is_restore = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == gap.position);
-        let skipped_by_first_start = self.skipped.iter().find(|range| range.start.0 == gap.position.0 + 1);
-        if is_restore && let Some(skipped) = skipped_by_first_start {
+        let skipped_by_first_start = || self.skipped.iter().find(|range| range.start.0 == gap.position.0 + 1);
+        if is_restore && let Some(skipped) = skipped_by_first_start() {
             return Some(EventId { position: skipped.end, index: 0 });
         }
         Some(gap)

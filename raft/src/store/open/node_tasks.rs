@@ -317,7 +317,8 @@ impl StartedRaftParts {
     }
 }
 
-/// Watches whether `--join` leads to another cluster. It skips the addresses of this cluster's own members.
+/// Watches whether `--join` leads to another cluster. It skips the addresses of this cluster's own members, because a
+/// refusal from one of those is reported elsewhere.
 async fn watch_join_addresses(
     formation: Arc<Formation>,
     mut join: Vec<String>,
