@@ -131,12 +131,8 @@ impl FileWatcher {
                 return None;
             }
         }
-        let mut logged = self.logged.lock();
-        if *logged == self.error {
-            return None;
-        }
-        logged.clone_from(&self.error);
-        self.error.clone()
+        let last_logged = std::mem::replace(&mut *self.logged.lock(), self.error.clone());
+        if self.error == last_logged { None } else { self.error.clone() }
     }
 }
 
