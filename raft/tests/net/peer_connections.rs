@@ -402,6 +402,7 @@ async fn raft_requests_and_responses_arrive_unchanged() {
     beat.append_entries(append_entries_request(&[]), default_rpc_option()).await.unwrap().unwrap();
     let rpc = VoteRequest::<TypeConfig>::new(Vote::new(3, a.id), Some(log_id(9)));
     assert!(beat.vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted);
+    // openraft's default `pre_vote` always grants, so a denial proves that the request reached the peer.
     assert!(!beat.pre_vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted, "the mock denies pre-votes");
     assert_eq!(*b.raft.votes.lock().unwrap(), [(VoteKind::Vote, rpc.clone()), (VoteKind::PreVote, rpc)]);
 
