@@ -136,7 +136,8 @@ impl<W: Write> Line<W> {
         let Some(stored) = json else { return Ok(self) };
         let readable = readable_json(stored);
         let json = readable.as_deref().map_or(stored, RawValue::get);
-        if json.contains(['\n', '\r']) {
+        // Two searches for a single character use `memchr`, whereas one for an array decodes every character.
+        if json.contains('\n') || json.contains('\r') {
             write!(self.0, ",\"{name}\":{}", minify_json(json))?;
         } else {
             write!(self.0, ",\"{name}\":{json}")?;
