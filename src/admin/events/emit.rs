@@ -34,6 +34,7 @@ pub async fn emit_event(
         let sockets = sockets_per_node.iter().sum();
         return Ok(MutationResponse::new(EmitResponse { sockets, unreachable: worker_routers.unreachable() }));
     }
+    // `send` checks too, but an invalid request must be refused before its namespace is checked.
     emit.check()?;
     require_chat_namespace(&node, emit.ns())?;
     Ok(MutationResponse::new(emit.send(&node.chat).await?))
