@@ -46,9 +46,12 @@ impl StateTestDriver {
 #[test]
 fn duplicate_is_ignored() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let applied: Vec<u64> =
-        [0, 1, 1, 2, 1].into_iter().filter(|sequence| s.worker_broadcast(WORKER, *sequence, NONE_CONFIRMED)).collect();
-    assert_eq!(applied, [1, 2], "sequence numbers begin at 1");
+    let mut is_applied = |sequence| s.worker_broadcast(WORKER, sequence, NONE_CONFIRMED);
+    assert!(!is_applied(0), "sequence numbers begin at 1");
+    assert!(is_applied(1));
+    assert!(!is_applied(1));
+    assert!(is_applied(2));
+    assert!(!is_applied(1));
     assert!(s.worker_broadcast(WORKER + 1, 1, NONE_CONFIRMED), "each worker has its own sequence");
 }
 
