@@ -65,7 +65,7 @@ impl ModelledState {
 }
 
 #[tokio::test]
-async fn sled_is_reopened_after_64_mib_of_changes_and_keeps_its_pairs() {
+async fn sled_is_reopened_after_many_changes_and_keeps_its_pairs() {
     let dir = temp_directory::temp_dir();
     let mut state = ModelledState::open(dir.path(), BTreeMap::new());
     for round in 0..9 {
