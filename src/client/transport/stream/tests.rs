@@ -14,6 +14,7 @@ use crate::{
     workarounds::outbound_packet_editor::PacketSubstitution,
 };
 
+const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
 const NOT_PROXIED: bool = false;
 
 /// Returns the server's end of a WebSocket, the client's end, and the transport.
@@ -182,7 +183,6 @@ async fn expect_stream_bytes(stream: &mut ClientStream, wanted: &[u8]) {
 }
 
 #[tokio::test]
-const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
 async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let (mut stream, mut client, transport) = websocket_pair().await;
     let connection = stream.connection();
