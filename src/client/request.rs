@@ -107,10 +107,10 @@ pub(super) fn parse_engineio_request(parts: &Parts) -> Result<EngineIoRequest<'_
     };
     let Some(id) = query_param(&parts.uri, "sid") else { return parse_session_open_request(parts, websocket) };
     let (node, sid) = polling_id::parse_polling_id(id).ok_or(UNKNOWN_SID_ERROR)?;
-    let is_proxied = parts.extensions.get::<ProxiedMarker>().is_some();
+    let is_proxied = || parts.extensions.get::<ProxiedMarker>().is_some();
     let operation = match (websocket, &parts.method) {
-        (_, &Method::DELETE) if is_proxied => EngineIoOperation::Release,
-        (_, &Method::HEAD) if is_proxied => EngineIoOperation::Wait,
+        (_, &Method::DELETE) if is_proxied() => EngineIoOperation::Release,
+        (_, &Method::HEAD) if is_proxied() => EngineIoOperation::Wait,
         (false, &Method::GET) => EngineIoOperation::Poll,
         (false, &Method::POST) => EngineIoOperation::Post,
         (true, &Method::GET) if is_websocket_handshake(&parts.headers) => EngineIoOperation::Upgrade,
