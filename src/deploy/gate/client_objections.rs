@@ -76,7 +76,7 @@ fn doubt(key: String, why: String, grace: Duration) -> Objection {
 fn verdict(now: &Cluster, node: &Member) -> Option<Objection> {
     let why = match node.problem(problem_kind::REFUSALS) {
         Some(verdict) => &verdict.why,
-        // An earlier version reports no problems, only why it has withdrawn.
+        // If the status came through a node of an earlier version, only the reason for the withdrawal is left.
         None if node.problems.is_empty() => node.withdrawal.as_ref()?,
         None => return None,
     };

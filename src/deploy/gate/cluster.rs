@@ -24,7 +24,7 @@ pub struct Member {
     pub service: Option<ServiceStatus>,
     /// The problems in `service` or, for an earlier version, those named in its warnings.
     pub problems: Vec<ServiceProblem>,
-    /// Why the node has withdrawn, i.e. leaves new clients to others. An earlier version reports only this reason.
+    /// Why the node has withdrawn, i.e. leaves new clients to others. An earlier version relays only this reason.
     pub withdrawal: Option<String>,
     pub has_worker: bool,
     pub has_clients_waiting_for_worker: bool,
