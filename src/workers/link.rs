@@ -47,8 +47,8 @@ pub struct Link {
     pub hello: Hello,
     pub phase: WorkerPhase,
     pub clients: usize,
-    /// True from a `hold` to its `batch_end`.
     /// True while the worker releases a batch of clients, from its `hold` message to its `batch_end`.
+    pub is_releasing: bool,
     /// `sync` requests that are waiting for other workers' batches.
     pub syncs: Vec<RequestId>,
     /// Other workers' events that this one has not acked, oldest first.
