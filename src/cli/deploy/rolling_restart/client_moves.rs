@@ -11,10 +11,7 @@ use serde::Deserialize;
 
 use crate::{
     admin::status_types::DeploySummary,
-    cli::{
-        CliError,
-        admin_client::ClusterPoller,
-    },
+    cli::{CliError, admin_client::ClusterPoller},
 };
 
 /// The clients that a restart disconnected, by outcome.
