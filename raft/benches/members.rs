@@ -52,17 +52,37 @@ fn main() -> ExitCode {
 
 async fn run_members_bench(members: u64) -> ExitCode {
     let dir = tempfile::tempdir().expect("a directory");
+    let first_dir = dir.path().join("a");
     let mut report = BenchLimitChecker { limit_missed: false };
-    let mut node = BenchStateMachine::open(&dir.path().join("a"));
+    let mut node = BenchStateMachine::open(&first_dir);
     let mut workload = MemberWorkload::new(members);
     measure_filling(&mut node, &mut workload, &mut report).await;
+    let built = measure_snapshot_build(&mut node, &first_dir, &mut report).await;
+    let mut node = measure_restart(node, &first_dir, &mut report).await;
+    measure_random_joins(&mut node, &mut workload, &mut report).await;
+    node.close().await;
+    measure_install_on_empty_node(&built, dir.path(), &mut report).await;
+    if report.limit_missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
 
+struct BuiltSnapshot {
+    snapshot: SnapshotOf<TypeConfig, SnapshotFile>,
+    state_hash: u128,
+    /// Size of the state's keys and values.
+    raw_bytes: usize,
+}
+
+async fn measure_snapshot_build(
+    node: &mut BenchStateMachine,
+    dir: &Path,
+    report: &mut BenchLimitChecker,
+) -> BuiltSnapshot {
     let began = Instant::now();
     let cpu_before = process_cpu_seconds();
     let snapshot = node.build_snapshot().await;
     report.check_at_most("snapshot built, s", began.elapsed().as_secs_f64(), 5.0);
     println!("  of CPU: {:.2} s", process_cpu_seconds() - cpu_before);
-    let (pairs, raw_bytes) = node.machine().replica().read(|state| {
+    let (pairs, raw_bytes) = node.machine.replica().read(|state| {
         let raw_bytes: usize = state.pairs().map(|(key, value)| key.len() + value.len()).sum();
         (state.kv().sum().pairs, raw_bytes)
     });
@@ -72,30 +92,28 @@ async fn run_members_bench(members: u64) -> ExitCode {
         to_megabytes(raw_bytes as u64),
         to_megabytes(snapshot_bytes)
     );
-    let disk_to_raw_ratio = |state_dir: &str| directory_bytes(&dir.path().join(state_dir)) as f64 / raw_bytes as f64;
-    report.check_at_most("disk to raw bytes", disk_to_raw_ratio("a/state"), 4.0);
+    report.check_at_most("disk to raw bytes", disk_to_raw_ratio(dir, raw_bytes), 4.0);
     report.check_peak_memory("snapshot built");
+    let state_hash = node.machine.replica().read(|state| state.hash());
+    BuiltSnapshot { snapshot, state_hash, raw_bytes }
+}
 
-    let hash = node.machine().replica().read(|state| state.hash());
-    let mut node = measure_restart(node, &dir.path().join("a"), &mut report).await;
-    measure_random_joins(&mut node, &mut workload, &mut report).await;
-    node.close().await;
-
-    // Install the snapshot on a second, empty node.
-    let mut other = BenchStateMachine::open(&dir.path().join("b"));
-    let received = dir.path().join("received");
+async fn measure_install_on_empty_node(built: &BuiltSnapshot, parent_dir: &Path, report: &mut BenchLimitChecker) {
+    let BuiltSnapshot { snapshot, state_hash, raw_bytes } = built;
+    let dir = parent_dir.join("b");
+    let mut node = BenchStateMachine::open(&dir);
+    let received = parent_dir.join("received");
     fs::copy(&snapshot.snapshot.path, &received).expect("a copy");
     let began = Instant::now();
     let cpu_before = process_cpu_seconds();
-    let installed = other.machine().install_snapshot(&snapshot.meta, SnapshotFile { path: received }).await;
+    let installed = node.machine.install_snapshot(&snapshot.meta, SnapshotFile { path: received }).await;
     installed.expect("the snapshot is intact");
     report.check_at_most("snapshot installed, s", began.elapsed().as_secs_f64(), 10.0);
     println!("  of CPU: {:.2} s", process_cpu_seconds() - cpu_before);
-    assert!(other.machine().replica().read(|state| state.hash()) == hash, "it is the same state");
+    assert!(node.machine.replica().read(|state| state.hash()) == *state_hash, "it is the same state");
     report.check_peak_memory("installed");
-    report.check_at_most("disk to raw bytes, installed", disk_to_raw_ratio("b/state"), 4.0);
-    other.close().await;
-    if report.limit_missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    report.check_at_most("disk to raw bytes, installed", disk_to_raw_ratio(&dir, *raw_bytes), 4.0);
+    node.close().await;
 }
 
 async fn measure_filling(node: &mut BenchStateMachine, workload: &mut MemberWorkload, report: &mut BenchLimitChecker) {
@@ -114,18 +132,18 @@ async fn measure_filling(node: &mut BenchStateMachine, workload: &mut MemberWork
     report.check_peak_memory("filled");
 }
 
-async fn measure_restart(mut node: BenchStateMachine, dir: &Path, report: &mut BenchLimitChecker) -> BenchStateMachine {
-    let (hash, position) = node.machine().replica().read(|state| (state.hash(), state.position()));
+async fn measure_restart(node: BenchStateMachine, dir: &Path, report: &mut BenchLimitChecker) -> BenchStateMachine {
+    let (hash, position) = node.machine.replica().read(|state| (state.hash(), state.position()));
     node.close().await;
     let began = Instant::now();
-    let mut node = BenchStateMachine::open(dir);
-    let same = node.machine().replica().read(|state| (state.hash(), state.position()) == (hash, position));
+    let node = BenchStateMachine::open(dir);
+    let same = node.machine.replica().read(|state| (state.hash(), state.position()) == (hash, position));
     report.check_at_most("node reopened, s", began.elapsed().as_secs_f64(), 1.0);
     assert!(same, "the state survives a restart");
 
     let began = Instant::now();
-    while !node.machine().health().is_verified() {
-        assert_eq!(node.machine().health().failed(), None);
+    while !node.machine.health().is_verified() {
+        assert_eq!(node.machine.health().failed(), None);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     println!("verified in the background: {:.1} s", began.elapsed().as_secs_f64());
@@ -150,7 +168,7 @@ async fn measure_random_joins(
 
 /// A state machine without the rest of its node.
 struct BenchStateMachine {
-    machine: Option<StateMachine>,
+    machine: StateMachine,
     closed: oneshot::Receiver<()>,
     index: u64,
 }
@@ -167,11 +185,7 @@ impl BenchStateMachine {
         let opened =
             StateMachine::open(node_id, level::KNOWN, checkpoints, loaded, snapshots, proposals, feed, never_stop);
         let (machine, closed) = opened.expect("the checkpoint is usable");
-        Self { machine: Some(machine), closed, index }
-    }
-
-    fn machine(&mut self) -> &mut StateMachine {
-        self.machine.as_mut().expect("it is open")
+        Self { machine, closed, index }
     }
 
     async fn apply(&mut self, batch: &Batch) {
@@ -180,16 +194,16 @@ impl BenchStateMachine {
         let body = codec::encode_with_envelope(EnvelopeKind::Batch, batch).expect("plain data");
         let entry = LogEntry::new(id, EntryPayload::Normal(EncodedBatch(body.into())));
         let no_responder = None;
-        self.machine().apply(stream::iter([Ok((entry, no_responder))])).await.expect("applied");
+        self.machine.apply(stream::iter([Ok((entry, no_responder))])).await.expect("applied");
     }
 
     async fn build_snapshot(&mut self) -> SnapshotOf<TypeConfig, SnapshotFile> {
-        let mut builder = self.machine().get_snapshot_builder().await;
+        let mut builder = self.machine.get_snapshot_builder().await;
         builder.build_snapshot().await.expect("built")
     }
 
-    async fn close(mut self) {
-        self.machine = None;
+    async fn close(self) {
+        drop(self.machine);
         _ = self.closed.await;
     }
 }
@@ -232,11 +246,12 @@ impl MemberWorkload {
     /// Joins scattered users to rooms that are new to them. Returns the number of joins and the time they took.
     async fn join_random_rooms(&mut self, node: &mut BenchStateMachine, joins: u64) -> (u64, Duration) {
         const USER_STRIDE: u64 = 7_919_777;
+        const NEW_ROOM_OFFSET: u64 = 50;
         let before = self.apply_time;
         let users = joins / ROOMS_PER_USER;
         for first in (0..users).step_by(USERS_PER_BATCH as usize) {
             let users = (first..first + USERS_PER_BATCH).map(|nth| nth * USER_STRIDE % self.members);
-            let new_rooms = |user: u64| initial_rooms(user).map(|room| room + 50);
+            let new_rooms = |user: u64| initial_rooms(user).map(|room| room + NEW_ROOM_OFFSET);
             let commands = users.flat_map(|user| self.session_commands(user, new_rooms(user))).collect();
             self.apply_batch(node, commands).await;
         }
@@ -270,17 +285,17 @@ struct BenchLimitChecker {
 
 impl BenchLimitChecker {
     fn check_at_most(&mut self, what: &str, value: f64, bound: f64) {
-        self.print_figure(what, value, bound, value <= bound, "at most");
+        self.record_figure(format!("{what}: {value:.2} (at most {bound})"), value <= bound);
     }
 
     fn check_at_least(&mut self, what: &str, value: f64, bound: f64) {
-        self.print_figure(what, value, bound, value >= bound, "at least");
+        self.record_figure(format!("{what}: {value:.2} (at least {bound})"), value >= bound);
     }
 
-    fn print_figure(&mut self, what: &str, value: f64, bound: f64, holds: bool, relation: &str) {
-        let verdict = if holds { "" } else { "   MISSED" };
-        println!("{what}: {value:.2} ({relation} {bound}){verdict}");
-        self.limit_missed |= !holds;
+    fn record_figure(&mut self, line: String, is_within_limit: bool) {
+        let verdict = if is_within_limit { "" } else { "   MISSED" };
+        println!("{line}{verdict}");
+        self.limit_missed |= !is_within_limit;
     }
 
     fn check_peak_memory(&mut self, when: &str) {
@@ -307,6 +322,10 @@ fn rate_per_second(count: u64, time: Duration) -> f64 {
 
 fn to_megabytes(bytes: u64) -> u64 {
     bytes / 1_000_000
+}
+
+fn disk_to_raw_ratio(node_dir: &Path, raw_bytes: usize) -> f64 {
+    directory_bytes(&node_dir.join("state")) as f64 / raw_bytes as f64
 }
 
 fn directory_bytes(path: &Path) -> u64 {

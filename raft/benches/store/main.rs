@@ -49,7 +49,7 @@ fn main() {
     let has = |name: &str| arguments.iter().any(|a| a == name);
     let mut bench = StoreBench { quick: has("--quick"), json: has("--json"), limit_missed: false };
     type BenchScenarioFn = fn(&mut StoreBench);
-    let rows: [(&str, BenchScenarioFn); 9] = [
+    let scenarios: [(&str, BenchScenarioFn); 9] = [
         ("alone", StoreBench::measure_command_cost),
         ("one", StoreBench::measure_one_proposer),
         ("far", StoreBench::measure_delayed_links),
@@ -60,8 +60,8 @@ fn main() {
         ("kill", StoreBench::measure_leader_kills),
         ("etcd", StoreBench::measure_etcd),
     ];
-    let run_all = !rows.iter().any(|(name, _)| has(name));
-    for (name, measure) in rows {
+    let run_all = !scenarios.iter().any(|(name, _)| has(name));
+    for (name, measure) in scenarios {
         if run_all || has(name) {
             measure(&mut bench);
         }
@@ -107,7 +107,7 @@ impl JoinTarget {
 }
 
 impl StoreBench {
-    fn print_row(&mut self, row: BenchReportRow) {
+    fn report(&mut self, row: BenchReportRow) {
         self.limit_missed |= row.misses_bound();
         println!("{}", if self.json { row.to_json() } else { row.to_text() });
     }
@@ -124,14 +124,14 @@ impl StoreBench {
         let raw =
             raw_io_baseline::measure_raw_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), self.measurement_time() / 6);
         let note = format!("p99 {:.0} us, {:.0} a second", raw.p99, raw.rate);
-        self.print_row(BenchReportRow::new("raw: append 200 B + fdatasync, p50", raw.p50, "us").with_note(note));
+        self.report(BenchReportRow::new("raw: append 200 B + fdatasync, p50", raw.p50, "us").with_note(note));
         raw
     }
 
     fn measure_command_cost(&mut self) {
         let cost = command_cpu_cost::measure_join_cpu_cost(if self.quick { 1000 } else { 4000 });
         let note = format!("encoding {:.2} us, decoding {:.2} us", cost.encode, cost.decode);
-        self.print_row(BenchReportRow::new("one join applied, all state in memory", cost.apply, "us").with_note(note));
+        self.report(BenchReportRow::new("one join applied, all state in memory", cost.apply, "us").with_note(note));
     }
 
     fn measure_one_proposer(&mut self) {
@@ -172,7 +172,7 @@ impl StoreBench {
         );
         let ratio = median_of(|round| round.write / (round.sync + round.round_trip));
         let row = BenchReportRow::new(format!("{what}: latency / (sync + trip)"), ratio, "x").with_bound(Below(1.5));
-        self.print_row(row.with_note(note));
+        self.report(row.with_note(note));
         cluster.compare_states_and_stop();
     }
 
@@ -192,12 +192,8 @@ impl StoreBench {
             }
             let row =
                 BenchReportRow::new(format!("{proposers} proposers, encrypted: latency"), median(latency_ratios), "x");
-            self.print_row(row.with_note("median of the ratios to a cluster without a secret"));
-            self.print_row(BenchReportRow::new(
-                format!("{proposers} proposers, encrypted: cpu"),
-                median(cpu_ratios),
-                "x",
-            ));
+            self.report(row.with_note("median of the ratios to a cluster without a secret"));
+            self.report(BenchReportRow::new(format!("{proposers} proposers, encrypted: cpu"), median(cpu_ratios), "x"));
         }
         plain.cluster.compare_states_and_stop();
         encrypted.cluster.compare_states_and_stop();
@@ -221,14 +217,14 @@ impl StoreBench {
         // The count of joins excludes the warm-up, which is the first tenth of the time.
         let cpu = cluster.cpu_time().since(&before).format_per_call(stats["done"] * 10.0 / 9.0);
         let row = BenchReportRow::new(format!("{what}: joins"), stats["rate"], "/s").with_bound(AtLeast(min_rate));
-        self.print_row(
+        self.report(
             row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(format!("cpu of all nodes a join: {cpu}")),
         );
         let note = format!("p50 {:.1} ms, max {:.0} ms", stats["p50"] / 1e3, stats["max"] / 1e3);
         let row = BenchReportRow::new(format!("{what}: p99"), stats["p99"] / 1e3, "ms").with_bound(Below(50.0));
-        self.print_row(row.with_ratio(raw.p99 / 1e3, "raw fdatasync, p99").with_note(note));
+        self.report(row.with_ratio(raw.p99 / 1e3, "raw fdatasync, p99").with_note(note));
         let failed = BenchReportRow::new(format!("{what}: not taken"), stats["failed"], "joins");
-        self.print_row(failed.with_bound(Below(1.0)));
+        self.report(failed.with_bound(Below(1.0)));
         cluster.compare_states_and_stop();
     }
 
@@ -251,7 +247,7 @@ impl StoreBench {
         let note = format!("{opened:.2} + {lost:.2} + {resumed:.2} s; cpu of all nodes a session: {cpu}");
         let row = BenchReportRow::new(format!("{count} sessions opened, lost, resumed"), opened + lost + resumed, "s");
         let min_sessions_per_second = 10_000.0;
-        self.print_row(row.with_bound(Below(count as f64 / min_sessions_per_second)).with_note(note));
+        self.report(row.with_bound(Below(count as f64 / min_sessions_per_second)).with_note(note));
         cluster.compare_states_and_stop();
     }
 
@@ -263,7 +259,7 @@ impl StoreBench {
         });
         let row =
             BenchReportRow::new("leader transfer: write gap, p50", gaps[gaps.len() / 2], "ms").with_bound(Below(50.0));
-        self.print_row(row.with_note(format!("{} transfers, longest {:.0} ms", gaps.len(), gaps[gaps.len() - 1])));
+        self.report(row.with_note(format!("{} transfers, longest {:.0} ms", gaps.len(), gaps[gaps.len() - 1])));
     }
 
     fn measure_leader_kills(&mut self) {
@@ -271,7 +267,7 @@ impl StoreBench {
         let gaps = self.measure_write_stalls(rounds, BenchCluster::kill);
         let row = BenchReportRow::new("kill -9 of the leader: write gap, longest", gaps[gaps.len() - 1], "ms");
         let note = format!("{} kills, p50 {:.0} ms", gaps.len(), gaps[gaps.len() / 2]);
-        self.print_row(row.with_bound(Below(1500.0)).with_note(note));
+        self.report(row.with_bound(Below(1500.0)).with_note(note));
     }
 
     /// Disrupts the leader once per round. Returns each round's longest write stall in milliseconds, sorted.
@@ -311,7 +307,7 @@ impl StoreBench {
                 format!("p50 {:.2} ms, p99 {:.1} ms; cpu of all nodes a put: {cpu:.0} us", stats.p50_ms, stats.p99_ms);
             let row =
                 BenchReportRow::new(format!("etcd's leader, {clients} clients over JSON: puts"), stats.rate, "/s");
-            self.print_row(row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(note));
+            self.report(row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(note));
         }
     }
 }

@@ -71,13 +71,12 @@ impl ExportSource {
     fn read_memberships(&self, filter: &mut RecordFilter) -> Result<()> {
         self.read_user_table(Table::FormerMembers, |row, spans: MembershipSpans| {
             let left = spans.spans.last().and_then(|span| span.left).unwrap_or_default();
-            filter.add_membership(&row.user, (row.ns.clone(), row.room()?), Some(left));
+            filter.add_former_membership(&row.user, (row.ns.clone(), row.room()?), left);
             Ok(())
         })?;
         self.read_user_table(Table::JoinedRooms, |row, rooms: NameSet| {
             for room in rooms.names().filter_map(Room::new) {
-                let left = None;
-                filter.add_membership(&row.user, (row.ns.clone(), room), left);
+                filter.add_current_membership(&row.user, (row.ns.clone(), room));
             }
             Ok(())
         })

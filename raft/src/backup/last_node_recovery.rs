@@ -104,17 +104,17 @@ struct LogEnd {
 impl LogEnd {
     /// Starts from the checkpoint, and scans the later entries without applying them.
     async fn read(files: &mut NodeFiles) -> Result<Self> {
-        let applied = files.initial_state.point.as_ref();
-        let mut members = match applied {
+        let checkpoint = files.initial_state.point.as_ref();
+        let mut members = match checkpoint {
             Some(point) => StoredMembership::try_from(point.membership.clone())?.membership().clone(),
             None => Default::default(),
         };
         // The time of day is the state's clock plus a shift, which accounts for leaps of the wall clocks.
         let mut clock: Stamp = read_meta_row(&files.initial_state.kv, "clock")?;
         let mut shift_ms = read_meta_row::<Shifts>(&files.initial_state.kv, "shifts")?.last().ms;
-        let mut index = applied.and_then(|point| point.index()).unwrap_or_default();
+        let mut index = checkpoint.and_then(|point| point.index()).unwrap_or_default();
 
-        let first_unapplied = if applied.is_some() { index + 1 } else { index };
+        let first_unapplied = if checkpoint.is_some() { index + 1 } else { 0 };
         let entries = files.log.entries_stream(first_unapplied..).await;
         let mut entries = pin!(entries);
         while let Some(entry) = entries.next().await {
@@ -161,20 +161,22 @@ impl SurvivingNode {
             };
             let log_end = LogEnd::read(&mut files).await?;
             let members = log_end.members;
-            let me = files.identity.node();
+            let own_id = files.identity.node();
             let voters: Vec<NodeId> = members.voter_ids().collect();
-            if !voters.contains(&me) && members.get_node(&me).is_none() {
+            let is_member = voters.contains(&own_id) || members.get_node(&own_id).is_some();
+            if !is_member {
                 return Err(Error::refused(format!(
                     "the node in {} has not received anything from its cluster {cluster} yet, and has no data",
                     data.display()
                 )));
             }
-            let nodes = members.nodes().filter(|(id, _)| **id != me);
-            let others = nodes
+            let others = members
+                .nodes()
+                .filter(|(id, _)| **id != own_id)
                 .map(|(id, peer)| OldClusterPeer { id: *id, peer: peer.clone(), voter: voters.contains(id) })
                 .collect();
-            let own_peer = members.get_node(&me).cloned().unwrap_or_default();
-            Ok(Self { files, cluster, others, me: own_peer, last: (log_end.index, log_end.time_of_day) })
+            let me = members.get_node(&own_id).cloned().unwrap_or_default();
+            Ok(Self { files, cluster, others, me, last: (log_end.index, log_end.time_of_day) })
         }
         .boxed()
     }
@@ -209,9 +211,8 @@ impl SurvivingNode {
     pub(crate) async fn check_no_learner_has_leader(&self) -> Result<()> {
         let learners = self.others.iter().filter(|other| !other.voter);
         let probes = learners.map(async |other| (other, reports_majority(&other.peer.addr, other.id).await));
-        let Some((OldClusterPeer { peer, .. }, _)) =
-            join_all(probes).await.into_iter().find(|(_, has_leader)| *has_leader)
-        else {
+        let with_leader = join_all(probes).await.into_iter().find(|(_, has_leader)| *has_leader);
+        let Some((OldClusterPeer { peer, .. }, _)) = with_leader else {
             return Ok(());
         };
         Err(Error::refused(format!(
@@ -249,11 +250,11 @@ impl SurvivingNode {
             let successor = SuccessorNode::prepare(directory)?;
             let scratch = successor.dir.join("replay");
             std::fs::create_dir(&scratch).map_err(|e| crate::disk::fatal_io_error("create", &scratch, &e))?;
-            let replayed = replay_log_onto_snapshot(&log, snapshots, &scratch).await?;
+            let final_snapshot = apply_log_to_snapshot(&log, snapshots, &scratch).await?;
             log.close().await?;
 
-            // The result is read twice: first to select the durable rows, and then to copy them.
-            let mut durable = DurableRows::scan_snapshot(SnapshotReader::open(&replayed)?)?;
+            // The final snapshot is read twice: first to select the durable rows, and then to copy them.
+            let mut durable = DurableRows::scan_snapshot(SnapshotReader::open(&final_snapshot)?)?;
             let position = durable.last_command_position()?;
             let time = durable.last_command_time()?;
             let is_declared_lost = true;
@@ -262,7 +263,7 @@ impl SurvivingNode {
                 reason = "skips the positions that the old cluster may have used until now"
             )]
             durable.add_predecessor(Predecessor::new(self.cluster, position, time, wall_clock(), is_declared_lost))?;
-            let rows = SnapshotReader::open(&replayed)?; // An open file stays readable after its removal.
+            let rows = SnapshotReader::open(&final_snapshot)?; // An open file stays readable after its removal.
             std::fs::remove_dir_all(&scratch).map_err(|e| crate::disk::fatal_io_error("remove", &scratch, &e))?;
             let cluster = create_cluster_from_rows(successor, &durable, rows, self.me).await?;
             Ok(RecoveredCluster { cluster, counts: durable.counts })
@@ -279,7 +280,7 @@ fn read_meta_row<T: DeserializeOwned + Default>(kv: &Kv, name: &str) -> Result<T
 }
 
 /// Applies the whole log on top of the newest snapshot, in `scratch`. Returns the path of a snapshot of the result.
-async fn replay_log_onto_snapshot(log: &Log, snapshots: Snapshots, scratch: &Path) -> Result<PathBuf> {
+async fn apply_log_to_snapshot(log: &Log, snapshots: Snapshots, scratch: &Path) -> Result<PathBuf> {
     let state = scratch.join("state");
     let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &snapshots));
     let (checkpoints, loaded) = opening.await.map_err(Error::fatal)??;

@@ -119,7 +119,7 @@ pub struct DurableRows {
     guests_per_room: BTreeMap<Vec<u8>, u64>,
     /// Rooms that are empty once sessions and guests are removed.
     empty_rooms: EmptyRooms,
-    checksum: KvChecksum,
+    checksum_without_meta: KvChecksum,
     pub counts: BackupCounts,
 }
 
@@ -156,7 +156,7 @@ impl DurableRows {
 
     /// Checksum of the rows that [`DurableRows::copy_to`] copies.
     pub fn checksum(&self) -> KvChecksum {
-        let mut sum = self.checksum;
+        let mut sum = self.checksum_without_meta;
         self.meta.iter().for_each(|(key, value)| sum.add(key, value));
         sum
     }
@@ -217,11 +217,12 @@ impl DurableRows {
             }
             return Ok(());
         };
-        self.checksum.add(key, &kept);
-        self.count_row(key, &kept, maybe_empty)
+        self.checksum_without_meta.add(key, &kept);
+        self.count_row(key, &kept)?;
+        track_empty_rooms(key, &kept, maybe_empty)
     }
 
-    fn count_row(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
+    fn count_row(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let counts = &mut self.counts;
         if is_key_in_table(key, Table::Members) {
             counts.members += 1;
@@ -233,23 +234,6 @@ impl DurableRows {
             }
         } else if is_key_in_table(key, Table::Rooms) {
             counts.rooms += 1;
-            let record: RoomRecord = decode_state_value(value)?;
-            if record.members == 0 && record.entries == 0 {
-                let mut empty = EmptyRoomRows { last_trimmed: record.floor, checksum: KvChecksum::default() };
-                empty.checksum.add(key, value);
-                maybe_empty.insert(room_or_user_prefix(key), empty);
-            }
-        } else if is_key_in_table(key, Table::Conversations) {
-            // Keep an empty conversation: a sweep deletes it later, together with the rows that refer to it.
-            maybe_empty.remove(&room_or_user_prefix(key));
-        } else if is_key_in_any_table(key, &PER_ROOM_TABLES)
-            && let Some(empty) = maybe_empty.get_mut(&room_or_user_prefix(key))
-        {
-            if is_room_content(key, value)? {
-                maybe_empty.remove(&room_or_user_prefix(key));
-            } else {
-                empty.checksum.add(key, value);
-            }
         }
         Ok(())
     }
@@ -258,8 +242,9 @@ impl DurableRows {
     fn exclude_empty_rooms(&mut self, empty_rooms: EmptyRooms) -> Result<()> {
         let mut swept: Position = self.read_meta("swept")?.unwrap_or_default();
         for room in empty_rooms.values() {
-            self.checksum.pairs = self.checksum.pairs.wrapping_sub(room.checksum.pairs);
-            self.checksum.hash = self.checksum.hash.wrapping_sub(room.checksum.hash);
+            let sum = &mut self.checksum_without_meta;
+            sum.pairs = sum.pairs.wrapping_sub(room.checksum.pairs);
+            sum.hash = sum.hash.wrapping_sub(room.checksum.hash);
             self.counts.rooms -= 1;
             swept = swept.max(room.last_trimmed);
         }
@@ -301,6 +286,30 @@ impl DurableRows {
             is_key_in_table(key, Table::Members) && self.guests.contains(&user_of_member_key(key))
         }
     }
+}
+
+/// A room without members or entries enters `maybe_empty`, and stays unless a later table shows that it has content.
+fn track_empty_rooms(key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
+    if is_key_in_table(key, Table::Rooms) {
+        let record: RoomRecord = decode_state_value(value)?;
+        if record.members == 0 && record.entries == 0 {
+            let mut empty = EmptyRoomRows { last_trimmed: record.floor, checksum: KvChecksum::default() };
+            empty.checksum.add(key, value);
+            maybe_empty.insert(room_or_user_prefix(key), empty);
+        }
+    } else if is_key_in_table(key, Table::Conversations) {
+        // Keep an empty conversation: a sweep deletes it later, together with the rows that refer to it.
+        maybe_empty.remove(&room_or_user_prefix(key));
+    } else if is_key_in_any_table(key, &PER_ROOM_TABLES)
+        && let Some(empty) = maybe_empty.get_mut(&room_or_user_prefix(key))
+    {
+        if is_room_content(key, value)? {
+            maybe_empty.remove(&room_or_user_prefix(key));
+        } else {
+            empty.checksum.add(key, value);
+        }
+    }
+    Ok(())
 }
 
 fn is_room_content(key: &[u8], value: &[u8]) -> Result<bool> {

@@ -83,8 +83,8 @@ impl BatchSender {
         let mut expelled = self.local.expelled();
         let probing = async {
             loop {
-                for (id, peer) in self.leader.consensus.members().into_iter().filter(|(id, _)| *id != self.local.node())
-                {
+                let members = self.leader.consensus.members();
+                for (id, peer) in members.into_iter().filter(|(id, _)| *id != self.local.node()) {
                     _ = self.leader.peers.call(id, &peer.addr, &CallRequest::Probe, EXPULSION_PROBE_INTERVAL).await;
                 }
                 tokio::time::sleep(EXPULSION_PROBE_INTERVAL).await;
@@ -101,7 +101,7 @@ impl BatchSender {
     async fn run_incarnation(&self) -> Result<()> {
         let is_first_in_process = self.proposals.incarnation() == 0;
         let is_cold = is_first_in_process && self.rollback.wait_until_passed().await == Start::Cold;
-        let incarnation = self.next_incarnation().await?;
+        let incarnation = self.persist_next_incarnation().await?;
         self.proposals.begin_incarnation(incarnation);
         tracing::info!(incarnation, "this node is starting in its cluster");
 
@@ -129,8 +129,8 @@ impl BatchSender {
     /// incarnation has ended.
     async fn send_pipelined(&self, incarnation: Incarnation, window: &mut BatchWindow) -> Option<Arc<Batch>> {
         let mut progress = self.proposals.watch_batch_progress();
-        let mut leaders = self.leader.consensus.watch_leader();
-        let mut leader = leaders.current();
+        let mut leader_watch = self.leader.consensus.watch_leader();
+        let mut known_leader = leader_watch.current();
         // `unconstrained` keeps an attempt from yielding before it sends its batch, or a later one would overtake it.
         let attempt = |batch: Arc<Batch>| {
             unconstrained(async move {
@@ -141,31 +141,35 @@ impl BatchSender {
         };
         window.remove_applied(progress.borrow().sequence);
         let mut attempts: FuturesOrdered<_> = window.batches().cloned().map(attempt).collect();
-        // Batches up to this sequence number have had their attempt, and need a retry unless they are applied.
-        let mut attempted_up_to = 0;
+        // A successful attempt ends only after its batch is applied. So a batch has failed if its attempt has ended
+        // and it is still in the window.
+        let mut attempts_ended_up_to = 0;
         loop {
             let applied = *progress.borrow_and_update();
             if applied.over || applied.incarnation != incarnation {
                 return None;
             }
             window.remove_applied(applied.sequence);
-            if let Some(oldest) = window.batches().next().filter(|oldest| oldest.sequence <= attempted_up_to) {
+            if let Some(oldest) = window.batches().next()
+                && oldest.sequence <= attempts_ended_up_to
+            {
                 // Until the retry succeeds, only the applied batches count as committed.
                 self.proposals.mark_committed_up_to(applied.sequence);
                 return Some(oldest.clone());
             }
-            let newest = window.batches().next_back().map_or(applied.sequence, |batch| batch.sequence);
+            let newest_sent = window.batches().next_back().map_or(applied.sequence, |batch| batch.sequence);
+            let after_newest = OwnBatchProgress { sequence: newest_sent, ..applied };
             tokio::select! {
                 biased;
                 _ = progress.changed() => {}
-                () = leaders.wait_for(|now| *now != leader) => {
+                () = leader_watch.wait_for(|leader| *leader != known_leader) => {
                     // Everything that went to the old leader counts as failed.
-                    leader = leaders.current();
-                    attempted_up_to = newest;
+                    known_leader = leader_watch.current();
+                    attempts_ended_up_to = newest_sent;
                     attempts = FuturesOrdered::new();
                 }
-                Some(sequence) = attempts.next() => attempted_up_to = sequence,
-                Some(batch) = self.next_batch(window, OwnBatchProgress { sequence: newest, ..applied }) => {
+                Some(sequence) = attempts.next() => attempts_ended_up_to = sequence,
+                Some(batch) = self.next_batch(window, after_newest) => {
                     attempts.push_back(attempt(batch.clone()));
                     window.push(batch, Instant::now());
                 }
@@ -202,8 +206,9 @@ impl BatchSender {
         Ok(())
     }
 
-    /// Persists the next incarnation number, holding no lock or runtime thread, so the node responds if its disk hangs.
-    async fn next_incarnation(&self) -> Result<u64> {
+    /// Persists the next incarnation number. The write holds no lock or runtime thread, so that the node still
+    /// responds if its disk hangs.
+    async fn persist_next_incarnation(&self) -> Result<u64> {
         // The state has caught up by now, so it knows every earlier start of this node.
         let last_in_state = self.replica.read(|state| state.node(self.local.node()).map_or(0, |node| node.incarnation));
         let write = self.local.identity().incarnation_writer(last_in_state);
@@ -232,9 +237,9 @@ impl BatchSender {
     async fn send_until_applied(&self, batch: &Batch) -> Result<OwnBatchProgress> {
         let until_applied = || self.wait_until_batch_applied(batch);
         loop {
-            let mut leaders = self.leader.consensus.watch_leader();
+            let mut leader_watch = self.leader.consensus.watch_leader();
             // Watch the leader's id rather than its address, which a leader that is no longer a member lacks.
-            let leader = leaders.current();
+            let known_leader = leader_watch.current();
             tokio::select! {
                 biased;
                 progress = until_applied() => return progress,
@@ -245,7 +250,7 @@ impl BatchSender {
                     }
                 }
                 // Abandon the call to the old leader as soon as another is elected.
-                () = leaders.wait_for(|now| *now != leader) => {}
+                () = leader_watch.wait_for(|leader| *leader != known_leader) => {}
             }
         }
     }

@@ -160,14 +160,16 @@ fn describe_divergence(divergence: &Divergence, name: impl Fn(NodeId) -> String)
 mod tests {
     use super::*;
 
-    /// Each history is `(node, [(index, hash)])`. Returns `None` if they share no index, and `Some(None)` if they
-    /// agree.
-    fn find_divergence(
-        histories: &[(NodeId, &[(u64, u128)])],
-        before: Option<&Divergence>,
-    ) -> Option<Option<Divergence>> {
-        let histories = histories.iter().map(|(id, hashes)| (*id, hashes.to_vec())).collect();
-        hashes_at_common_index(&histories).map(|(index, hashes)| compare_hashes(index, hashes, before))
+    fn compare(hashes: &[(NodeId, u128)], before: Option<&Divergence>) -> Option<Divergence> {
+        let any_index = 7;
+        compare_hashes(any_index, hashes.iter().copied().collect(), before)
+    }
+
+    /// The index to compare, if nodes 1, 2 and so on have hashes for these indexes.
+    fn common_index(indexes_by_node: &[&[u64]]) -> Option<u64> {
+        let history = |indexes: &[u64]| -> StateHashHistory { indexes.iter().map(|index| (*index, 0)).collect() };
+        let histories = (1..).zip(indexes_by_node).map(|(node, indexes)| (node, history(indexes))).collect();
+        hashes_at_common_index(&histories).map(|(index, _)| index)
     }
 
     /// Compares the hashes of nodes 1, 2 and so on, all at the same index.
@@ -197,20 +199,29 @@ mod tests {
     fn divergence_without_a_majority_marks_no_further_node_as_wrong() {
         assert!(divergence_of(&[10, 99]).wrong.is_empty());
         assert!(divergence_of(&[10, 98, 99]).wrong.is_empty());
-        // Node 3 stays wrong while node 2, a member of the majority, is away.
-        let before = divergence_of(&[10, 10, 99]);
-        let later = find_divergence(&[(1, &[(8, 10)]), (3, &[(8, 99)])], Some(&before)).unwrap().unwrap();
-        assert_eq!(later.wrong, BTreeSet::from([3]));
     }
 
     #[test]
-    fn equal_or_incomparable_states_do_not_count_as_divergence() {
-        assert_eq!(find_divergence(&[(1, &[(7, 10)]), (2, &[(7, 10)])], None), Some(None));
-        assert_eq!(find_divergence(&[(1, &[(7, 10)]), (2, &[(8, 11)])], None), None);
-        assert_eq!(find_divergence(&[(1, &[(7, 10)])], None), None);
-        // Index 6 is compared because all nodes have it, while only two have 8.
-        let histories: [(NodeId, &[(u64, u128)]); 3] =
-            [(1, &[(6, 1), (7, 2), (8, 3)]), (2, &[(6, 1), (8, 3)]), (3, &[(5, 0), (6, 9)])];
-        assert_eq!(find_divergence(&histories, None).unwrap().unwrap().index, 6);
+    fn a_wrong_node_stays_wrong_while_the_majority_is_incomplete() {
+        let before = divergence_of(&[10, 10, 99]);
+        let without_node_2 = compare(&[(1, 10), (3, 99)], Some(&before)).unwrap();
+        assert_eq!(without_node_2.wrong, BTreeSet::from([3]));
+    }
+
+    #[test]
+    fn equal_states_do_not_count_as_divergence() {
+        assert_eq!(common_index(&[&[7], &[7]]), Some(7));
+        assert_eq!(compare(&[(1, 10), (2, 10)], None), None);
+    }
+
+    #[test]
+    fn states_without_a_shared_index_are_not_compared() {
+        assert_eq!(common_index(&[&[7], &[8]]), None);
+        assert_eq!(common_index(&[&[7]]), None);
+    }
+
+    #[test]
+    fn the_index_that_most_nodes_have_is_compared() {
+        assert_eq!(common_index(&[&[6, 7, 8], &[6, 8], &[5, 6]]), Some(6), "all nodes have 6, but only two have 8");
     }
 }

@@ -79,7 +79,7 @@ pub struct Formation {
     expected_voters: usize,
     /// The nodes that `--join` leads to. `None` until [`Formation::run`] is called.
     listed_nodes: Mutex<Option<ListedNodes>>,
-    waiting: watch::Sender<String>,
+    wait_reason: watch::Sender<String>,
     foreign_cluster: watch::Sender<ForeignClusterStatus>,
     /// True while the node must not start, because `--join` may lead to another cluster.
     is_join_unchecked: watch::Sender<bool>,
@@ -88,23 +88,21 @@ pub struct Formation {
 impl Formation {
     /// `expect` is the number of voters that form a cluster.
     pub fn new(local: Arc<LocalNode>, peers: Arc<Peers>, consensus: Arc<dyn Consensus>, expect: usize) -> Self {
-        let waiting = watch::Sender::default();
-        let foreign_cluster = watch::Sender::default();
         Self {
             local,
             peers,
             consensus,
             expected_voters: expect.max(1),
             listed_nodes: Mutex::default(),
-            waiting,
-            foreign_cluster,
+            wait_reason: watch::Sender::default(),
+            foreign_cluster: watch::Sender::default(),
             is_join_unchecked: watch::Sender::new(false),
         }
     }
 
     /// Why the node is waiting; empty once it is in a cluster.
     pub fn waiting(&self) -> watch::Receiver<String> {
-        self.waiting.subscribe()
+        self.wait_reason.subscribe()
     }
 
     /// Set while this node is alone in its cluster and `--join` leads to a node of another one; empty otherwise.
@@ -125,7 +123,7 @@ impl Formation {
         loop {
             match self.run_round(join).await {
                 Ok(Some(outcome)) => {
-                    self.waiting.send_replace(String::new());
+                    self.wait_reason.send_replace(String::new());
                     return Ok(outcome);
                 }
                 Ok(None) => {}
@@ -141,16 +139,16 @@ impl Formation {
         if let Some(outcome) = self.existing_cluster().await? {
             return Ok(Some(outcome));
         }
-        let before = self.cluster_binding();
-        let seen = self.probe_addresses(join, &before).await;
+        // Another founder's proposal can change the binding during the probes, so later writes compare with this.
+        let binding = self.cluster_binding();
+        let seen = self.probe_addresses(join, &binding).await;
         // A node that is bound to another founder waits until that cluster has formed or was given up.
-        if let ClusterBinding::Proposed { cluster, founder, .. } = &before
+        if let ClusterBinding::Proposed { cluster, founder, .. } = &binding
             && *founder != self.local.node()
-            && !seen.nodes.values().any(|node| node.formed && node.cluster.as_ref() == Some(cluster))
+            && !has_cluster_formed(cluster, &seen)
         {
-            if seen.nodes.get(founder).is_some_and(|founder| founder.cluster.as_ref() != Some(cluster)) {
-                // The founder held the proposal before this node accepted it, so it has given it up since.
-                self.compare_and_swap_binding(&before, ClusterBinding::Nowhere)?;
+            if has_founder_given_up(*founder, cluster, &seen) {
+                self.compare_and_swap_binding(&binding, ClusterBinding::Nowhere)?;
             } else {
                 self.set_wait_reason(waiting_for_founder_message(cluster, *founder, &seen));
             }
@@ -158,7 +156,7 @@ impl Formation {
         }
         *self.listed_nodes.lock() = Some(ListedNodes::probed(join, &seen));
         match next_formation_step(&self.probe_response(), &seen) {
-            FormationStep::Join { cluster } => self.join_existing_cluster(&before, cluster, &seen).await,
+            FormationStep::Join { cluster } => self.join_existing_cluster(&binding, cluster, &seen).await,
             FormationStep::Propose { members } => self.form_new_cluster(members).await,
             FormationStep::Wait(why) => {
                 self.set_wait_reason(why);
@@ -170,20 +168,22 @@ impl Formation {
     /// Returns the outcome if this node is already in a cluster: either Raft knows the cluster, or this node settled it
     /// and stopped before initialising Raft.
     async fn existing_cluster(&self) -> Result<Option<FormationOutcome>> {
-        let initialized = self.consensus.initialized().await?;
+        let is_raft_initialized = self.consensus.initialized().await?;
         let binding = self.cluster_binding();
         match binding.clone() {
-            ClusterBinding::Nowhere if initialized => Err(Error::refused(format!(
+            ClusterBinding::Nowhere if is_raft_initialized => Err(Error::refused(format!(
                 "the data directory {} has a Raft log but belongs to no cluster: its identity file was replaced. Move \
                  the directory aside, and start with an empty one",
                 self.local.dir().display()
             ))),
             // The founder has replicated to this node, so the proposal has settled.
-            ClusterBinding::Proposed { cluster, .. } if initialized => {
+            ClusterBinding::Proposed { cluster, .. } if is_raft_initialized => {
                 let settled = self.compare_and_swap_binding(&binding, settled_member_binding(cluster.clone()))?;
                 Ok(settled.then_some(FormationOutcome::Member { cluster }))
             }
-            ClusterBinding::Settled { cluster, .. } if initialized => Ok(Some(FormationOutcome::Member { cluster })),
+            ClusterBinding::Settled { cluster, .. } if is_raft_initialized => {
+                Ok(Some(FormationOutcome::Member { cluster }))
+            }
             ClusterBinding::Settled { cluster, founding: members } if !members.is_empty() => {
                 Ok(Some(FormationOutcome::Found { cluster, members }))
             }
@@ -290,11 +290,9 @@ impl Formation {
         // Step 3. It fails if this node accepted another founder's proposal while it waited for the responses.
         let founder = self.local.node();
         let held = ClusterBinding::Proposed { cluster: cluster.clone(), founder, members: members.clone() };
-        let exists = self.compare_and_swap_binding(
-            &held,
-            ClusterBinding::Settled { cluster: cluster.clone(), founding: members.clone() },
-        )?;
-        Ok(exists.then_some(FormationOutcome::Found { cluster, members }))
+        let settled = ClusterBinding::Settled { cluster: cluster.clone(), founding: members.clone() };
+        let has_settled = self.compare_and_swap_binding(&held, settled)?;
+        Ok(has_settled.then_some(FormationOutcome::Found { cluster, members }))
     }
 
     /// Stores this node's proposal, reusing the cluster id if it still holds one. `None` if it is bound elsewhere.
@@ -405,7 +403,7 @@ impl Formation {
     }
 
     fn set_wait_reason(&self, why: String) {
-        self.waiting.send_if_modified(|current| {
+        self.wait_reason.send_if_modified(|current| {
             let has_changed = *current != why;
             if has_changed {
                 tracing::info!("{why}");
@@ -414,6 +412,15 @@ impl Formation {
             has_changed
         });
     }
+}
+
+fn has_cluster_formed(cluster: &ClusterId, seen: &FormationProbeResults) -> bool {
+    seen.nodes.values().any(|node| node.formed && node.cluster.as_ref() == Some(cluster))
+}
+
+/// A founder stores its proposal before sending it, so if a later probe finds it without, it has given it up.
+fn has_founder_given_up(founder: NodeId, cluster: &ClusterId, seen: &FormationProbeResults) -> bool {
+    seen.nodes.get(&founder).is_some_and(|probed| probed.cluster.as_ref() != Some(cluster))
 }
 
 /// The binding of a node other than the founder, which alone keeps the founding members.

@@ -7,7 +7,7 @@
 //! - An operator can edit a message after its author has lost access. The state does not record who made an edit, so a
 //!   user's export withholds the content unless the user still had access at the time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     command::{
@@ -29,8 +29,8 @@ pub struct ExportSelection {
 pub struct RecordFilter<'a> {
     selection: &'a ExportSelection,
     write: &'a mut dyn FnMut(ExportRecord) -> Result<()>,
-    /// Banned users, and whether each one's ban is selected.
-    bans: BTreeMap<User, bool>,
+    banned_users: BTreeSet<User>,
+    selected_bans: BTreeSet<User>,
     /// For each room, the last position where the selected user is known to have had access.
     access_ends: BTreeMap<RoomName, Position>,
     /// The last room that began. If the selection names a room, this is still that room when user items arrive.
@@ -49,21 +49,40 @@ struct CurrentRoom {
 
 impl<'a> RecordFilter<'a> {
     pub fn new(selection: &'a ExportSelection, write: &'a mut dyn FnMut(ExportRecord) -> Result<()>) -> Self {
-        Self { selection, write, bans: BTreeMap::new(), access_ends: BTreeMap::new(), room: None, withheld_messages: 0 }
-    }
-
-    pub fn add_banned_user(&mut self, user: User) {
-        if selects(&self.selection.user, &user) {
-            // For a namespace or room, `select_ban` picks the ban later if the user turns out to be a member.
-            let is_selected = self.selection.user.is_some() || self.selection.ns.is_none();
-            self.bans.insert(user, is_selected);
+        Self {
+            selection,
+            write,
+            banned_users: BTreeSet::new(),
+            selected_bans: BTreeSet::new(),
+            access_ends: BTreeMap::new(),
+            room: None,
+            withheld_messages: 0,
         }
     }
 
-    /// Records a membership, and in `left` its end. Call this after adding all bans, since a banned user has no access.
-    pub fn add_membership(&mut self, user: &User, room: RoomName, left: Option<Position>) {
-        if self.selection.user.as_ref() == Some(user) && !self.bans.contains_key(user) {
-            self.access_ends.insert(room, left.unwrap_or(Position(u64::MAX)));
+    pub fn add_banned_user(&mut self, user: User) {
+        if !selects(&self.selection.user, &user) {
+            return;
+        }
+        // For a namespace or room, `select_ban` picks the ban later if the user turns out to be a member.
+        if self.selection.user.is_some() || self.selection.ns.is_none() {
+            self.selected_bans.insert(user.clone());
+        }
+        self.banned_users.insert(user);
+    }
+
+    pub fn add_current_membership(&mut self, user: &User, room: RoomName) {
+        self.record_access_end(user, room, Position(u64::MAX));
+    }
+
+    pub fn add_former_membership(&mut self, user: &User, room: RoomName, left: Position) {
+        self.record_access_end(user, room, left);
+    }
+
+    /// A banned user has no access, whatever their memberships.
+    fn record_access_end(&mut self, user: &User, room: RoomName, end: Position) {
+        if self.selection.user.as_ref() == Some(user) && !self.banned_users.contains(user) {
+            self.access_ends.insert(room, end);
         }
     }
 
@@ -71,52 +90,48 @@ impl<'a> RecordFilter<'a> {
         selects(&self.selection.ns, ns) && selects(&self.selection.room, room)
     }
 
-    pub fn begin_room(&mut self, ns: &Namespace, room: &Room, about: ExportedRoom) {
+    pub fn begin_room(&mut self, ns: &Namespace, room: &Room, mut header: ExportedRoom) {
         let conversation_users =
-            about.conversation.as_ref().map_or(Vec::new(), |conversation| conversation.users.clone());
+            header.conversation.as_ref().map_or(Vec::new(), |conversation| conversation.users.clone());
         conversation_users.iter().for_each(|user| self.select_ban(user));
-        let may_read_all = |user: &User| conversation_users.contains(user) && !self.bans.contains_key(user);
+        let may_read_all = |user: &User| conversation_users.contains(user) && !self.banned_users.contains(user);
         let only_author = self.selection.user.clone().filter(|user| !may_read_all(user));
-        let about = match only_author {
-            Some(_) => ExportedRoom { conversation: about.conversation, ..ExportedRoom::default() },
-            None => about,
-        };
+        if only_author.is_some() {
+            // The user may not be allowed to read the rest of the header, such as the room's data.
+            header = ExportedRoom { conversation: header.conversation, ..ExportedRoom::default() };
+        }
         let name = (ns.clone(), room.clone());
-        self.room = Some(CurrentRoom { name, pending_header: Some(about.into()), conversation_users, only_author });
+        self.room = Some(CurrentRoom { name, pending_header: Some(header.into()), conversation_users, only_author });
     }
 
     /// Writes the current room's header if it has data but none of its items were selected.
     pub fn end_room(&mut self) -> Result<()> {
         let pending_header = self.room.as_ref().and_then(|room| room.pending_header.as_ref());
-        if pending_header.is_some_and(|about| about.data.is_some()) { self.write_in_room(None) } else { Ok(()) }
+        if pending_header.is_some_and(|header| header.data.is_some()) { self.write_pending_header() } else { Ok(()) }
     }
 
     pub fn push_message(&mut self, mut message: ExportedMessage, last_edit: Position) -> Result<()> {
         let Some(CurrentRoom { name, only_author: Some(user), conversation_users, .. }) = &self.room else {
-            return self.write_in_room(Some(RoomItem::Message(message)));
+            return self.write_in_room(RoomItem::Message(message));
         };
         // Skip a conversation between two other users, even though an operator may have posted there under this name.
         if !conversation_users.is_empty() && !conversation_users.contains(user) {
             return Ok(());
         }
         let user = user.clone();
-        message.reactions.retain(|reaction| reaction.users.contains(&user));
-        for reaction in &mut message.reactions {
-            reaction.count = 1;
-            reaction.users = vec![user.clone()];
-        }
+        keep_only_reactions_by(&user, &mut message);
         if message.user == user {
             let access_end = self.access_ends.get(name).copied().unwrap_or_default();
             if last_edit > access_end {
                 message.withhold_content();
                 self.withheld_messages += 1;
             }
-            return self.write_in_room(Some(RoomItem::Message(message)));
+            return self.write_in_room(RoomItem::Message(message));
         }
         // Of someone else's message, only the user's reactions are exported.
         message.reactions.into_iter().try_for_each(|reaction| {
             let reaction = RoomItem::Reaction { message: message.id, user: user.clone(), emoji: reaction.emoji };
-            self.write_in_room(Some(reaction))
+            self.write_in_room(reaction)
         })
     }
 
@@ -129,7 +144,7 @@ impl<'a> RecordFilter<'a> {
             }
             _ => self.selection.user.is_none(),
         };
-        if is_selected { self.write_in_room(Some(item)) } else { Ok(()) }
+        if is_selected { self.write_in_room(item) } else { Ok(()) }
     }
 
     pub fn push_user_item(&mut self, ns: &Namespace, user: &User, item: UserItem) -> Result<()> {
@@ -150,23 +165,34 @@ impl<'a> RecordFilter<'a> {
     }
 
     pub fn push_ban(&mut self, user: User, until: Option<Stamp>, reason: String) -> Result<()> {
-        let is_selected = self.bans.get(&user) == Some(&true);
+        let is_selected = self.selected_bans.contains(&user);
         if is_selected { (self.write)(ExportRecord::Ban { user, until, reason }) } else { Ok(()) }
     }
 
     fn select_ban(&mut self, user: &User) {
-        if let Some(is_selected) = self.bans.get_mut(user) {
-            *is_selected = true;
+        if self.banned_users.contains(user) {
+            self.selected_bans.insert(user.clone());
         }
     }
 
-    /// Writes the current room's header record if it is still pending, and then the item.
-    fn write_in_room(&mut self, item: Option<RoomItem>) -> Result<()> {
+    fn write_in_room(&mut self, item: RoomItem) -> Result<()> {
+        self.write_pending_header()?;
+        let Some(CurrentRoom { name: (ns, room), .. }) = &self.room else { return Ok(()) };
+        (self.write)(ExportRecord::InRoom { ns: ns.clone(), room: room.clone(), item })
+    }
+
+    fn write_pending_header(&mut self) -> Result<()> {
         let Some(CurrentRoom { name: (ns, room), pending_header, .. }) = &mut self.room else { return Ok(()) };
-        let header =
-            pending_header.take().map(|about| ExportRecord::Room { ns: ns.clone(), room: room.clone(), about });
-        let item = item.map(|item| ExportRecord::InRoom { ns: ns.clone(), room: room.clone(), item });
-        header.into_iter().chain(item).try_for_each(&mut *self.write)
+        let Some(about) = pending_header.take() else { return Ok(()) };
+        (self.write)(ExportRecord::Room { ns: ns.clone(), room: room.clone(), about })
+    }
+}
+
+fn keep_only_reactions_by(user: &User, message: &mut ExportedMessage) {
+    message.reactions.retain(|reaction| reaction.users.contains(user));
+    for reaction in &mut message.reactions {
+        reaction.count = 1;
+        reaction.users = vec![user.clone()];
     }
 }
 

@@ -46,15 +46,34 @@ impl ReplicatedTime {
 
 #[derive(Debug)]
 pub struct Timekeeper {
-    /// The reference point: the state's clock at `read_at`, valid while the shift made at `shift_since` is in force.
-    state_clock: Stamp,
-    shift_since: Stamp,
-    read_at: Instant,
+    reference: ReferencePoint,
     /// The wall clocks' reading at the last comparison, and when it was taken.
     last_wall: Option<(Stamp, Instant)>,
     /// True once the wall clocks have agreed with the time of day, since this process started.
     has_agreed: bool,
     leap: Option<ClockLeap>,
+}
+
+/// A reading of the state's clock, from which later ones are extrapolated.
+#[derive(Clone, Copy, Debug)]
+struct ReferencePoint {
+    /// Zero while the cluster has no time.
+    state_clock: Stamp,
+    read_at: Instant,
+    /// Identifies the shift that was in force at the reading.
+    shift_since: Stamp,
+}
+
+impl ReferencePoint {
+    fn new(state_clock: Stamp, log: ReplicatedTime, now: Instant) -> Self {
+        Self { state_clock, read_at: now, shift_since: log.shift.since }
+    }
+
+    fn extrapolate(&self, log: ReplicatedTime, now: Instant) -> Option<Stamp> {
+        // State received from another node may contain a shift that this node never saw, which voids its reading.
+        let is_valid = self.shift_since == log.shift.since && self.state_clock > 0;
+        is_valid.then(|| self.state_clock + elapsed_ms(self.read_at, now))
+    }
 }
 
 /// A difference that every comparison since `first_seen` has shown.
@@ -67,31 +86,22 @@ struct ClockLeap {
 
 impl Timekeeper {
     pub fn new(now: Instant) -> Self {
-        Self { state_clock: 0, shift_since: 0, read_at: now, last_wall: None, has_agreed: false, leap: None }
+        let reference = ReferencePoint { state_clock: 0, read_at: now, shift_since: 0 };
+        Self { reference, last_wall: None, has_agreed: false, leap: None }
     }
 
     /// The state's clock, extrapolated to `now`; zero as long as nobody has stamped a batch.
     pub fn state_clock(&mut self, log: ReplicatedTime, now: Instant) -> Stamp {
-        // State received from another node may contain a shift that this node never saw, which voids its estimate.
-        let estimate = if self.shift_since == log.shift.since && self.state_clock > 0 {
-            self.state_clock + elapsed_ms(self.read_at, now)
-        } else {
-            0
-        };
         // Without shifts, the clock follows the wall clocks backwards too, so an estimate behind the log can be right.
         let may_lag_the_log = self.has_agreed && !log.can_shift;
-        if estimate > 0 && (estimate >= log.clock || may_lag_the_log) {
+        if let Some(estimate) = self.reference.extrapolate(log, now)
+            && (estimate >= log.clock || may_lag_the_log)
+        {
             // Keep the reference point. Moving it on every call would lose a fraction of a millisecond each time.
             return estimate;
         }
-        self.set_reference_point(log.clock, log, now);
+        self.reference = ReferencePoint::new(log.clock, log, now);
         log.clock
-    }
-
-    fn set_reference_point(&mut self, state_clock: Stamp, log: ReplicatedTime, now: Instant) {
-        self.state_clock = state_clock;
-        self.shift_since = log.shift.since;
-        self.read_at = now;
     }
 
     /// `None` if the cluster has no time yet.
@@ -109,19 +119,28 @@ impl Timekeeper {
             clock => self.wall_offset_ms(log, clock, now),
         };
         let is_leap = off_ms.abs() > CLOCK_SKEW_MAX_MS;
-        let differs_from_last_leap =
-            self.leap.is_none_or(|leap| leap.off_ms.abs_diff(off_ms) > CLOCK_SKEW_MAX_MS.unsigned_abs());
-        if is_leap && differs_from_last_leap {
+        if !is_leap {
+            self.follow_wall_clocks(log, wall, now);
+            return None;
+        }
+
+        let is_new_leap = self.leap.is_none_or(|leap| leap.off_ms.abs_diff(off_ms) > CLOCK_SKEW_MAX_MS.unsigned_abs());
+        if is_new_leap {
             self.leap = Some(ClockLeap { off_ms, first_seen: now });
         }
-        let must_stamps_leap = !log.can_shift && self.accepts_leap(off_ms, now);
-        if !is_leap || must_stamps_leap {
-            let clock_matching_wall = wall.saturating_add_signed(-log.shift.ms);
-            self.set_reference_point(clock_matching_wall, log, now);
-            self.has_agreed = true;
-            self.leap = None;
+        // If the log supports shifts, an accepted leap is left to `due_shift`. Otherwise the state's clock must leap.
+        if !log.can_shift && self.accepts_leap(off_ms, now) {
+            self.follow_wall_clocks(log, wall, now);
+            return None;
         }
-        if differs_from_last_leap { self.pending_leap_ms() } else { None }
+        if is_new_leap { self.pending_leap_ms() } else { None }
+    }
+
+    /// Sets the state's clock so that the time of day equals `wall`.
+    fn follow_wall_clocks(&mut self, log: ReplicatedTime, wall: Stamp, now: Instant) {
+        self.reference = ReferencePoint::new(wall.saturating_add_signed(-log.shift.ms), log, now);
+        self.has_agreed = true;
+        self.leap = None;
     }
 
     /// The shift that the log should have, if the wall clocks have leapt and the leap is accepted.
@@ -154,7 +173,8 @@ impl Timekeeper {
     fn accepts_leap(&self, off_ms: i64, now: Instant) -> bool {
         let has_persisted =
             self.leap.is_some_and(|leap| now.saturating_duration_since(leap.first_seen) >= CLOCK_LEAP_DEBOUNCE);
-        has_persisted || (!self.has_agreed && off_ms.abs() < YEAR_MS)
+        let skips_debounce = !self.has_agreed && off_ms.abs() < YEAR_MS;
+        has_persisted || skips_debounce
     }
 }
 
@@ -216,7 +236,7 @@ mod tests {
             cluster.wall_error_ms = leap;
             assert_eq!(cluster.error_after(18), 0, "{leap}: under 20 s, it may be a transient fault");
             cluster.wall_error_ms = 0;
-            assert_eq!(cluster.error_after(40), 0, "{leap}");
+            assert_eq!(cluster.error_after(40), 0, "{leap}: the fault has passed without a trace");
             cluster.wall_error_ms = leap;
             assert_eq!(cluster.error_after(24), leap / 1000, "{leap}: it has lasted");
             assert_eq!(cluster.log.clock / 1000, cluster.true_time() / 1000, "{leap}: the state's clock has not leapt");
@@ -226,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leap_after_a_cluster_restart_is_accepted_at_once_unless_it_is_years() {
+    fn a_leap_of_hours_after_a_cluster_restart_is_accepted_at_once() {
         for off in [8 * HOUR_MS, -9 * HOUR_MS] {
             let mut cluster =
                 TimekeeperSimulation::starting_with_state_clock(START_TIME_MS.saturating_add_signed(-off));
@@ -235,21 +255,28 @@ mod tests {
             assert_eq!(cluster.error_after(2), 0);
             assert!(!cluster.keeper.is_shift_pending(cluster.log, cluster.now));
         }
-        // A machine without a battery was off for a minute, and is in 1970 until a time server responds.
-        let mut cluster = TimekeeperSimulation::starting_with_state_clock(START_TIME_MS - 60_000);
-        cluster.wall_error_ms = -stamp_to_i64(START_TIME_MS);
-        assert_eq!(cluster.error_after(6), -60);
-        cluster.wall_error_ms = 0;
-        assert_eq!(cluster.error_after(2), 0);
     }
 
     #[test]
-    fn small_differences_are_corrected_and_below_level_4_the_stamps_follow_a_leap() {
+    fn a_leap_of_years_after_a_cluster_restart_is_debounced() {
+        // A machine without a battery was off for a minute, and is in 1970 until a time server responds.
+        let mut cluster = TimekeeperSimulation::starting_with_state_clock(START_TIME_MS - 60_000);
+        cluster.wall_error_ms = -stamp_to_i64(START_TIME_MS);
+        assert_eq!(cluster.error_after(6), -60, "the time of day continues from the log");
+        cluster.wall_error_ms = 0;
+        assert_eq!(cluster.error_after(2), 0, "the leap of a minute is accepted at once");
+    }
+
+    #[test]
+    fn a_small_difference_is_corrected_without_a_shift() {
         let mut cluster = TimekeeperSimulation::starting_with_state_clock(START_TIME_MS);
         cluster.wall_error_ms = 4000;
         assert_eq!(cluster.error_after(2), 4, "the time of day follows the wall clocks at once");
         assert_eq!(cluster.log.shift, Shift::default());
+    }
 
+    #[test]
+    fn below_level_4_the_stamps_follow_a_leap() {
         for leap in [HOUR_MS, -HOUR_MS] {
             let mut cluster = TimekeeperSimulation::starting_with_state_clock(START_TIME_MS);
             cluster.log.can_shift = false;

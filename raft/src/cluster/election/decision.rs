@@ -64,11 +64,12 @@ pub fn decide(
     let support_left = state.support_left(sample);
     state.timer = support_left.is_zero().then(|| advance_timer(state.timer, sample, now));
 
-    if state.timer.is_some_and(|timer| timer.time_left(sample).is_zero()) {
+    let has_timer_expired = state.timer.is_some_and(|timer| timer.time_left(sample).is_zero());
+    if has_timer_expired {
         state.timer = None;
         // After this long without a leader, even a node with a wrong clock may stand.
-        let is_leaderless = sample.since_contact.unwrap_or(now) >= WRONG_CLOCK_CAMPAIGN_DELAY;
-        if action.is_none() && eligibility.may_campaign(is_leaderless) {
+        let is_long_leaderless = sample.since_contact.unwrap_or(now) >= WRONG_CLOCK_CAMPAIGN_DELAY;
+        if action.is_none() && eligibility.may_campaign(is_long_leaderless) {
             action = Some(Action::RequestPreVotes);
         }
     }

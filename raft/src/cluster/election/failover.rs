@@ -49,41 +49,42 @@ pub struct Failover {
 #[derive(Clone, Copy, Debug)]
 struct Suspicion {
     leader: Vote,
-    is_polling: bool,
-    /// When to poll next. A poll that is still running finishes first.
-    poll_at: Option<Duration>,
+    poll: PollState,
     /// When this node stands, unless it has stood as rank 0 by then.
     pre_vote_at: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PollState {
+    DueAt(Duration),
+    Running,
+    /// A connection closed during the running poll, so the leader may have died after that poll reached it.
+    RunningButStale,
+    /// A majority has confirmed the loss.
+    Finished,
 }
 
 impl Failover {
     pub fn step(&mut self, sample: &Sample, eligibility: Eligibility, event: Event, now: Duration) -> Option<Action> {
         // Every early return ends the suspicion, because it is put back only at the end.
-        let current = self.suspicion.take().filter(|suspicion| suspicion.leader == sample.vote);
-        let has_leader_disconnected = matches!(event, Event::PeerDisconnected) && suspects_leader(sample);
-        let is_loss_confirmed = self.lost_leader == Some(sample.vote);
-        let mut suspicion = if has_leader_disconnected && !is_loss_confirmed {
-            Suspicion { poll_at: Some(now), ..current.unwrap_or_else(|| Suspicion::new(sample, now)) }
-        } else {
-            current?
-        };
+        let mut suspicion = self.take_or_start_suspicion(sample, &event, now)?;
         let is_long_leaderless = false;
         let may_campaign = eligibility.may_campaign(is_long_leaderless);
 
-        if let Event::Polled(poll) = event {
-            suspicion.is_polling = false;
-            match (poll.dial, rank_if_majority_agrees(sample, &poll.lost_by)) {
-                // `poll_at` is set if a connection closed during the poll, which makes this outcome stale.
-                (DialOutcome::Alive, _) if suspicion.poll_at.is_none() => return None,
+        if let Event::Polled(outcome) = event {
+            let is_outcome_current = matches!(suspicion.poll, PollState::Running | PollState::Finished);
+            match (outcome.dial, rank_if_majority_agrees(sample, &outcome.lost_by)) {
+                (DialOutcome::Alive, _) if is_outcome_current => return None,
                 (DialOutcome::Lost, Some(rank)) => {
                     self.lost_leader = Some(sample.vote);
                     if rank == 0 {
                         return may_campaign.then_some(Action::RequestVotes);
                     }
-                    suspicion.poll_at = None;
-                    suspicion.pre_vote_at = suspicion.pre_vote_at.min(now + sample.latency.election_round() * rank);
+                    let after_earlier_ranks = now + sample.latency.election_round() * rank;
+                    suspicion.pre_vote_at = suspicion.pre_vote_at.min(after_earlier_ranks);
+                    suspicion.poll = PollState::Finished;
                 }
-                _ => suspicion.poll_at = Some(now + FAILOVER_POLL_INTERVAL),
+                _ => suspicion.poll = PollState::DueAt(now + FAILOVER_POLL_INTERVAL),
             }
         }
 
@@ -93,11 +94,26 @@ impl Failover {
         }
         let is_poll_due = suspicion.next_poll().is_some_and(|at| now >= at);
         if is_poll_due {
-            suspicion.is_polling = true;
-            suspicion.poll_at = None;
+            suspicion.poll = PollState::Running;
         }
         self.suspicion = Some(suspicion);
         is_poll_due.then_some(Action::PollVoters)
+    }
+
+    /// Takes the suspicion of the current leader. If that leader has just disconnected, starts or renews it.
+    fn take_or_start_suspicion(&mut self, sample: &Sample, event: &Event, now: Duration) -> Option<Suspicion> {
+        let current = self.suspicion.take().filter(|suspicion| suspicion.leader == sample.vote);
+        let has_leader_disconnected = matches!(event, Event::PeerDisconnected) && suspects_leader(sample);
+        let is_loss_confirmed = self.lost_leader == Some(sample.vote);
+        if !has_leader_disconnected || is_loss_confirmed {
+            return current;
+        }
+        let mut suspicion = current.unwrap_or_else(|| Suspicion::new(sample, now));
+        suspicion.poll = match suspicion.poll {
+            PollState::Running | PollState::RunningButStale => PollState::RunningButStale,
+            PollState::DueAt(_) | PollState::Finished => PollState::DueAt(now),
+        };
+        Some(suspicion)
     }
 
     pub fn next_deadline(&self) -> Option<Duration> {
@@ -147,11 +163,14 @@ impl Suspicion {
         let round = sample.latency.election_round();
         // Allow an extra half round, because the others may have heard from the leader a moment later.
         let pre_vote_at = now + lease_left + round / 2 + round * rank;
-        Self { leader: sample.vote, is_polling: false, poll_at: None, pre_vote_at }
+        Self { leader: sample.vote, poll: PollState::DueAt(now), pre_vote_at }
     }
 
     fn next_poll(&self) -> Option<Duration> {
-        if self.is_polling { None } else { self.poll_at }
+        match self.poll {
+            PollState::DueAt(at) => Some(at),
+            PollState::Running | PollState::RunningButStale | PollState::Finished => None,
+        }
     }
 }
 

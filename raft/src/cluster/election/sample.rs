@@ -95,8 +95,8 @@ impl Sample {
 }
 
 impl Eligibility {
-    /// True if this node may stand. After a while without a leader (`is_leaderless`), a wrong clock is no obstacle.
-    pub fn may_campaign(&self, is_leaderless: bool) -> bool {
-        !self.leads && self.has_known_commits && self.unfit.is_none_or(|why| why.may_campaign(is_leaderless))
+    /// True if this node may stand. After a long time without a leader, a wrong clock is no obstacle.
+    pub fn may_campaign(&self, is_long_leaderless: bool) -> bool {
+        !self.leads && self.has_known_commits && self.unfit.is_none_or(|why| why.may_campaign(is_long_leaderless))
     }
 }

@@ -86,14 +86,14 @@ impl Cluster {
             ("kill", []) => self.kill(id),
             ("start", []) if self.nodes[&id].is_dead => self.start(id),
             ("start", []) => {}
-            ("pause", []) => self.node(id).is_paused = true,
-            ("resume", []) => self.node(id).is_paused = false,
-            ("sync", [time]) => self.node(id).sync = millis(time)?,
-            ("append", []) => self.node(id).last_entry.index += 1,
-            ("random", [percent]) => self.node(id).fixed_random = Some(percent.parse::<f64>()? / 100.0),
-            ("random", []) => self.node(id).fixed_random = None,
-            ("unfit", ["clock"]) => self.node(id).unfit = Some(UnfitToLead::WrongClock),
-            ("unfit", ["diverged"]) => self.node(id).unfit = Some(UnfitToLead::Diverged),
+            ("pause", []) => self.node_mut(id).is_paused = true,
+            ("resume", []) => self.node_mut(id).is_paused = false,
+            ("sync", [time]) => self.node_mut(id).sync_time = millis(time)?,
+            ("append", []) => self.node_mut(id).last_entry.index += 1,
+            ("random", [percent]) => self.node_mut(id).fixed_random = Some(percent.parse::<f64>()? / 100.0),
+            ("random", []) => self.node_mut(id).fixed_random = None,
+            ("unfit", ["clock"]) => self.node_mut(id).unfit = Some(UnfitToLead::WrongClock),
+            ("unfit", ["diverged"]) => self.node_mut(id).unfit = Some(UnfitToLead::Diverged),
             _ => return Err(format!("unknown command {command} {words:?}").into()),
         }
         Ok(())

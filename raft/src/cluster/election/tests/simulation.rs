@@ -45,7 +45,7 @@ enum Message {
     },
     PreVoteResponse {
         requested: Vote,
-        vote: Vote,
+        responder_vote: Vote,
         is_granted: bool,
     },
     Vote {
@@ -86,7 +86,7 @@ struct InFlight {
 pub struct Node {
     pub vote: Vote,
     pub last_entry: LogId,
-    pub sync: Duration,
+    pub sync_time: Duration,
     pub unfit: Option<UnfitToLead>,
     /// Replaces the random number in its election timers.
     pub fixed_random: Option<f64>,
@@ -99,13 +99,13 @@ pub struct Node {
 /// Everything that a node loses when it is killed.
 #[derive(Default)]
 struct Process {
-    state: State,
+    election: State,
     started_at: Duration,
     wakes_at: Duration,
     last_contact_at: Option<Duration>,
     vote_synced_at: Option<Duration>,
     leads_since: Option<Duration>,
-    disconnected: BTreeSet<NodeId>,
+    disconnected_peers: BTreeSet<NodeId>,
     /// Empty unless a pre-vote is running.
     pre_votes: BTreeSet<NodeId>,
     votes: BTreeSet<NodeId>,
@@ -119,6 +119,11 @@ struct RunningPoll {
     awaited: BTreeSet<NodeId>,
     dial_ends_at: Duration,
     deadline: Duration,
+}
+
+struct Dial {
+    outcome: DialOutcome,
+    time: Duration,
 }
 
 pub struct Cluster {
@@ -158,7 +163,7 @@ impl Cluster {
         let node = |id| Node {
             vote: Vote::new_committed(term, leader),
             last_entry: entry(term, 1),
-            sync: STEP,
+            sync_time: STEP,
             unfit: None,
             fixed_random: None,
             is_dead: false,
@@ -183,7 +188,7 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    pub fn node(&mut self, id: NodeId) -> &mut Node {
+    pub fn node_mut(&mut self, id: NodeId) -> &mut Node {
         self.nodes.get_mut(&id).expect("a node of the cluster")
     }
 
@@ -191,13 +196,13 @@ impl Cluster {
         for to in self.ids() {
             self.disconnect(id, to);
         }
-        self.node(id).is_dead = true;
-        self.node(id).process = Process::default();
+        self.node_mut(id).is_dead = true;
+        self.node_mut(id).process = Process::default();
     }
 
     pub fn start(&mut self, id: NodeId) {
-        self.node(id).is_dead = false;
-        self.node(id).process.started_at = self.now;
+        self.node_mut(id).is_dead = false;
+        self.node_mut(id).process.started_at = self.now;
     }
 
     pub fn disconnect(&mut self, from: NodeId, to: NodeId) {
@@ -208,11 +213,11 @@ impl Cluster {
     pub fn measure_latency(&mut self) {
         for id in self.ids() {
             let latency_to = |(other, node): (&NodeId, &Node)| {
-                let (_, dial_time) = self.dial(id, *other);
-                Latency { round_trip: if *other == id { Duration::ZERO } else { dial_time }, sync: node.sync }
+                let round_trip = if *other == id { Duration::ZERO } else { self.dial(id, *other).time };
+                Latency { round_trip, sync: node.sync_time }
             };
             let latencies: Vec<_> = self.nodes.iter().map(latency_to).collect();
-            self.node(id).latency = Latency::of_quorum(latencies.len(), &latencies);
+            self.node_mut(id).latency = Latency::of_quorum(latencies.len(), &latencies);
         }
     }
 
@@ -246,7 +251,7 @@ impl Cluster {
         let is_tick = |period: Duration| now.as_millis().is_multiple_of(period.as_millis());
         let has_ended =
             |poll: &mut RunningPoll| now >= poll.deadline || (now >= poll.dial_ends_at && poll.awaited.is_empty());
-        if let Some(poll) = self.node(id).process.poll.take_if(has_ended) {
+        if let Some(poll) = self.node_mut(id).process.poll.take_if(has_ended) {
             self.decide(id, Event::Polled(poll.outcome));
         }
         if now >= self.nodes[&id].process.wakes_at || is_tick(ELECTION_TIMEOUT) {
@@ -268,7 +273,7 @@ impl Cluster {
             vote: node.vote,
             last_entry: Some(node.last_entry),
             voter_sets: self.voter_sets.clone(),
-            is_leader_disconnected: node.process.disconnected.contains(&node.vote.leader_id().voted_for),
+            is_leader_disconnected: node.process.disconnected_peers.contains(&node.vote.leader_id().voted_for),
             since_contact: node.process.last_contact_at.map(|at| self.now - at),
             since_vote: node.process.vote_synced_at.map(|at| self.now.saturating_sub(at)),
             latency: node.latency,
@@ -280,12 +285,12 @@ impl Cluster {
     fn decide(&mut self, id: NodeId, event: Event) {
         let sample = self.sample(id);
         let now = self.now;
-        let node = self.node(id);
+        let node = self.node_mut(id);
         let eligibility = Eligibility { leads: node.leads(), unfit: node.unfit, has_known_commits: true };
         let process = &mut node.process;
-        let (state, decision) = decide(process.state, &sample, eligibility, event, now - process.started_at);
+        let (election, decision) = decide(process.election, &sample, eligibility, event, now - process.started_at);
         assert!(!decision.wait.is_zero(), "the election task would spin");
-        process.state = state;
+        process.election = election;
         process.wakes_at = now + decision.wait;
         match decision.action {
             Some(Action::PollVoters) => self.poll_voters(&sample),
@@ -303,30 +308,31 @@ impl Cluster {
         self.record(id, format!("asks who has lost {}", name(leader.voted_for)));
         let mut awaited = sample.voters();
         awaited.retain(|other| {
-            let (outcome, _) = self.dial(id, *other);
-            let fails_at_once = outcome == DialOutcome::Lost;
+            let fails_at_once = self.dial(id, *other).outcome == DialOutcome::Lost;
             *other != id && *other != leader.voted_for && !fails_at_once
         });
         for to in &awaited {
             self.send(id, *to, Message::HasLost { term: leader.term });
         }
-        let (dial, dial_time) = self.dial(id, leader.voted_for);
-        self.node(id).process.poll = Some(RunningPoll {
-            outcome: LossPoll { dial, lost_by: Vec::new() },
+        let leader_dial = self.dial(id, leader.voted_for);
+        self.node_mut(id).process.poll = Some(RunningPoll {
+            outcome: LossPoll { dial: leader_dial.outcome, lost_by: Vec::new() },
             awaited,
-            dial_ends_at: self.now + dial_time,
-            deadline: self.now + poll_timeout(sample.latency).max(dial_time),
+            dial_ends_at: self.now + leader_dial.time,
+            deadline: self.now + poll_timeout(sample.latency).max(leader_dial.time),
         });
     }
 
-    fn dial(&self, from: NodeId, to: NodeId) -> (DialOutcome, Duration) {
+    /// Predicts a connection attempt from the current links, without sending a message.
+    fn dial(&self, from: NodeId, to: NodeId) -> Dial {
         let target = &self.nodes[&to];
-        match (self.link(from, to), self.link(to, from)) {
+        let (outcome, time) = match (self.link(from, to), self.link(to, from)) {
             (Link::Refuses, _) => (DialOutcome::Lost, STEP),
             (Link::Delays(there), Link::Delays(back)) if target.is_dead => (DialOutcome::Lost, there + back),
             (Link::Delays(there), Link::Delays(back)) if !target.is_paused => (DialOutcome::Alive, there + back),
             _ => (DialOutcome::Unknown, dial_timeout(self.nodes[&from].latency)),
-        }
+        };
+        Dial { outcome, time }
     }
 
     fn request_pre_votes(&mut self, id: NodeId) {
@@ -334,12 +340,12 @@ impl Cluster {
         let vote = self.next_vote(id);
         let last_entry = self.nodes[&id].last_entry;
         self.send_to_others(id, Duration::ZERO, Message::PreVote { vote, last_entry });
-        self.node(id).process.pre_votes.clear();
+        self.node_mut(id).process.pre_votes.clear();
         self.count_pre_vote(id, id);
     }
 
     fn count_pre_vote(&mut self, id: NodeId, voter: NodeId) {
-        self.node(id).process.pre_votes.insert(voter);
+        self.node_mut(id).process.pre_votes.insert(voter);
         if self.is_quorum(&self.nodes[&id].process.pre_votes) {
             self.request_votes(id);
         }
@@ -355,7 +361,7 @@ impl Cluster {
     }
 
     fn count_vote(&mut self, id: NodeId, voter: NodeId) {
-        self.node(id).process.votes.insert(voter);
+        self.node_mut(id).process.votes.insert(voter);
         if !self.is_quorum(&self.nodes[&id].process.votes) {
             return;
         }
@@ -363,7 +369,7 @@ impl Cluster {
         let now = self.now;
         self.record(id, format!("leads in term {term}"));
         self.accept_vote(id, Vote::new_committed(term, id));
-        let node = self.node(id);
+        let node = self.node_mut(id);
         node.last_entry = entry(term, node.last_entry.index + 1); // A new leader appends a blank entry.
         node.process.leads_since = Some(now);
         node.process.last_contact_at = None;
@@ -377,44 +383,32 @@ impl Cluster {
 
     /// A leader's last contact is the send time of the newest heartbeat that a quorum has acknowledged.
     fn count_ack(&mut self, id: NodeId, follower: NodeId, sent_at: Duration) {
-        self.node(id).process.acks.insert(follower, sent_at);
+        self.node_mut(id).process.acks.insert(follower, sent_at);
         let Process { acks, last_contact_at, .. } = &self.nodes[&id].process;
         let acked = acks.iter().filter(|(_, at)| **at >= sent_at).map(|(other, _)| *other);
         if self.is_quorum(&acked.chain([id]).collect()) {
-            self.node(id).process.last_contact_at = Some(sent_at).max(*last_contact_at);
+            self.node_mut(id).process.last_contact_at = Some(sent_at).max(*last_contact_at);
         }
     }
 
     fn receive(&mut self, id: NodeId, from: NodeId, message: Message) {
-        self.node(id).process.disconnected.remove(&from);
+        self.node_mut(id).process.disconnected_peers.remove(&from);
         let sample = self.sample(id);
-        let state = self.nodes[&id].process.state;
         match message {
-            Message::PreVote { vote, last_entry } => {
-                let is_granted = state.grants_pre_vote(&sample, vote, Some(last_entry));
-                if !is_granted {
-                    self.record(id, format!("refuses the pre-vote of {}", name(from)));
-                }
-                self.send(id, from, Message::PreVoteResponse { requested: vote, vote: sample.vote, is_granted });
-            }
+            Message::PreVote { vote, last_entry } => self.respond_to_pre_vote(&sample, from, vote, last_entry),
             Message::PreVoteResponse { requested, is_granted: true, .. } => {
                 let is_pre_voting = !self.nodes[&id].process.pre_votes.is_empty();
                 if is_pre_voting && requested == self.next_vote(id) {
                     self.count_pre_vote(id, from);
                 }
             }
-            Message::Vote { vote, last_entry } => {
-                let is_granted = Some(last_entry) >= sample.last_entry && self.accept_vote(id, vote);
-                let verb = if is_granted { "votes for" } else { "refuses" };
-                self.record(id, format!("{verb} {} in term {}", name(from), vote.leader_id().term));
-                self.send_after_sync(id, from, Message::VoteResponse { vote: self.nodes[&id].vote, is_granted });
-            }
+            Message::Vote { vote, last_entry } => self.respond_to_vote(id, from, vote, last_entry),
             Message::VoteResponse { vote, is_granted: true } if vote == sample.vote => self.count_vote(id, from),
             Message::Heartbeat { vote, last_entry, sent_at } => {
                 if self.accept_vote(id, vote) {
-                    self.node(id).process.state.record_leader_request(vote);
-                    self.node(id).process.last_contact_at = Some(self.now);
-                    self.node(id).last_entry = last_entry;
+                    self.node_mut(id).process.election.record_leader_request(vote);
+                    self.node_mut(id).process.last_contact_at = Some(self.now);
+                    self.node_mut(id).last_entry = last_entry;
                 }
                 self.send(id, from, Message::HeartbeatResponse { vote: self.nodes[&id].vote, sent_at });
             }
@@ -422,54 +416,77 @@ impl Cluster {
                 self.count_ack(id, from, sent_at)
             }
             // Any other response is a refusal or is stale, and matters only if it reveals a higher vote.
-            Message::PreVoteResponse { vote, .. }
+            Message::PreVoteResponse { responder_vote: vote, .. }
             | Message::VoteResponse { vote, .. }
             | Message::HeartbeatResponse { vote, .. } => {
                 if vote.leader_id() > sample.vote.leader_id() {
                     self.accept_vote(id, Vote { committed: false, ..vote });
                 }
             }
-            Message::HasLost { term } => {
-                let (outcome, time) = match state.loss_response(&sample, term) {
-                    LossResponse::Lost => (DialOutcome::Lost, Duration::ZERO),
-                    LossResponse::NotLost => (DialOutcome::Alive, Duration::ZERO),
-                    LossResponse::LostIfDialFails => self.dial(id, sample.vote.leader_id().voted_for),
-                };
-                let last_index = (outcome == DialOutcome::Lost).then(|| sample.last_index());
-                self.send_after(time, id, from, Message::HasLostResponse { last_index });
-            }
+            Message::HasLost { term } => self.respond_to_poll(&sample, from, term),
             Message::HasLostResponse { last_index } => {
-                if let Some(poll) = &mut self.node(id).process.poll
+                if let Some(poll) = &mut self.node_mut(id).process.poll
                     && poll.awaited.remove(&from)
                 {
                     poll.outcome.lost_by.extend(last_index.map(|index| (from, index)));
                 }
             }
             Message::Disconnect => {
-                self.node(id).process.disconnected.insert(from);
+                self.node_mut(id).process.disconnected_peers.insert(from);
                 self.decide(id, Event::PeerDisconnected);
             }
         }
     }
 
-    /// Stores a vote unless the node has a higher one, or one for another candidate of that term.
+    fn respond_to_pre_vote(&mut self, sample: &Sample, candidate: NodeId, requested: Vote, last_entry: LogId) {
+        let id = sample.node;
+        let is_granted = self.nodes[&id].process.election.grants_pre_vote(sample, requested, Some(last_entry));
+        if !is_granted {
+            self.record(id, format!("refuses the pre-vote of {}", name(candidate)));
+        }
+        self.send(id, candidate, Message::PreVoteResponse { requested, responder_vote: sample.vote, is_granted });
+    }
+
+    fn respond_to_vote(&mut self, id: NodeId, candidate: NodeId, requested: Vote, last_entry: LogId) {
+        let is_log_up_to_date = last_entry >= self.nodes[&id].last_entry;
+        let is_granted = is_log_up_to_date && self.accept_vote(id, requested);
+        let verb = if is_granted { "votes for" } else { "refuses" };
+        self.record(id, format!("{verb} {} in term {}", name(candidate), requested.leader_id().term));
+        self.send_after_sync(id, candidate, Message::VoteResponse { vote: self.nodes[&id].vote, is_granted });
+    }
+
+    fn respond_to_poll(&mut self, sample: &Sample, poller: NodeId, term: u64) {
+        let id = sample.node;
+        let (is_lost, delay) = match self.nodes[&id].process.election.loss_response(sample, term) {
+            LossResponse::Lost => (true, Duration::ZERO),
+            LossResponse::NotLost => (false, Duration::ZERO),
+            LossResponse::LostIfDialFails => {
+                let dial = self.dial(id, sample.vote.leader_id().voted_for);
+                (dial.outcome == DialOutcome::Lost, dial.time)
+            }
+        };
+        let last_index = is_lost.then(|| sample.last_index());
+        self.send_after(delay, id, poller, Message::HasLostResponse { last_index });
+    }
+
+    /// Stores a vote, or returns false if the node has a higher one, or one for another candidate of that term.
     fn accept_vote(&mut self, id: NodeId, vote: Vote) -> bool {
         let before = self.nodes[&id].vote;
         let sync_begins = self.now + self.sync_left(id);
         if vote > before {
-            if self.node(id).process.leads_since.take().is_some() {
+            if self.node_mut(id).process.leads_since.take().is_some() {
                 self.record(id, "steps down".to_owned());
             }
-            let node = self.node(id);
+            let node = self.node_mut(id);
             // Learning that the stored candidate has won needs no sync.
-            let sync = if vote.leader_id() == before.leader_id() { Duration::ZERO } else { node.sync };
+            let sync_time = if vote.leader_id() == before.leader_id() { Duration::ZERO } else { node.sync_time };
             node.vote = vote;
-            node.process.vote_synced_at = Some(sync_begins + sync);
+            node.process.vote_synced_at = Some(sync_begins + sync_time);
             node.process.votes.clear();
         }
         let is_accepted = vote >= before;
         if is_accepted {
-            self.node(id).process.pre_votes.clear();
+            self.node_mut(id).process.pre_votes.clear();
         }
         is_accepted
     }
