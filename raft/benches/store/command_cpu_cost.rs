@@ -21,7 +21,6 @@ pub struct CommandCpuCost {
     pub apply: f64,
 }
 
-/// Measures joins by `USER_COUNT` users, using the load generator's commands.
 pub fn measure_join_cpu_cost(batches: u64) -> CommandCpuCost {
     let mut state = State::default();
     let mut sequence = 1;

@@ -196,7 +196,6 @@ pub fn open_session_command(i: u64) -> Command {
     Command::Open { sid: nth_sid(i), ns: bench_namespace(), user: nth_user(i), guest: false, pid: nth_pid(i) }
 }
 
-/// The `round`-th join of a user.
 pub fn join_room_command(user: u64, round: u64) -> Command {
     Command::Join { by: nth_session_epoch(user), room: nth_room(user + round * ROOM_STRIDE) }
 }

@@ -1,7 +1,7 @@
 //! Benchmarks the store with three node processes on one machine and real disk syncs.
 //!
 //! ```text
-//! cargo bench -p moim-raft --bench store [-- [--quick] [--json] [ROW..]]
+//! cargo bench -p moim-raft --bench store [-- [--quick] [--json] [SCENARIO..]]
 //! ```
 //!
 //! Results depend on the machine and its load, so each figure is printed with its limit and with a raw baseline
@@ -10,9 +10,9 @@
 //! Each node is a child process that generates its own load on request, and responds with named figures. For example,
 //! `join FIRST_SESSION SESSIONS PROPOSERS MS` returns `done`, `failed`, `rate` and latencies in microseconds.
 //!
-//! The rows are `alone`, `one`, `far`, `encrypted`, `join`, `session`, `transfer`, `kill` and `etcd` (if installed).
-//! All run by default, and `--quick` shortens them. Each row starts a new cluster, whose nodes must end up with the
-//! same state.
+//! The scenarios are `alone`, `one`, `far`, `encrypted`, `join`, `session`, `transfer`, `kill` and `etcd` (if
+//! installed). All run by default, and `--quick` shortens them. Each starts a new cluster, whose nodes must end up with
+//! the same state.
 
 mod child_node;
 mod command_cpu_cost;
@@ -85,6 +85,7 @@ struct RoundLatencies {
     round_trip: f64,
 }
 
+/// A cluster whose leader has `SESSION_COUNT` open sessions.
 struct JoinTarget {
     cluster: BenchCluster,
     leader: usize,

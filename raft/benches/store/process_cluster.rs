@@ -23,7 +23,6 @@ const CPU_TICKS_PER_SECOND: f64 = 100.0;
 
 pub struct BenchCluster {
     dir: TempDir,
-    /// Each node's listen address.
     listen: Vec<String>,
     /// The address that each node's peers dial, which may be a delay proxy.
     peers: Vec<String>,
@@ -72,7 +71,6 @@ impl BenchCluster {
         cluster
     }
 
-    /// Sends a node its own address and those of the others.
     fn send_addresses(&mut self, i: usize) {
         let peers = format!("{} {}", self.peers[i], self.peers.join(","));
         self.nodes[i].write_line(&peers);

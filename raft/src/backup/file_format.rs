@@ -113,8 +113,7 @@ impl Backup {
         Ok(Self { path: name.to_owned(), file: input.into_inner(), about, rows_offset })
     }
 
-    /// Like [`Backup::from_file`], for a stream. A restore reads the rows twice, so they are copied to the empty
-    /// `spool`.
+    /// Like [`Backup::from_file`], for a stream. A restore reads the rows twice, so they go to the empty `spool` file.
     #[doc(hidden)]
     pub fn from_stream(mut input: impl BufRead, name: &Path, mut spool: File) -> Result<Self> {
         let about = read_preamble(&mut input, name)?;

@@ -238,7 +238,8 @@ impl SurvivingNode {
                 snapshots.newest_header().and_then(|(path, _)| path.metadata().ok()).map_or(0, |file| file.len());
             check_space_for_node(&directory.path, snapshot_bytes + log.entry_bytes())?;
 
-            // The replay starts from a snapshot. The checkpoint is all committed, so taking one is harmless.
+            // The log is applied on top of the newest snapshot, so bring that up to the checkpoint first. This is
+            // harmless to the old node, because the checkpoint holds only committed entries.
             let snapshot_index = snapshots.newest_header().and_then(|(_, point)| point.index());
             let checkpoint_index = initial_state.point.as_ref().and_then(|point| point.index());
             if checkpoint_index > snapshot_index {
@@ -282,6 +283,7 @@ fn read_meta_row<T: DeserializeOwned + Default>(kv: &Kv, name: &str) -> Result<T
 /// Applies the whole log on top of the newest snapshot, in `scratch`. Returns the path of a snapshot of the result.
 async fn apply_log_to_snapshot(log: &Log, snapshots: Snapshots, scratch: &Path) -> Result<PathBuf> {
     let state = scratch.join("state");
+    // `state` is empty, so opening it loads the old node's newest snapshot.
     let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &snapshots));
     let (checkpoints, loaded) = opening.await.map_err(Error::fatal)??;
     let applied = loaded.point.as_ref().and_then(|point| point.applied).map(LogId::from);

@@ -117,7 +117,7 @@ pub struct DurableRows {
     guests: BTreeSet<Vec<u8>>,
     /// Number of guests in each room, by `ns\0room\0`.
     guests_per_room: BTreeMap<Vec<u8>, u64>,
-    /// Rooms that are empty once sessions and guests are removed.
+    /// Rooms that are empty once sessions and guests are removed. Only the end of the first pass fills this in.
     empty_rooms: EmptyRooms,
     checksum_without_meta: KvChecksum,
     pub counts: BackupCounts,
@@ -195,7 +195,7 @@ impl DurableRows {
     }
 
     /// Processes a row in the first pass. Sessions sort before members, and members before rooms, so guests are known
-    /// in time. A room stays in `maybe_empty` only until a later table shows that it has content.
+    /// in time.
     fn scan_row(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
         if is_key_in_table(key, Table::Meta) {
             if !NODE_META_KEYS.iter().any(|name| *keys::meta_row_key(name) == *key) {
@@ -238,8 +238,9 @@ impl DurableRows {
         Ok(())
     }
 
-    /// Drops empty rooms, as the state would. The `swept` row holds the last trimmed position of any deleted room.
+    /// Drops empty rooms, as the state would, and subtracts their rows, which the first pass has already counted.
     fn exclude_empty_rooms(&mut self, empty_rooms: EmptyRooms) -> Result<()> {
+        // The `swept` row holds the last trimmed position of any deleted room.
         let mut swept: Position = self.read_meta("swept")?.unwrap_or_default();
         for room in empty_rooms.values() {
             let sum = &mut self.checksum_without_meta;

@@ -1,4 +1,5 @@
-//! The task that sends this node's batches to the leader.
+//! The task that starts each incarnation of this node and sends its batches to the leader. The leader's side is
+//! [`stamp_and_append_batch`].
 //!
 //! Batches are pipelined within a [`BatchWindow`]. After a failure or a leader change, the oldest batch is retried
 //! alone until this node has applied it, and then the later ones are resent (go-back-N).
@@ -97,7 +98,6 @@ impl BatchSender {
         Error::refused(NODE_REMOVED_MESSAGE)
     }
 
-    /// Runs one incarnation, from its first command to its end.
     async fn run_incarnation(&self) -> Result<()> {
         let is_first_in_process = self.proposals.incarnation() == 0;
         let is_cold = is_first_in_process && self.rollback.wait_until_passed().await == Start::Cold;
@@ -134,7 +134,7 @@ impl BatchSender {
         // `unconstrained` keeps an attempt from yielding before it sends its batch, or a later one would overtake it.
         let attempt = |batch: Arc<Batch>| {
             unconstrained(async move {
-                // If the error is fatal, the retry reports it.
+                // A failed batch stays unapplied and is retried. If the error is fatal, that retry reports it.
                 _ = self.send_once(&batch).await;
                 batch.sequence
             })

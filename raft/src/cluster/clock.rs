@@ -111,8 +111,7 @@ impl Clock {
         time
     }
 
-    /// The command that makes the cluster follow a leap of all wall clocks, if one is due. `seen` fences off a late
-    /// one.
+    /// The command that makes the cluster follow a leap of all wall clocks, if one is due. `seen` fences a late one.
     pub fn due_shift_command(&self) -> Option<Command> {
         self.with_timekeeper(|timekeeper, replicated, now| {
             let ms = timekeeper.due_shift(replicated, now)?;
@@ -146,7 +145,7 @@ impl Clock {
         }
     }
 
-    /// Compares the clocks once. Keeps the previous result if no majority responds.
+    /// Compares the clocks once, and passes the trusted time to the timekeeper. Without a median, nothing changes.
     pub async fn compare_clocks(&self) {
         let voters = self.consensus.voters();
         let at = Instant::now();

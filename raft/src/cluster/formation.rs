@@ -64,7 +64,7 @@ const FORMATION_ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FormationOutcome {
-    /// This node is the founder. Raft has to be initialised with these members now.
+    /// This node is to *found* the cluster, by initialising Raft with these members now.
     Found { cluster: ClusterId, members: FoundingMembers },
     /// This node is in the cluster: as one of its first voters, as a learner that was just added, or since an earlier
     /// start.
@@ -295,7 +295,7 @@ impl Formation {
         Ok(has_settled.then_some(FormationOutcome::Found { cluster, members }))
     }
 
-    /// Stores this node's proposal, reusing the cluster id if it still holds one. `None` if it is bound elsewhere.
+    /// Step 1: stores this node's proposal, reusing the cluster id if it still holds one. `None` if bound elsewhere.
     fn store_proposal(&self, members: &FoundingMembers) -> Result<Option<ClusterId>> {
         let mut identity = self.local.identity();
         self.check_may_form(&identity)?;
@@ -347,6 +347,7 @@ impl Formation {
         let mut identity = self.local.identity();
         self.check_may_form(&identity)?;
         match identity.cluster_binding() {
+            // The founder may repeat or revise its proposal.
             ClusterBinding::Proposed { founder, .. } if *founder == from => {}
             ClusterBinding::Proposed { cluster, founder, .. } if *founder != me => {
                 return Err(Error::refused(format!("has agreed to cluster {cluster} of node {founder:016x}")));

@@ -1,6 +1,7 @@
 //! Reads a backup room by room for an export, as a merge join over the tables whose keys begin with a room.
 //!
-//! Each table has one cursor, which only moves forward and skips the rows that nobody asks for.
+//! Each table has one cursor, which only moves forward and skips the rows that nobody asks for. A key's first byte
+//! names its table, and so selects the cursor.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 

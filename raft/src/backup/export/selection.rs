@@ -25,7 +25,8 @@ pub struct ExportSelection {
     pub user: Option<User>,
 }
 
-/// Forwards the selected records to `write`, and drops the rest.
+/// Forwards the selected records to `write`, and drops the rest. The caller adds the bans and then the memberships,
+/// and afterwards pushes the rooms, the user items and the bans, in that order.
 pub struct RecordFilter<'a> {
     selection: &'a ExportSelection,
     write: &'a mut dyn FnMut(ExportRecord) -> Result<()>,

@@ -110,7 +110,8 @@ impl Timekeeper {
         (clock > 0).then(|| clock.saturating_add_signed(log.shift.ms))
     }
 
-    /// Records that the wall clocks show `wall`. Returns a leap that is new and not accepted yet.
+    /// Records that the wall clocks show `wall`, and corrects a small difference. Returns the length of a new leap
+    /// that must be debounced.
     pub fn observe_wall_clock(&mut self, log: ReplicatedTime, wall: Stamp, now: Instant) -> Option<i64> {
         self.last_wall = Some((wall, now));
         let off_ms = match self.state_clock(log, now) {
@@ -211,8 +212,7 @@ mod tests {
             START_TIME_MS + elapsed_ms(self.begun, self.now)
         }
 
-        /// Compares the clocks every two seconds and follows accepted leaps. Returns the time of day's error in
-        /// seconds.
+        /// Runs for `seconds`, comparing the clocks every 2 s. Returns the time of day's error in seconds.
         fn error_after(&mut self, seconds: u64) -> i64 {
             for _ in 0..seconds / 2 {
                 self.now += Duration::from_secs(2);

@@ -77,6 +77,7 @@ pub fn decide(
     let timer_wait = match state.timer {
         // Make the last step exact. Timers rounded to whole ticks would often expire together and split the vote.
         Some(timer) => timer.time_left(sample).min(ELECTION_TICK),
+        // The timer has just expired, and the next decision restarts it.
         None if support_left.is_zero() => ELECTION_TICK,
         None => support_left,
     };

@@ -103,6 +103,7 @@ struct Process {
     started_at: Duration,
     wakes_at: Duration,
     last_contact_at: Option<Duration>,
+    /// In the future while the sync is running.
     vote_synced_at: Option<Duration>,
     leads_since: Option<Duration>,
     disconnected_peers: BTreeSet<NodeId>,
@@ -239,7 +240,7 @@ impl Cluster {
         }
     }
 
-    /// openraft handles no message while it syncs a vote.
+    /// Messages wait while their receiver is paused. Those that openraft handles also wait while it syncs a vote.
     fn is_deliverable(&self, InFlight { to, arrives_at, message, .. }: &InFlight) -> bool {
         let needs_openraft =
             matches!(message, Message::Vote { .. } | Message::VoteResponse { .. } | Message::PreVoteResponse { .. });
@@ -357,6 +358,7 @@ impl Cluster {
         self.record(id, format!("stands in term {}", vote.leader_id().term));
         self.accept_vote(id, vote);
         self.send_to_others(id, self.sync_left(id), Message::Vote { vote, last_entry });
+        // The candidate's own vote arrives like any other, so it counts only once it is synced.
         self.send_after_sync(id, id, Message::VoteResponse { vote, is_granted: true });
     }
 
