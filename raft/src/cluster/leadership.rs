@@ -70,6 +70,11 @@ impl fmt::Display for UnfitToLead {
     }
 }
 
+struct DueTransfer {
+    why: String,
+    retry_delay: Duration,
+}
+
 pub(crate) struct Leadership {
     pub local: Arc<LocalNode>,
     pub consensus: RaftHandle,
@@ -117,18 +122,12 @@ impl Leadership {
         loop {
             let unfit = self.unfit_reason(self.local.node());
             let leads = self.consensus.leading_term().is_some();
-            let is_leaderless = true; // As the cluster would be after a failed transfer.
-            let may_stand_again = unfit.is_none_or(|why| why.may_campaign(is_leaderless));
+            // A failed transfer leaves the cluster without a leader.
+            let leaderless = true;
+            let may_stand_again = unfit.is_none_or(|why| why.may_campaign(leaderless));
             self.enable_openraft_election_timer(leads && may_stand_again);
 
-            let (transfer_reason, retry_delay) = match unfit {
-                Some(why) => (Some(why.to_string()), UNFIT_LEADER_RETRY_DELAY),
-                None if leads && !self.consensus.is_voter(self.local.node()) => {
-                    (Some("it is no longer a voter".to_owned()), UNFIT_LEADER_RETRY_DELAY)
-                }
-                None => (self.consensus.space.full_reason(), FULL_DISK_LEADER_RETRY_DELAY),
-            };
-            if let Some(why) = transfer_reason
+            if let Some(DueTransfer { why, retry_delay }) = self.due_transfer(unfit, leads)
                 && leads
                 && last_transfer.is_none_or(|at| at.elapsed() >= retry_delay)
             {
@@ -138,6 +137,18 @@ impl Leadership {
             }
             next_tick(LEADER_FITNESS_INTERVAL).await;
         }
+    }
+
+    fn due_transfer(&self, unfit: Option<UnfitToLead>, leads: bool) -> Option<DueTransfer> {
+        if let Some(why) = unfit {
+            return Some(DueTransfer { why: why.to_string(), retry_delay: UNFIT_LEADER_RETRY_DELAY });
+        }
+        if leads && !self.consensus.is_voter(self.local.node()) {
+            let why = "it is no longer a voter".to_owned();
+            return Some(DueTransfer { why, retry_delay: UNFIT_LEADER_RETRY_DELAY });
+        }
+        let why = self.consensus.space.full_reason()?;
+        Some(DueTransfer { why, retry_delay: FULL_DISK_LEADER_RETRY_DELAY })
     }
 
     /// A leader accepts no writes after a failed transfer until it is elected again, and no other node may be able to
@@ -238,8 +249,8 @@ impl Leadership {
         let availabilities = self.replica.read(|state| state.availabilities());
         let (leaving, staying): (Vec<_>, Vec<_>) =
             candidates.partition(|id| availabilities.get(id) == Some(&Availability::Leaving));
-        let best = if staying.is_empty() { leaving } else { staying };
-        first_in_succession_order(me, best.into_iter().map(|id| (id, lags.get(&id).copied())))
+        let preferred = if staying.is_empty() { leaving } else { staying };
+        first_in_succession_order(me, preferred.into_iter().map(|id| (id, lags.get(&id).copied())))
     }
 }
 
@@ -250,7 +261,8 @@ fn first_in_succession_order(leader: NodeId, voters: impl Iterator<Item = (NodeI
 /// Orders the successors of `leader`, least lag first. Among equals, leadership rotates by id, so that each is tried if
 /// those before it fail.
 pub(super) fn leader_succession_sort_key(leader: NodeId, voter: NodeId, lag: u64) -> (u64, NodeId) {
-    (lag, voter.wrapping_sub(leader))
+    let distance_after_leader = voter.wrapping_sub(leader);
+    (lag, distance_after_leader)
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{task::spawn_blocking, time::Instant};
 
-use self::policy::{LOG_HELD_FOR_PEERS_BYTES_MAX, LogStats, RetentionPolicy, TRAILING_LOG_BYTES};
+use self::policy::{LOG_HELD_FOR_PEERS_BYTES_MAX, LogStats, NodeRank, RetentionPolicy, TRAILING_LOG_BYTES};
 use super::{limits::FOLLOWER_LOG_HOLD_TIMEOUT, raft_handle::RaftHandle};
 use crate::{
     command::NodeId,
@@ -73,25 +73,30 @@ struct SnapshotFilesSummary {
 #[derive(Default)]
 struct LogRetentionHistory {
     files: Option<SnapshotFilesSummary>,
-    /// The applied index and time of the last snapshot request.
-    last_request: Option<(u64, Instant)>,
-    /// The index of the last snapshot that was verified, and when.
-    last_verified: Option<(u64, Instant)>,
+    last_request: Option<SnapshotAttempt>,
+    last_verified: Option<SnapshotAttempt>,
     last_warning: Option<Instant>,
+}
+
+/// An attempt to write or verify the snapshot that ends at `index`.
+#[derive(Clone, Copy)]
+struct SnapshotAttempt {
+    index: u64,
+    at: Instant,
 }
 
 impl LogRetention {
     pub async fn run(self: Arc<Self>) {
         let policy = RetentionPolicy { snapshot_every: self.snapshot_every };
-        let mut state = LogRetentionHistory::default();
+        let mut history = LogRetentionHistory::default();
         loop {
             next_tick(RETENTION_CHECK_INTERVAL).await;
             if let Some(index) = self.transfers.take_rejected_index() {
-                self.verify_snapshot(index, &mut state).await;
+                self.repair_rejected_snapshot(index, &mut history).await;
             }
-            let stats = self.log_stats(&mut state.files);
+            let stats = self.refresh_log_stats(&mut history.files);
             if policy.is_snapshot_due(&stats) {
-                self.request_snapshot(&stats, &mut state).await;
+                self.request_snapshot(&stats, &mut history).await;
             }
             if let Some(upto) = policy.last_index_to_purge(&stats) {
                 tracing::debug!(upto, look = ?stats, "the log was purged");
@@ -102,51 +107,55 @@ impl LogRetention {
     }
 
     /// Requests a snapshot, unless one is being written or the disk is short of space.
-    async fn request_snapshot(&self, stats: &LogStats, state: &mut LogRetentionHistory) {
-        let is_pending = state
-            .last_request
-            .is_some_and(|(index, when)| stats.snapshot < Some(index) && when.elapsed() < SNAPSHOT_RETRY_DELAY);
+    async fn request_snapshot(&self, stats: &LogStats, history: &mut LogRetentionHistory) {
+        let is_pending = history.last_request.is_some_and(|request| {
+            let is_written = stats.snapshot.is_some_and(|newest| newest >= request.index);
+            !is_written && request.at.elapsed() < SNAPSHOT_RETRY_DELAY
+        });
         // If a snapshot would fill the disk, leave it to a compaction, which has reserved space for one.
         if is_pending || self.consensus.space.would_snapshot_fill_disk() {
             return;
         }
         match check_free_space(self.snapshots.dir(), self.consensus.space.snapshot_bytes()) {
             Ok(()) => {
-                state.last_request = Some((stats.applied, Instant::now()));
+                history.last_request = Some(SnapshotAttempt { index: stats.applied, at: Instant::now() });
                 _ = self.consensus.raft.trigger().snapshot().await;
             }
-            Err(why) if state.last_warning.is_none_or(|when| when.elapsed() >= SPACE_WARNING_INTERVAL) => {
-                state.last_warning = Some(Instant::now());
+            Err(why) if history.last_warning.is_none_or(|at| at.elapsed() >= SPACE_WARNING_INTERVAL) => {
+                history.last_warning = Some(Instant::now());
                 tracing::warn!("a snapshot is due but cannot be written, so the log grows: {}", why.why());
             }
             Err(_) => {}
         }
     }
 
-    /// Verifies the snapshot that ends at `index`, which another node has rejected.
-    async fn verify_snapshot(&self, index: u64, state: &mut LogRetentionHistory) {
-        if state.last_verified.is_some_and(|(last, when)| last == index && when.elapsed() < SNAPSHOT_VERIFY_INTERVAL) {
+    async fn repair_rejected_snapshot(&self, index: u64, history: &mut LogRetentionHistory) {
+        let is_recently_verified = history
+            .last_verified
+            .is_some_and(|last| last.index == index && last.at.elapsed() < SNAPSHOT_VERIFY_INTERVAL);
+        if is_recently_verified {
             return;
         }
-        state.last_verified = Some((index, Instant::now()));
-        if let Err(e) = self.repair_snapshot(index).await {
+        history.last_verified = Some(SnapshotAttempt { index, at: Instant::now() });
+        if let Err(e) = self.rewrite_snapshot_if_damaged(index).await {
             tracing::warn!("the damaged snapshot was not replaced: {}", e.why());
         }
     }
 
-    /// Writes a new snapshot if the newest one ends at `index` and is damaged.
-    async fn repair_snapshot(&self, index: u64) -> Result<()> {
+    /// Does nothing unless the newest snapshot ends at `index`.
+    async fn rewrite_snapshot_if_damaged(&self, index: u64) -> Result<()> {
         let newest = self.snapshots.newest_header().filter(|(_, point)| point.index() == Some(index));
         let Some((path, AppliedPoint { applied, .. })) = newest else { return Ok(()) };
         let file = path.clone();
         let checked = spawn_blocking(move || snapshot::verify_snapshot(&file, applied)).await.map_err(Error::fatal)?;
         let Err(why) = checked else { return Ok(()) };
         tracing::error!("the newest snapshot is damaged. Writing a new one: {}", why.why());
-        let bytes = path.metadata().map_or(0, |metadata| metadata.len()) + self.log.bytes_after(index);
-        check_free_space(self.snapshots.dir(), bytes)?;
-        let (repaired, _) = self.consensus.run_machine_job(|machine| machine.snapshot()).await?;
+        let estimated_bytes = path.metadata().map_or(0, |metadata| metadata.len()) + self.log.bytes_after(index);
+        check_free_space(self.snapshots.dir(), estimated_bytes)?;
+        let (new_path, _) = self.consensus.run_machine_job(|machine| machine.snapshot()).await?;
         // Quarantine the damaged file only now, because openraft stops a node that has no snapshot to send.
-        if repaired != path { self.snapshots.quarantine(&path) } else { Ok(()) }
+        let is_overwritten = new_path == path;
+        if is_overwritten { Ok(()) } else { self.snapshots.quarantine(&path) }
     }
 
     /// Rereads the directory when Raft reports a new snapshot, which counts only once its file is there.
@@ -154,23 +163,23 @@ impl LogRetention {
         if files.is_some_and(|files| files.newest == newest) {
             return;
         }
-        *files = match self.snapshot_files() {
+        *files = match self.read_snapshot_files() {
             Some(on_disk) if on_disk.newest >= newest => Some(SnapshotFilesSummary { newest, older: on_disk.older }),
             _ => None,
         };
     }
 
-    fn log_stats(&self, files: &mut Option<SnapshotFilesSummary>) -> LogStats {
+    fn refresh_log_stats(&self, files: &mut Option<SnapshotFilesSummary>) -> LogStats {
         let metrics = self.consensus.metrics();
         if let Some(newest) = metrics.snapshot.map(|id| id.index) {
             self.refresh_snapshot_files(files, newest);
         }
         let snapshot = files.map(|files| files.newest);
         let purged = metrics.purged.map(|id| id.index);
-        let sending = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX);
-        // Without an older snapshot, the fallback is the beginning of the log.
-        let fallback_from = files.map(|files| files.older.map_or(0, |index| index + 1));
-        let held = self.first_entries_that_peers_need().into_iter().chain(fallback_from);
+        let is_sending = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX).is_some();
+        // If the newest snapshot is damaged, startup applies the log after the older one, or else the whole log.
+        let first_needed_by_startup = files.map(|files| files.older.map_or(0, |index| index + 1));
+        let first_needed_entries = self.first_entries_that_peers_need().into_iter().chain(first_needed_by_startup);
         let is_within_hold_limit =
             |first: &u64| self.log.bytes_after(first.saturating_sub(1)) < LOG_HELD_FOR_PEERS_BYTES_MAX;
         let members = self.consensus.members();
@@ -181,10 +190,11 @@ impl LogRetention {
             state_bytes: self.consensus.space.state_bytes(),
             purged,
             bytes_since_snapshot: snapshot.map_or_else(|| self.log.entry_bytes(), |index| self.log.bytes_after(index)),
-            keep_from: snapshot.map_or(0, |index| self.log.first_index_within_bytes(index, TRAILING_LOG_BYTES)),
-            held_from: held.filter(is_within_hold_limit).min(),
-            is_sending: sending.is_some(),
-            node_rank: (rank as u64, members.len() as u64),
+            first_trailing_by_bytes: snapshot
+                .map_or(0, |index| self.log.first_index_within_bytes(index, TRAILING_LOG_BYTES)),
+            first_needed: first_needed_entries.filter(is_within_hold_limit).min(),
+            is_sending,
+            node_rank: NodeRank { rank: rank as u64, nodes: members.len() as u64 },
         }
     }
 
@@ -203,7 +213,7 @@ impl LogRetention {
         catching_up_from_log.chain(receiving_snapshot).map(|last_index| last_index + 1).collect()
     }
 
-    fn snapshot_files(&self) -> Option<SnapshotFilesSummary> {
+    fn read_snapshot_files(&self) -> Option<SnapshotFilesSummary> {
         let mut headers = self.snapshots.headers();
         let (_, point) = headers.next()?;
         let older = headers.next().and_then(|(_, point)| point.index());

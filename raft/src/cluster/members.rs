@@ -79,6 +79,9 @@ const MEMBERSHIP_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMBERSHIP_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const MEMBERSHIP_STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The leader's decision on a request. The error says why the request is refused.
+type Verdict = Result<(), String>;
+
 /// Changes the membership if this node leads, and otherwise forwards the request to the leader.
 pub(crate) struct MembershipManager {
     pub node: NodeId,
@@ -102,7 +105,7 @@ pub(crate) struct MembershipManager {
 pub(crate) struct MembershipChangeState {
     /// Held while a change is made.
     pub lock: tokio::sync::Mutex<()>,
-    leading: Mutex<Option<LeaderTracker>>,
+    tracker: Mutex<Option<LeaderTracker>>,
     /// Why this node is still a learner; empty for a voter.
     pub learner_note: watch::Sender<String>,
 }
@@ -110,8 +113,7 @@ pub(crate) struct MembershipChangeState {
 /// What the leader has observed about the members during its term.
 struct LeaderTracker {
     term: u64,
-    since: Instant,
-    /// Nodes that are near the end of the log.
+    leading_since: Instant,
     near_log_end: ConditionTimer<NodeId>,
     /// Members that are silent or stalled, counted from their admission at the earliest.
     down: ConditionTimer<NodeId>,
@@ -119,12 +121,46 @@ struct LeaderTracker {
     unreachable: ConditionTimer<NodeId>,
 }
 
+impl LeaderTracker {
+    fn new(term: u64, leading_since: Instant) -> Self {
+        Self {
+            term,
+            leading_since,
+            near_log_end: ConditionTimer::default(),
+            down: ConditionTimer::default(),
+            unreachable: ConditionTimer::default(),
+        }
+    }
+}
+
+/// The automatic steps that have failed since the last success.
+#[derive(Default)]
+struct StepFailures {
+    last_at: Option<Instant>,
+    logged_error: String,
+}
+
+impl StepFailures {
+    fn is_backing_off(&self, now: Instant) -> bool {
+        self.last_at.is_some_and(|at| now.duration_since(at) < MEMBERSHIP_STEP_RETRY_DELAY)
+    }
+
+    fn record_and_log(&mut self, error: &Error) {
+        let text = error.to_string();
+        // The first attempt may come before the node has started, so only a repeated failure is logged.
+        if self.last_at.is_some() && text != self.logged_error {
+            tracing::warn!("retrying a membership change: {text}");
+            self.logged_error = text;
+        }
+        self.last_at = Some(Instant::now());
+    }
+}
+
 impl MembershipManager {
     /// On the leader, makes the automatic changes. On a learner, keeps `learner_note` current.
     pub async fn run(self: Arc<Self>) {
         let mut last_poll = None::<Instant>;
-        let mut failed_at = None::<Instant>;
-        let mut logged_error = String::new();
+        let mut failures = StepFailures::default();
         loop {
             next_tick(MEMBERSHIP_CHECK_INTERVAL).await;
             let now = Instant::now();
@@ -142,20 +178,12 @@ impl MembershipManager {
                 continue;
             }
             self.clear_no_vote_reason();
-            if failed_at.is_some_and(|at| now.duration_since(at) < MEMBERSHIP_STEP_RETRY_DELAY) {
+            if failures.is_backing_off(now) {
                 continue;
             }
-            if let Err(e) = self.run_next_step().await {
-                let text = e.to_string();
-                // The first attempt may come before the node has started, so only a repeated failure is logged.
-                if failed_at.is_some() && text != logged_error {
-                    tracing::warn!("retrying a membership change: {text}");
-                    logged_error = text;
-                }
-                failed_at = Some(Instant::now());
-            } else {
-                failed_at = None;
-                logged_error.clear();
+            match self.run_next_step().await {
+                Ok(()) => failures = StepFailures::default(),
+                Err(e) => failures.record_and_log(&e),
             }
         }
     }
@@ -174,10 +202,7 @@ impl MembershipManager {
     ///
     /// # Errors
     /// `Unavailable` when the change did not finish in time. It may still finish.
-    pub async fn execute_change(
-        &self,
-        change: &MembershipChange,
-    ) -> Result<FromLeader<std::result::Result<(), String>>> {
+    pub async fn execute_change(&self, change: &MembershipChange) -> Result<FromLeader<Verdict>> {
         let Ok(_guard) = timeout(MEMBERSHIP_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return Ok(FromLeader::Leader(Err("another change is under way; try again when it is done".to_owned())));
         };
@@ -201,18 +226,18 @@ impl MembershipManager {
         };
         tracing::info!(?step, "an operator requested a membership change");
         self.execute_step(&view, config_id, step.clone()).await?;
-        // A change that needs another leader is not done yet: `not_leader` sends the caller to the successor.
-        match step {
-            MembershipStep::TransferLeadership if self.consensus.leading_term().is_some() => {
-                Ok(FromLeader::Leader(Err(self.leadership.why_no_successor())))
-            }
-            MembershipStep::TransferLeadership => Ok(FromLeader::not_leader()),
-            _ => Ok(FromLeader::Leader(Ok(()))),
+        if step != MembershipStep::TransferLeadership {
+            return Ok(FromLeader::Leader(Ok(())));
         }
+        if self.consensus.leading_term().is_some() {
+            return Ok(FromLeader::Leader(Err(self.leadership.why_no_successor())));
+        }
+        // The transfer was only the first step. This sends the caller to the new leader, which makes the change itself.
+        Ok(FromLeader::not_leader())
     }
 
     /// Adds an empty node as a learner if this node leads. For an existing member, updates only its name and address.
-    pub async fn admit_learner(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
+    pub async fn admit_learner(&self, id: NodeId, peer: Peer) -> FromLeader<Verdict> {
         if self.consensus.leading_term().is_none() {
             return FromLeader::not_leader();
         }
@@ -253,7 +278,7 @@ impl MembershipManager {
     }
 
     /// Checks that a member that has moved responds at its new address, so that a typo cannot replace a working one.
-    async fn check_new_address(&self, id: NodeId, addr: &str) -> std::result::Result<(), String> {
+    async fn check_new_address(&self, id: NodeId, addr: &str) -> Verdict {
         if id == self.node || self.consensus.member_by_id(id).is_none_or(|member| member.addr == addr) {
             return Ok(());
         }
@@ -267,11 +292,7 @@ impl MembershipManager {
     }
 
     /// Like [`MembershipManager::execute_change`], whichever node leads.
-    pub async fn change_via_leader(
-        &self,
-        change: &MembershipChange,
-        within: Duration,
-    ) -> Result<std::result::Result<(), String>> {
+    pub async fn change_via_leader(&self, change: &MembershipChange, within: Duration) -> Result<Verdict> {
         let remote_request = || Ok(CallRequest::Change(change.clone()));
         let parse_response = |response| match response {
             CallResponse::Changed(changed) => Some(changed),
@@ -313,19 +334,13 @@ impl MembershipManager {
 
     /// Updates which members are near the end of the log, down or unreachable, if this node leads.
     fn track_members(&self, now: Instant) {
-        let mut leading = self.state.leading.lock();
+        let mut slot = self.state.tracker.lock();
         let Some(term) = self.consensus.leading_term() else {
-            *leading = None;
+            *slot = None;
             return;
         };
-        let before = leading.take().filter(|leading| leading.term == term);
-        let tracker = leading.insert(before.unwrap_or(LeaderTracker {
-            term,
-            since: now,
-            near_log_end: ConditionTimer::default(),
-            down: ConditionTimer::default(),
-            unreachable: ConditionTimer::default(),
-        }));
+        slot.take_if(|tracker| tracker.term != term);
+        let tracker = slot.get_or_insert_with(|| LeaderTracker::new(term, now));
 
         let near = self.consensus.replication_lags().into_iter().filter(|(_, lag)| *lag < CAUGHT_UP_LAG_MAX);
         tracker.near_log_end.set_holding(near.map(|(id, _)| id), now);
@@ -343,16 +358,16 @@ impl MembershipManager {
     }
 
     fn leading_since(&self) -> Option<Instant> {
-        self.state.leading.lock().as_ref().map(|leading| leading.since)
+        self.state.tracker.lock().as_ref().map(|tracker| tracker.leading_since)
     }
 
     /// The input for a decision, and the id of the configuration that it describes. `None` if this node does not lead.
     fn view_if_leader(&self) -> Option<(MembershipView, Option<LogId>)> {
-        let leading = self.state.leading.lock();
-        let leading = leading.as_ref()?;
+        let tracker = self.state.tracker.lock();
+        let tracker = tracker.as_ref()?;
         let now = Instant::now();
-        let responses = self.consensus.last_responses(leading.term)?;
-        let (configs, config_id) = self.consensus.voter_sets();
+        let responses = self.consensus.last_responses(tracker.term)?;
+        let (voter_sets, config_id) = self.consensus.voter_sets();
         let lags = self.consensus.replication_lags();
         let members = self.consensus.members();
         let view = self.replica.read(|state| {
@@ -363,16 +378,16 @@ impl MembershipManager {
                 let status = MemberStatus {
                     name: peer.name,
                     lag: if is_me { Some(0) } else { lags.get(&id).copied() },
-                    caught_up: is_me || leading.near_log_end.has_held_for(&id, LEARNER_PROMOTION_DELAY, now),
+                    caught_up: is_me || tracker.near_log_end.has_held_for(&id, LEARNER_PROMOTION_DELAY, now),
                     // A node that has not yet responded to this leader may have been dead for a long time.
                     up: is_me || (is_recent(last_response, now) && !self.is_stalled(id)),
                     silent_for: if is_me {
                         Duration::ZERO
                     } else {
-                        time_since_node_contact(last_response, leading.since, now)
+                        time_since_node_contact(last_response, tracker.leading_since, now)
                     },
-                    down_for: leading.down.held_for(&id, now),
-                    unreachable_for: leading.unreachable.held_for(&id, now),
+                    down_for: tracker.down.held_for(&id, now),
+                    unreachable_for: tracker.unreachable.held_for(&id, now),
                     started: state.node(id).is_some_and(|node| node.live),
                     availability: availabilities.get(&id).copied(),
                 };
@@ -381,8 +396,8 @@ impl MembershipManager {
             let members: BTreeMap<_, _> = members.into_iter().map(status_of).collect();
             MembershipView {
                 me: self.node,
-                may_forget: self.may_forget(state, configs.iter().flatten().copied()),
-                voter_sets: configs,
+                may_forget: self.may_forget(state, voter_sets.iter().flatten().copied()),
+                voter_sets,
                 forgotten: state.nodes().iter().map(|node| node.id).filter(|id| !members.contains_key(id)).collect(),
                 members,
                 removed: state.removed_nodes(),
@@ -401,8 +416,8 @@ impl MembershipManager {
         let level_of_voters = level::common(voters.map(|id| state.node(id).map(|node| node.info.levels)));
         let has_opted_in = self.takes_votes || state.has_node_that_takes_votes();
         let is_supported = level_of_voters.is_some_and(|common| level::supports(common, level::VOTE_TRANSFER));
-        let keeps_level = level_of_voters == state.level();
-        is_supported && (has_opted_in || keeps_level)
+        let leaves_level_unchanged = level_of_voters == state.level();
+        is_supported && (has_opted_in || leaves_level_unchanged)
     }
 
     async fn execute_step(&self, view: &MembershipView, config_id: Option<LogId>, step: MembershipStep) -> Result<()> {

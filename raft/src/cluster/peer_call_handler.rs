@@ -99,7 +99,7 @@ impl PeerCallHandler {
     }
 
     /// Adds a node to the cluster, or forwards its request once, because it may not know where the leader is.
-    async fn admit_or_forward(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
+    async fn admit_or_forward(&self, id: NodeId, peer: Peer) -> FromLeader<Result<(), String>> {
         // A node that was given a list of all nodes may also send the request to itself.
         let is_this_node = id == self.members.node;
         // A member that joins again from a new address must be reachable there before the configuration says so.

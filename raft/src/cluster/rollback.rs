@@ -82,14 +82,14 @@ impl RollbackCheck {
                 self.store_verdict(why).await;
                 return self.stop_node(why);
             }
-            if let Some(why) = self.check_for_skipped_position(&probed) {
+            if let Some(why) = self.skipped_position_error(&probed) {
                 return self.stop_node(&why);
             }
             let is_stopping = self.local.superseded().borrow().is_some();
             if self.passed.borrow().is_none() && !is_stopping {
                 let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != self.local.node());
-                let voters: Vec<_> = others.map(|(id, _)| probed.get(&id)).collect();
-                self.passed.send_replace(decide_start(&voters, began.elapsed()));
+                let other_voters: Vec<_> = others.map(|(id, _)| probed.get(&id)).collect();
+                self.passed.send_replace(decide_start(&other_voters, began.elapsed()));
             }
             _ = timeout(START_PROBE_TIMEOUT, changes.changed()).await;
         }
@@ -153,7 +153,7 @@ impl RollbackCheck {
         ));
     }
 
-    fn check_for_skipped_position(&self, probed: &ProbedNodes) -> Option<String> {
+    fn skipped_position_error(&self, probed: &ProbedNodes) -> Option<String> {
         let (position, index) = self.replica.read_at(|state, index| (state.position(), index));
         let has_skipped = |report: &ProgressReport| report.skipped.iter().any(|range| range.contains(&position));
         let voters = self.consensus.voters();
@@ -161,8 +161,12 @@ impl RollbackCheck {
         let skipped_by: Vec<NodeId> =
             voters.iter().map(|(id, _)| *id).filter(|id| report_of(id).is_some_and(has_skipped)).collect();
         // If only a minority has skipped the position, those nodes are the ones that must stop.
-        let skipping_majority = skipped_by.get(..majority(voters.len()))?;
-        Some(self.describe_other_history(*skipping_majority.last()?, index))
+        let needed = majority(voters.len());
+        if skipped_by.len() < needed {
+            return None;
+        }
+        let witness = skipped_by[needed - 1];
+        Some(self.describe_other_history(witness, index))
     }
 
     fn describe_other_history(&self, other: NodeId, index: u64) -> String {

@@ -63,6 +63,16 @@ pub(crate) struct ClusterTimers {
     pub limits: LimitAgreement,
 }
 
+#[derive(PartialEq, Eq)]
+enum ProposalIntake {
+    Open,
+    /// The node is cut off, or has not started.
+    NoQuorum,
+    NoSpace {
+        why: String,
+    },
+}
+
 /// Timers and cursors of a leader. They are dropped when it stops leading.
 struct LeaderTimers {
     term: u64,
@@ -83,12 +93,13 @@ impl ClusterTimers {
     pub async fn run(mut self) {
         let mut ticker = Ticker::new(TIMER_TICK_INTERVAL);
         let mut leading: Option<LeaderTimers> = None;
-        let mut was_refusing = true;
+        let mut intake = ProposalIntake::NoQuorum;
         let declarations = PendingTicketCounter::default();
         loop {
             let now = tokio::select! {
                 now = ticker.tick() => now,
-                () = wait_for_session_expiry_slot(leading.as_ref()) => {
+                // Send the next batch of expiries as soon as the previous one is resolved, without waiting for a tick.
+                () = wait_for_expiry_batch(leading.as_ref()) => {
                     if let Some(leading) = &mut leading {
                         self.expire_sessions(leading);
                     }
@@ -101,18 +112,15 @@ impl ClusterTimers {
             let has_quorum = self.update_last_contact().is_some_and(|at| now.duration_since(at) < NO_QUORUM_TIMEOUT);
             let leading_term = self.consensus.leading_term();
             let no_space_reason = self.refuse_growth_on_full_disk(leading_term.is_some());
-            let must_refuse = !has_quorum || !*self.started.borrow_and_update() || no_space_reason.is_some();
-            if let Some(why) = no_space_reason {
-                // Repeated at each tick, because the start of an incarnation accepts proposals again.
-                self.proposals
-                    .refuse(&format!("no space is left even for a deletion, so remove other files first; {why}"));
-            } else if must_refuse && !was_refusing {
-                self.proposals.refuse("there is no quorum");
-            } else if was_refusing && !must_refuse {
-                self.proposals.accept();
-            }
-            was_refusing = must_refuse;
-            if must_refuse {
+            let can_commit = has_quorum && *self.started.borrow_and_update();
+            let next_intake = match no_space_reason {
+                Some(why) => ProposalIntake::NoSpace { why },
+                None if can_commit => ProposalIntake::Open,
+                None => ProposalIntake::NoQuorum,
+            };
+            self.switch_intake(&intake, &next_intake);
+            intake = next_intake;
+            if intake != ProposalIntake::Open {
                 leading = None;
                 continue;
             }
@@ -123,6 +131,20 @@ impl ClusterTimers {
                 let timers = leading.get_or_insert_with(|| LeaderTimers::new(term, now));
                 self.run_leader_timers(timers, now);
             }
+        }
+    }
+
+    fn switch_intake(&self, from: &ProposalIntake, to: &ProposalIntake) {
+        let was_open = *from == ProposalIntake::Open;
+        match to {
+            // Repeated at each tick, because the start of an incarnation accepts proposals again.
+            ProposalIntake::NoSpace { why } => {
+                self.proposals
+                    .refuse(&format!("no space is left even for a deletion, so remove other files first; {why}"));
+            }
+            ProposalIntake::NoQuorum if was_open => self.proposals.refuse("there is no quorum"),
+            ProposalIntake::Open if !was_open => self.proposals.accept(),
+            ProposalIntake::NoQuorum | ProposalIntake::Open => {}
         }
     }
 
@@ -277,11 +299,11 @@ impl ClusterTimers {
     /// Declares users offline once they have been away for `presence_grace`, counted from when a scan first found them.
     /// Checking a user costs several reads, so each call scans only part of the sorted `lost` sessions.
     fn declare_users_offline(&self, leading: &mut LeaderTimers, lost: &[SessionEpoch], now: Instant) {
-        let begin = lost.partition_point(|epoch| leading.away_cursor.as_ref().is_some_and(|checked| epoch <= checked));
-        let checked = &lost[begin..lost.len().min(begin + AWAY_USER_SCAN_MAX)];
-        let has_reached_end = begin + checked.len() == lost.len();
-        leading.away_cursor = if has_reached_end { None } else { checked.last().cloned() };
-        for batch in checked.chunks(AWAY_USER_SCAN_BATCH) {
+        let begin = leading.away_cursor.as_ref().map_or(0, |cursor| lost.partition_point(|epoch| epoch <= cursor));
+        let end = lost.len().min(begin + AWAY_USER_SCAN_MAX);
+        let to_scan = &lost[begin..end];
+        leading.away_cursor = if end == lost.len() { None } else { to_scan.last().cloned() };
+        for batch in to_scan.chunks(AWAY_USER_SCAN_BATCH) {
             let away = self.replica.read(|state| state.away_users(batch));
             away.into_iter().for_each(|away| leading.away_users.add_holding(away, now));
         }
@@ -312,8 +334,9 @@ impl ClusterTimers {
                 self.replica.read(|state| {
                     let (stale, next) = state.stale_rooms_at(stamp, after, expired_row_scan::TABLE_SCAN_BATCH_ROWS);
                     // Stay on a room with a backlog, which would otherwise get only one sweep per cycle.
-                    let stays = stale.iter().any(|(ns, room)| state.has_sweep_backlog(ns, room));
-                    (stale, if stays { after.cloned() } else { next })
+                    let has_backlog = stale.iter().any(|(ns, room)| state.has_sweep_backlog(ns, room));
+                    let next_cursor = if has_backlog { after.cloned() } else { next };
+                    (stale, next_cursor)
                 })
             },
             |rooms, ticket| self.proposals.push(Command::Sweep(rooms), ticket),
@@ -329,7 +352,7 @@ impl ClusterTimers {
     }
 }
 
-async fn wait_for_session_expiry_slot(leading: Option<&LeaderTimers>) {
+async fn wait_for_expiry_batch(leading: Option<&LeaderTimers>) {
     match leading {
         Some(leading) => leading.expiry.wait_for_batch().await,
         None => future::pending().await,

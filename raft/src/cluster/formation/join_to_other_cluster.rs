@@ -60,11 +60,7 @@ impl Formation {
     }
 
     /// Checks whether the `join` addresses refuse this node: once if it has peers, and repeatedly while it is alone.
-    pub async fn watch_foreign_cluster(
-        self: Arc<Self>,
-        join: Vec<String>,
-        local_cluster: impl Fn() -> OwnClusterFacts,
-    ) {
+    pub async fn watch_foreign_cluster(self: Arc<Self>, join: Vec<String>, own_facts: impl Fn() -> OwnClusterFacts) {
         let mut history = History::new(self.local.identity().has_served_clients());
         // Even with nothing to check, the loop runs once, to let the node start.
         let (mut step, cluster) = match self.cluster_binding() {
@@ -74,14 +70,14 @@ impl Formation {
         let new_sample = |refusals| Sample {
             node: self.local.node(),
             cluster: &cluster,
-            own: local_cluster(),
+            own: own_facts(),
             refusals,
             listeners: Vec::new(),
         };
         let mut sample = new_sample(Vec::new());
         loop {
             if history.allows_start_before(step, &sample.own) {
-                self.is_join_unchecked.send_replace(false);
+                self.finish_join_check();
             }
             step = match step {
                 Step::Probe => {
@@ -106,6 +102,10 @@ impl Formation {
                 Step::Stop => return,
             };
         }
+    }
+
+    fn finish_join_check(&self) {
+        self.is_join_unchecked.send_replace(false);
     }
 
     fn apply_join_decision(&self, sample: &Sample, decision: &Decision) {

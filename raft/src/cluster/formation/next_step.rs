@@ -64,42 +64,27 @@ pub(super) enum FormationStep {
 const EXPECTED_NODES_JOIN_ONLY: u64 = usize::MAX as u64;
 
 pub(super) fn next_formation_step(me: &ProbeResponse, seen: &FormationProbeResults) -> FormationStep {
-    let clusters: BTreeSet<&ClusterId> =
+    let formed_clusters: BTreeSet<&ClusterId> =
         seen.nodes.values().filter(|node| node.formed).filter_map(|node| node.cluster.as_ref()).collect();
-    let mut clusters = clusters.into_iter();
-    match (clusters.next(), clusters.next()) {
-        (Some(one), Some(two)) => {
-            return FormationStep::Wait(format!(
-                "the addresses in --join belong to two clusters, {one} and {two}: give the addresses of one cluster"
-            ));
-        }
-        (Some(cluster), None) if me.formed && me.cluster.as_ref() != Some(cluster) => {
-            return FormationStep::Wait(format!(
-                "this node belongs to a different cluster from {cluster}, to which --join leads"
-            ));
-        }
-        (Some(cluster), None) => return FormationStep::Join { cluster: cluster.clone() },
-        (None, _) if me.formed => return FormationStep::Wait(formation_wait_message("a node of its cluster", seen)),
-        (None, _) => {}
+    match Vec::from_iter(formed_clusters)[..] {
+        [one, two, ..] => FormationStep::Wait(format!(
+            "the addresses in --join belong to two clusters, {one} and {two}: give the addresses of one cluster"
+        )),
+        [cluster] if me.formed && me.cluster.as_ref() != Some(cluster) => FormationStep::Wait(format!(
+            "this node belongs to a different cluster from {cluster}, to which --join leads"
+        )),
+        [cluster] => FormationStep::Join { cluster: cluster.clone() },
+        [] if me.formed => FormationStep::Wait(formation_wait_message("a node of its cluster", seen)),
+        [] => propose_cluster_or_wait(me, seen),
     }
-    if let Some(why) = &me.barred {
-        return FormationStep::Wait(why.clone());
-    }
-    propose_cluster_or_wait(me, seen)
 }
 
 fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> FormationStep {
-    let expect = me.expect as usize;
+    if let Some(why) = &me.barred {
+        return FormationStep::Wait(why.clone());
+    }
     if me.expect == EXPECTED_NODES_JOIN_ONLY {
-        let waiting = formation_wait_message("a cluster to join", seen);
-        let has_wrong_port = waiting.contains(NOT_A_PEER_PORT);
-        if has_wrong_port {
-            return FormationStep::Wait(waiting);
-        }
-        return FormationStep::Wait(format!(
-            "{waiting}. To form a new one, start all nodes with the same --expect N, where N is the number of nodes. \
-             With node.take-votes, start one seed node without --join instead"
-        ));
+        return FormationStep::Wait(join_only_wait_message(seen));
     }
     if let Some(why) = why_others_cannot_form(me, seen) {
         return FormationStep::Wait(why);
@@ -108,16 +93,12 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
     let mut members: FoundingMembers =
         seen.nodes.values().chain([me]).map(|node| (node.node, node.peer.clone())).collect();
     members.sort_by_key(|(id, _)| *id);
-    let found = members.len();
-    let mut names = BTreeMap::new();
-    for (_, peer) in &members {
-        if let Some(namesake) = names.insert(&peer.name, peer) {
-            return FormationStep::Wait(format!(
-                "{namesake} and {peer} have the same name: give each node its own --name"
-            ));
-        }
+    if let Some(why) = duplicate_name_message(&members) {
+        return FormationStep::Wait(why);
     }
 
+    let expect = me.expect as usize;
+    let found = members.len();
     if found < expect {
         return FormationStep::Wait(formation_wait_message(&format!("{} of {expect} nodes", expect - found), seen));
     }
@@ -134,6 +115,28 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
         (id, _) if *id == me.node => FormationStep::Propose { members },
         (_, founder) => FormationStep::Wait(format!("waiting for {founder} to form the cluster")),
     }
+}
+
+fn join_only_wait_message(seen: &FormationProbeResults) -> String {
+    let waiting = formation_wait_message("a cluster to join", seen);
+    let has_wrong_port = waiting.contains(NOT_A_PEER_PORT);
+    if has_wrong_port {
+        return waiting;
+    }
+    format!(
+        "{waiting}. To form a new one, start all nodes with the same --expect N, where N is the number of nodes. \
+         With node.take-votes, start one seed node without --join instead"
+    )
+}
+
+fn duplicate_name_message(members: &FoundingMembers) -> Option<String> {
+    let mut names = BTreeMap::new();
+    for (_, peer) in members {
+        if let Some(namesake) = names.insert(&peer.name, peer) {
+            return Some(format!("{namesake} and {peer} have the same name: give each node its own --name"));
+        }
+    }
+    None
 }
 
 fn why_others_cannot_form(me: &ProbeResponse, seen: &FormationProbeResults) -> Option<String> {

@@ -20,13 +20,19 @@ pub struct LogStats {
     pub purged: Option<u64>,
     pub bytes_since_snapshot: u64,
     /// Where the last [`TRAILING_LOG_BYTES`] before the snapshot begin.
-    pub keep_from: u64,
-    /// First entry that must be kept, for another node or to continue from the older snapshot.
-    pub held_from: Option<u64>,
+    pub first_trailing_by_bytes: u64,
+    /// First entry that another node needs, or that startup needs to continue from the older snapshot.
+    pub first_needed: Option<u64>,
     /// True while a snapshot is being sent to another node.
     pub is_sending: bool,
-    /// Rank of this node among all nodes by id, and the number of nodes.
-    pub node_rank: (u64, u64),
+    pub node_rank: NodeRank,
+}
+
+/// This node's rank by id among all `nodes`, counted from 0.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NodeRank {
+    pub rank: u64,
+    pub nodes: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -37,24 +43,25 @@ pub struct RetentionPolicy {
 
 impl RetentionPolicy {
     pub fn is_snapshot_due(self, stats: &LogStats) -> bool {
-        let (rank, nodes) = stats.node_rank;
+        let NodeRank { rank, nodes } = stats.node_rank;
         // Nodes should not all write at once, so the threshold grows with the rank, up to 1.5 times the first node's.
         let staggered = |bound: u64| bound + bound / 2 * rank / nodes.max(1);
-        let entries = stats.snapshot.map_or(stats.applied, |snapshot| stats.applied.saturating_sub(snapshot));
-        let bytes = SNAPSHOT_AFTER_LOG_BYTES.max(stats.state_bytes / 2);
-        let is_log_long = stats.bytes_since_snapshot >= staggered(bytes) || entries >= staggered(self.snapshot_every);
+        let new_entries = stats.snapshot.map_or(stats.applied, |snapshot| stats.applied.saturating_sub(snapshot));
+        let bytes_max = SNAPSHOT_AFTER_LOG_BYTES.max(stats.state_bytes / 2);
+        let is_log_long =
+            stats.bytes_since_snapshot >= staggered(bytes_max) || new_entries >= staggered(self.snapshot_every);
         let is_deferred = stats.is_sending && stats.bytes_since_snapshot < LOG_HELD_FOR_PEERS_BYTES_MAX;
-        entries > 0 && is_log_long && !is_deferred
+        new_entries > 0 && is_log_long && !is_deferred
     }
 
     pub fn last_index_to_purge(self, stats: &LogStats) -> Option<u64> {
         let snapshot = stats.snapshot?;
         let trailing_entries = TRAILING_LOG_ENTRIES.min(self.snapshot_every);
         let first_after_snapshot = snapshot + 1;
-        let first_by_bytes = stats.keep_from.min(first_after_snapshot);
+        let first_by_bytes = stats.first_trailing_by_bytes.min(first_after_snapshot);
         let first_by_count = first_after_snapshot.saturating_sub(trailing_entries);
         let first_trailing = first_by_bytes.max(first_by_count);
-        let first_kept = stats.held_from.map_or(first_trailing, |held| held.min(first_trailing));
+        let first_kept = stats.first_needed.map_or(first_trailing, |needed| needed.min(first_trailing));
         let upto = first_kept.checked_sub(1)?;
         stats.purged.is_none_or(|purged| upto > purged).then_some(upto)
     }
@@ -73,7 +80,7 @@ mod tests {
             snapshot: Some(100),
             bytes_since_snapshot: log_bytes,
             state_bytes,
-            node_rank: (0, 3),
+            node_rank: NodeRank { rank: 0, nodes: 3 },
             ..LogStats::default()
         };
         assert!(!BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES - 1, 0)));
@@ -93,7 +100,7 @@ mod tests {
             BYTES_ONLY.is_snapshot_due(&LogStats {
                 applied: 9,
                 bytes_since_snapshot: bytes,
-                node_rank: (rank, 3),
+                node_rank: NodeRank { rank, nodes: 3 },
                 ..LogStats::default()
             })
         };
@@ -112,31 +119,41 @@ mod tests {
         assert!(BYTES_ONLY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX)));
     }
 
+    fn log() -> LogStats {
+        LogStats {
+            applied: 5000,
+            snapshot: Some(4000),
+            first_trailing_by_bytes: 3000,
+            purged: Some(10),
+            ..LogStats::default()
+        }
+    }
+
+    fn purge(stats: LogStats) -> Option<u64> {
+        BYTES_ONLY.last_index_to_purge(&stats)
+    }
+
     #[test]
-    fn a_purge_keeps_trailing_and_held_entries() {
-        let stats =
-            LogStats { applied: 5000, snapshot: Some(4000), keep_from: 3000, purged: Some(10), ..LogStats::default() };
-        assert_eq!(BYTES_ONLY.last_index_to_purge(&stats), Some(2999));
-        assert_eq!(
-            RetentionPolicy { snapshot_every: 300 }.last_index_to_purge(&stats),
-            Some(3700),
-            "300 entries trail"
-        );
-        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(51), ..stats }), Some(50));
-        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(11), ..stats }), None, "10 is purged");
-        assert_eq!(
-            BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(0), purged: None, ..stats }),
-            None,
-            "the whole log is held"
-        );
-        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(4500), ..stats }), Some(2999));
-        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { purged: Some(2999), ..stats }), None);
-        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { snapshot: None, ..stats }), None);
-        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { keep_from: 0, ..stats }), None, "the whole log is small");
-        // Even if nothing had to be kept, the log is purged no further than the snapshot reaches.
-        assert_eq!(
-            RetentionPolicy { snapshot_every: 0 }.last_index_to_purge(&LogStats { keep_from: 9999, ..stats }),
-            Some(4000)
-        );
+    fn a_purge_keeps_trailing_entries() {
+        assert_eq!(purge(log()), Some(2999));
+        let by_count = RetentionPolicy { snapshot_every: 300 };
+        assert_eq!(by_count.last_index_to_purge(&log()), Some(3700), "300 entries trail");
+        assert_eq!(purge(LogStats { purged: Some(2999), ..log() }), None, "only trailing entries are left");
+        assert_eq!(purge(LogStats { first_trailing_by_bytes: 0, ..log() }), None, "the whole log is small");
+    }
+
+    #[test]
+    fn a_purge_keeps_needed_entries() {
+        assert_eq!(purge(LogStats { first_needed: Some(51), ..log() }), Some(50));
+        assert_eq!(purge(LogStats { first_needed: Some(11), ..log() }), None, "10 is purged");
+        assert_eq!(purge(LogStats { first_needed: Some(0), purged: None, ..log() }), None, "the whole log is needed");
+        assert_eq!(purge(LogStats { first_needed: Some(4500), ..log() }), Some(2999), "trailing entries still stay");
+    }
+
+    #[test]
+    fn a_purge_reaches_no_further_than_the_snapshot() {
+        assert_eq!(purge(LogStats { snapshot: None, ..log() }), None);
+        let nothing_trails = LogStats { first_trailing_by_bytes: 9999, ..log() };
+        assert_eq!(RetentionPolicy { snapshot_every: 0 }.last_index_to_purge(&nothing_trails), Some(4000));
     }
 }

@@ -50,13 +50,13 @@ pub(super) struct LocalMember {
 
 /// Why a stopping voter keeps running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Hold {
+pub(super) enum ReasonToStay {
     UnfinishedChange,
     Spare,
     LearnerCatchingUp,
 }
 
-impl fmt::Display for Hold {
+impl fmt::Display for ReasonToStay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::UnfinishedChange => "a change of the voters is under way",
@@ -89,18 +89,18 @@ impl LocalMember {
 
 impl LocalView {
     /// Why this node must not exit yet; `None` if it may.
-    pub fn hold(&self) -> Option<Hold> {
+    pub fn reason_to_stay(&self) -> Option<ReasonToStay> {
         let may_be_voter = self.voters.contains(&self.me) || self.committed_voters.contains(&self.me);
         if !self.can_move_votes || !may_be_voter {
             return None;
         }
         let mut learners = self.members.iter().filter(|(id, _)| !self.voters.contains(id)).map(|(_, learner)| learner);
         if self.is_changing {
-            Some(Hold::UnfinishedChange)
+            Some(ReasonToStay::UnfinishedChange)
         } else if learners.clone().any(LocalMember::is_spare) {
-            Some(Hold::Spare)
+            Some(ReasonToStay::Spare)
         } else if self.exit_ends_quorum() && learners.any(LocalMember::may_become_spare) {
-            Some(Hold::LearnerCatchingUp)
+            Some(ReasonToStay::LearnerCatchingUp)
         } else {
             None
         }

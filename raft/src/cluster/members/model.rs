@@ -49,7 +49,7 @@ struct Entry {
 struct Node {
     log: Vec<Entry>,
     /// Number of entries that the node knows to be committed.
-    commit: usize,
+    committed_len: usize,
     term: u64,
     has_exited: bool,
     is_stopping: bool,
@@ -108,7 +108,7 @@ fn is_quorum(sets: &VoterSets, agrees: impl Fn(NodeId) -> bool) -> bool {
 
 impl Node {
     fn applied(&self) -> impl DoubleEndedIterator<Item = &Payload> {
-        self.log[..self.commit].iter().map(|entry| &entry.payload)
+        self.log[..self.committed_len].iter().map(|entry| &entry.payload)
     }
 
     fn availability_of(&self, id: NodeId) -> Option<Availability> {
@@ -128,11 +128,13 @@ impl Node {
     }
 
     fn is_changing(&self) -> bool {
-        let (at, sets) = newest_config_index_and_sets(&self.log);
-        at >= self.commit || sets.len() > 1
+        let (config_index, sets) = newest_config_index_and_sets(&self.log);
+        let is_uncommitted = config_index >= self.committed_len;
+        let is_joint = sets.len() > 1;
+        is_uncommitted || is_joint
     }
 
-    fn log_end(&self) -> (u64, usize) {
+    fn last_term_and_log_len(&self) -> (u64, usize) {
         (self.log.last().unwrap().term, self.log.len())
     }
 }
@@ -143,7 +145,7 @@ impl Model {
         let payloads = [Payload::Voters(vec![[1, 2, 3].into()])].into_iter().chain(announcements);
         let log: Vec<_> = payloads.map(|payload| Entry { term: 1, payload }).collect();
         let node = Node {
-            commit: log.len(),
+            committed_len: log.len(),
             log: log.clone(),
             term: 1,
             has_exited: false,
@@ -229,9 +231,11 @@ impl Model {
     fn campaign(&mut self, id: NodeId) {
         let node = &self.nodes[&id];
         let sets = newest_voter_sets(&node.log);
-        let committed_sets = newest_voter_sets(&node.log[..node.commit]);
+        let committed_sets = newest_voter_sets(&node.log[..node.committed_len]);
         let may_stand = all_voters(sets).contains(&id) || all_voters(committed_sets).contains(&id);
-        let grants = |voter| self.is_connected(voter) && self.nodes[&voter].log_end() <= node.log_end();
+        let grants = |voter| {
+            self.is_connected(voter) && self.nodes[&voter].last_term_and_log_len() <= node.last_term_and_log_len()
+        };
         if self.leader.is_some() || !self.is_connected(id) || !may_stand || !is_quorum(sets, grants) {
             return;
         }
@@ -249,48 +253,62 @@ impl Model {
     /// Sends the next entry and the commit index to a node.
     fn replicate(&mut self, id: NodeId) {
         let Some(leader) = self.leader.filter(|leader| *leader != id && self.is_connected(id)) else { return };
-        if self.nodes[&id].commit == self.nodes[&leader].log.len() {
+        if self.nodes[&id].committed_len == self.nodes[&leader].log.len() {
             return;
         }
-        let Node { log, commit, term, .. } = self.nodes[&leader].clone();
+        let leader = self.nodes[&leader].clone();
         let node = self.node(id);
-        let shared = node.log.iter().zip(&log).take_while(|(own, leaders)| own == leaders).count();
-        node.log = log[..log.len().min(shared + 1)].to_vec();
-        node.commit = node.commit.max(commit.min(node.log.len()));
-        node.term = term;
+        let shared_len = node.log.iter().zip(&leader.log).take_while(|(own, leaders)| own == leaders).count();
+        node.log = leader.log.into_iter().take(shared_len + 1).collect();
+        node.committed_len = node.committed_len.max(leader.committed_len.min(node.log.len()));
+        node.term = leader.term;
     }
 
     /// Lets the leader commit, declare nodes down, and take its next membership step.
     fn lead(&mut self) {
         let Some(id) = self.leader else { return };
-        let Node { log, commit, term, .. } = self.nodes[&id].clone();
-        let (config_at, sets) = newest_config_index_and_sets(&log);
-        let is_stored = |end: &usize| is_quorum(sets, |voter| self.nodes[&voter].log.starts_with(&log[..*end]));
-        let is_of_this_term = |end: &usize| log[end - 1].term == term;
-        if let Some(end) = (commit + 1..=log.len()).rev().filter(is_of_this_term).find(is_stored) {
-            self.node(id).commit = end;
-            self.committed = log[..end].to_vec();
-            return;
+        if let Some(len) = self.committable_len(id) {
+            self.node(id).committed_len = len;
+            self.committed = self.nodes[&id].log[..len].to_vec();
+        } else if let Some(down) = self.node_to_declare_down(id) {
+            self.append(Payload::Down(down));
+        } else if self.may_change_membership(id) {
+            self.take_membership_step(id);
         }
+    }
 
-        let is_overdue =
-            |other: &NodeId| self.silent_steps(*other) >= TIMEOUT_STEPS && self.nodes[&id].counts_as_started(*other);
-        if commit == log.len()
-            && let Some(down) = self.nodes.keys().copied().find(is_overdue)
-        {
-            return self.append(Payload::Down(down));
-        }
+    /// The longest uncommitted prefix of the leader's log that a quorum stores and that ends in the leader's term.
+    fn committable_len(&self, leader: NodeId) -> Option<usize> {
+        let Node { log, committed_len, term, .. } = &self.nodes[&leader];
+        let sets = newest_voter_sets(log);
+        let is_stored = |len: &usize| is_quorum(sets, |voter| self.nodes[&voter].log.starts_with(&log[..*len]));
+        let ends_in_this_term = |len: &usize| log[len - 1].term == *term;
+        (committed_len + 1..=log.len()).rev().filter(ends_in_this_term).find(is_stored)
+    }
 
-        // openraft refuses a change until the previous one and an entry of this term are committed.
-        if config_at >= commit || log[commit - 1].term != term {
-            return;
+    fn node_to_declare_down(&self, leader: NodeId) -> Option<NodeId> {
+        let leader = &self.nodes[&leader];
+        if leader.committed_len != leader.log.len() {
+            return None;
         }
-        let has_lost_its_vote = !all_voters(sets).contains(&id);
+        self.nodes.keys().copied().find(|id| self.silent_steps(*id) >= TIMEOUT_STEPS && leader.counts_as_started(*id))
+    }
+
+    /// openraft refuses a change until the previous one and an entry of this term are committed.
+    fn may_change_membership(&self, leader: NodeId) -> bool {
+        let Node { log, committed_len, term, .. } = &self.nodes[&leader];
+        let (config_index, _) = newest_config_index_and_sets(log);
+        config_index < *committed_len && log[committed_len - 1].term == *term
+    }
+
+    fn take_membership_step(&mut self, leader: NodeId) {
+        let sets = newest_voter_sets(&self.nodes[&leader].log).clone();
+        let has_lost_its_vote = !all_voters(&sets).contains(&leader);
         if has_lost_its_vote {
             self.leader = None;
             return;
         }
-        match next_membership_step(&self.membership_view(id)) {
+        match next_membership_step(&self.membership_view(leader)) {
             None => {}
             Some(MembershipStep::LeaveJoint) => {
                 let new_voters = sets[1].clone();
@@ -362,7 +380,7 @@ impl Model {
         } else {
             return;
         };
-        let is_in_flight = |leader: &Node| leader.log[node.commit..].iter().any(|entry| entry.payload == due);
+        let is_in_flight = |leader: &Node| leader.log[node.committed_len..].iter().any(|entry| entry.payload == due);
         if self.leader.is_some_and(|leader| !is_in_flight(&self.nodes[&leader])) {
             self.append(due);
         }
@@ -384,17 +402,16 @@ impl Model {
         let view = LocalView {
             me,
             voters: all_voters(newest_voter_sets(&node.log)),
-            committed_voters: all_voters(newest_voter_sets(&node.log[..node.commit])),
+            committed_voters: all_voters(newest_voter_sets(&node.log[..node.committed_len])),
             is_changing: node.is_changing(),
             can_move_votes: true,
             members: self.nodes.keys().copied().map(member).collect(),
         };
-        let has_no_reason_to_stay = |view: &LocalView| view.hold().is_none();
         match self.exit_rule {
-            ExitRule::Real => has_no_reason_to_stay(&view),
+            ExitRule::Real => view.reason_to_stay().is_none(),
             ExitRule::ExitsAtOnce => true,
             ExitRule::TrustsUncommittedConfig => {
-                has_no_reason_to_stay(&LocalView { committed_voters: view.voters.clone(), ..view })
+                LocalView { committed_voters: view.voters.clone(), ..view }.reason_to_stay().is_none()
             }
         }
     }
@@ -403,7 +420,7 @@ impl Model {
     fn settled_voters(&self) -> Option<BTreeSet<NodeId>> {
         let leader = &self.nodes[&self.leader?];
         let sets = newest_voter_sets(&leader.log);
-        let is_settled = leader.commit == leader.log.len() && sets.len() == 1;
+        let is_settled = leader.committed_len == leader.log.len() && sets.len() == 1;
         (is_settled && is_quorum(sets, |id| self.is_connected(id))).then(|| all_voters(sets))
     }
 
@@ -448,7 +465,7 @@ fn blue_green_with_crash(nodes: u64) -> impl Fn(&mut FaultRng) -> Vec<Event> {
 fn each_stop_moves_one_vote() {
     for count in 1..=3 {
         let is_right = |model: &Model| {
-            model.settled_voters() == Some((count + 1..=count + 3).collect()) && model.has_finished_stops()
+            model.settled_voters() == Some((1..=3).map(|id| id + count).collect()) && model.has_finished_stops()
         };
         assert_eq!(failing_seed(count, ExitRule::Real, |_| stops(1..=count), is_right), None, "{count} stops");
     }

@@ -101,8 +101,9 @@ pub(super) fn next_membership_step(view: &MembershipView) -> Option<MembershipSt
         return Some(MembershipStep::SetExpected(view.voters().len() as u64));
     }
     view.plan_unfinished_removal()
-        .or_else(|| view.plan_dead_node_replacement())
-        .or_else(|| view.next_promotion())
+        .or_else(|| view.plan_dead_voter_replacement())
+        .or_else(|| view.plan_dead_learner_removal())
+        .or_else(|| view.plan_filling_vacancy())
         .or_else(|| view.plan_swap())
         .or_else(|| view.plan_forgetting())
 }
@@ -319,32 +320,39 @@ impl MembershipView {
     /// The learner that replaces a departing voter: one with the same name, or else the next in line for promotion.
     /// Doing both in one change means the cluster is never a voter short.
     fn replacement_for(&self, old: NodeId) -> Option<NodeId> {
-        let is_fit = |id: &NodeId| self.check_promotable(*id).is_ok();
-        let namesake = self.learners().filter(is_fit).find(|id| self.voter_with_same_name(*id) == Some(old));
+        let namesake = self.promotable_learners().find(|id| self.voter_with_same_name(*id) == Some(old));
         let leaves_vacancy = (self.voters().len() as u64) <= self.expected_voters.unwrap_or(0);
-        namesake.or_else(|| {
-            self.learners().filter(is_fit).find(|id| leaves_vacancy && self.voter_with_same_name(*id).is_none())
+        namesake.or_else(|| if leaves_vacancy { self.next_in_line() } else { None })
+    }
+
+    fn promotable_learners(&self) -> impl Iterator<Item = NodeId> {
+        self.learners().filter(|id| self.check_promotable(*id).is_ok())
+    }
+
+    /// The first learner that can be promoted without sharing a voter's name.
+    fn next_in_line(&self) -> Option<NodeId> {
+        self.promotable_learners().find(|id| self.voter_with_same_name(*id).is_none())
+    }
+
+    fn is_dead(&self, id: NodeId) -> bool {
+        self.members[&id].silent_for >= self.replace_after
+    }
+
+    fn plan_dead_voter_replacement(&self) -> Option<MembershipStep> {
+        self.promotable_learners().find_map(|new| {
+            let old = self.voter_with_same_name(new).filter(|old| self.is_dead(*old))?;
+            self.plan_replace(old, new).ok().flatten()
         })
     }
 
-    /// Replaces a node that has been silent for `replace_after` with a new one of the same name.
-    fn plan_dead_node_replacement(&self) -> Option<MembershipStep> {
-        let is_dead = |id: &NodeId| self.members[id].silent_for >= self.replace_after;
-        for new in self.learners().filter(|new| self.check_promotable(*new).is_ok()) {
-            if let Some(old) = self.voter_with_same_name(new)
-                && is_dead(&old)
-                && let Ok(Some(step)) = self.plan_replace(old, new)
-            {
-                return Some(step);
-            }
-        }
-        // A learner that lost its disk has no vote to transfer, so it is only removed.
-        let has_replacement = |old: &NodeId| {
-            self.members
-                .keys()
-                .any(|id| id != old && self.member_name(*id) == self.member_name(*old) && self.is_up(*id))
+    /// A learner that lost its disk has no vote to transfer, so it is only removed once another node has its name.
+    fn plan_dead_learner_removal(&self) -> Option<MembershipStep> {
+        let has_replacement = |old: NodeId| {
+            let name = self.member_name(old);
+            self.members.keys().any(|id| *id != old && self.member_name(*id) == name && self.is_up(*id))
         };
-        let is_obsolete = |old: &NodeId| (is_dead(old) && has_replacement(old)) || self.is_orphaned_learner(*old);
+        let is_obsolete =
+            |old: &NodeId| (self.is_dead(*old) && has_replacement(*old)) || self.is_orphaned_learner(*old);
         self.learners().find(is_obsolete).map(MembershipStep::Remove)
     }
 
@@ -356,12 +364,11 @@ impl MembershipView {
         is_silent && self.is_up_and_started(voter) && !self.takes_votes(voter) && !self.takes_votes(learner)
     }
 
-    fn next_promotion(&self) -> Option<MembershipStep> {
+    fn plan_filling_vacancy(&self) -> Option<MembershipStep> {
         if self.voters().len() as u64 >= self.expected_voters.unwrap_or(0) {
             return None;
         }
-        let is_fit = |id: &NodeId| self.check_promotable(*id).is_ok() && self.voter_with_same_name(*id).is_none();
-        self.learners().find(is_fit).map(MembershipStep::Promote)
+        self.next_in_line().map(MembershipStep::Promote)
     }
 
     fn plan_promote(&self, id: NodeId) -> Result<Option<MembershipStep>, String> {
@@ -379,8 +386,10 @@ impl MembershipView {
     }
 
     fn plan_remove(&self, id: NodeId) -> Result<Option<MembershipStep>, String> {
-        if !self.members.contains_key(&id) && !self.forgotten.contains(&id) {
-            return if self.removed.contains(&id) { Ok(None) } else { Err("there is no such node".to_owned()) };
+        let is_known = self.members.contains_key(&id) || self.forgotten.contains(&id);
+        if !is_known {
+            let is_done = self.removed.contains(&id);
+            return if is_done { Ok(None) } else { Err("there is no such node".to_owned()) };
         }
         if self.is_voter(id) {
             let mut rest = self.voters();

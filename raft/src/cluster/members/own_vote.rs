@@ -39,6 +39,17 @@ pub(crate) struct OwnVote {
     is_leaving: AtomicBool,
 }
 
+/// Whether this node has once stayed near the end of the log for [`LEARNER_PROMOTION_DELAY`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CatchUp {
+    Behind,
+    NearLogEnd {
+        since: Instant,
+    },
+    /// Later lag is ignored: the leader checks it anyway, and a deploy's load must not disqualify all spares.
+    Done,
+}
+
 impl OwnVote {
     pub fn new(leadership: Arc<Leadership>, proposals: Arc<Proposals>, takes_votes: bool) -> Self {
         Self { leadership, proposals, takes_votes, is_leaving: AtomicBool::new(false) }
@@ -68,20 +79,14 @@ impl OwnVote {
     /// Keeps this node's declaration up to date. Never returns.
     pub async fn run(self: Arc<Self>) {
         let pending_declarations = PendingTicketCounter::default();
-        let mut keeps_up_since = None;
-        let mut has_caught_up = false;
+        let mut catch_up = CatchUp::Behind;
         loop {
             next_tick(DECLARATION_INTERVAL).await;
-            // Later lag is ignored: the leader checks it anyway, and a deploy's load must not disqualify all spares.
-            if self.takes_votes && !has_caught_up {
-                if self.keeps_up() {
-                    let since = keeps_up_since.get_or_insert_with(Instant::now);
-                    has_caught_up = since.elapsed() >= LEARNER_PROMOTION_DELAY;
-                } else {
-                    keeps_up_since = None;
-                }
+            if self.takes_votes {
+                catch_up = self.advance_catch_up(catch_up);
             }
-            let is_fit = has_caught_up && self.is_sound() && self.view().reaches_live_voters();
+            let is_fit =
+                catch_up == CatchUp::Done && self.has_sound_disk_clock_and_state() && self.view().reaches_live_voters();
             let Some(availability) = self.availability(is_fit) else { continue };
             if self.declared() != Some(availability) && pending_declarations.is_empty() && self.can_move_votes() {
                 self.proposals.push(Command::DeclareAvailability(availability), pending_declarations.new_ticket());
@@ -89,8 +94,17 @@ impl OwnVote {
         }
     }
 
-    /// True if this node hears from a leader, and is near the end of its log.
-    fn keeps_up(&self) -> bool {
+    fn advance_catch_up(&self, catch_up: CatchUp) -> CatchUp {
+        match catch_up {
+            CatchUp::Done => CatchUp::Done,
+            _ if !self.is_near_log_end() => CatchUp::Behind,
+            CatchUp::Behind => CatchUp::NearLogEnd { since: Instant::now() },
+            CatchUp::NearLogEnd { since } if since.elapsed() >= LEARNER_PROMOTION_DELAY => CatchUp::Done,
+            CatchUp::NearLogEnd { .. } => catch_up,
+        }
+    }
+
+    fn is_near_log_end(&self) -> bool {
         let Leadership { consensus, replica, progress, .. } = &*self.leadership;
         let lag = consensus.leader_commit_index().saturating_sub(*replica.applied().borrow());
         consensus.last_cluster_contact().is_some_and(|at| at.elapsed() < READY_WITHOUT_LEADER_TIMEOUT)
@@ -98,8 +112,7 @@ impl OwnVote {
             && progress.verdict().stall.is_none()
     }
 
-    /// True if this node has free disk space, a correct clock and the same state as the others.
-    fn is_sound(&self) -> bool {
+    fn has_sound_disk_clock_and_state(&self) -> bool {
         let Leadership { consensus, clock, divergence, .. } = &*self.leadership;
         consensus.space.full_reason().is_none()
             && clock.skew_ms().is_some_and(|skew| skew.abs() <= CLOCK_SKEW_MAX_MS)
@@ -122,10 +135,10 @@ impl OwnVote {
         if self.takes_votes || self.declared() != Some(Availability::Leaving) {
             tokio::select! {
                 () = self.declare_leaving() => {}
-                () = self.wait_for_silence(READY_WITHOUT_LEADER_TIMEOUT) => {}
+                () = self.wait_for_loss_of_contact(READY_WITHOUT_LEADER_TIMEOUT) => {}
             }
         }
-        let Some(why) = self.view().hold() else { return };
+        let Some(why) = self.view().reason_to_stay() else { return };
         tracing::info!("this voter keeps running, because {why}");
         let released = async {
             while self.is_held() {
@@ -135,12 +148,12 @@ impl OwnVote {
         // An election under load must not end the wait, so the timeout is long.
         tokio::select! {
             () = released => {}
-            () = self.wait_for_silence(LOST_CLUSTER_TIMEOUT) => {}
+            () = self.wait_for_loss_of_contact(LOST_CLUSTER_TIMEOUT) => {}
         }
     }
 
     /// Waits until this node has gone `time` without contact with a leader that has a quorum, starting from now.
-    async fn wait_for_silence(&self, time: Duration) {
+    async fn wait_for_loss_of_contact(&self, time: Duration) {
         let mut last_contact = Instant::now();
         while last_contact.elapsed() < time {
             sleep(HOLD_POLL_INTERVAL).await;
@@ -152,7 +165,7 @@ impl OwnVote {
 
     /// True if [`OwnVote::hold`] would wait now.
     pub fn is_held(&self) -> bool {
-        self.view().hold().is_some()
+        self.view().reason_to_stay().is_some()
     }
 
     /// Why the cluster cannot yet afford to lose a voter, even with this node running; `None` if it can.

@@ -68,18 +68,29 @@ pub struct History {
 /// A run of stalls that are less than the recovery time apart. It counts as one fault, to catch a flapping link.
 #[derive(Clone, Copy, Debug, Default)]
 struct Episode {
-    since_first_cut: Duration,
     /// Total time stalled while a majority of the others was well.
-    outlier_for: Duration,
+    stalled_alone_for: Duration,
     /// How often the node was *cut off*: its link stalled, and a slow cluster did not explain that.
     cuts: u32,
-    is_cut_off: bool,
+    since_first_cut: Duration,
+    /// True from a cut until the node begins to recover, so that each cut is counted once.
+    is_in_cut: bool,
+}
+
+impl Episode {
+    fn record_cut(&mut self) {
+        if !self.is_in_cut {
+            self.cuts += 1;
+            self.is_in_cut = true;
+        }
+    }
 }
 
 impl History {
     /// True if the node should withdraw, provided that the others are well.
     pub fn is_degraded(&self) -> bool {
-        self.episode.outlier_for >= DEGRADED_AFTER || self.episode.cuts > 1
+        let is_link_flapping = self.episode.cuts > 1;
+        self.episode.stalled_alone_for >= DEGRADED_AFTER || is_link_flapping
     }
 
     pub fn has_recovered(&self) -> bool {
@@ -87,13 +98,16 @@ impl History {
         self.since_stall >= RECOVERY_TIME * 2_u32.pow(doublings)
     }
 
-    fn forget_past_stalls(&mut self) {
+    fn end_episode_if_recovered(&mut self) {
         if self.has_recovered() {
             if self.is_degraded() {
                 self.relapses += 1;
             }
             self.episode = Episode::default();
         }
+    }
+
+    fn forget_old_relapses(&mut self) {
         if self.since_stall >= RELAPSE_WINDOW {
             self.relapses = 0;
         }
@@ -102,7 +116,7 @@ impl History {
     fn service_level(&self) -> ServiceLevel {
         if !self.is_degraded() || self.others_unwell_for >= OTHERS_UNWELL_TIMEOUT {
             ServiceLevel::Serve
-        } else if self.episode.outlier_for < RELEASE_AFTER {
+        } else if self.episode.stalled_alone_for < RELEASE_AFTER {
             ServiceLevel::Withdraw
         } else {
             ServiceLevel::Release
@@ -114,7 +128,7 @@ impl History {
 pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History, Progress) {
     let stall = sample.stall();
     let are_others_well = sample.are_others_well(stall.as_ref());
-    let is_outlier = stall.is_some() && are_others_well;
+
     history.cluster_slow_hold_left =
         if sample.are_commits_slow() { CLUSTER_SLOW_HOLD } else { history.cluster_slow_hold_left.saturating_sub(step) };
     let is_cluster_slow = sample.has_contact && !history.cluster_slow_hold_left.is_zero();
@@ -126,20 +140,20 @@ pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History
     history.others_unwell_for = if are_others_well { Duration::ZERO } else { history.others_unwell_for + step };
 
     let episode = &mut history.episode;
-    if is_outlier {
-        episode.outlier_for += step;
+    if stall.is_some() && are_others_well {
+        episode.stalled_alone_for += step;
     }
-    if is_cut_off && !episode.is_cut_off {
-        episode.cuts += 1;
-        episode.is_cut_off = true;
+    if is_cut_off {
+        episode.record_cut();
     } else if is_recovering {
-        episode.is_cut_off = false;
+        episode.is_in_cut = false;
     }
     if episode.cuts > 0 {
         // A cut is noticed late: it began when the waiting entry was sent.
         episode.since_first_cut = (episode.since_first_cut + step).max(sample.ages.link);
     }
-    history.forget_past_stalls();
+    history.end_episode_if_recovered();
+    history.forget_old_relapses();
 
     let cut_off_for = if is_cut_off { history.episode.since_first_cut } else { Duration::ZERO };
     let service = history.service_level();
@@ -149,12 +163,12 @@ pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History
 impl Sample {
     /// The first stage that has stalled. A slow disk also delays the stages after it.
     fn stall(&self) -> Option<Stall> {
-        let stall =
+        let stall_if_over =
             |cause, age, limit, peers: &[String]| (age >= limit).then(|| Stall { cause, age, peers: peers.to_vec() });
-        stall(StallCause::Disk, self.ages.sync, DISK_STALL_AGE, &[])
-            .or_else(|| stall(StallCause::Link, self.ages.link, self.link_stall_age(), &self.awaited))
+        stall_if_over(StallCause::Disk, self.ages.sync, DISK_STALL_AGE, &[])
+            .or_else(|| stall_if_over(StallCause::Link, self.ages.link, self.link_stall_age(), &self.awaited))
             .or_else(|| self.inbound_stall())
-            .or_else(|| stall(StallCause::Apply, self.ages.apply, APPLY_STALL_AGE, &[]))
+            .or_else(|| stall_if_over(StallCause::Apply, self.ages.apply, APPLY_STALL_AGE, &[]))
     }
 
     /// Detects a leader that commits its own entries, but that a majority cannot reach.

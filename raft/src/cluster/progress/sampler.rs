@@ -47,16 +47,7 @@ impl Sampler {
     pub fn sample(&mut self, monitor: &ProgressMonitor, has_started: bool) -> Sample {
         let consensus = &monitor.consensus;
         let now = Instant::now();
-        if let Some((leader, term)) = consensus.newest_leader().filter(|(_, term)| *term != self.term) {
-            self.leader = Some(leader);
-            self.term = term;
-            self.leader_since = now;
-            self.last_contact = now;
-            self.in_transit = EntryAges::default();
-        }
-        if let Some(contact) = consensus.last_cluster_contact() {
-            self.last_contact = self.last_contact.max(contact);
-        }
+        self.observe_leader(consensus, now);
         let silence = now.saturating_duration_since(self.last_contact);
         let leads = consensus.leading_term().is_some();
 
@@ -69,12 +60,12 @@ impl Sampler {
             let applied = *monitor.replica.applied().borrow();
             let committed = consensus.log.committed().map_or(0, |id| id.index).max(applied);
             ages.apply = self.unapplied.sample(applied, committed, now);
-            let in_transit = if leads {
-                self.commit_age(consensus, committed, now)
+            let transit_age = if leads {
+                self.leader_transit_age(consensus, committed, now)
             } else {
-                self.follower_age(monitor, committed, ages.apply, now)
+                self.follower_transit_age(monitor, committed, ages.apply, now)
             };
-            let not_explained_by_disks = in_transit.min(now - self.last_slow_sync);
+            let not_explained_by_disks = transit_age.min(now - self.last_slow_sync);
             ages.link = not_explained_by_disks.max(silence);
         }
         Sample {
@@ -88,23 +79,46 @@ impl Sampler {
         }
     }
 
+    /// Restarts the link's timers under a new leader, and notes the last contact.
+    fn observe_leader(&mut self, consensus: &RaftHandle, now: Instant) {
+        if let Some((leader, term)) = consensus.newest_leader().filter(|(_, term)| *term != self.term) {
+            self.leader = Some(leader);
+            self.term = term;
+            self.leader_since = now;
+            self.last_contact = now;
+            self.in_transit = EntryAges::default();
+        }
+        if let Some(contact) = consensus.last_cluster_contact() {
+            self.last_contact = self.last_contact.max(contact);
+        }
+    }
+
     /// How long the next entry has waited for a quorum. Later ones do not count: a backlog that moves is no stall.
-    fn commit_age(&mut self, consensus: &RaftHandle, committed: u64, now: Instant) -> Duration {
+    fn leader_transit_age(&mut self, consensus: &RaftHandle, committed: u64, now: Instant) -> Duration {
         let last = consensus.log.last_index().unwrap_or(0);
         self.in_transit.sample(committed, last.min(committed + 1), now)
     }
 
     /// Age of the oldest entry on its way from the leader, or of the oldest batch or probe on its way there.
-    fn follower_age(&mut self, monitor: &ProgressMonitor, committed: u64, apply: Duration, now: Instant) -> Duration {
+    fn follower_transit_age(
+        &mut self,
+        monitor: &ProgressMonitor,
+        committed: u64,
+        apply_age: Duration,
+        now: Instant,
+    ) -> Duration {
         let consensus = &monitor.consensus;
         let inbound = self.in_transit.sample(committed, consensus.leader_commit_index(), now);
+
         // On a full disk, a waiting batch says nothing about the link, because the leader may be refusing it.
-        let batch = if consensus.space.full_reason().is_none() { monitor.proposals.uncommitted_for() } else { None };
-        let batch_before_apply = batch.map(|age| age.saturating_sub(apply));
-        let probe = self.leader.and_then(|leader| consensus.probes.of(leader)?.failing_since).map(|since| now - since);
-        let large_packet =
+        let batch_age =
+            if consensus.space.full_reason().is_none() { monitor.proposals.uncommitted_for() } else { None };
+        let batch_age_without_apply = batch_age.map(|age| age.saturating_sub(apply_age));
+        let probe_age =
+            self.leader.and_then(|leader| consensus.probes.of(leader)?.failing_since).map(|since| now - since);
+        let large_packet_age =
             self.leader.and_then(|leader| monitor.large_packets.failing_since(leader)).map(|since| now - since);
-        let outbound = batch_before_apply.max(probe).max(large_packet).unwrap_or_default();
+        let outbound = batch_age_without_apply.max(probe_age).max(large_packet_age).unwrap_or_default();
         inbound.max(outbound.min(now - self.leader_since))
     }
 

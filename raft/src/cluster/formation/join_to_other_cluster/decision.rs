@@ -4,7 +4,6 @@
 use super::{ForeignClusterStatus, OwnClusterFacts};
 use crate::{
     command::NodeId,
-    disk::identity::ClusterId,
     net::{REFUSAL_HAS_MAJORITY_SUFFIX, connect::handshake::ListenerAtAddress},
 };
 
@@ -36,14 +35,15 @@ pub struct Sample<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct History {
     seniority: Seniority,
-    was_refused: bool,
+    has_logged_refusals: bool,
 }
 
 /// Whether this node served clients before any other node refused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Seniority {
-    /// Not decided yet. Holds the number of polls so far.
-    Unknown(u32),
+    Unknown {
+        polls: u32,
+    },
     Served,
     /// Another node was there first, so this one may be the newcomer.
     Newcomer,
@@ -60,8 +60,8 @@ pub struct Decision {
 impl History {
     /// `has_served` is true if an earlier process recorded that it served clients.
     pub fn new(has_served: bool) -> Self {
-        let seniority = if has_served { Seniority::Served } else { Seniority::Unknown(0) };
-        Self { seniority, was_refused: false }
+        let seniority = if has_served { Seniority::Served } else { Seniority::Unknown { polls: 0 } };
+        Self { seniority, has_logged_refusals: false }
     }
 
     /// True if the node may start without waiting for this step. A possible newcomer waits until its first refusals
@@ -75,7 +75,7 @@ impl History {
 
     /// True if the node is alone, and does not know yet whether it was there first.
     fn may_be_newcomer(&self, own: &OwnClusterFacts) -> bool {
-        own.is_alone && matches!(self.seniority, Seniority::Unknown(_))
+        own.is_alone && matches!(self.seniority, Seniority::Unknown { .. })
     }
 
     /// True if the decision depends on the listeners. A refusal settles it, without waiting for slow addresses.
@@ -88,40 +88,35 @@ pub fn decide(history: History, sample: &Sample) -> (History, Decision) {
     let is_alone = sample.own.is_alone;
     let is_refused = !sample.refusals.is_empty();
     let seniority = match history.seniority {
-        Seniority::Unknown(polls) if is_alone => {
-            decide_seniority(sample.node, is_refused, &sample.listeners, polls + 1)
-        }
-        decided => decided,
+        Seniority::Unknown { polls } if is_alone => decide_seniority(sample, polls + 1),
+        unchanged => unchanged,
     };
     let has_served = seniority == Seniority::Served;
     let decision = Decision {
-        status: if is_alone {
-            resolve_cluster_conflict(sample.cluster, &sample.refusals, has_served, &sample.own.predecessors)
-        } else {
-            ForeignClusterStatus::default()
-        },
-        logs_refusals: is_refused && !history.was_refused,
+        status: if is_alone { resolve_cluster_conflict(sample, seniority) } else { ForeignClusterStatus::default() },
+        logs_refusals: is_refused && !history.has_logged_refusals,
         stores_mark: has_served && history.seniority != Seniority::Served,
         polls_again: is_alone,
     };
-    (History { seniority, was_refused: history.was_refused || is_refused }, decision)
+    (History { seniority, has_logged_refusals: history.has_logged_refusals || is_refused }, decision)
 }
 
 /// Decides from one poll whether another node was there first. A refusal proves that, even if its sender has since
 /// stopped. A closed port proves that no node is there, whereas an unreachable address takes several polls.
-fn decide_seniority(me: NodeId, was_refused: bool, listeners: &[ListenerAtAddress], polls: u32) -> Seniority {
-    let is_other = |listener: &ListenerAtAddress| match listener {
-        ListenerAtAddress::Node(there) => there.node != me,
+fn decide_seniority(sample: &Sample, polls: u32) -> Seniority {
+    let Sample { refusals, listeners, .. } = sample;
+    let may_be_other_node = |listener: &ListenerAtAddress| match listener {
+        ListenerAtAddress::Node(there) => there.node != sample.node,
         ListenerAtAddress::Silent => true,
         ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable | ListenerAtAddress::Unresolved => false,
     };
     let is_unreachable = |listener: &ListenerAtAddress| {
         matches!(listener, ListenerAtAddress::Unreachable | ListenerAtAddress::Unresolved)
     };
-    if was_refused || listeners.iter().any(is_other) {
+    if !refusals.is_empty() || listeners.iter().any(may_be_other_node) {
         Seniority::Newcomer
     } else if polls < JOIN_UNREACHABLE_POLLS_MIN && listeners.iter().any(is_unreachable) {
-        Seniority::Unknown(polls)
+        Seniority::Unknown { polls }
     } else {
         Seniority::Served
     }
@@ -129,15 +124,13 @@ fn decide_seniority(me: NodeId, was_refused: bool, listeners: &[ListenerAtAddres
 
 /// A newcomer gives way to any refusal. A node that has served only warns, unless it started from the refusing
 /// cluster's data and that cluster still has its majority. A refusal's text names its cluster.
-fn resolve_cluster_conflict(
-    cluster: &str,
-    refusals: &[String],
-    has_served: bool,
-    predecessors: &[ClusterId],
-) -> ForeignClusterStatus {
+fn resolve_cluster_conflict(sample: &Sample, seniority: Seniority) -> ForeignClusterStatus {
+    let Sample { cluster, refusals, own, .. } = sample;
     let is_from_live_predecessor = |why: &&String| {
-        why.contains(REFUSAL_HAS_MAJORITY_SUFFIX) && predecessors.iter().any(|predecessor| why.contains(predecessor))
+        why.contains(REFUSAL_HAS_MAJORITY_SUFFIX)
+            && own.predecessors.iter().any(|predecessor| why.contains(predecessor))
     };
+    let has_served = seniority == Seniority::Served;
     let decisive_refusal = if has_served { refusals.iter().find(is_from_live_predecessor) } else { refusals.first() };
     if let Some(why) = decisive_refusal {
         ForeignClusterStatus { gives_way: split_brain_message(cluster, why), ..ForeignClusterStatus::default() }

@@ -46,33 +46,33 @@ impl LocalView {
 fn voter_waits_for_a_spare_until_its_demotion_is_committed() {
     let mut view = view_of(1);
     view.member(4);
-    assert_eq!(view.hold(), None, "the learner takes no votes");
+    assert_eq!(view.reason_to_stay(), None, "the learner takes no votes");
     view.member(4).availability = Some(Spare);
     view.kill(4);
-    assert_eq!(view.hold(), Some(Hold::Spare), "only the leader declares a spare down");
-    assert_eq!(LocalView { can_move_votes: false, ..view.clone() }.hold(), None);
+    assert_eq!(view.reason_to_stay(), Some(ReasonToStay::Spare), "only the leader declares a spare down");
+    assert_eq!(LocalView { can_move_votes: false, ..view.clone() }.reason_to_stay(), None);
 
     view.voters = [2, 3, 4].into();
     view.is_changing = true;
-    assert_eq!(view.hold(), Some(Hold::UnfinishedChange));
+    assert_eq!(view.reason_to_stay(), Some(ReasonToStay::UnfinishedChange));
     view.committed_voters = view.voters.clone();
-    assert_eq!(view.hold(), None);
+    assert_eq!(view.reason_to_stay(), None);
 }
 
 #[test]
 fn only_a_voter_that_the_quorum_needs_waits_for_a_new_node() {
     let mut view = view_of(1);
     view.member(4).started = false;
-    assert_eq!(view.hold(), None, "n2 and n3 are a quorum");
+    assert_eq!(view.reason_to_stay(), None, "n2 and n3 are a quorum");
     view.member(2).availability = Some(Leaving);
-    assert_eq!(view.hold(), Some(Hold::LearnerCatchingUp), "n4 may turn out to be a spare");
+    assert_eq!(view.reason_to_stay(), Some(ReasonToStay::LearnerCatchingUp), "n4 may turn out to be a spare");
     view.member(4).started = true;
-    assert_eq!(view.hold(), None, "it has started, and takes no votes");
+    assert_eq!(view.reason_to_stay(), None, "it has started, and takes no votes");
     view.member(4).availability = Some(Unfit);
-    assert_eq!(view.hold(), Some(Hold::LearnerCatchingUp));
+    assert_eq!(view.reason_to_stay(), Some(ReasonToStay::LearnerCatchingUp));
     view.member(4).started = false;
     view.kill(4);
-    assert_eq!(view.hold(), None, "no learner is left to wait for");
+    assert_eq!(view.reason_to_stay(), None, "no learner is left to wait for");
 }
 
 #[test]

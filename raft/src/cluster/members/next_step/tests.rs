@@ -67,6 +67,16 @@ fn plan_removal(view: &MembershipView, node: NodeId) -> Result<Option<Membership
     plan_membership_change(view, &MembershipChange::Remove { node })
 }
 
+fn plan_promotion(view: &MembershipView, node: NodeId) -> Result<Option<MembershipStep>, String> {
+    plan_membership_change(view, &MembershipChange::Promote { node })
+}
+
+#[track_caller]
+fn assert_no_vote_reason_contains(view: &MembershipView, id: NodeId, text: &str) {
+    let why = learner_no_vote_reason(view, id).unwrap();
+    assert!(why.contains(text), "{why}");
+}
+
 fn plan_replacement(view: &MembershipView, old: NodeId, new: NodeId) -> Result<Option<MembershipStep>, String> {
     plan_membership_change(view, &MembershipChange::Replace { old, new })
 }
@@ -80,14 +90,14 @@ fn a_healthy_cluster_needs_no_membership_step() {
     assert_eq!(next_membership_step(&view), None, "only an operator may remove a dead voter");
     view.add_member(4, "n4");
     assert_eq!(next_membership_step(&view), None, "the cluster has the expected number of voters");
+}
 
-    // Right after a voter's failure, the advice is still to promote the learner rather than to replace the voter.
+#[test]
+fn learner_beside_a_voter_that_just_failed_is_told_to_be_promoted_instead_of_replacing_it() {
+    let mut view = view_with_three_voters();
+    view.add_member(4, "n4");
     view.set_down(3, Duration::ZERO);
-    assert!(
-        learner_no_vote_reason(&view, 4).unwrap().contains("moim node promote n4"),
-        "{:?}",
-        learner_no_vote_reason(&view, 4)
-    );
+    assert_no_vote_reason_contains(&view, 4, "moim node promote n4");
 }
 
 #[test]
@@ -106,12 +116,17 @@ fn a_joint_configuration_is_left_before_anything_else() {
     assert!(plan_removal(&view, 3).unwrap_err().contains("still being completed"));
 }
 
-#[test]
-fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
+fn view_with_vacancy() -> MembershipView {
     let mut view = view_with_three_voters();
     view.remove_voter(3);
     view.add_member(4, "n4");
     view.add_member(5, "n5");
+    view
+}
+
+#[test]
+fn a_vacancy_is_filled_by_the_first_learner_that_is_fit() {
+    let view = view_with_vacancy();
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(4)));
 
     // Each case makes node 4 unfit, so that node 5 is promoted instead, and gives the reason that the operator sees.
@@ -130,24 +145,20 @@ fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
         let changed = change(view.members[&4].clone());
         view.members.insert(4, changed);
         assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(5)));
-        assert!(learner_no_vote_reason(&view, 4).unwrap().contains(why), "{:?}", learner_no_vote_reason(&view, 4));
-        assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 4 }).unwrap_err().contains(why));
+        assert_no_vote_reason_contains(&view, 4, why);
+        assert!(plan_promotion(&view, 4).unwrap_err().contains(why));
     }
+}
 
+#[test]
+fn only_an_operator_promotes_beyond_the_expected_number() {
+    let mut view = view_with_vacancy();
     view.voter_sets[0].insert(4);
     assert_eq!(next_membership_step(&view), None, "the vacancy is filled");
-    assert!(
-        learner_no_vote_reason(&view, 5).unwrap().contains("3 were expected"),
-        "{:?}",
-        learner_no_vote_reason(&view, 5)
-    );
-    assert_eq!(
-        plan_membership_change(&view, &MembershipChange::Promote { node: 5 }),
-        Ok(Some(MembershipStep::Promote(5))),
-        "an operator may exceed the expected number"
-    );
-    assert_eq!(plan_membership_change(&view, &MembershipChange::Promote { node: 4 }), Ok(None), "already a voter");
-    assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 9 }).is_err(), "not a member");
+    assert_no_vote_reason_contains(&view, 5, "3 were expected");
+    assert_eq!(plan_promotion(&view, 5), Ok(Some(MembershipStep::Promote(5))));
+    assert_eq!(plan_promotion(&view, 4), Ok(None), "already a voter");
+    assert!(plan_promotion(&view, 9).is_err(), "not a member");
 }
 
 #[test]
@@ -155,7 +166,7 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
     let mut view = view_with_three_voters();
     view.add_member(9, "n3");
     assert_eq!(next_membership_step(&view), None);
-    assert!(learner_no_vote_reason(&view, 9).unwrap().contains("a running voter is also named n3 (id 3)"));
+    assert_no_vote_reason_contains(&view, 9, "a running voter is also named n3 (id 3)");
     assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("stop one of the two"));
 
     view.set_down(3, DEAD_NODE_REPLACE_DELAY / 2);
@@ -163,18 +174,14 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
     let why = learner_no_vote_reason(&view, 9).unwrap();
     assert!(why.contains("down for 600 s (now 300 s)") && why.contains("moim node replace n3"), "{why}");
     assert_eq!(plan_replacement(&view, 3, 9), Ok(Some(MembershipStep::Replace { old: 3, new: 9 })));
-    assert!(
-        plan_membership_change(&view, &MembershipChange::Promote { node: 9 })
-            .unwrap_err()
-            .contains("moim node replace n3")
-    );
+    assert!(plan_promotion(&view, 9).unwrap_err().contains("moim node replace n3"));
 
     view.set_down(3, DEAD_NODE_REPLACE_DELAY);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
     assert_eq!(learner_no_vote_reason(&view, 9).unwrap(), "it is being promoted to voter");
 
     view.members.get_mut(&9).unwrap().caught_up = false;
-    assert_eq!(next_membership_step(&view), None);
+    assert_eq!(next_membership_step(&view), None, "the learner has fallen behind");
     assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("kept up for 3 s"));
 }
 
@@ -208,7 +215,7 @@ fn a_dead_learner_is_removed_when_another_node_has_its_name() {
     assert_eq!(next_membership_step(&view), None, "it may come back");
     view.add_member(10, "n4");
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)));
-    assert!(learner_no_vote_reason(&view, 10).unwrap().contains("promote"));
+    assert_no_vote_reason_contains(&view, 10, "promote");
 }
 
 #[test]
@@ -220,13 +227,23 @@ fn a_removal_that_would_lose_the_quorum_is_refused() {
     assert!(why.contains("without n2, 1 of 2 voters would be up, and 2 are needed"), "{why}");
     assert!(plan_removal(&view, 1).is_err());
     assert_eq!(plan_removal(&view, 3), Ok(Some(MembershipStep::Remove(3))), "the dead one may go");
+}
 
+#[test]
+fn the_only_voter_cannot_be_removed() {
+    let mut view = view_with_three_voters();
     view.remove_voter(3);
     view.remove_voter(2);
     assert!(plan_removal(&view, 1).unwrap_err().contains("only voter"));
+}
+
+#[test]
+fn removing_a_non_member_succeeds_only_if_it_was_removed_before() {
+    let mut view = view_with_three_voters();
+    view.remove_voter(3);
     assert!(plan_removal(&view, 3).unwrap_err().contains("no such node"));
     view.removed.insert(3);
-    assert_eq!(plan_removal(&view, 3), Ok(None), "a repeated removal succeeds");
+    assert_eq!(plan_removal(&view, 3), Ok(None));
 }
 
 #[test]
@@ -275,14 +292,25 @@ fn a_removal_that_was_decided_is_finished_by_whoever_leads() {
         Some(MembershipStep::Remove(3)),
         "the learner that would replace it is removed too"
     );
+}
 
+#[test]
+fn a_decided_removal_waits_while_the_quorum_needs_the_voter() {
+    let mut view = view_with_three_voters();
+    view.add_member(9, "n3");
+    view.removed.extend([3, 9]);
     view.set_down(2, DEAD_NODE_REPLACE_DELAY);
-    assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)), "the quorum needs n3, but no learner");
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)), "only the learner can go");
+}
 
-    // Node 9 is a member again but cannot vote yet, so a learner with another name takes the vote.
-    view.add_member(10, "n10");
-    view.removed.remove(&9);
+#[test]
+fn a_removed_voter_is_replaced_by_any_learner_if_its_namesake_cannot_vote_yet() {
+    let mut view = view_with_three_voters();
+    view.removed.insert(3);
+    view.set_down(2, DEAD_NODE_REPLACE_DELAY);
+    view.add_member(9, "n3");
     view.members.get_mut(&9).unwrap().started = false;
+    view.add_member(10, "n10");
     assert_eq!(
         next_membership_step(&view),
         Some(MembershipStep::Replace { old: 3, new: 10 }),
@@ -348,7 +376,7 @@ fn learner_beside_a_down_voter_is_told_the_command_that_works() {
     let mut view = view_with_three_voters();
     view.add_member(4, "n4");
     view.set_down(3, NODE_TIMEOUT);
-    assert!(learner_no_vote_reason(&view, 4).unwrap().contains("\"moim node replace n3 --by n4\""));
+    assert_no_vote_reason_contains(&view, 4, "\"moim node replace n3 --by n4\"");
     assert_eq!(plan_replacement(&view, 3, 4), Ok(Some(MembershipStep::Replace { old: 3, new: 4 })));
 }
 
