@@ -190,6 +190,7 @@ impl Leadership {
         self.check_may_lead(to)?;
         let fails_probes = self.consensus.probes.of(to).is_some_and(|node| !node.responds());
         let is_silent = fails_probes && !self.acks_heartbeats(to);
+        // A node that seems killed gets a moment to prove otherwise. A silent one is refused at once.
         let unless_killed = || if self.seems_killed(to) { None } else { Some(to) };
         if is_silent || self.wait_for_successor(unless_killed).await.is_none() {
             return Err(Error::refused(format!("{} does not respond", self.consensus.name_of(to))));
@@ -198,7 +199,7 @@ impl Leadership {
         Ok(())
     }
 
-    /// Checks that `node` is fit to lead.
+    /// Like [`Self::unfit_reason`], as an error for an operator.
     ///
     /// # Errors
     /// `Refused` with the reason when that node must not lead.

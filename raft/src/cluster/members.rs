@@ -1,6 +1,7 @@
 //! Manages the cluster's membership: voters, learners, and permanently removed nodes.
 //!
-//! [`next_step`](mod@next_step) chooses each step, and this module executes it on the leader. Invariants:
+//! [`next_step`](mod@next_step) chooses each step, and this module executes it on the leader. It also admits new nodes
+//! as learners, lists the members, and tells a learner why it has no vote. Invariants:
 //!
 //! - Changes are made one at a time. A lock on the leader ensures this, and Raft accepts a change only if the
 //!   configuration is still the one that the decision was based on.
@@ -198,7 +199,7 @@ impl MembershipManager {
         }
     }
 
-    /// Executes an operator's change if this node leads. The inner error says why the change is refused.
+    /// Executes an operator's change if this node leads.
     ///
     /// # Errors
     /// `Unavailable` when the change did not finish in time. It may still finish.
@@ -311,7 +312,6 @@ impl MembershipManager {
         self.leader.request(within, list_locally, remote_request, parse_response).await
     }
 
-    /// Lists all members. Only the leader can do that.
     pub fn list(&self) -> FromLeader<Vec<Member>> {
         self.track_members(Instant::now());
         let Some((view, _)) = self.view_if_leader() else {
@@ -332,7 +332,6 @@ impl MembershipManager {
         FromLeader::Leader(self.consensus.members().into_iter().filter_map(member).collect())
     }
 
-    /// Updates which members are near the end of the log, down or unreachable, if this node leads.
     fn track_members(&self, now: Instant) {
         let mut slot = self.state.tracker.lock();
         let Some(term) = self.consensus.leading_term() else {

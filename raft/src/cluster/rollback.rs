@@ -8,10 +8,11 @@
 //! | another node remembers that this one had synced more than it holds | this node stops, and refuses later starts |
 //! | another node has committed an entry that a candidate lacks | this node does not support the candidate |
 //! | a leader's log contradicts an entry that this node has committed | this node stops, and keeps its data |
-//! | a majority has skipped this node's position | this node stops, and keeps its data |
+//! | a majority has skipped this node's position (see below) | this node stops, and keeps its data |
 //!
 //! A starting node takes no part in Raft until it has [probed](super::probes) the voters. If the whole cluster went
 //! back there is no evidence, so every cold start *skips* ahead to positions that a lost history cannot have used.
+//! A node whose position lies in a skipped range therefore holds such a history.
 
 use std::{
     cmp::Ordering,
@@ -66,7 +67,7 @@ impl RollbackCheck {
         Self { local, consensus, replica, passed, went_back: OnceLock::new() }
     }
 
-    /// Compares this node with what the others remember of it, and returns only if it has gone back. The check
+    /// Lets this node take part in Raft once the probes allow it, and returns only if the node must stop. The check
     /// continues after startup, because a voter may respond late, and a machine may be restored along with its memory.
     pub async fn run(self: Arc<Self>) {
         self.consensus.wait_until_members_are_known().await;
@@ -78,6 +79,7 @@ impl RollbackCheck {
                 self.compare_with(id, report.requester_durable);
             }
             if let Some(why) = self.went_back.get() {
+                // Leave Raft at once, but stop only when the verdict is on disk.
                 self.passed.send_replace(None);
                 self.store_verdict(why).await;
                 return self.stop_node(why);
@@ -212,6 +214,7 @@ fn verdict_path(dir: &Path, node: NodeId) -> PathBuf {
 /// Decides from the other voters' probes (`None` until the first one ends) whether a starting node has waited long
 /// enough. A silent voter may be the only one that did not go back, so a cold start waits longer for it.
 fn decide_start(voters: &[Option<&ProbedNode>], waited: Duration) -> Option<Start> {
+    // A version that sends no report counts as started.
     let is_running = |node: &&ProbedNode| node.responds() && node.report().is_none_or(|report| report.has_started);
     let (start, timeout) = if voters.iter().flatten().any(is_running) {
         (Start::Warm, START_PROBE_TIMEOUT)

@@ -1,5 +1,6 @@
-//! The cluster's periodic work. Every node refuses proposals while it is cut off. The leader also declares nodes down
-//! and users offline, expires sessions, and removes old data that no command would.
+//! The cluster's periodic work. Every node times out old proposals, and refuses new ones while it is cut off or out of
+//! space. The leader also declares nodes down and users offline, expires sessions, agrees on limits, raises the level,
+//! and removes old data that no command would.
 //!
 //! All times are measured on the deciding node's monotonic clock. A leader counts from when it applied a loss or was
 //! elected, whichever is later, so a leader change can only lengthen a session's life. Its decisions are fenced: each
@@ -40,8 +41,9 @@ const LEADER_TIMERS_INTERVAL: Duration = Duration::from_millis(500);
 /// Shortens `node_timeout` for a node whose connections have closed, because a dead process cannot merely be slow.
 /// Its sessions then expire at most 5 s late, even with an election in between.
 const GONE_NODE_TIMEOUT_DIVISOR: u32 = 3;
-/// Most lost sessions that one check scans for *away* users: online, but without any transport. A batch is one lock.
+/// Most lost sessions that one check scans for *away* users: online, but without any transport.
 const AWAY_USER_SCAN_MAX: usize = 4 * AWAY_USER_SCAN_BATCH;
+/// Sessions scanned under one lock.
 const AWAY_USER_SCAN_BATCH: usize = 1000;
 /// Most users that one check declares offline. The rest follow later, so that rooms do not get all the events at once.
 const OFFLINE_USERS_PER_CHECK_MAX: usize = 1000;
@@ -174,7 +176,7 @@ impl ClusterTimers {
         self.consensus.space.is_exhausted().then_some(why)
     }
 
-    /// Proposes this node's configured limits, after noting the cluster's limits from before they could have an effect.
+    /// Proposes this node's configured limits. First it records the cluster's limits, before the proposal changes them.
     fn declare_own_limits(&self, pending: &PendingTicketCounter) {
         self.replica.limits_at_start.get_or_init(|| self.replica.read(|state| state.limit_schedule()));
         if pending.is_empty()

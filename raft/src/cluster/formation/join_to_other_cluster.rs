@@ -10,7 +10,8 @@
 //! | did not | | is not ready until it is no longer alone, or `--join` is corrected |
 //! | started from the other cluster's data | has its majority | is not ready: that cluster was not lost |
 //!
-//! The scripts in `raft/tests/scripts/join` specify the decision.
+//! A node that may be the newcomer does not finish starting until it has polled `--join` once. The scripts in
+//! `raft/tests/scripts/join` specify the decision.
 
 mod decision;
 #[cfg(test)]
@@ -62,9 +63,9 @@ impl Formation {
     /// Checks whether the `join` addresses refuse this node: once if it has peers, and repeatedly while it is alone.
     pub async fn watch_foreign_cluster(self: Arc<Self>, join: Vec<String>, own_facts: impl Fn() -> OwnClusterFacts) {
         let mut history = History::new(self.local.identity().has_served_clients());
-        // Even with nothing to check, the loop runs once, to let the node start.
         let (mut step, cluster) = match self.cluster_binding() {
             ClusterBinding::Settled { cluster, .. } if !join.is_empty() => (Step::Probe, cluster),
+            // There is nothing to check. The loop only lets the node start, and never reads this placeholder id.
             _ => (Step::Stop, ClusterId::default()),
         };
         let new_sample = |refusals| Sample {

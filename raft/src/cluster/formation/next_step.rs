@@ -1,7 +1,8 @@
 //! Decides from its probes of the `--join` addresses whether a node joins a cluster, proposes one or waits. Does no
 //! I/O.
 //!
-//! The proposer is the *founder*. A node is `formed` once its cluster id is final, even if it is not admitted yet.
+//! The proposer is the *founder*: the node with the lowest id. A node is `formed` once its cluster id is final, even if
+//! it is not admitted yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -18,7 +18,7 @@ use crate::{cluster::majority, command::Availability, raft::NodeId, seeded_rng::
 
 const SEEDS: u64 = 100;
 const NIGHTLY_SEEDS: u64 = 5000;
-/// Stops and faults begin within `FAULT_STEPS`, and the cluster must have settled after `STEPS`.
+/// Stops and faults begin within `FAULT_STEPS`, and the cluster must have settled after `STEPS`. A step lasts 1 ms.
 const FAULT_STEPS: u64 = 600;
 const STEPS: u64 = 4000;
 /// The others notice a failure after `DETECTION_STEPS`. `TIMEOUT_STEPS` stands for `node.timeout`.
@@ -118,7 +118,7 @@ impl Node {
         })
     }
 
-    /// False if the leader has declared a node down. The model has no restarts, so an announcement revives the node.
+    /// False if the leader has declared the node `id` down. The model has no restarts, so an announcement revives it.
     fn counts_as_started(&self, id: NodeId) -> bool {
         let last = self
             .applied()
@@ -264,7 +264,6 @@ impl Model {
         node.term = leader.term;
     }
 
-    /// Lets the leader commit, declare nodes down, and take its next membership step.
     fn lead(&mut self) {
         let Some(id) = self.leader else { return };
         if let Some(len) = self.committable_len(id) {
@@ -364,8 +363,8 @@ impl Model {
         if !self.is_connected(id) {
             return;
         }
-        // The leader may pick a spare just before it sees its first `Leaving`. A second one follows that swap in the
-        // log.
+        // The leader may give a spare a vote just before it applies that spare's first `Leaving`. The second `Leaving`
+        // follows any such swap in the log, so a spare that has applied both knows whether it votes.
         let announcements_needed = if takes_votes { 2 } else { 1 };
         if node.is_stopping && times_announced >= announcements_needed {
             if self.may_exit(id) {
@@ -464,6 +463,7 @@ fn blue_green_with_crash(nodes: u64) -> impl Fn(&mut FaultRng) -> Vec<Event> {
 #[test]
 fn each_stop_moves_one_vote() {
     for count in 1..=3 {
+        // The first `count` voters stop and as many spares take over, so the voters' ids shift by `count`.
         let is_right = |model: &Model| {
             model.settled_voters() == Some((1..=3).map(|id| id + count).collect()) && model.has_finished_stops()
         };

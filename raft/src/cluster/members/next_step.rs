@@ -1,5 +1,5 @@
-//! Plans the leader's next membership change, and explains why it refuses an operator's change. The functions are pure,
-//! so that each case is one test.
+//! Plans the leader's next membership change, and explains why it refuses an operator's change or why a learner has no
+//! vote yet. The functions are pure, so that each case is one test.
 //!
 //! Invariants:
 //! - Each decision is one step, based on one view. Nothing else happens while Raft's configuration is joint.
@@ -313,6 +313,7 @@ impl MembershipView {
             {
                 return Some(step);
             }
+            // A removal that is unsafe now is skipped, and planned again at the next check.
             self.plan_remove(*old).ok().flatten()
         })
     }
@@ -356,8 +357,8 @@ impl MembershipView {
         self.learners().find(is_obsolete).map(MembershipStep::Remove)
     }
 
-    /// True for a learner that will never return: a voter was started before its disk was mounted, joined as this
-    /// learner, and is now back on its disk. If either takes votes, the two may instead have swapped roles.
+    /// True for a learner that will never return. A voter was started before its disk was mounted, so it joined as this
+    /// learner, and it is now back on its disk. If either takes votes, the learner may be a former voter instead.
     fn is_orphaned_learner(&self, learner: NodeId) -> bool {
         let Some(voter) = self.voter_with_same_name(learner) else { return false };
         let is_silent = !self.is_up(learner) && self.members[&learner].silent_for >= DEAD_NODE_TIMEOUT;

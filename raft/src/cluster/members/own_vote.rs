@@ -130,8 +130,9 @@ impl OwnVote {
 
     /// Delays the exit while this node's vote could still move to a spare. Gives up if the cluster has lost its quorum.
     pub async fn hold(&self) {
-        // A spare declares again, even if it already has. The leader may have given it a vote just before it saw the
-        // first declaration, and the second one follows any such swap in the log.
+        // A spare declares `Leaving` even if it already has. The leader may have given it a vote just before applying
+        // the earlier `Leaving`, and this node may not have received that swap yet. A new declaration follows any such
+        // swap in the log, so once it is applied, this node knows whether it votes.
         if self.takes_votes || self.declared() != Some(Availability::Leaving) {
             tokio::select! {
                 () = self.declare_leaving() => {}

@@ -61,7 +61,7 @@ pub struct History {
     since_stall: Duration,
     cluster_slow_hold_left: Duration,
     others_unwell_for: Duration,
-    /// How many recent episodes degraded the node.
+    /// How many recent episodes degraded the node and then ended.
     relapses: u32,
 }
 
@@ -185,10 +185,10 @@ impl Sample {
         Latency { sync: self.latency.sync.max(self.ages.sync), ..self.latency }.link_stall_age()
     }
 
-    /// True if the cluster would be better off without this node.
+    /// True if a majority of the voters, not counting this node, is fast, and much faster than `stall`.
     fn are_others_well(&self, stall: Option<&Stall>) -> bool {
         let own_stall_age = stall.map_or(Duration::ZERO, |stall| stall.age);
-        // Followers wait for a stalled leader, and may have degraded for that reason alone.
+        // Followers wait for a stalled leader, so their link delays and degradation do not count against them.
         let is_stalled_leader = self.leads && stall.is_some();
         let is_well = |other: &&OtherVoter| {
             if other.is_degraded && !is_stalled_leader {

@@ -19,9 +19,9 @@ use crate::{
 };
 
 pub struct Sampler {
-    /// The last known leader, its term, and when this node learned of it. A leader is not blamed for earlier delays.
     leader: Option<NodeId>,
     term: u64,
+    /// When this node learned of that leader. A leader is not blamed for earlier delays.
     leader_since: Instant,
     last_contact: Instant,
     /// When slow disks alone last explained a stall. A link is not blamed for delays before that.

@@ -10,6 +10,7 @@ use crate::{
 /// An address that is unreachable for this many polls is assumed to have no node.
 const JOIN_UNREACHABLE_POLLS_MIN: u32 = 10;
 
+/// The steps of one poll, in order. The caller executes them.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     /// Ask each address whether it refuses this node.
@@ -64,8 +65,8 @@ impl History {
         Self { seniority, has_logged_refusals: false }
     }
 
-    /// True if the node may start without waiting for this step. A possible newcomer waits until its first refusals
-    /// have taken effect, but not for the listeners, which matter only for later polls.
+    /// True if the node may start before `step` is executed. A possible newcomer waits until it has probed and acted on
+    /// any refusal. It reaches `IdentifyListeners` only if nobody refused it, and need not wait for that slow step.
     pub fn allows_start_before(&self, step: Step, own: &OwnClusterFacts) -> bool {
         match step {
             Step::Probe | Step::Decide => !self.may_be_newcomer(own),
@@ -73,7 +74,6 @@ impl History {
         }
     }
 
-    /// True if the node is alone, and does not know yet whether it was there first.
     fn may_be_newcomer(&self, own: &OwnClusterFacts) -> bool {
         own.is_alone && matches!(self.seniority, Seniority::Unknown { .. })
     }

@@ -1,5 +1,5 @@
-//! Tests when a stopping node may exit (`hold` returns `None`) and when a new one is ready. Nodes 1 to 3 vote, and node
-//! 4 is a learner. A `Spare` is a learner that can take over a vote, and an `Unfit` one will once it is healthy.
+//! Tests when a stopping node may exit and when a new one is ready. Nodes 1 to 3 vote, and node 4 is a learner. A
+//! `Spare` is a learner that can take over a vote, and an `Unfit` one will once it is healthy.
 
 use super::{Availability::*, *};
 
