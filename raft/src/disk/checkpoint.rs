@@ -190,12 +190,12 @@ impl SledHealth {
 
     pub(crate) fn report_failure(&self, why: &str) {
         self.progress.send_if_modified(|progress| {
-            let first = progress.failure.is_none();
-            if first {
+            let is_first = progress.failure.is_none();
+            if is_first {
                 tracing::error!("{why}");
                 progress.failure = Some(why.to_owned());
             }
-            first
+            is_first
         });
     }
 
@@ -218,7 +218,7 @@ pub struct Checkpoints {
     /// The watchdog's thread, which ends when the sender is dropped.
     watchdog: Option<(Sender<()>, JoinHandle<()>)>,
     health: SledHealth,
-    requested: u64,
+    requested_checkpoints: u64,
     stopping: Arc<AtomicBool>,
 }
 
@@ -259,8 +259,14 @@ impl Checkpoints {
             .name("checkpoint".to_owned())
             .spawn(move || writer.run(&receiver))
             .map_err(|e| Error::fatal(format!("cannot start the checkpoint thread: {e}")))?;
-        let checkpoints =
-            Self { jobs: Some(jobs), thread: Some(thread), watchdog: Some(watchdog), health, requested: 0, stopping };
+        let checkpoints = Self {
+            jobs: Some(jobs),
+            thread: Some(thread),
+            watchdog: Some(watchdog),
+            health,
+            requested_checkpoints: 0,
+            stopping,
+        };
         Ok((checkpoints, LoadedCheckpoint { kv, point }))
     }
 
@@ -271,11 +277,11 @@ impl Checkpoints {
 
     /// True while a checkpoint is queued or being written. Changes made meanwhile go into the next one.
     pub fn is_busy(&self) -> bool {
-        self.requested > self.written()
+        self.requested_checkpoints > self.written()
     }
 
     pub fn checkpoint(&mut self, changes: Arc<Overlay>, point: AppliedPoint) {
-        self.requested += 1;
+        self.requested_checkpoints += 1;
         self.send_job(CheckpointJob::Checkpoint(changes, point));
     }
 
@@ -351,7 +357,7 @@ impl Checkpoints {
 
     /// Waits for the checkpoints requested so far. The future does not borrow `self`.
     pub(crate) fn requested_are_written(&self) -> impl Future<Output = Result<()>> + use<> {
-        let requested = self.requested;
+        let requested = self.requested_checkpoints;
         let mut progress = self.health.progress.subscribe();
         async move {
             let done = progress.wait_for(|progress| progress.written >= requested || progress.failure.is_some()).await;

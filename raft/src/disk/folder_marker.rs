@@ -102,10 +102,9 @@ impl FolderMarker {
             return Ok(());
         }
         let recorded = current.as_ref().map(|contents| contents.nodes.clone()).unwrap_or_default();
+        let others = recorded.iter().map(|progress| progress.node).filter(|node| Some(*node) != old);
         let fenced = |node| MarkerNodeProgress { node, incarnation: FENCED_INCARNATION, applied: 0 };
-        let mut nodes: Vec<MarkerNodeProgress> =
-            recorded.iter().map(|progress| progress.node).filter(|node| Some(*node) != old).map(fenced).collect();
-        nodes.extend(old.map(fenced));
+        let nodes = others.chain(old).map(fenced).collect();
         self.write(&mut current, FolderMarkerContents { cluster: cluster.to_owned(), nodes })
     }
 

@@ -25,17 +25,21 @@ impl<T> Default for ExpiredRowScan<T> {
 }
 
 impl<T> ExpiredRowScan<T> {
-    /// Runs one step. Given a cursor, `find_old` returns the expired rows among the next [`TABLE_SCAN_BATCH_ROWS`], and
-    /// the new cursor.
-    pub fn advance(&mut self, find_old: impl Fn(Option<&T>) -> (Vec<T>, Option<T>), propose: impl Fn(Vec<T>, Ticket)) {
+    /// Runs one step. Given a cursor, `find_expired` returns the expired rows among the next [`TABLE_SCAN_BATCH_ROWS`],
+    /// and the new cursor, which is `None` at the end of the table.
+    pub fn advance(
+        &mut self,
+        find_expired: impl Fn(Option<&T>) -> (Vec<T>, Option<T>),
+        propose: impl Fn(Vec<T>, Ticket),
+    ) {
         if !self.pending.is_empty() {
             return;
         }
         for _ in 0..SCAN_BATCHES_PER_STEP {
-            let (old, next) = find_old(self.cursor.as_ref());
-            self.cursor = next;
-            if !old.is_empty() {
-                propose(old, self.pending.new_ticket());
+            let (expired, next_cursor) = find_expired(self.cursor.as_ref());
+            self.cursor = next_cursor;
+            if !expired.is_empty() {
+                propose(expired, self.pending.new_ticket());
             }
             if self.cursor.is_none() {
                 return;
@@ -65,8 +69,8 @@ mod tests {
         let proposed = RefCell::new(Vec::new());
         // Returns the first row of each proposal in flight. Dropping a proposal's ticket resolves it.
         let mut step = || {
-            scan.advance(fake_expired_row_page, |old, ticket| proposed.borrow_mut().push((old, ticket)));
-            proposed.borrow().iter().map(|(old, _)| old[0]).collect::<Vec<_>>()
+            scan.advance(fake_expired_row_page, |rows, ticket| proposed.borrow_mut().push((rows, ticket)));
+            proposed.borrow().iter().map(|(rows, _)| rows[0]).collect::<Vec<_>>()
         };
         assert_eq!(step(), [0, 100]);
         assert_eq!(step(), [0, 100], "no new batch while two are in flight");

@@ -28,13 +28,12 @@ pub(crate) struct LimitAgreement {
     explicit: Option<LimitSettings>,
     /// True if this node stored the first limits, and has not yet compared them with all voters' settings.
     is_new_cluster: bool,
-    /// Number of voters that this node was told to expect.
-    expect: Option<usize>,
+    expected_voters: Option<usize>,
 }
 
 impl LimitAgreement {
-    pub fn new(node: NodeId, initial: Limits, explicit: Option<LimitSettings>, expect: Option<usize>) -> Self {
-        Self { node, initial, explicit, is_new_cluster: false, expect }
+    pub fn new(node: NodeId, initial: Limits, explicit: Option<LimitSettings>, expected_voters: Option<usize>) -> Self {
+        Self { node, initial, explicit, is_new_cluster: false, expected_voters }
     }
 
     /// The command that declares this node's settings, if the state lacks them. None is needed if all are defaults.
@@ -46,8 +45,8 @@ impl LimitAgreement {
         if state.declared_grace().get(&self.node).copied() != own.grace_ms {
             return Some(Command::DeclareGrace(own.grace_ms));
         }
-        let is_default = own == LimitSettings::default() && state.limit_schedule() == LimitSchedule::default();
-        let is_due = !is_default && state.declared_limits(self.node).as_ref() != Some(&own.limits);
+        let is_all_default = own == LimitSettings::default() && state.limit_schedule() == LimitSchedule::default();
+        let is_due = !is_all_default && state.declared_limits(self.node).as_ref() != Some(&own.limits);
         is_due.then_some(Command::DeclareLimits(own.limits))
     }
 
@@ -73,37 +72,51 @@ impl LimitAgreement {
     /// The command that a leader proposes if the cluster's limits are not the agreed ones. `now` is the state's clock.
     pub fn due_change(&mut self, state: &State, voters: impl Iterator<Item = NodeId>, now: Stamp) -> Option<Command> {
         let current = state.limit_schedule();
-        let next = if self.explicit.is_none() || !has_stored_limits(&current.limits) {
+        let imposes_initial_limits = self.explicit.is_none() || !has_stored_limits(&current.limits);
+        let next = if imposes_initial_limits {
             self.is_new_cluster = true;
             LimitSchedule { limits: self.initial.clone(), ..LimitSchedule::default() }
         } else {
-            let declared = |id| if id == self.node { self.own_settings(state) } else { state.declared_settings(id) };
-            let mut voters: Vec<_> = voters.map(declared).collect();
-            // The first node of a restored or recovered cluster does not decide for those that have yet to join.
-            let is_restored = !state.predecessors().is_empty();
-            if is_restored && self.expect.is_some_and(|expect| voters.len() < expect) {
-                voters.push(None);
-            }
-            let next = next_schedule(&current, &voters, self.is_new_cluster, now);
-            if next.limits == current.limits && !voters.contains(&None) {
+            let settings = self.voter_settings(state, voters);
+            let next = next_schedule(&current, &settings, self.is_new_cluster, now);
+            let are_limits_confirmed = next.limits == current.limits && are_all_known(&settings);
+            if are_limits_confirmed {
                 self.is_new_cluster = false;
             }
             next
         };
 
         // Any command stores the clock, so an unchanged schedule is proposed for that purpose too.
-        let is_fall_pending = current.deadline().is_some_and(|deadline| now < deadline);
+        let is_in_grace_period = current.deadline().is_some_and(|deadline| now < deadline);
         let is_clock_stale =
-            is_fall_pending && now.saturating_sub(state.clock()) > current.grace_ms / CLOCK_WRITES_PER_GRACE;
+            is_in_grace_period && now.saturating_sub(state.clock()) > current.grace_ms / CLOCK_WRITES_PER_GRACE;
         if next == current && !is_clock_stale {
-            None
-        } else if state.cluster_supports(level::HISTORY_GRACE) {
-            Some(Command::ScheduleLimits { seen: current.into(), next: next.into() })
-        } else if state.cluster_supports(level::DECLARED_LIMITS) {
-            Some(Command::ChangeLimits { seen: current.limits.into(), limits: next.limits.into() })
-        } else {
-            Some(Command::SetLimits(next.limits))
+            return None;
         }
+        Some(newest_supported_command(state, current, next))
+    }
+
+    /// The settings of each voter, or `None` for a voter whose settings are unknown.
+    fn voter_settings(&self, state: &State, voters: impl Iterator<Item = NodeId>) -> Vec<Option<LimitSettings>> {
+        let settings_of = |id| if id == self.node { self.own_settings(state) } else { state.declared_settings(id) };
+        let mut settings: Vec<_> = voters.map(settings_of).collect();
+        // In a restored or recovered cluster, voters that have yet to join count as unknown, so that the first node
+        // does not decide for them.
+        let is_restored = !state.predecessors().is_empty();
+        if is_restored && self.expected_voters.is_some_and(|expected| settings.len() < expected) {
+            settings.push(None);
+        }
+        settings
+    }
+}
+
+fn newest_supported_command(state: &State, current: LimitSchedule, next: LimitSchedule) -> Command {
+    if state.cluster_supports(level::HISTORY_GRACE) {
+        Command::ScheduleLimits { seen: current.into(), next: next.into() }
+    } else if state.cluster_supports(level::DECLARED_LIMITS) {
+        Command::ChangeLimits { seen: current.limits.into(), limits: next.limits.into() }
+    } else {
+        Command::SetLimits(next.limits)
     }
 }
 
@@ -119,6 +132,10 @@ fn has_stored_limits(limits: &Limits) -> bool {
     *limits != Limits::UNBOUNDED
 }
 
+fn are_all_known(voters: &[Option<LimitSettings>]) -> bool {
+    voters.iter().all(Option::is_some)
+}
+
 fn next_schedule(
     current: &LimitSchedule,
     voters: &[Option<LimitSettings>],
@@ -132,7 +149,7 @@ fn next_schedule(
     });
     next.pending = pending_fall(current, voters, is_new_cluster, now);
     let is_fall_due = next.deadline().is_some_and(|deadline| deadline <= now);
-    if is_fall_due && !voters.contains(&None) { next.after_fall() } else { next }
+    if is_fall_due && are_all_known(voters) { next.after_fall() } else { next }
 }
 
 /// The fall that the voters ask for. An unknown voter, as each is just after its start, cannot start or cancel one.
@@ -142,22 +159,24 @@ fn pending_fall(
     is_new_cluster: bool,
     now: Stamp,
 ) -> Option<PendingFall> {
-    let known: Vec<_> = voters.iter().filter(|voter| voter.is_some()).cloned().collect();
-    let are_all_known = known.len() == voters.len();
-    let wanted = agreed_values(current, &known, is_new_cluster);
+    let known_voters: Vec<_> = voters.iter().filter(|voter| voter.is_some()).cloned().collect();
+    let wanted = agreed_values(current, &known_voters, is_new_cluster);
     let mut values = BTreeMap::new();
     for key in LimitKey::DELAYED {
-        let value = if are_all_known { Some(wanted.get(key)) } else { current.pending_value(key) };
-        if let Some(value) = value
-            && wanted.get(key) < current.get(key)
-        {
-            values.insert(key, value);
+        let known_voters_want_less = wanted.get(key) < current.get(key);
+        if !known_voters_want_less {
+            continue;
+        }
+        if are_all_known(voters) {
+            values.insert(key, wanted.get(key));
+        } else if let Some(already_pending) = current.pending_value(key) {
+            values.insert(key, already_pending);
         }
     }
-    // Each new value gets a whole grace period.
-    let are_all_pending = values.iter().all(|(key, value)| current.pending_value(*key) == Some(*value));
+    // A new value restarts the grace period, so that it gets a whole one.
+    let has_new_value = values.iter().any(|(key, value)| current.pending_value(*key) != Some(*value));
     let since = match &current.pending {
-        Some(pending) if are_all_pending => pending.since,
+        Some(pending) if !has_new_value => pending.since,
         _ => now,
     };
     (!values.is_empty()).then_some(PendingFall { values, since })
@@ -178,29 +197,32 @@ fn agreed_values(current: &LimitSchedule, voters: &[Option<LimitSettings>], is_n
 /// The limits that follow from the settings of all voters. `None` stands for a voter whose settings are unknown.
 fn agreed_limits(current: &Limits, voters: &[Option<ExplicitLimits>], is_new_cluster: bool) -> Limits {
     let mut agreed = Limits::from_fn(|limit| {
-        let kept = current.get(limit);
+        let in_force = current.get(limit);
         // A cluster's first limits come from its first leader, which must not undercut a default on its own.
-        let unset = if is_new_cluster { kept.max(Limits::default().get(limit)) } else { kept };
+        let if_unset = if is_new_cluster { in_force.max(Limits::default().get(limit)) } else { in_force };
         let wanted = voters.iter().map(|voter| match voter {
-            Some(configured) => configured.get(&limit).copied().unwrap_or(unset),
-            None => kept,
+            Some(configured) => configured.get(&limit).copied().unwrap_or(if_unset),
+            None => in_force,
         });
-        wanted.max().unwrap_or(kept)
+        wanted.max().unwrap_or(in_force)
     });
-    if !voters.iter().flatten().any(|own| own.contains_key(&Limit::HistoryBytes)) {
+    let any_voter_sets_bytes = voters.iter().flatten().any(|configured| configured.contains_key(&Limit::HistoryBytes));
+    if !any_voter_sets_bytes {
         agreed.history_bytes = unset_history_bytes(current, agreed.history_size);
     }
     agreed
 }
 
-/// The `history_bytes` if no voter sets it. A derived value follows the size, and a once configured one only grows.
-fn unset_history_bytes(current: &Limits, history_size: u64) -> u64 {
+/// The `history_bytes` if no voter sets it. If the current value was derived from the size, it follows the new size.
+/// If it was once configured, it can only grow.
+fn unset_history_bytes(current: &Limits, new_size: u64) -> u64 {
     // Older versions stored the default regardless of the size, so that counts as derived too.
-    let derived = [Limits::history_bytes_for(current.history_size), Limits::default().history_bytes];
-    if derived.contains(&current.history_bytes) {
-        Limits::history_bytes_for(history_size)
-    } else if history_size > current.history_size {
-        Limits::history_bytes_for(history_size).max(current.history_bytes)
+    let was_derived = current.history_bytes == Limits::history_bytes_for(current.history_size)
+        || current.history_bytes == Limits::default().history_bytes;
+    if was_derived {
+        Limits::history_bytes_for(new_size)
+    } else if new_size > current.history_size {
+        Limits::history_bytes_for(new_size).max(current.history_bytes)
     } else {
         current.history_bytes
     }
@@ -298,7 +320,7 @@ mod tests {
     #[test]
     fn longest_grace_period_applies_to_a_fall_in_the_same_deploy() {
         // Two voters lower `HistoryTtl` at time 100, and may configure a grace period in the same deploy.
-        for (grace_before, given, deadline, grace_after) in [
+        for (grace_before, voter_graces, deadline, grace_after) in [
             (0, [None, None], None, 0),
             (0, [None, Some(30)], Some(130), 30),
             (50, [None, None], Some(150), 50),
@@ -306,8 +328,8 @@ mod tests {
             (50, [Some(0), Some(u64::MAX)], Some(u64::MAX), u64::MAX),
         ] {
             let current = LimitSchedule { grace_ms: grace_before, ..LimitSchedule::from_fn(|_| 50) };
-            let next = current.with_voters(&given.map(|grace| voter([(HistoryTtl, 10)], grace)), 100);
-            assert_eq!((next.deadline(), next.after_fall().grace_ms), (deadline, grace_after), "{given:?}");
+            let next = current.with_voters(&voter_graces.map(|grace| voter([(HistoryTtl, 10)], grace)), 100);
+            assert_eq!((next.deadline(), next.after_fall().grace_ms), (deadline, grace_after), "{voter_graces:?}");
         }
     }
 

@@ -76,7 +76,7 @@ impl SledBulkLoader {
         let bytes = key.len() + value.len();
         self.unflushed_bytes += bytes;
         self.bytes_since_open += bytes;
-        if self.batch.keys() >= SLED_BATCH_PAIRS {
+        if self.batch.key_count() >= SLED_BATCH_PAIRS {
             self.apply_batch()?;
             self.heartbeat.report_progress();
             if self.unflushed_bytes >= BULK_LOAD_FLUSH_BYTES {
@@ -92,7 +92,7 @@ impl SledBulkLoader {
 
     pub fn remove(&mut self, key: &[u8]) -> Result<()> {
         // The key may still be in the batch.
-        if self.batch.keys() > 0 {
+        if self.batch.key_count() > 0 {
             self.apply_batch()?;
         }
         let db = self.db.as_ref().ok_or_else(sled_not_reopened_error)?;
@@ -151,7 +151,8 @@ impl Drop for SledBulkLoader {
     /// the files are truncated to free their space.
     fn drop(&mut self) {
         let Some(db) = self.db.take().map(LeakGuard::new) else { return };
-        if !self.has_sled_failed.get() && !std::thread::panicking() && db.flush().is_ok() {
+        let is_safe_to_close = !self.has_sled_failed.get() && !std::thread::panicking() && db.flush().is_ok();
+        if is_safe_to_close {
             drop(db.disarm());
         } else if let Err(e) = disk::truncate_files(&self.path.join(SLED_LEAF_DIRECTORY)) {
             tracing::warn!("the disk space of {} is not freed until this node restarts: {e}", self.path.display());

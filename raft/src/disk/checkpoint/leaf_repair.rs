@@ -86,7 +86,8 @@ fn resize_leaf(db: &SledDb, low_key: &[u8], reader: Option<&CheckpointReader>) -
 /// Decodes the leaf's low key for each value of its lost last byte. The true key is among the results, and is usually
 /// the only one.
 fn possible_low_keys(intact_part: &[u8]) -> BTreeSet<Vec<u8>> {
-    (0..=u8::MAX).filter_map(|last| read_low_key(intact_part.chain([last].as_slice())).ok()).collect()
+    let low_key_with = |last_byte: u8| read_low_key(intact_part.chain([last_byte].as_slice())).ok();
+    (0..=u8::MAX).filter_map(low_key_with).collect()
 }
 
 /// Reads the first field of a compressed leaf: an eight-byte length, then the lower bound of its keys.

@@ -36,32 +36,37 @@ impl SplittingBatch {
         self.pairs += 1;
     }
 
-    /// Number of keys, including fillers.
-    pub fn keys(&self) -> usize {
+    /// Includes the fillers.
+    pub fn key_count(&self) -> usize {
         self.pairs + self.fillers.len()
     }
 
     /// Applies the inserts, and leaves this batch empty.
     pub fn apply(&mut self, db: &SledDb) -> io::Result<()> {
         let Self { mut inserts, fillers, .. } = mem::take(self);
-        // Batched removals are faster, but only an individual removal frees an emptied leaf. Each split has its own run
-        // of fillers, whose individual removals are spaced so that every leaf made only of fillers gets one.
-        let mut removals = sled::Batch::default();
+        let mut batched_removals = sled::Batch::default();
         let mut single_removals = Vec::new();
         // A batch is a `BTreeMap`, where descending inserts need the fewest comparisons.
-        for (nth, filler) in fillers.into_iter().enumerate().rev() {
+        for (index, filler) in fillers.into_iter().enumerate().rev() {
             inserts.insert(filler.clone(), [].as_slice());
-            let nth_in_run = nth % SLED_LEAF_FANOUT;
-            if nth_in_run.is_multiple_of(LEAF_PAIRS / 2) || nth_in_run == SLED_LEAF_FANOUT - 1 {
+            if needs_single_removal(index) {
                 single_removals.push(filler);
             } else {
-                removals.remove(filler);
+                batched_removals.remove(filler);
             }
         }
         db.apply_batch(inserts)?;
-        db.apply_batch(removals)?;
+        db.apply_batch(batched_removals)?;
         single_removals.iter().try_for_each(|filler| db.remove(filler).map(|_| ()))
     }
+}
+
+/// Batched removals are faster, but only a single removal frees a leaf that it empties. Each split adds a run of
+/// [`SLED_LEAF_FANOUT`] fillers, and this picks enough of each run that every leaf made only of fillers contains one.
+fn needs_single_removal(filler_index: usize) -> bool {
+    let index_in_run = filler_index % SLED_LEAF_FANOUT;
+    let is_last_of_run = index_in_run == SLED_LEAF_FANOUT - 1;
+    index_in_run.is_multiple_of(LEAF_PAIRS / 2) || is_last_of_run
 }
 
 /// Splits the leaf that contains `key` just after that key.

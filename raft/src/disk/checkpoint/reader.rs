@@ -71,14 +71,15 @@ impl CheckpointReader {
             _ => Bound::Excluded(APPLIED_POINT_KEY),
         };
         // A forward scan checks its end here, because sled would keep searching the rest of the tree after passing it.
-        let sled_end = if back { to } else { Bound::Unbounded };
-        let end = if back { Bound::Unbounded } else { to.map(SledBytes::from) };
-        // `look_up` owns the lock for the whole scan, which uses it to make sled's cache track the scanned leaves.
-        let lock = self.source.lock();
-        let look_up = move |key: &[u8]| _ = lock.borrow().db.get(key);
-        let mut scan = SledScan::new(&self.source.lock().borrow(), (from, sled_end), back, look_up);
+        let bound_in_sled = if back { to } else { Bound::Unbounded };
+        let bound_checked_here = if back { Bound::Unbounded } else { to.map(SledBytes::from) };
+        // The scan calls `look_up` so that sled's cache tracks the scanned leaves. The guard moves into that closure,
+        // which keeps the lock until the scan is dropped.
+        let guard = self.source.lock();
+        let look_up = move |key: &[u8]| _ = guard.borrow().db.get(key);
+        let mut scan = SledScan::new(&self.source.lock().borrow(), (from, bound_in_sled), back, look_up);
         let next = move || self.read_or_panic(|| scan.next_row());
-        std::iter::from_fn(next).take_while(move |(key, _)| match &end {
+        std::iter::from_fn(next).take_while(move |(key, _)| match &bound_checked_here {
             Bound::Included(to) => key <= to,
             Bound::Excluded(to) => key < to,
             Bound::Unbounded => true,

@@ -37,7 +37,8 @@ pub fn is_reopen_due(db: &SledDb, changed_bytes: u64, state_bytes: u64) -> bool 
     let leaves_written = stats.flush_sum.objects_flushed;
     let average_leaf_bytes = stats.flush_sum.write_batch.heap_bytes_written / leaves_written.max(1);
     let leaf_bytes = average_leaf_bytes.max(TYPICAL_LEAF_BYTES);
-    let wastes_disk = leaf_bytes >= LARGE_LEAF_BYTES && leaves_written * leaf_bytes >= state_bytes / 8;
+    let written_bytes = leaves_written * leaf_bytes;
+    let wastes_disk = leaf_bytes >= LARGE_LEAF_BYTES && written_bytes >= state_bytes / 8;
     // Changing a leaf that was read from disk keeps all of it in memory, not only the change.
     let leaves_read_and_written = leaves_written.min(stats.cache_misses);
     let memory_bytes = changed_bytes + leaves_read_and_written * leaf_bytes;

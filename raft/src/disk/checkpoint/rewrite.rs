@@ -27,6 +27,12 @@ pub struct CheckpointRewrite {
 /// Deletes a directory on drop, unless its path was cleared.
 struct UnfinishedDirectory(Option<PathBuf>);
 
+impl UnfinishedDirectory {
+    fn keep(&mut self) {
+        self.0 = None;
+    }
+}
+
 impl Drop for UnfinishedDirectory {
     fn drop(&mut self) {
         // If this fails, the next start cleans up.
@@ -71,7 +77,7 @@ impl CheckpointRewrite {
     pub fn finish(mut self, current: &SledDirectory) -> Result<SledDirectory> {
         let point = current.point.clone().ok_or_else(|| Error::unavailable("there is no checkpoint yet"))?;
         let copy = self.loader.finish(point)?;
-        self.unfinished.0 = None;
+        self.unfinished.keep();
         Ok(copy)
     }
 }

@@ -24,28 +24,27 @@ pub struct SledScan<Lookup: Fn(&[u8])> {
     rows: SledRows,
     look_up: Lookup,
     large_rows: LargeRowMeter,
-    back: bool,
+    is_descending: bool,
     steps: usize,
-    /// Key of the last row, or the start of the range.
-    position: Option<SledBytes>,
+    /// Key of the last row, or the start of the range. `None` once it has been looked up.
+    key_to_look_up: Option<SledBytes>,
 }
 
 impl<Lookup: Fn(&[u8])> SledScan<Lookup> {
-    /// Scans in ascending key order, or in descending order if `back` is true.
-    pub fn new(directory: &SledDirectory, range: KeyRange<'_>, back: bool, look_up: Lookup) -> Self {
+    pub fn new(directory: &SledDirectory, range: KeyRange<'_>, is_descending: bool, look_up: Lookup) -> Self {
         let (from, to) = range;
-        let start = if back { to } else { from };
-        let position = match start {
+        let start = if is_descending { to } else { from };
+        let key_to_look_up = match start {
             Bound::Included(start) | Bound::Excluded(start) => Some(start.into()),
             Bound::Unbounded => None,
         };
         let rows = directory.db.range::<&[u8], KeyRange<'_>>(range);
-        Self { rows, look_up, large_rows: directory.large_rows.clone(), back, steps: 0, position }
+        Self { rows, look_up, large_rows: directory.large_rows.clone(), is_descending, steps: 0, key_to_look_up }
     }
 
     pub fn next_row(&mut self) -> io::Result<Option<SledPair>> {
         if self.steps.is_multiple_of(LOOKUP_INTERVAL_ROWS)
-            && let Some(key) = self.position.take()
+            && let Some(key) = self.key_to_look_up.take()
         {
             (self.look_up)(&key);
         }
@@ -55,11 +54,11 @@ impl<Lookup: Fn(&[u8])> SledScan<Lookup> {
             Ok((key, _)) => !is_filler(key),
             Err(_) => true,
         };
-        let row = if self.back { self.rows.rfind(is_wanted) } else { self.rows.find(is_wanted) };
+        let row = if self.is_descending { self.rows.rfind(is_wanted) } else { self.rows.find(is_wanted) };
         let row = row.transpose()?;
         if let Some((key, value)) = &row {
             self.large_rows.record(key, value);
-            self.position = Some(key.clone());
+            self.key_to_look_up = Some(key.clone());
         }
         Ok(row)
     }
@@ -69,7 +68,7 @@ impl<Lookup: Fn(&[u8])> Drop for SledScan<Lookup> {
     fn drop(&mut self) {
         if self.steps > 0
             && !std::thread::panicking()
-            && let Some(key) = &self.position
+            && let Some(key) = &self.key_to_look_up
         {
             (self.look_up)(key);
         }

@@ -72,13 +72,14 @@ impl SledCallHeartbeat {
 }
 
 /// Polls the reader's and writer's heartbeats until the sender of `closed` is dropped.
-pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts, closed: &Receiver<()>) {
-    let poll_interval = timeout.read / 8;
-    let mut calls = [
-        WatchedSledCall::new(&health.read_heartbeat, timeout.read),
-        WatchedSledCall::new(&health.write_heartbeat, timeout.write),
+pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeouts: SledTimeouts, closed: &Receiver<()>) {
+    let poll_interval = timeouts.read / 8;
+    // Each heartbeat has two timers. An exit timer ignores time lost to a slow machine, but a warning timer counts it.
+    let mut exit_timers = [
+        CallTimer::new(&health.read_heartbeat, timeouts.read),
+        CallTimer::new(&health.write_heartbeat, timeouts.write),
     ];
-    let mut warning_timers = calls.each_ref().map(|call| WatchedSledCall::new(&call.heartbeat, call.timeout / 4));
+    let mut warning_timers = exit_timers.each_ref().map(|timer| CallTimer::new(&timer.heartbeat, timer.timeout / 4));
     let mut last_cpu_wait = health.cpu_wait.total();
     while let Err(RecvTimeoutError::Timeout) = closed.recv_timeout(poll_interval) {
         for slow_for in warning_timers.iter_mut().filter_map(|timer| timer.poll_timeout_once(poll_interval)) {
@@ -93,7 +94,8 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
         let cpu_wait = health.cpu_wait.total();
         let elapsed = poll_interval.saturating_sub(cpu_wait.saturating_sub(last_cpu_wait));
         last_cpu_wait = cpu_wait;
-        if find_stuck_sled_call(&mut calls, elapsed, || is_disk_responsive(dir)).is_some() {
+        if find_stuck_sled_call(&mut exit_timers, elapsed, || is_disk_responsive(dir)).is_some() {
+            // Report the whole wait, which only the warning timers have counted.
             let hang = warning_timers.iter().map(|timer| timer.stuck_for).max().unwrap_or_default();
             let path = state_directory::current_sled_dir_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
             health.report_damage(&path, &format!("sled has not responded for {hang:.0?}"));
@@ -106,17 +108,17 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
 /// Adds `elapsed` to each call, and returns the duration of one that has timed out. Once a call is halfway to its
 /// timeout, the disk is probed. A stall resets all durations, because waiting for the disk is not being stuck.
 fn find_stuck_sled_call(
-    calls: &mut [WatchedSledCall],
+    timers: &mut [CallTimer],
     elapsed: Duration,
     disk_responds: impl FnOnce() -> bool,
 ) -> Option<Duration> {
-    calls.iter_mut().for_each(|call| call.add_elapsed(elapsed));
-    if calls.iter().any(|call| call.stuck_for >= call.timeout / 2) && !disk_responds() {
-        calls.iter_mut().for_each(|call| call.stuck_for = Duration::ZERO);
+    timers.iter_mut().for_each(|timer| timer.add_elapsed(elapsed));
+    if timers.iter().any(|timer| timer.stuck_for >= timer.timeout / 2) && !disk_responds() {
+        timers.iter_mut().for_each(|timer| timer.stuck_for = Duration::ZERO);
     }
-    // Reset any call that has returned or made progress during the probe.
-    calls.iter_mut().for_each(|call| call.add_elapsed(Duration::ZERO));
-    calls.iter().find(|call| call.stuck_for >= call.timeout).map(|call| call.stuck_for)
+    // Adding no time still resets the timer of a call that has returned or made progress during the probe.
+    timers.iter_mut().for_each(|timer| timer.add_elapsed(Duration::ZERO));
+    timers.iter().find(|timer| timer.stuck_for >= timer.timeout).map(|timer| timer.stuck_for)
 }
 
 /// True if the disk completes a small write in time. An error counts as a response.
@@ -132,7 +134,7 @@ fn is_disk_responsive(dir: &Path) -> bool {
     began.elapsed() < DISK_STALL_THRESHOLD
 }
 
-struct WatchedSledCall {
+struct CallTimer {
     heartbeat: SledCallHeartbeat,
     timeout: Duration,
     last_count: u64,
@@ -140,7 +142,7 @@ struct WatchedSledCall {
     stuck_for: Duration,
 }
 
-impl WatchedSledCall {
+impl CallTimer {
     fn new(heartbeat: &SledCallHeartbeat, timeout: Duration) -> Self {
         Self { heartbeat: heartbeat.clone(), timeout, last_count: heartbeat.counter_value(), stuck_for: Duration::ZERO }
     }
@@ -149,9 +151,9 @@ impl WatchedSledCall {
     fn add_elapsed(&mut self, elapsed: Duration) {
         let count = self.heartbeat.counter_value();
         let is_in_call = !count.is_multiple_of(2);
-        let is_waiting = is_in_call && count == self.last_count;
+        let is_stuck = is_in_call && count == self.last_count;
         self.last_count = count;
-        self.stuck_for = if is_waiting { self.stuck_for + elapsed } else { Duration::ZERO };
+        self.stuck_for = if is_stuck { self.stuck_for + elapsed } else { Duration::ZERO };
     }
 
     /// Like `add_elapsed`, but returns `stuck_for` if it has just reached the timeout.
@@ -186,8 +188,8 @@ mod tests {
     #[test]
     fn a_call_is_stuck_when_it_makes_no_progress_within_the_limit() {
         let heartbeat = SledCallHeartbeat::default();
-        let mut calls = [WatchedSledCall::new(&heartbeat, TIMEOUT)];
-        let mut after = |elapsed| find_stuck_sled_call(&mut calls, elapsed, healthy_disk);
+        let mut timers = [CallTimer::new(&heartbeat, TIMEOUT)];
+        let mut after = |elapsed| find_stuck_sled_call(&mut timers, elapsed, healthy_disk);
         assert_eq!([after(TIMEOUT), after(TIMEOUT)], [None; 2], "there is no call");
         heartbeat.watch_call(|| {
             assert_eq!(after(TIMEOUT), None, "the call has just begun");
@@ -207,27 +209,27 @@ mod tests {
     #[test]
     fn a_call_that_waits_for_a_stalled_disk_is_not_stuck() {
         let heartbeat = SledCallHeartbeat::default();
-        let mut calls = [WatchedSledCall::new(&heartbeat, TIMEOUT), WatchedSledCall::new(&heartbeat, TIMEOUT)];
+        let mut timers = [CallTimer::new(&heartbeat, TIMEOUT), CallTimer::new(&heartbeat, TIMEOUT)];
         heartbeat.watch_call(|| {
-            assert_eq!(find_stuck_sled_call(&mut calls, TIMEOUT, healthy_disk), None, "the calls have just begun");
-            assert_eq!(find_stuck_sled_call(&mut calls, TIMEOUT, stalled_disk), None, "the disk has stalled");
+            assert_eq!(find_stuck_sled_call(&mut timers, TIMEOUT, healthy_disk), None, "the calls have just begun");
+            assert_eq!(find_stuck_sled_call(&mut timers, TIMEOUT, stalled_disk), None, "the disk has stalled");
             let progress_during_probe = || {
                 heartbeat.report_progress();
                 true
             };
             assert_eq!(
-                find_stuck_sled_call(&mut calls, TIMEOUT, progress_during_probe),
+                find_stuck_sled_call(&mut timers, TIMEOUT, progress_during_probe),
                 None,
                 "the calls made progress during the probe"
             );
-            assert_eq!(find_stuck_sled_call(&mut calls, TIMEOUT, healthy_disk), Some(TIMEOUT));
+            assert_eq!(find_stuck_sled_call(&mut timers, TIMEOUT, healthy_disk), Some(TIMEOUT));
         });
     }
 
     #[test]
     fn each_slow_call_gets_one_warning() {
         let heartbeat = SledCallHeartbeat::default();
-        let mut timer = WatchedSledCall::new(&heartbeat, TIMEOUT);
+        let mut timer = CallTimer::new(&heartbeat, TIMEOUT);
         let mut four_polls = || [TIMEOUT / 2; 4].map(|elapsed| timer.poll_timeout_once(elapsed));
         for _ in 0..2 {
             let warnings = heartbeat.watch_call(&mut four_polls);

@@ -36,32 +36,32 @@ const REBUILD_SPACE_FACTOR: u64 = 2;
 /// Opens the current checkpoint, rebuilds it if a snapshot is newer, or creates an empty one if neither exists.
 pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     fs::create_dir_all(dir).map_err(|e| disk::fatal_io_error("create", dir, &e))?;
-    let named_path = current_sled_dir_path(dir)?;
-    let current = match &named_path {
+    let pointer_target = current_sled_dir_path(dir)?;
+    let usable = match &pointer_target {
         Some(path) => open_sled_dir_if_usable(dir, path, heartbeat)?,
         None => None,
     };
-    if current.is_none() {
-        quarantine_sled_dir(dir, named_path.as_deref())?;
+    if usable.is_none() {
+        quarantine_sled_dir(dir, pointer_target.as_deref())?;
     }
-    remove_other_sled_dirs(dir, current.as_ref().map(|current| current.path.as_path()))?;
+    remove_other_sled_dirs(dir, usable.as_ref().map(|usable| usable.path.as_path()))?;
     make_space_for_rebuild(dir, snapshots);
-    let replaces_quarantined = current.is_none() && dir.join(SLED_QUARANTINE_DIR).exists();
+    let replaces_quarantined = usable.is_none() && dir.join(SLED_QUARANTINE_DIR).exists();
     if replaces_quarantined {
         disk::write_atomically(&dir.join(CURRENT_SLED_POINTER_FILE), REBUILDING_POINTER.as_bytes())?;
     }
 
-    let applied_index = current.as_ref().and_then(|current| current.point.as_ref()?.index());
-    if let Some(rebuilt) = build_from_newer_snapshot(dir, named_path.as_deref(), applied_index, snapshots)? {
+    let applied_index = usable.as_ref().and_then(|usable| usable.point.as_ref()?.index());
+    if let Some(rebuilt) = build_from_newer_snapshot(dir, pointer_target.as_deref(), applied_index, snapshots)? {
         set_current_sled_dir(dir, &rebuilt)?;
-        drop(current);
+        drop(usable);
         remove_other_sled_dirs(dir, Some(&rebuilt.path))?;
         return Ok(rebuilt);
     }
-    if let Some(current) = current {
-        return Ok(current);
+    if let Some(usable) = usable {
+        return Ok(usable);
     }
-    let empty = SledDirectory::create(next_sled_dir_path(dir, named_path.as_deref()))?;
+    let empty = SledDirectory::create(next_sled_dir_path(dir, pointer_target.as_deref()))?;
     set_current_sled_dir(dir, &empty)?;
     Ok(empty)
 }
@@ -74,20 +74,20 @@ fn build_from_newer_snapshot(
     snapshots: &Snapshots,
 ) -> Result<Option<SledDirectory>> {
     for file in snapshots.newest_first() {
-        let index = match SnapshotReader::open(&file) {
+        let snapshot_index = match SnapshotReader::open(&file) {
             Ok(reader) => reader.point().index(),
             Err(e) => {
                 tracing::error!("the snapshot is not usable: {e}");
                 continue;
             }
         };
-        let is_checkpoint_as_new = applied_index.is_some() && applied_index >= index;
+        let is_checkpoint_as_new = applied_index.is_some() && applied_index >= snapshot_index;
         if is_checkpoint_as_new {
             break;
         }
         match build_sled_from_snapshot(dir, previous, &file, &SledCallHeartbeat::default()) {
             Ok(built) => {
-                tracing::warn!(index, "rebuilt the checkpoint from a snapshot");
+                tracing::warn!(index = snapshot_index, "rebuilt the checkpoint from a snapshot");
                 return Ok(Some(built));
             }
             Err(e @ Error::Refused(_)) => {
@@ -177,17 +177,17 @@ pub fn current_sled_dir_path(dir: &Path) -> Result<Option<PathBuf>> {
 
 /// Moves an unusable checkpoint aside for inspection, replacing the previous one there. If `CURRENT` names no existing
 /// directory, the oldest checkpoint is chosen, because newer ones may be incomplete.
-fn quarantine_sled_dir(dir: &Path, current: Option<&Path>) -> Result<()> {
+fn quarantine_sled_dir(dir: &Path, pointer_target: Option<&Path>) -> Result<()> {
     let aside = dir.join(SLED_QUARANTINE_DIR);
     let pointer = dir.join(CURRENT_SLED_POINTER_FILE);
-    let unusable = match current.filter(|path| path.exists()) {
+    let unusable = match pointer_target.filter(|path| path.exists()) {
         Some(path) => Some(path.to_path_buf()),
         // An interrupted rebuild leaves an incomplete directory, which must not replace the quarantined one.
         None if fs::read(&pointer).is_ok_and(|content| content == REBUILDING_POINTER.as_bytes()) => None,
         None => list_sled_dirs(dir)?.min_by_key(|path| sled_dir_number(path)),
     };
     if let Some(path) = unusable {
-        let is_guess = current != Some(&path);
+        let is_guess = pointer_target != Some(&path);
         if is_guess {
             tracing::warn!("{} is missing or damaged, so the checkpoint will be rebuilt", pointer.display());
         }

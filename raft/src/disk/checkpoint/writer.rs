@@ -74,8 +74,12 @@ pub struct CheckpointWriter {
     /// Size of all changes merged since sled was opened.
     changed_bytes: u64,
     merge_policy: MergePolicy,
-    /// The rewrite in progress, and where to send its result.
-    rewrite: Option<(CheckpointRewrite, oneshot::Sender<Result<()>>)>,
+    rewrite: Option<RunningRewrite>,
+}
+
+struct RunningRewrite {
+    copier: CheckpointRewrite,
+    respond: oneshot::Sender<Result<()>>,
 }
 
 impl CheckpointWriter {
@@ -105,33 +109,41 @@ impl CheckpointWriter {
         lower_thread_priority();
         self.health.cpu_wait.measure_this_thread();
         loop {
-            let timeout = if self.rewrite.is_some() {
-                Duration::ZERO
-            } else {
-                self.verifier.as_ref().map_or(READ_MEMORY_CHECK_INTERVAL, |verifier| verifier.delay)
-            };
-            let job = jobs.recv_timeout(timeout);
+            let received = jobs.recv_timeout(self.background_work_delay());
             // sled sometimes panics instead of returning an error. Uncaught, that would look like a call that hangs.
             let heartbeat = self.health.write_heartbeat.clone();
-            let work = || {
-                match job {
-                    Ok(job) => self.run_job(job)?,
-                    Err(RecvTimeoutError::Timeout) if self.rewrite.is_some() => self.rewrite_next_batch()?,
-                    Err(RecvTimeoutError::Timeout) => self.verify_next_batch()?,
-                    Err(RecvTimeoutError::Disconnected) => return Ok(ControlFlow::Break(())),
-                }
-                self.reopen_if_large_rows_pile_up().map(ControlFlow::Continue)
-            };
-            match heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(work))) {
-                Ok(Ok(ControlFlow::Continue(()))) => {}
+            let step = || self.run_step(received);
+            match heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(step))) {
+                Ok(Ok(ControlFlow::Continue(()))) => continue,
                 Ok(Ok(ControlFlow::Break(()))) => return,
-                Ok(Err(e @ Error::Refused(_))) => break self.health.report_damage(&self.current.path, e.why()),
-                Ok(Err(e)) => break self.health.report_failure(&format!("{}. {DISK_FAILURE_ADVICE}", e.why())),
-                Err(_) => break self.health.report_damage(&self.current.path, "sled panicked"),
+                Ok(Err(damage @ Error::Refused(_))) => self.health.report_damage(&self.current.path, damage.why()),
+                Ok(Err(e)) => self.health.report_failure(&format!("{}. {DISK_FAILURE_ADVICE}", e.why())),
+                Err(_panic) => self.health.report_damage(&self.current.path, "sled panicked"),
             }
+            // Only a failure gets here. Closing sled would flush it, which aborts the process if that fails too.
+            LeakGuard::leak(self.current.db);
+            return;
         }
-        // Only a failure gets here. Closing sled would flush it, which aborts the process if that fails too.
-        LeakGuard::leak(self.current.db);
+    }
+
+    fn background_work_delay(&self) -> Duration {
+        if self.rewrite.is_some() {
+            Duration::ZERO
+        } else {
+            self.verifier.as_ref().map_or(READ_MEMORY_CHECK_INTERVAL, |verifier| verifier.delay)
+        }
+    }
+
+    /// Runs the received job, or one batch of background work if none has arrived. Breaks once the queue is closed.
+    fn run_step(&mut self, received: std::result::Result<CheckpointJob, RecvTimeoutError>) -> Result<ControlFlow<()>> {
+        match received {
+            Ok(job) => self.run_job(job)?,
+            Err(RecvTimeoutError::Timeout) if self.rewrite.is_some() => self.rewrite_next_batch()?,
+            Err(RecvTimeoutError::Timeout) => self.verify_next_batch()?,
+            Err(RecvTimeoutError::Disconnected) => return Ok(ControlFlow::Break(())),
+        }
+        self.reopen_if_large_rows_pile_up()?;
+        Ok(ControlFlow::Continue(()))
     }
 
     fn run_job(&mut self, job: CheckpointJob) -> Result<()> {
@@ -141,22 +153,24 @@ impl CheckpointWriter {
                 self.health.state_size.record_checkpoint(changes.growth);
                 self.store_state_size();
                 self.health.progress.send_modify(|progress| progress.written += 1);
-                self.with_rewrite(|rewrite, _| rewrite.apply(&changes));
+                self.step_rewrite_or_cancel(|copier, _| copier.apply(&changes));
             }
             CheckpointJob::Merge => self.merge_journal()?,
             CheckpointJob::Discard(changes) => drop(changes),
             CheckpointJob::Snapshot(respond) => {
-                send_checkpoint_job_result(respond, self.write_snapshot(), |e| matches!(e, Error::Unavailable(_)))?
+                let is_harmless = |e: &Error| matches!(e, Error::Unavailable(_));
+                send_checkpoint_job_result(respond, self.write_snapshot(), is_harmless)?;
             }
             CheckpointJob::Export(respond) => {
                 let exported =
                     self.point().and_then(|point| self.snapshots.clone().write_unnamed(self.all_rows(), &point));
-                send_checkpoint_job_result(respond, exported, |e| matches!(e, Error::Unavailable(_)))?
+                let is_harmless = |e: &Error| matches!(e, Error::Unavailable(_));
+                send_checkpoint_job_result(respond, exported, is_harmless)?;
             }
             CheckpointJob::Rewrite(respond) => {
                 quarantine::remove_quarantined_sled_dir(self.current.parent())?;
                 match CheckpointRewrite::begin(&self.current, &self.health.write_heartbeat) {
-                    Ok(rewrite) => self.rewrite = Some((rewrite, respond)),
+                    Ok(copier) => self.rewrite = Some(RunningRewrite { copier, respond }),
                     Err(e) => _ = respond.send(Err(e)),
                 }
             }
@@ -164,7 +178,8 @@ impl CheckpointWriter {
                 self.cancel_rewrite(Error::unavailable("a snapshot is being installed"));
                 let result = self.install_snapshot(&file, expected);
                 // `Refused` means that the file was bad and nothing has changed.
-                send_checkpoint_job_result(respond, result, |e| matches!(e, Error::Refused(_)))?;
+                let is_harmless = |e: &Error| matches!(e, Error::Refused(_));
+                send_checkpoint_job_result(respond, result, is_harmless)?;
             }
             CheckpointJob::Retire(old_state) => {
                 // Drop it first: the last handle flushes, and aborts the process if its files are gone.
@@ -286,9 +301,12 @@ impl CheckpointWriter {
     }
 
     /// Runs a step of the rewrite, if there is one. An error only cancels the rewrite, as nothing relies on it yet.
-    fn with_rewrite<T>(&mut self, step: impl FnOnce(&mut CheckpointRewrite, &SledDirectory) -> Result<T>) -> Option<T> {
-        let (rewrite, _) = self.rewrite.as_mut()?;
-        match step(rewrite, &self.current) {
+    fn step_rewrite_or_cancel<T>(
+        &mut self,
+        step: impl FnOnce(&mut CheckpointRewrite, &SledDirectory) -> Result<T>,
+    ) -> Option<T> {
+        let rewrite = self.rewrite.as_mut()?;
+        match step(&mut rewrite.copier, &self.current) {
             Ok(result) => Some(result),
             Err(error) => {
                 self.cancel_rewrite(error);
@@ -298,19 +316,19 @@ impl CheckpointWriter {
     }
 
     fn cancel_rewrite(&mut self, why: Error) {
-        if let Some((rewrite, respond)) = self.rewrite.take() {
-            drop(rewrite);
+        if let Some(RunningRewrite { copier, respond }) = self.rewrite.take() {
+            drop(copier);
             _ = respond.send(Err(why));
         }
     }
 
     fn rewrite_next_batch(&mut self) -> Result<()> {
-        let is_complete = self.with_rewrite(CheckpointRewrite::copy_batch) == Some(true);
+        let is_complete = self.step_rewrite_or_cancel(CheckpointRewrite::copy_batch) == Some(true);
         if !is_complete {
             return Ok(());
         }
-        let Some((rewrite, respond)) = self.rewrite.take() else { return Ok(()) };
-        match rewrite.finish(&self.current) {
+        let Some(RunningRewrite { copier, respond }) = self.rewrite.take() else { return Ok(()) };
+        match copier.finish(&self.current) {
             Ok(copy) => {
                 self.switch_to(copy)?;
                 self.verifier = Some(CheckpointVerifier::new());
@@ -324,12 +342,12 @@ impl CheckpointWriter {
     /// Switches to another directory with the same pairs, and deletes the old one.
     fn switch_to(&mut self, copy: SledDirectory) -> Result<()> {
         self.reader.switch_to(&copy);
-        let SledDirectory { db, path, .. } = mem::replace(&mut self.current, copy);
-        drop(db);
+        let SledDirectory { db: old_db, path: old_path, .. } = mem::replace(&mut self.current, copy);
+        drop(old_db);
         self.changed_bytes = 0;
         self.publish_journal();
         state_directory::set_current_sled_dir(self.current.parent(), &self.current)?;
-        disk::remove_dir_if_exists(&path)
+        disk::remove_dir_if_exists(&old_path)
     }
 
     /// Installs a snapshot. After a crash before `add_received`, the next start uses the old state; after a later one,
@@ -349,7 +367,7 @@ impl CheckpointWriter {
             disk::remove_dir_if_exists(&path)?;
             return Err(Error::refused("the snapshot's log position differs from the one offered"));
         }
-        let kept = self.snapshots.add_received(file, &point)?;
+        let snapshot_file = self.snapshots.add_received(file, &point)?;
         fail::point("install-before-current")?;
         state_directory::set_current_sled_dir(&dir, &built)?;
         fail::point("install-after-current")?;
@@ -362,9 +380,9 @@ impl CheckpointWriter {
         let growth_since_install = 0;
         self.health.state_size.record_applied(growth_since_install);
         self.health.state_size.record_checkpoint(growth_since_install);
-        let estimated_bytes = kept.metadata().map_or(0, |file| file.len());
+        let estimated_bytes = snapshot_file.metadata().map_or(0, |file| file.len());
         self.set_verified(estimated_bytes);
-        tracing::info!(file = %kept.display(), "installed a snapshot");
+        tracing::info!(file = %snapshot_file.display(), "installed a snapshot");
         Ok(LoadedCheckpoint { kv: Kv::backed_by_checkpoint(self.reader.clone(), point.sum()), point: Some(point) })
     }
 }

@@ -69,7 +69,7 @@ fn sled_still_damages_leaves() {
     let (dir, db) = unflushed_sled_with(&pairs_for_damaged_leaves(64, 0));
     db.flush().unwrap();
     assert!(count_damaged_slots(&dir) > 0);
-    assert!(catch_unwind(AssertUnwindSafe(|| pairs_on_disk(&dir, db))).is_err());
+    assert!(catch_unwind(AssertUnwindSafe(|| pairs_on_disk(&dir, db))).is_err(), "reading a damaged leaf panics");
 }
 
 #[test]
@@ -80,7 +80,9 @@ fn damaged_leaves_are_written_again() {
         let (dir, db) = unflushed_sled_with(&pairs);
         flush_and_repair(&db, dir.path(), None, &SledCallHeartbeat::default()).unwrap();
         let stats = db.stats().cache;
-        let has_flushed_again = stats.flush_sum.objects_flushed > stats.flush_max.objects_flushed;
+        let flushed_in_total = stats.flush_sum.objects_flushed;
+        let flushed_by_largest_flush = stats.flush_max.objects_flushed;
+        let has_flushed_again = flushed_in_total > flushed_by_largest_flush;
         assert!(has_flushed_again, "no repair with an alphabet of {alphabet}");
         assert_eq!(count_damaged_slots(&dir), 0);
         assert!(pairs_on_disk(&dir, db) == pairs);

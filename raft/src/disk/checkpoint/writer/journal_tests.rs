@@ -57,8 +57,7 @@ impl ModelledWriter {
         Self::open(self.dir, self.model, self.rng)
     }
 
-    /// Puts an incompressible value.
-    fn put(&mut self, key: Vec<u8>, bytes: u64) {
+    fn put_random_bytes(&mut self, key: Vec<u8>, bytes: u64) {
         let value = Vec::from_iter((0..bytes).map(|_| self.rng.below(256) as u8));
         self.kv.put(key.as_slice().into(), value.as_slice().into());
         self.model.insert(key, value);
@@ -78,8 +77,9 @@ impl ModelledWriter {
         for _ in 0..count {
             let key = self.random_key();
             let delete = None;
-            match self.rng.pick(&[delete, delete, Some(0), Some(100), Some(100), Some(5000)]) {
-                Some(bytes) => self.put(key, bytes),
+            let value_lengths = [delete, delete, Some(0), Some(100), Some(100), Some(5000)];
+            match self.rng.pick(&value_lengths) {
+                Some(bytes) => self.put_random_bytes(key, bytes),
                 None => self.delete(&key),
             }
         }
@@ -96,7 +96,7 @@ impl ModelledWriter {
 
     /// Starts a merge of 6 MB, which takes several steps, and interrupts it after the first.
     fn interrupt_merge(&mut self) {
-        (0..150).for_each(|room| self.put(message_key(room, 1), 40_000));
+        (0..150).for_each(|room| self.put_random_bytes(message_key(room, 1), 40_000));
         self.checkpoint(NEVER_MERGE);
         let journal_bytes = self.writer.current.journal.bytes;
         self.writer.stopping.store(true, Ordering::Relaxed);
@@ -159,13 +159,13 @@ fn a_table_counts_as_empty_only_while_no_layer_has_a_row_of_it() {
     let mut state = ModelledWriter::new();
     // A key's first byte is its table. Each key is named after the layer that it is written to.
     let keys: [&[u8]; 3] = [b"sled", b"journal", b"overlay"];
-    state.put(b"sled".to_vec(), 1);
+    state.put_random_bytes(b"sled".to_vec(), 1);
     state.checkpoint(ALWAYS_MERGE);
-    state.put(b"journal".to_vec(), 1);
+    state.put_random_bytes(b"journal".to_vec(), 1);
     state.checkpoint(NEVER_MERGE);
     state = state.restart();
     assert_eq!(keys.map(|key| state.kv.has(key)), [true, true, false]);
-    state.put(b"overlay".to_vec(), 1);
+    state.put_random_bytes(b"overlay".to_vec(), 1);
     assert_eq!(keys.map(|key| state.kv.scan(&key[..1]).count()), [1; 3]);
     keys.into_iter().for_each(|key| state.delete(key));
     state.checkpoint(NEVER_MERGE);
@@ -188,7 +188,7 @@ fn a_start_uses_the_checkpoints_before_damage_in_the_journal() {
         let mut file = fs::read(state.journal_path()).unwrap();
         damage(&mut file, intact_bytes as usize);
         fs::write(state.journal_path(), file).unwrap();
-        state.model = intact;
+        state.model = intact; // The damaged checkpoint is lost.
         state = state.restart();
         state.assert_matches_model();
     }
@@ -270,7 +270,7 @@ fn an_interrupted_merge_without_its_journal_is_rebuilt_from_the_snapshot() {
 #[test]
 fn a_long_scan_continues_after_a_batch_of_deleted_pairs() {
     let mut state = ModelledWriter::new();
-    (0..2000).for_each(|n| state.put(message_key(1, n), 10));
+    (0..2000).for_each(|n| state.put_random_bytes(message_key(1, n), 10));
     state.checkpoint(ALWAYS_MERGE);
     (0..1900).for_each(|n| state.delete(&message_key(1, n)));
     state.checkpoint(NEVER_MERGE);
@@ -288,29 +288,46 @@ fn scattered_messages_write_a_small_multiple_of_their_size() {
     const NEW_ROUNDS: u64 = 150;
     let mut state = ModelledWriter::new();
     // Each round writes one message to every room.
-    (0..ROOMS * OLD_ROUNDS).for_each(|n| state.put(message_key(n % ROOMS, n), MESSAGE_BYTES));
+    (0..ROOMS * OLD_ROUNDS).for_each(|n| state.put_random_bytes(message_key(n % ROOMS, n), MESSAGE_BYTES));
     state.checkpoint(ALWAYS_MERGE);
     let before = state.leaf_bytes_written();
     for round in OLD_ROUNDS..OLD_ROUNDS + NEW_ROUNDS {
-        (0..ROOMS).for_each(|room| state.put(message_key(room, round * ROOMS), MESSAGE_BYTES));
-        state.checkpoint(state.writer.merge_policy);
+        (0..ROOMS).for_each(|room| state.put_random_bytes(message_key(room, round * ROOMS), MESSAGE_BYTES));
+        let adaptive_policy = state.writer.merge_policy;
+        state.checkpoint(adaptive_policy);
     }
     let per_message = (state.leaf_bytes_written() - before) / (NEW_ROUNDS * ROOMS);
     assert!((1..5 * MESSAGE_BYTES).contains(&per_message), "{per_message} bytes, and a leaf has 10,000");
 }
 
-#[test]
-fn a_long_message_does_not_rewrite_its_room_and_a_deletion_frees_its_leaves() {
-    const ROOMS: u64 = 10;
-    let mut state = ModelledWriter::new();
-    (0..1000).for_each(|n| state.put(message_key(n % ROOMS, n), 10_000));
-    state.checkpoint(ALWAYS_MERGE);
-    (0..ROOMS).for_each(|room| state.put(message_key(room, 1000), 10_000));
-    state.checkpoint(ALWAYS_MERGE);
-    let written_by_last_merge = state.writer.merge_policy.merge_bytes;
-    assert!(written_by_last_merge / ROOMS < 120_000, "a few leaves per room, not all of its 1,000,000 bytes");
+const LONG_MESSAGE_ROOMS: u64 = 10;
+const LONG_MESSAGE_BYTES: u64 = 10_000;
 
-    state.model.clone().keys().for_each(|key| state.put(key.clone(), 10_000));
+fn writer_after_adding_a_long_message_to_each_room() -> Box<ModelledWriter> {
+    let mut state = ModelledWriter::new();
+    let old_messages = 100 * LONG_MESSAGE_ROOMS;
+    (0..old_messages).for_each(|n| state.put_random_bytes(message_key(n % LONG_MESSAGE_ROOMS, n), LONG_MESSAGE_BYTES));
+    state.checkpoint(ALWAYS_MERGE);
+    (0..LONG_MESSAGE_ROOMS)
+        .for_each(|room| state.put_random_bytes(message_key(room, old_messages), LONG_MESSAGE_BYTES));
+    state.checkpoint(ALWAYS_MERGE);
+    state
+}
+
+#[test]
+fn a_long_message_does_not_rewrite_its_room() {
+    let state = writer_after_adding_a_long_message_to_each_room();
+    let written_by_last_merge = state.writer.merge_policy.merge_bytes;
+    assert!(
+        written_by_last_merge / LONG_MESSAGE_ROOMS < 120_000,
+        "a few leaves per room, not all of its 1,000,000 bytes"
+    );
+}
+
+#[test]
+fn deleting_long_messages_frees_their_leaves_even_after_they_were_overwritten() {
+    let mut state = writer_after_adding_a_long_message_to_each_room();
+    state.model.clone().keys().for_each(|key| state.put_random_bytes(key.clone(), LONG_MESSAGE_BYTES));
     state.checkpoint(ALWAYS_MERGE);
     state.model.clone().keys().for_each(|key| state.delete(key));
     state.checkpoint(ALWAYS_MERGE);
@@ -350,7 +367,7 @@ fn a_merge_a_rewrite_and_a_rebuild_leave_no_damaged_leaf() {
 fn scans_during_leaf_splits_see_each_pair_and_nothing_else() {
     let mut state = ModelledWriter::new();
     let write_and_split_leaves = |state: &mut ModelledWriter| {
-        (0..40).for_each(|n| state.put(message_key(n % 4, n), 20_000));
+        (0..40).for_each(|n| state.put_random_bytes(message_key(n % 4, n), 20_000));
         state.checkpoint(ALWAYS_MERGE);
     };
     write_and_split_leaves(&mut state);

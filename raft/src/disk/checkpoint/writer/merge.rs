@@ -121,7 +121,7 @@ impl CheckpointWriter {
                     removals += 1;
                 }
             }
-            if batch.keys() + removals >= MERGE_BATCH_KEYS {
+            if batch.key_count() + removals >= MERGE_BATCH_KEYS {
                 removals = 0;
                 self.current.apply_batch(&mut batch)?;
                 self.health.write_heartbeat.report_progress();
