@@ -185,7 +185,6 @@ impl ExportedMessage {
 }
 
 impl RecordImport {
-    /// Size of the command in the log.
     pub(super) fn bytes(&self) -> usize {
         crate::codec::body_length(self)
     }

@@ -23,7 +23,6 @@ pub enum MessageChange {
 }
 
 impl MessageChange {
-    /// Size of its text and its emojis.
     pub fn bytes(&self) -> usize {
         let (text, reactions) = match self {
             Self::Edited { message, reactions } => (message.what.message(), reactions),

@@ -88,7 +88,6 @@ pub struct MessageContent<'a> {
 }
 
 impl MessageContent<'_> {
-    /// Size of the text and the fields.
     pub fn bytes(&self) -> usize {
         self.text.len() + self.fields.len()
     }

@@ -172,6 +172,7 @@ impl SledHealth {
         failed.ok().and_then(|progress| progress.failure.clone()).unwrap_or_default()
     }
 
+    /// The first failure so far, without waiting.
     pub fn failed(&self) -> Option<String> {
         self.progress.borrow().failure.clone()
     }

@@ -92,6 +92,7 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
             remove_dir_if_exists(&dir.join(part))?;
             rename_or_fatal_error(&ready.join(part), &dir.join(part))?;
         }
+        // The subdirectories must be durable before the identity file, whose move marks them as complete.
         disk::sync_parent_dir(&identity_file)?;
         rename_or_fatal_error(&ready.join(identity::IDENTITY_FILE), &identity_file)?;
         disk::sync_parent_dir(&identity_file)?;

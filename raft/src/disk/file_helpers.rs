@@ -101,7 +101,6 @@ pub struct DiskCapacity {
 }
 
 impl DiskCapacity {
-    /// Queries the file system that contains `dir`.
     pub fn of(dir: &Path) -> Option<Self> {
         let stats = rustix::fs::statvfs(dir).ok()?;
         Some(Self {

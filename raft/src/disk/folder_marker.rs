@@ -118,7 +118,7 @@ impl FolderMarker {
         self.update_node(node, |progress| progress.applied = progress.applied.max(applied))
     }
 
-    /// Records the applied index periodically. Never returns.
+    /// Never returns.
     pub(crate) async fn run_applied_index_updates(
         self: Arc<Self>,
         node: NodeId,

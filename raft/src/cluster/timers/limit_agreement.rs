@@ -1,4 +1,4 @@
-//! Derives the cluster's limits from the settings of its voters.
+//! Declares this node's limit settings and, on the leader, derives the cluster's limits from those of all voters.
 //!
 //! Lowering a limit deletes data, so neither an election nor a forgotten setting may cause it. Each voter asks for its
 //! configured value, or for the cluster's current one if it has none or its settings are unknown. The highest value
@@ -26,7 +26,7 @@ pub(crate) struct LimitAgreement {
     initial: Limits,
     /// This node's configured values. With `None`, it ignores other voters and enforces `initial` whenever it leads.
     explicit: Option<LimitSettings>,
-    /// True if this node stored the first limits, and has not yet compared them with all voters' settings.
+    /// True if this node proposed the cluster's first limits, and has not yet seen all voters' settings confirm them.
     is_new_cluster: bool,
     expected_voters: Option<usize>,
 }
@@ -152,7 +152,8 @@ fn next_schedule(
     if is_fall_due && are_all_known(voters) { next.after_fall() } else { next }
 }
 
-/// The fall that the voters ask for. An unknown voter, as each is just after its start, cannot start or cancel one.
+/// The fall that the voters ask for. Starting or changing one takes all voters' settings, but any known voter can
+/// cancel it. An unknown voter, as each is just after its start, therefore leaves a pending fall as it is.
 fn pending_fall(
     current: &LimitSchedule,
     voters: &[Option<LimitSettings>],
@@ -276,8 +277,7 @@ mod tests {
         voter([(HistoryTtl, value)], None)
     }
 
-    /// All values are 50, including the grace period. At time 100 a `HistoryTtl` of 10 is requested, so it falls at
-    /// 150.
+    /// All values are 50, including the grace period. A `HistoryTtl` of 10 is requested at time 100, to fall at 150.
     fn falling() -> LimitSchedule {
         LimitSchedule::from_fn(|_| 50).with_voters(&[ttl(10)], 100)
     }

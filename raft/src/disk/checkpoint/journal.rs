@@ -131,7 +131,8 @@ impl StoredJournal {
         Some(Self { journal, base, commits })
     }
 
-    /// Returns the journal and its last point, if it continues from sled's point.
+    /// Returns the journal and its last point, if it continues from sled's point. After an interrupted merge, sled has
+    /// only some of the changes up to the merge's target, so the journal must have committed that target.
     pub fn continuing(mut self, sled: &SledPoint) -> Option<(Journal, AppliedPoint)> {
         let continues = match sled {
             SledPoint::At(point) => self.base == *point,

@@ -77,7 +77,8 @@ fn resize_leaf(db: &SledDb, low_key: &[u8], reader: Option<&CheckpointReader>) -
     // Load the previous leaf first, so that reading it cannot fail while the pair is missing.
     db.get_lt(&key)?;
     split_leaf_after(db, &key)?;
-    // The pair is now alone in its leaf, which sled merges into the previous one once it is empty.
+    // The pair is now alone in its leaf. Removing it makes sled merge that empty leaf into the previous one, which then
+    // receives the reinserted pair. Readers must not see the gap in between.
     let _reads_paused = reader.map(CheckpointReader::pause_reads);
     db.remove(&key)?;
     db.insert(key, value).map(|_| ())
@@ -128,8 +129,7 @@ impl SlotFile {
         self.0.read_exact_at(&mut part, slot * SLOT_BYTES).map(|()| part)
     }
 
-    /// Clears a slot's length so that the next search skips it. That also breaks its checksum, so sled cannot misread
-    /// it.
+    /// Clears a slot's length, so that the next search skips it. This breaks its checksum, so sled cannot misread it.
     fn invalidate(&self, slot: u64) -> io::Result<()> {
         self.0.write_all_at(&[0; 4], slot * SLOT_BYTES + SLOT_LENGTH_OFFSET)
     }

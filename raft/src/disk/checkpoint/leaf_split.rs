@@ -41,7 +41,7 @@ impl SplittingBatch {
         self.pairs + self.fillers.len()
     }
 
-    /// Applies the inserts, and leaves this batch empty.
+    /// Inserts the pairs and fillers, removes the fillers again, and leaves this batch empty.
     pub fn apply(&mut self, db: &SledDb) -> io::Result<()> {
         let Self { mut inserts, fillers, .. } = mem::take(self);
         let mut batched_removals = sled::Batch::default();
@@ -71,7 +71,7 @@ fn needs_single_removal(filler_index: usize) -> bool {
 
 /// Splits the leaf that contains `key` just after that key.
 pub fn split_leaf_after(db: &SledDb, key: &[u8]) -> io::Result<()> {
-    // The fillers before this key sort after `key`, and before any real key that extends it.
+    // Fillers go just below a given key. Those below this one sort after `key`, and before any real key extending it.
     let just_above = [key, &[0; 8], &[1]].concat();
     SplittingBatch { fillers: fillers_before(&just_above).collect(), ..SplittingBatch::default() }.apply(db)
 }

@@ -55,8 +55,7 @@ impl Memtable {
             }
         }
 
-        // The sort is stable, so a key's newest row comes last. It is cheap because each checkpoint is already in
-        // order.
+        // The sort is stable, so a key's newest row comes last. It is cheap because each checkpoint is already sorted.
         rows.sort_by_key(|(key, _)| *key);
         let mut index = Vec::with_capacity(self.index.len() + rows.len());
         let mut unmerged_index = self.index.as_slice();

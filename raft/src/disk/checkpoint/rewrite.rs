@@ -24,7 +24,7 @@ pub struct CheckpointRewrite {
     unfinished: UnfinishedDirectory,
 }
 
-/// Deletes a directory on drop, unless its path was cleared.
+/// Deletes a directory on drop, unless it is kept.
 struct UnfinishedDirectory(Option<PathBuf>);
 
 impl UnfinishedDirectory {
@@ -73,7 +73,6 @@ impl CheckpointRewrite {
         Ok(false)
     }
 
-    /// Flushes the complete copy of `current`.
     pub fn finish(mut self, current: &SledDirectory) -> Result<SledDirectory> {
         let point = current.point.clone().ok_or_else(|| Error::unavailable("there is no checkpoint yet"))?;
         let copy = self.loader.finish(point)?;

@@ -105,6 +105,7 @@ impl SledDirectory {
         let range = (Bound::Excluded(cursor.as_slice()), Bound::Unbounded);
         let is_descending = false;
         let mut scan = SledScan::new(self, range, is_descending, |key| _ = self.db.get(key));
+        // The merge below needs plain pairs, so an error ends sled's side of it, and is returned after the loop.
         let mut failure = None;
         let next_until_failure = || {
             scan.next_row().unwrap_or_else(|e| {
@@ -157,7 +158,6 @@ impl SledDirectory {
         Ok(())
     }
 
-    /// Appends the changes up to `point` to the journal file.
     pub fn append_to_journal(&mut self, blocks: impl Iterator<Item = Bytes>, point: &AppliedPoint) -> Result<()> {
         self.journal.append(&self.path, self.point.as_ref(), blocks, point)?;
         self.point = Some(point.clone());

@@ -33,7 +33,6 @@ impl SledPoint {
         })
     }
 
-    /// Returns the batch that stores this point.
     pub fn to_batch(&self) -> Result<sled::Batch> {
         let mut batch = sled::Batch::default();
         batch.remove(MERGE_TARGET_KEY);

@@ -105,8 +105,8 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeouts: SledTimeouts
     }
 }
 
-/// Adds `elapsed` to each call, and returns the duration of one that has timed out. Once a call is halfway to its
-/// timeout, the disk is probed. A stall resets all durations, because waiting for the disk is not being stuck.
+/// Adds `elapsed` to each timer, and returns the duration of one that has timed out. Once a timer is halfway to its
+/// timeout, the disk is probed. A stall resets all timers, because waiting for the disk is not being stuck.
 fn find_stuck_sled_call(
     timers: &mut [CallTimer],
     elapsed: Duration,

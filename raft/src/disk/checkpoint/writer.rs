@@ -1,5 +1,6 @@
 //! The only thread that writes to sled and the journal. It runs [`CheckpointJob`]s in order. Between them, it verifies
-//! the checksum or continues a *rewrite*, which copies all pairs to a new directory to purge deleted data.
+//! the checksum or continues a *rewrite*, which copies all pairs to a new directory to purge deleted data. It also
+//! reopens sled whenever that holds too much memory.
 
 mod merge;
 
@@ -230,8 +231,7 @@ impl CheckpointWriter {
     }
 
     fn write_snapshot(&mut self) -> Result<(PathBuf, AppliedPoint)> {
-        // Merge first, or an older binary, which ignores the journal, would find sled behind the snapshot and rebuild
-        // it.
+        // Merge first. An older binary ignores the journal, so it would find sled behind the snapshot and rebuild it.
         if !self.is_stopping() {
             self.merge_journal()?;
         }
@@ -244,7 +244,7 @@ impl CheckpointWriter {
         Ok((path, point))
     }
 
-    /// Reads all pairs. This can take long, so it fails if the node is stopping.
+    /// Reads all pairs. This can take long, so it reopens sled as needed, and fails if the node is stopping.
     fn all_rows(&mut self) -> impl Iterator<Item = Result<SledPair>> {
         let mut cursor = APPLIED_POINT_KEY.to_vec(); // It sorts before all pairs.
         let mut batch = Vec::new().into_iter();

@@ -76,6 +76,7 @@ impl CheckpointWriter {
         let mut written = 0;
         self.current.set_sled_point(SledPoint::MergingTo(point.clone()))?;
         self.apply_merge_step(&mut rows)?;
+        // A single flush is atomic, so a merge of only one step need not journal its changes first.
         let needs_several_flushes = rows.peek().is_some();
         let journal_lacks_changes = self.current.point.as_ref() != Some(point);
         if needs_several_flushes && journal_lacks_changes {
@@ -86,7 +87,8 @@ impl CheckpointWriter {
             written += self.current.flush(&self.reader, &self.health.write_heartbeat)?;
             if self.is_stopping() {
                 tracing::info!("shutdown interrupted a checkpoint merge; the next start repeats it");
-                // The checkpoint now counts as written, so readers are about to drop its frozen overlay.
+                // The checkpoint now counts as written, so readers will drop its frozen overlay, and must find its
+                // changes in the memtable instead.
                 self.current.journal.add_to_memtable(&Vec::from_iter(memtable::encode_blocks(changes.iter())));
                 self.publish_journal();
                 return Ok(());

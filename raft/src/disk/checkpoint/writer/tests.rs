@@ -21,7 +21,8 @@ fn checkpoint_of_new_pairs(kv: &mut Kv) -> CheckpointJob {
     CheckpointJob::Checkpoint(kv.freeze(), point)
 }
 
-/// Runs `test` on a full disk, with a writer whose rewrite has unflushed pairs. The test must end that rewrite.
+/// Runs `test` on a full disk, with a writer whose rewrite has unflushed pairs. The test must end that rewrite, for
+/// example with `rewrite_next_batch`, which cancels it for lack of space.
 fn with_rewrite_on_full_disk(test: impl FnOnce(CheckpointWriter, &mut Kv)) {
     let temp = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(temp.path().join("disk"), "16m").unwrap();
@@ -100,8 +101,7 @@ fn writer_stops_during_a_rewrite_on_a_full_disk() {
 #[ignore = "needs mount"]
 fn a_disk_without_space_for_a_merge_still_gets_a_snapshot() {
     with_rewrite_on_full_disk(|mut writer, kv| {
-        // End the rewrite and empty the ballast. Then claim a state as large as the disk, so that no merge seems to
-        // fit.
+        // End the rewrite and empty the ballast. Then claim a state as large as the disk, so no merge seems to fit.
         writer.rewrite_next_batch().unwrap();
         File::create(writer.current.parent().with_file_name("ballast")).unwrap();
         writer.health.state_size.record_scan(16 << 20);
