@@ -80,8 +80,8 @@ pub struct Identity {
     directory: DataDirectory,
     stored: StoredIdentity,
     process: ProcessToken,
-    /// The cluster that the marker names, if the directory itself was found empty.
-    lost: Option<ClusterId>,
+    /// The cluster that an unbound directory once belonged to, as its marker says. It forbids forming a new cluster.
+    former_cluster: Option<ClusterId>,
 }
 
 impl Identity {
@@ -105,23 +105,24 @@ impl Identity {
         })?;
         let is_new = existing.is_none();
         // An interrupted restore or recovery may have left a half-prepared node.
-        discard_unfinished_successor(dir, existing.is_some())?;
+        discard_unfinished_successor(dir, !is_new)?;
         let stored = match existing {
             Some(stored) => stored,
             None => StoredIdentity { node: random_node_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
 
-        // This depends on the binding rather than on `is_new`, so that a second start still knows of the loss.
-        let lost = if stored.belongs == ClusterBinding::Nowhere { marker.cluster() } else { None };
+        // The first start in a lost directory writes a new identity file. So check the binding rather than `is_new`,
+        // or a second start would not notice the loss.
+        let former_cluster = if stored.belongs == ClusterBinding::Nowhere { marker.cluster() } else { None };
         marker.check_incarnation(dir, stored.node, stored.incarnation)?;
 
         let mut process = ProcessToken::default();
         getrandom::fill(&mut process).map_err(Error::fatal)?;
-        let mut identity = Self { directory, stored: stored.clone(), process, lost };
+        let mut identity = Self { directory, stored: stored.clone(), process, former_cluster };
         if let ClusterBinding::Settled { cluster, .. } = &stored.belongs {
             identity.directory.marker.set_cluster(cluster)?; // Recreates a missing marker.
         } else if is_new {
-            identity.write_to_disk(stored)?;
+            identity.write_and_adopt(stored)?;
         }
         Ok(identity)
     }
@@ -180,7 +181,7 @@ impl Identity {
 
     /// If the directory seems to have been lost, returns the evidence and what to do.
     pub fn lost(&self) -> Option<String> {
-        self.lost.as_ref().map(|cluster| describe_lost_directory(self.dir(), cluster))
+        self.former_cluster.as_ref().map(|cluster| describe_lost_directory(self.dir(), cluster))
     }
 
     /// Increments and returns the node's incarnation, syncing it to the identity file and then to the marker. `known`
@@ -232,21 +233,21 @@ impl Identity {
             // second cluster.
             self.directory.marker.set_cluster(cluster)?;
         }
-        self.write_to_disk(StoredIdentity { belongs, ..self.stored.clone() })?;
-        self.lost = None;
+        self.write_and_adopt(StoredIdentity { belongs, ..self.stored.clone() })?;
+        self.former_cluster = None;
         Ok(())
     }
 
     /// Leaves a cluster that never admitted this node, so the directory holds none of its data. The node may join
     /// another cluster, but not form one.
     pub(crate) fn forget_cluster(&mut self) -> Result<()> {
-        let lost = self.cluster().cloned();
-        self.write_to_disk(StoredIdentity { belongs: ClusterBinding::Nowhere, ..self.stored.clone() })?;
-        self.lost = lost;
+        let former_cluster = self.cluster().cloned();
+        self.write_and_adopt(StoredIdentity { belongs: ClusterBinding::Nowhere, ..self.stored.clone() })?;
+        self.former_cluster = former_cluster;
         Ok(())
     }
 
-    fn write_to_disk(&mut self, stored: StoredIdentity) -> Result<()> {
+    fn write_and_adopt(&mut self, stored: StoredIdentity) -> Result<()> {
         stored.write_to(self.dir())?;
         self.stored = stored;
         Ok(())

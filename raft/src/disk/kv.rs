@@ -74,7 +74,25 @@ impl Deref for KvBytes<'_> {
     }
 }
 
-/// Changes in key order: the new value, or `None` for a deleted key.
+enum EarlierChange {
+    Put(ValueBytes),
+    Deleted,
+}
+
+impl EarlierChange {
+    fn from_map_value(value: Option<ValueBytes>) -> Self {
+        value.map_or(Self::Deleted, Self::Put)
+    }
+
+    fn value(&self) -> Option<&[u8]> {
+        match self {
+            Self::Put(value) => Some(&value[..]),
+            Self::Deleted => None,
+        }
+    }
+}
+
+/// Changes in key order: the new value, or `None` (a *tombstone*) for a deleted key.
 #[derive(Clone, Debug, Default)]
 pub struct Overlay {
     map: BTreeMap<KeyBytes, Option<ValueBytes>>,
@@ -84,8 +102,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Returns the key's earlier change, if it had one. The inner `None` is a deletion.
-    fn set(&mut self, key: KeyBytes, value: Option<ValueBytes>) -> Option<Option<ValueBytes>> {
+    fn set(&mut self, key: KeyBytes, value: Option<ValueBytes>) -> Option<EarlierChange> {
         let length = |value: &Option<ValueBytes>| value.as_ref().map_or(0, |value| value.len());
         let key_length = key.len();
         let new_length = length(&value);
@@ -94,15 +111,14 @@ impl Overlay {
             Some(old) => self.bytes = self.bytes + new_length - length(old),
             None => self.bytes += key_length + new_length + KV_CHANGE_OVERHEAD_BYTES,
         }
-        earlier
+        earlier.map(EarlierChange::from_map_value)
     }
 
-    /// Turns the key's change into a deletion. Like `set`, returns the earlier change, but does nothing if there is
-    /// none.
-    fn turn_into_deletion(&mut self, key: &[u8]) -> Option<Option<ValueBytes>> {
+    /// Replaces the key's change with a tombstone. Does nothing if this overlay has no change for the key.
+    fn turn_into_tombstone(&mut self, key: &[u8]) -> Option<EarlierChange> {
         let earlier = self.map.get_mut(key)?.take();
         self.bytes -= earlier.as_ref().map_or(0, |value| value.len());
-        Some(earlier)
+        Some(EarlierChange::from_map_value(earlier))
     }
 
     fn remove(&mut self, key: &[u8]) {
@@ -129,11 +145,11 @@ pub struct Kv {
     /// The journal's changes, which may not be in sled yet. It is refreshed whenever a frozen overlay is popped.
     memtable: Arc<Memtable>,
     checkpoint: Option<CheckpointReader>,
-    /// Caches rows of the checkpoint. A `RefCell` is enough, because all readers hold the state's lock.
-    cache: RefCell<CheckpointRowCache>,
+    /// A `RefCell` is enough, because all readers hold the state's lock.
+    row_cache: RefCell<CheckpointRowCache>,
     /// Key ranges in which sled is known to have no rows.
     gaps: RefCell<CheckpointGapCache>,
-    tables: TableUse,
+    table_use: TableUse,
     /// Caches [`Kv::merged_position`] until the memtable is replaced.
     merged_position: OnceCell<Option<SledBytes>>,
     sum: KvChecksum,
@@ -145,7 +161,7 @@ pub struct Kv {
 pub struct ChangedValue<'a> {
     key: &'a [u8],
     value: &'a mut ValueBytes,
-    bytes: &'a mut usize,
+    overlay_bytes: &'a mut usize,
     sum: &'a mut KvChecksum,
     meter: &'a mut CostMeter,
 }
@@ -159,7 +175,7 @@ impl ChangedValue<'_> {
         self.meter.count_write(self.key, Some(self.value.len()), Some(value.len()));
         self.sum.remove(self.key, self.value);
         self.sum.add(self.key, value);
-        *self.bytes = *self.bytes + value.len() - self.value.len();
+        *self.overlay_bytes = *self.overlay_bytes + value.len() - self.value.len();
         if self.value.len() == value.len() { self.value.copy_from_slice(value) } else { *self.value = value.into() }
     }
 }
@@ -191,12 +207,12 @@ impl Kv {
     }
 
     pub fn get(&self, key: &[u8]) -> Option<KvBytes<'_>> {
-        let value = self.find(key);
+        let value = self.get_unmetered(key);
         self.meter.count_read(key, value.as_deref().unwrap_or_default());
         value
     }
 
-    fn find(&self, key: &[u8]) -> Option<KvBytes<'_>> {
+    fn get_unmetered(&self, key: &[u8]) -> Option<KvBytes<'_>> {
         if !self.may_have_rows(key) {
             return None;
         }
@@ -205,12 +221,12 @@ impl Kv {
                 return change.as_deref().map(KvBytes::Memory);
             }
         }
-        self.cache.borrow_mut().get(key, || self.read_checkpoint(key)).map(KvBytes::Checkpoint)
+        self.row_cache.borrow_mut().get(key, || self.read_checkpoint(key)).map(KvBytes::Checkpoint)
     }
 
     /// False if the table of this key or prefix is known to be empty.
     fn may_have_rows(&self, key: &[u8]) -> bool {
-        self.tables.may_have_rows(key, |table| self.checkpoint_has_table(table))
+        self.table_use.may_have_rows(key, |table| self.checkpoint_has_table(table))
     }
 
     fn checkpoint_has_table(&self, table: u8) -> bool {
@@ -233,23 +249,23 @@ impl Kv {
 
     /// Runs `read` without filling the cache, so that one-off reads do not evict other rows.
     pub fn without_caching<T>(&self, read: impl FnOnce() -> T) -> T {
-        self.cache.borrow_mut().is_read_only = true;
+        self.row_cache.borrow_mut().is_read_only = true;
         let result = read();
-        self.cache.borrow_mut().is_read_only = false;
+        self.row_cache.borrow_mut().is_read_only = false;
         result
     }
 
     pub fn has(&self, key: &[u8]) -> bool {
         self.meter.count_read(key, &[]);
-        self.find(key).is_some()
+        self.get_unmetered(key).is_some()
     }
 
     pub fn put(&mut self, key: KeyBytes, value: ValueBytes) {
         let length = value.len();
-        self.tables.record_write(&key);
+        self.table_use.record_write(&key);
         self.sum.add(&key, &value);
         let earlier = self.overlay.set(key.clone(), Some(value));
-        let old_length = self.subtract_former_pair(&key, earlier.as_ref());
+        let old_length = self.retire_old_pair(&key, earlier.as_ref());
         self.meter.count_write(&key, old_length, Some(length));
         if old_length.is_none() {
             self.watch.record(&key);
@@ -258,8 +274,8 @@ impl Kv {
 
     /// Like [`Kv::put`], for a key that is known not to exist. This skips an expensive checkpoint lookup.
     pub fn put_new(&mut self, key: KeyBytes, value: ValueBytes) {
-        debug_assert!(self.find(&key).is_none(), "the hash would count it twice");
-        self.tables.record_write(&key);
+        debug_assert!(self.get_unmetered(&key).is_none(), "the hash would count it twice");
+        self.table_use.record_write(&key);
         self.meter.count_write(&key, None, Some(value.len()));
         self.watch.record(&key);
         self.sum.add(&key, &value);
@@ -271,21 +287,23 @@ impl Kv {
         let Overlay { map, bytes, .. } = &mut self.overlay;
         let value = map.get_mut(key)?.as_mut()?;
         self.meter.count_read(key, value);
-        Some(ChangedValue { key, value, bytes, sum: &mut self.sum, meter: &mut self.meter })
+        Some(ChangedValue { key, value, overlay_bytes: bytes, sum: &mut self.sum, meter: &mut self.meter })
     }
 
-    /// Removes a key's old pair from the checksum and the cache, and returns its value's length if it existed.
-    /// `earlier` is the key's previous change in the overlay.
-    fn subtract_former_pair(&mut self, key: &[u8], earlier: Option<&Option<ValueBytes>>) -> Option<usize> {
-        let newest_change = earlier.or_else(|| self.frozen.iter().rev().find_map(|layer| layer.map.get(key)));
-        let former = match newest_change {
-            Some(change) => change.as_deref().map(KvBytes::Memory),
-            None => self.cache.get_mut().take(key).or_else(|| self.read_checkpoint(key)).map(KvBytes::Checkpoint),
+    /// Removes a key's old pair from the checksum and the row cache, and returns its value's length if it existed.
+    /// The caller has already overwritten the key's change in the overlay, if it had one, and passes it as `earlier`.
+    fn retire_old_pair(&mut self, key: &[u8], earlier: Option<&EarlierChange>) -> Option<usize> {
+        let old_value = if let Some(change) = earlier {
+            change.value().map(KvBytes::Memory)
+        } else if let Some(change) = self.frozen.iter().rev().find_map(|layer| layer.map.get(key)) {
+            change.as_deref().map(KvBytes::Memory)
+        } else {
+            self.row_cache.get_mut().take(key).or_else(|| self.read_checkpoint(key)).map(KvBytes::Checkpoint)
         };
-        self.meter.count_read(key, former.as_deref().unwrap_or_default());
-        let former = former?;
-        self.sum.remove(key, &former);
-        Some(former.len())
+        self.meter.count_read(key, old_value.as_deref().unwrap_or_default());
+        let old_value = old_value?;
+        self.sum.remove(key, &old_value);
+        Some(old_value.len())
     }
 
     /// Deletes a key, and returns true if it existed.
@@ -294,13 +312,14 @@ impl Kv {
             self.meter.count_read(key, &[]);
             return false;
         }
-        let earlier = self.overlay.turn_into_deletion(key);
-        let Some(old_length) = self.subtract_former_pair(key, earlier.as_ref()) else { return false };
+        let earlier = self.overlay.turn_into_tombstone(key);
+        let has_tombstone = earlier.is_some();
+        let Some(old_length) = self.retire_old_pair(key, earlier.as_ref()) else { return false };
         self.meter.count_write(key, Some(old_length), None);
         self.watch.record(key);
-        let is_only_layer = self.checkpoint.is_none() && self.frozen.is_empty();
-        let has_tombstone = earlier.is_some();
-        if is_only_layer {
+        // A tombstone is only needed to hide the key in a lower layer.
+        let has_lower_layers = self.checkpoint.is_some() || !self.frozen.is_empty();
+        if !has_lower_layers {
             self.overlay.remove(key);
         } else if !has_tombstone {
             self.overlay.set(key.into(), None);
@@ -409,7 +428,7 @@ impl Kv {
     fn scan_layers(&self, range: KeyRange<'_>, back: bool) -> Scan<'_> {
         let mut scan = self.scan_memory(range, back);
         if !merged_scan::is_empty_range(range) {
-            self.add_checkpoint_layer(&mut scan, range, back);
+            self.add_sled_layer(&mut scan, range, back);
         }
         scan
     }
@@ -425,7 +444,7 @@ impl Kv {
         scan
     }
 
-    fn add_checkpoint_layer<'a>(&'a self, scan: &mut Scan<'a>, range: KeyRange<'_>, back: bool) {
+    fn add_sled_layer<'a>(&'a self, scan: &mut Scan<'a>, range: KeyRange<'_>, back: bool) {
         let Some(checkpoint) = &self.checkpoint else { return };
         if self.gaps.borrow().covers(range) {
             return;
@@ -476,7 +495,8 @@ mod tests {
         assert!(a.delete(b"z"));
         let b = Kv::load([(b"y".to_vec(), b"2".to_vec()), (b"x".to_vec(), b"3".to_vec())]);
         assert_eq!(a.sum(), b.sum());
-        assert_ne!(a.sum(), Kv::load([(b"x".to_vec(), b"2".to_vec()), (b"y".to_vec(), b"3".to_vec())]).sum());
+        let swapped_values = Kv::load([(b"x".to_vec(), b"2".to_vec()), (b"y".to_vec(), b"3".to_vec())]);
+        assert_ne!(a.sum(), swapped_values.sum());
         assert_eq!(Kv::default().sum(), KvChecksum::default());
     }
 
@@ -486,11 +506,8 @@ mod tests {
         assert_eq!(scan_to_text_keys(kv.scan(b"ab")), ["ab", "abc"]);
         assert_eq!(scan_to_text_keys(kv.scan_from(b"a", Bound::Excluded(b"ab"))), ["abc"]);
         assert_eq!(scan_to_text_keys(kv.scan_back(b"a", b"abc")), ["ab", "a"]);
-        assert_eq!(
-            scan_to_text_keys(kv.scan_from(b"a", Bound::Included(b"b"))),
-            [""; 0],
-            "a start after the whole prefix"
-        );
+        let after_prefix = scan_to_text_keys(kv.scan_from(b"a", Bound::Included(b"b")));
+        assert!(after_prefix.is_empty(), "a start after the whole prefix");
         let high = Kv::load([(vec![0xff, 0xff], vec![]), (vec![0xff], vec![]), (vec![0xfe], vec![])]);
         assert_eq!(high.scan(&[0xff]).count(), 2, "a prefix without an upper bound");
     }

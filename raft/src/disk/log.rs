@@ -173,7 +173,7 @@ impl Log {
     /// Time since the vote was saved; zero while its sync is pending, and `None` if this process has not voted.
     pub(crate) fn time_since_vote(&self) -> Option<Duration> {
         match self.lock_tail().vote_sync {
-            VoteSync::BeforeStart => None,
+            VoteSync::BeforeProcessStart => None,
             VoteSync::Pending => Some(Duration::ZERO),
             VoteSync::At(at) => Some(at.elapsed()),
         }
@@ -224,7 +224,7 @@ impl Log {
     /// Reads the existing entries in `start..end`: up to `limit` bytes, but at least one entry.
     async fn read_entries(&self, start: u64, end: u64, limit: u64) -> io::Result<Vec<LogEntry>> {
         loop {
-            let LogReadPlan { first, stored, cached } = self.lock_tail().plan_read(start, end, limit);
+            let LogReadPlan { first_index, stored, cached } = self.lock_tail().plan_read(start, end, limit);
             if stored.is_empty() {
                 return Ok(cached);
             }
@@ -236,7 +236,7 @@ impl Log {
                     return Ok(entries);
                 }
                 // The file was purged during the read, so plan it again.
-                Err(_) if self.lock_tail().starts_after(first) => {}
+                Err(_) if self.lock_tail().starts_after(first_index) => {}
                 Err(e) => {
                     self.0.wal.fail(&e);
                     return Err(e.into());

@@ -95,15 +95,15 @@ pub(crate) struct SpaceMonitor(Arc<SpaceMonitorInner>);
 struct SpaceMonitorInner {
     dir: PathBuf,
     thresholds: DiskThresholds,
-    level: watch::Sender<DiskSpaceLevel>,
+    /// Unlike [`SpaceMonitor::level`], this does not anticipate a snapshot.
+    measured_level: watch::Sender<DiskSpaceLevel>,
     scarcest: Mutex<DiskResource>,
-    /// When `level` last changed.
-    changed_at: Mutex<Instant>,
+    level_changed_at: Mutex<Instant>,
     is_exhausted: AtomicBool,
     would_snapshot_fill: AtomicBool,
     state: StateSize,
     /// Held during file operations, so never lock it on a runtime thread.
-    reserve: Mutex<CompactionReserve>,
+    compaction_reserve: Mutex<CompactionReserve>,
 }
 
 impl SpaceMonitor {
@@ -125,12 +125,12 @@ impl SpaceMonitor {
         Self(Arc::new(SpaceMonitorInner {
             dir: dir.to_path_buf(),
             thresholds,
-            level: watch::Sender::default(),
+            measured_level: watch::Sender::default(),
             scarcest: Mutex::new(DiskResource::Bytes),
-            changed_at: Mutex::new(Instant::now()),
+            level_changed_at: Mutex::new(Instant::now()),
             is_exhausted: AtomicBool::new(false),
             would_snapshot_fill: AtomicBool::new(false),
-            reserve: Mutex::new(CompactionReserve::new(dir, state.clone())),
+            compaction_reserve: Mutex::new(CompactionReserve::new(dir, state.clone())),
             state,
         }))
     }
@@ -138,12 +138,16 @@ impl SpaceMonitor {
     /// The measured level, but at least `Low` if a snapshot would fill the disk, so that compaction starts in time.
     pub fn level(&self) -> DiskSpaceLevel {
         let least = if self.would_snapshot_fill_disk() { DiskSpaceLevel::Low } else { DiskSpaceLevel::Enough };
-        least.max(*self.0.level.borrow())
+        least.max(self.measured_level())
+    }
+
+    fn measured_level(&self) -> DiskSpaceLevel {
+        *self.0.measured_level.borrow()
     }
 
     /// How long the disk has been full, if it is.
     pub fn full_for(&self) -> Option<Duration> {
-        (self.level() == DiskSpaceLevel::None).then(|| self.0.changed_at.lock().elapsed())
+        (self.level() == DiskSpaceLevel::None).then(|| self.0.level_changed_at.lock().elapsed())
     }
 
     /// True just after the disk has filled up. The compaction reserve stays that long, or another program might take
@@ -179,14 +183,14 @@ impl SpaceMonitor {
 
     /// Releases the compaction reserve, so that another copy of the state fits. Blocks.
     pub fn release_reserve(&self) -> ReserveGuard {
-        self.0.reserve.lock().release()
+        self.0.compaction_reserve.lock().release()
     }
 
     /// Explains why the node accepts no work, if the disk is full.
     pub fn full_reason(&self) -> Option<String> {
         let DiskThresholds { stop, .. } = self.0.thresholds;
         let scarcest = *self.0.scarcest.lock();
-        (*self.0.level.borrow() == DiskSpaceLevel::None).then(|| {
+        (self.measured_level() == DiskSpaceLevel::None).then(|| {
             format!(
                 "the disk holding this node's data directory {} {} (disk.stop): free up space until it is below {} %, \
                  or {}; then the node resumes automatically. {} MiB are reserved for compaction and count as used, so \
@@ -204,7 +208,7 @@ impl SpaceMonitor {
     pub fn low_warning(&self) -> Option<String> {
         let DiskThresholds { warn, stop } = self.0.thresholds;
         let scarcest = *self.0.scarcest.lock();
-        (*self.0.level.borrow() == DiskSpaceLevel::Low).then(|| {
+        (self.measured_level() == DiskSpaceLevel::Low).then(|| {
             format!(
                 "the disk holding this node's data directory {} {} (disk.warn): free up space, because the node \
                  refuses clients above {stop} %",
@@ -232,9 +236,9 @@ impl SpaceMonitor {
 
     /// Measures the usage, updates the level and adjusts both reserves. Blocks.
     pub fn poll_usage(&self) {
-        let reserve = self.0.reserve.lock();
+        let compaction_reserve = self.0.compaction_reserve.lock();
         // The compaction reserve counts as used even where its file does not occupy the space.
-        let unallocated = reserve.unallocated_bytes();
+        let unallocated = compaction_reserve.unallocated_bytes();
         let would_snapshot_exceed = |threshold| {
             let with_snapshot = DiskUsage::of(&self.0.dir, unallocated + self.state_bytes());
             with_snapshot.is_ok_and(|usage| usage.effective_percent() > threshold)
@@ -248,26 +252,31 @@ impl SpaceMonitor {
             Ok(usage) => usage,
             Err(e) => return tracing::warn!("the free space in {} cannot be read: {e}", self.0.dir.display()),
         };
-        let before = *self.0.level.borrow();
+        let before = self.measured_level();
         let (used, scarcest) = usage.scarcest();
         let level = self.0.thresholds.classify(before, used);
         let would_fill = would_snapshot_exceed(self.0.thresholds.stop);
         self.0.would_snapshot_fill.store(would_fill || level == DiskSpaceLevel::None, Ordering::Relaxed);
         if level != before {
-            *self.0.changed_at.lock() = Instant::now();
-            *self.0.scarcest.lock() = scarcest;
-            self.0.level.send_replace(level);
-            match (self.full_reason(), self.low_warning()) {
-                (Some(why), _) => tracing::error!("{why}"),
-                (None, Some(why)) => tracing::warn!("{why}"),
-                (None, None) => tracing::info!("the disk has free space again"),
-            }
+            self.change_level(level, scarcest);
         }
-        reserve.resize_file(self.full_for());
+
+        compaction_reserve.resize_file(self.full_for());
         let is_exhausted = DiskCapacity::of(&self.0.dir).is_some_and(|disk| disk.free_bytes < EXHAUSTED_FREE_BYTES);
         self.0.is_exhausted.store(is_exhausted, Ordering::Relaxed);
         if level != DiskSpaceLevel::None && !has_start_reserve(&self.0.dir) {
             self.restore_start_reserve_if_it_fits(unallocated);
+        }
+    }
+
+    fn change_level(&self, level: DiskSpaceLevel, scarcest: DiskResource) {
+        *self.0.level_changed_at.lock() = Instant::now();
+        *self.0.scarcest.lock() = scarcest;
+        self.0.measured_level.send_replace(level);
+        match (self.full_reason(), self.low_warning()) {
+            (Some(why), _) => tracing::error!("{why}"),
+            (None, Some(why)) => tracing::warn!("{why}"),
+            (None, None) => tracing::info!("the disk has free space again"),
         }
     }
 
@@ -318,7 +327,7 @@ mod tests {
         let state = StateSize::default();
         let space = SpaceMonitor::new(dir.path(), DiskThresholds::default(), state.clone());
         let fits = |level, growth| {
-            space.0.level.send_replace(level);
+            space.0.measured_level.send_replace(level);
             state.record_applied(growth);
             space.check_space_for_checkpoint().is_ok()
         };
@@ -352,6 +361,11 @@ mod tests {
         assert!(!has_start_reserve(dir.path()));
         create_start_reserve(&path).unwrap();
         assert!(has_start_reserve(dir.path()));
+    }
+
+    #[test]
+    fn usage_includes_bytes_that_are_yet_to_be_written() {
+        let dir = tempfile::tempdir().unwrap();
         let percent_after_writing = |bytes| DiskUsage::of(dir.path(), bytes).unwrap().bytes_percent;
         assert!(percent_after_writing(0) <= 100 && percent_after_writing(1 << 50) > 100);
     }

@@ -206,24 +206,27 @@ impl WalWriteProgress {
     }
 }
 
-/// The newest commit point, while it waits to be written.
+struct CommitPoint {
+    record: WalRecord<'static>,
+    /// If the record were written before the flusher got this far, it would refer to other entries.
+    required: WalWriteProgress,
+}
+
+/// Passes the newest commit point to the flusher, outside the queue of jobs.
 #[derive(Default)]
 struct PendingCommitPoint {
-    /// The progress that the flusher must reach first, and the record. Any earlier, it would refer to other entries.
-    committed: Option<(WalWriteProgress, WalRecord<'static>)>,
-    /// True while the flusher thread sleeps until a job arrives.
+    newest: Option<CommitPoint>,
+    /// True while the flusher sleeps until a job arrives, and so would not notice a new commit point.
     flusher_idle: bool,
 }
 
 impl PendingCommitPoint {
-    fn writable_record(&self, progress: WalWriteProgress) -> Option<&WalRecord<'static>> {
-        let (required, record) = self.committed.as_ref()?;
-        progress.has_reached(*required).then_some(record)
+    fn is_writable(&self, progress: WalWriteProgress) -> bool {
+        self.newest.as_ref().is_some_and(|point| progress.has_reached(point.required))
     }
 
     fn take_writable(&mut self, progress: WalWriteProgress) -> Option<WalRecord<'static>> {
-        let (_, record) = self.committed.take_if(|(required, _)| progress.has_reached(*required))?;
-        Some(record)
+        self.newest.take_if(|point| progress.has_reached(point.required)).map(|point| point.record)
     }
 }
 
@@ -231,11 +234,11 @@ impl PendingCommitPoint {
 pub struct Wal {
     queue: Mutex<Option<Sender<WalJob>>>,
     commit_point: Arc<Mutex<PendingCommitPoint>>,
-    /// Number of jobs since the log was opened. Only changed under the queue's lock.
-    jobs: AtomicU64,
+    /// Only changed under the queue's lock.
+    submitted_jobs: AtomicU64,
     thread: Mutex<Option<JoinHandle<()>>>,
     queue_capacity: Arc<Semaphore>,
-    bytes: Arc<AtomicU64>,
+    total_file_bytes: Arc<AtomicU64>,
     failure: Arc<watch::Sender<Option<LogFailure>>>,
     pub(super) sync_timer: Arc<SyncTimer>,
 }
@@ -259,14 +262,14 @@ impl Wal {
         }
         let recovered = recovery::recover_log(dir, visit)?;
         let failure = Arc::new(watch::channel(None).0);
-        let bytes = Arc::new(AtomicU64::new(0));
+        let total_file_bytes = Arc::new(AtomicU64::new(0));
         let commit_point = Arc::<Mutex<PendingCommitPoint>>::default();
         let flusher = WalFlusher::new(
             dir.to_path_buf(),
             options,
             recovered,
             Arc::clone(&commit_point),
-            Arc::clone(&bytes),
+            Arc::clone(&total_file_bytes),
             Arc::clone(&failure),
         )
         .map_err(fatal)?;
@@ -277,11 +280,11 @@ impl Wal {
         Ok(Self {
             queue: Mutex::new(Some(queue)),
             commit_point,
-            jobs: AtomicU64::new(0),
+            submitted_jobs: AtomicU64::new(0),
             thread: Mutex::new(Some(thread)),
             #[expect(clippy::disallowed_methods, reason = "the node alone writes its log")]
             queue_capacity: Arc::new(Semaphore::new(WAL_QUEUE_BYTES_MAX)),
-            bytes,
+            total_file_bytes,
             failure,
             sync_timer,
         })
@@ -340,7 +343,7 @@ impl Wal {
 
     fn queue_job(&self, job: WalJob) {
         if let Some(queue) = &*self.queue.lock() {
-            self.jobs.fetch_add(1, Ordering::Relaxed);
+            self.submitted_jobs.fetch_add(1, Ordering::Relaxed);
             // If the thread is gone, the job is dropped, which fails it.
             let _ = queue.send(job);
         }
@@ -351,8 +354,9 @@ impl Wal {
     pub async fn queue_commit_point(&self, index: u64, committed: WalRecord<'static>) {
         let must_wake = {
             let mut commit_point = self.commit_point.lock();
-            let required = WalWriteProgress { next_index: index + 1, jobs: self.jobs.load(Ordering::Relaxed) };
-            commit_point.committed = Some((required, committed));
+            let jobs = self.submitted_jobs.load(Ordering::Relaxed);
+            let required = WalWriteProgress { next_index: index + 1, jobs };
+            commit_point.newest = Some(CommitPoint { record: committed, required });
             std::mem::take(&mut commit_point.flusher_idle)
         };
         if must_wake {
@@ -362,7 +366,7 @@ impl Wal {
 
     /// Total size of all files.
     pub fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
+        self.total_file_bytes.load(Ordering::Relaxed)
     }
 
     /// Subscribes to the first error, which is fatal.
@@ -429,17 +433,14 @@ mod tests {
     #[test]
     fn commit_point_waits_for_its_entries_and_for_queued_truncations() {
         let required = WalWriteProgress { next_index: 5, jobs: 3 };
-        let mut commit_point =
-            PendingCommitPoint { committed: Some((required, WalRecord::Committed(b"4".into()))), flusher_idle: false };
+        let newest = Some(CommitPoint { record: WalRecord::Committed(b"4".into()), required });
+        let mut commit_point = PendingCommitPoint { newest, flusher_idle: false };
         let entry_is_missing = WalWriteProgress { next_index: 4, jobs: 3 };
         let truncation_is_queued = WalWriteProgress { next_index: 9, jobs: 2 };
         for early in [entry_is_missing, truncation_is_queued] {
-            assert!(commit_point.writable_record(early).is_none() && commit_point.take_writable(early).is_none());
+            assert!(!commit_point.is_writable(early) && commit_point.take_writable(early).is_none());
         }
-        assert!(commit_point.writable_record(required).is_some() && commit_point.take_writable(required).is_some());
-        assert!(
-            commit_point.writable_record(required).is_none() && commit_point.take_writable(required).is_none(),
-            "it was taken"
-        );
+        assert!(commit_point.is_writable(required) && commit_point.take_writable(required).is_some());
+        assert!(!commit_point.is_writable(required) && commit_point.take_writable(required).is_none(), "it was taken");
     }
 }

@@ -1,7 +1,7 @@
 //! Decides how a compaction changes a buffered event, so that no event keeps text that the state has deleted.
 
 use crate::{
-    command::{ClusterEventKind, MessageChange, Reactions, RoomEntry},
+    command::{ClusterEventKind, MessageChange, Namespace, Position, Reactions, Room, RoomEntry},
     state::State,
 };
 
@@ -15,43 +15,18 @@ pub(crate) enum Erasure {
 impl ClusterEventKind {
     /// `None` if the event can stay. One with outdated text or a removed emoji is given the current text and reactions.
     pub(crate) fn erasure(&self, state: &State) -> Option<Erasure> {
-        let (ns, room, message_id, change) = match self {
-            Self::Entry { ns, room, entry } if entry.what.message().is_some() => (ns, room, entry.position, None),
-            Self::Changed { ns, room, change } => match &**change {
-                MessageChange::Edited { message, .. } => (ns, room, message.position, Some(&**change)),
-                MessageChange::Reacted { message, .. } => (ns, room, *message, Some(&**change)),
-            },
+        match self {
+            Self::Entry { ns, room, entry } if entry.what.message().is_some() => entry_erasure(state, ns, room, entry),
+            Self::Changed { ns, room, change } => change_erasure(state, ns, room, change),
             // A backend may edit one message hundreds of times, and replacing would turn each event into a copy of the
             // last.
-            Self::ByOperator(kind) if kind.is_superseded_edit(state) => return Some(Erasure::Remove),
-            Self::ByOperator(kind) => {
-                return kind.erasure(state).map(|erasure| match erasure {
-                    Erasure::Replace(kind) => Erasure::Replace(Box::new(Self::ByOperator(kind))),
-                    removal => removal,
-                });
-            }
-            _ => return None,
-        };
-
-        let Some(stored) = state.message(ns, room, message_id) else {
-            let is_trimmed_or_room_deleted = state.room(ns, room).is_none_or(|record| message_id <= record.floor);
-            return Some(if is_trimmed_or_room_deleted { Erasure::RemoveWithGap } else { Erasure::Remove });
-        };
-        if let Self::Entry { entry, .. } = self
-            && entry.what.message() == stored.what.message()
-        {
-            return None;
+            Self::ByOperator(kind) if kind.is_superseded_edit(state) => Some(Erasure::Remove),
+            Self::ByOperator(kind) => kind.erasure(state).map(|erasure| match erasure {
+                Erasure::Replace(kind) => Erasure::Replace(Box::new(Self::ByOperator(kind))),
+                removal => removal,
+            }),
+            _ => None,
         }
-        let replacement = match change {
-            None => Self::Entry { ns: ns.clone(), room: room.clone(), entry: stored },
-            Some(change) => {
-                let reader = None;
-                let reactions = state.reactions(ns, room, &stored, reader);
-                let change = updated_change(change, reactions, stored)?;
-                Self::Changed { ns: ns.clone(), room: room.clone(), change: Box::new(change) }
-            }
-        };
-        Some(Erasure::Replace(Box::new(replacement)))
     }
 
     /// True for an edit whose text or fields a later edit has replaced.
@@ -60,6 +35,37 @@ impl ClusterEventKind {
         let MessageChange::Edited { message, .. } = &**change else { return false };
         state.message(ns, room, message.position).is_some_and(|stored| stored.what.message() != message.what.message())
     }
+}
+
+fn entry_erasure(state: &State, ns: &Namespace, room: &Room, entry: &RoomEntry) -> Option<Erasure> {
+    let Some(stored) = state.message(ns, room, entry.position) else {
+        return Some(missing_message_erasure(state, ns, room, entry.position));
+    };
+    if entry.what.message() == stored.what.message() {
+        return None;
+    }
+    let replacement = ClusterEventKind::Entry { ns: ns.clone(), room: room.clone(), entry: stored };
+    Some(Erasure::Replace(Box::new(replacement)))
+}
+
+fn change_erasure(state: &State, ns: &Namespace, room: &Room, change: &MessageChange) -> Option<Erasure> {
+    let message_id = match change {
+        MessageChange::Edited { message, .. } => message.position,
+        MessageChange::Reacted { message, .. } => *message,
+    };
+    let Some(stored) = state.message(ns, room, message_id) else {
+        return Some(missing_message_erasure(state, ns, room, message_id));
+    };
+    let reader = None;
+    let reactions = state.reactions(ns, room, &stored, reader);
+    let change = Box::new(updated_change(change, reactions, stored)?);
+    let replacement = ClusterEventKind::Changed { ns: ns.clone(), room: room.clone(), change };
+    Some(Erasure::Replace(Box::new(replacement)))
+}
+
+fn missing_message_erasure(state: &State, ns: &Namespace, room: &Room, message_id: Position) -> Erasure {
+    let is_trimmed_or_room_deleted = state.room(ns, room).is_none_or(|record| message_id <= record.floor);
+    if is_trimmed_or_room_deleted { Erasure::RemoveWithGap } else { Erasure::Remove }
 }
 
 /// The change with the current text and reactions; `None` if it contains nothing that was deleted.

@@ -37,20 +37,28 @@ pub struct EventCursor {
     /// Term of the last leader change that was read after this command, or [`NO_LEADER_CHANGE`].
     term: u64,
     /// Gaps up to this position are not reported, or not again.
-    gap: Position,
+    gaps_ignored_upto: Position,
 }
 
 impl EventCursor {
     /// The cursor after a command. A leader change right after it is repeated, in case the reader missed it.
     pub fn after(position: Position) -> Self {
-        Self { after: position, term: NO_LEADER_CHANGE, gap: position }
+        Self { after: position, term: NO_LEADER_CHANGE, gaps_ignored_upto: position }
+    }
+
+    fn at_key(key: SortKey, gaps_ignored_upto: Position) -> Self {
+        Self { after: key.position, term: key.term, gaps_ignored_upto }
+    }
+
+    fn key(&self) -> SortKey {
+        SortKey { position: self.after, term: self.term }
     }
 
     /// Adapts the cursor to a reader of these event types. Erasures are gaps only if one of the types carries text.
     pub fn for_types(self, types: &[String]) -> Self {
         let has_texts =
             types.is_empty() || types.iter().any(|name| ["message", "edited", "reacted"].contains(&name.as_str()));
-        if has_texts { self } else { Self { gap: Position(u64::MAX), ..self } }
+        if has_texts { self } else { Self { gaps_ignored_upto: Position(u64::MAX), ..self } }
     }
 }
 
@@ -61,14 +69,19 @@ pub struct EventBatch {
     pub missed: bool,
 }
 
-/// Sort key of an event. A leader change shares the position of the command before it, and sorts after it by term.
-fn sort_key(event: &ClusterEvent) -> (Position, u64) {
-    (event.position, if let ClusterEventKind::Leader { term, .. } = event.kind { term } else { NO_LEADER_CHANGE })
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey {
+    position: Position,
+    term: u64,
 }
 
-/// The sort key of the events of the command at `position`.
-fn command_key(position: Position) -> (Position, u64) {
-    (position, NO_LEADER_CHANGE)
+fn sort_key(event: &ClusterEvent) -> SortKey {
+    let term = if let ClusterEventKind::Leader { term, .. } = event.kind { term } else { NO_LEADER_CHANGE };
+    SortKey { position: event.position, term }
+}
+
+fn command_key(position: Position) -> SortKey {
+    SortKey { position, term: NO_LEADER_CHANGE }
 }
 
 impl EventRing {
@@ -101,21 +114,20 @@ impl EventRing {
     }
 
     pub fn cursor_at_start(&self) -> EventCursor {
-        EventCursor { gap: self.gap, ..EventCursor::after(self.since) }
+        EventCursor::at_key(command_key(self.since), self.gap)
     }
 
     pub fn cursor_at_end(&self) -> EventCursor {
         let last_key = self.events.back().map(|last| sort_key(last)).unwrap_or_default();
-        let (after, term) = last_key.max(command_key(self.upto));
-        EventCursor { after, term, gap: self.gap }
+        EventCursor::at_key(last_key.max(command_key(self.upto)), self.gap)
     }
 
     /// Reads about `count` events, and advances the cursor. The events of one command are never split.
     pub fn read(&self, cursor: &mut EventCursor, count: usize) -> EventBatch {
         let missed_evicted = cursor.after < self.since;
-        let missed_erased = cursor.after < self.gap && cursor.gap < self.gap;
+        let missed_erased = cursor.after < self.gap && cursor.gaps_ignored_upto < self.gap;
 
-        let from = (cursor.after, cursor.term).max(command_key(self.since));
+        let from = cursor.key().max(command_key(self.since));
         let begin = self.events.partition_point(|event| sort_key(event) <= from);
         let last_wanted = self.events.get(begin + count - 1);
         let upto = last_wanted.map_or(self.upto, |last| last.position);
@@ -123,8 +135,7 @@ impl EventRing {
 
         // The reader may come from a node that is ahead of this one, so never move its cursor back.
         let last_read = events.last().map_or(from, |last| sort_key(last));
-        let (after, term) = last_read.max(command_key(upto));
-        *cursor = EventCursor { after, term, gap: self.gap.max(cursor.gap) };
+        *cursor = EventCursor::at_key(last_read.max(command_key(upto)), self.gap.max(cursor.gaps_ignored_upto));
         EventBatch { events, missed: missed_evicted || missed_erased }
     }
 
@@ -136,7 +147,8 @@ impl EventRing {
         let mut page = Self { since: self.since.min(upto), gap: self.gap.min(upto), ..Self::empty_at(upto) };
         let end = self.events.partition_point(|event| event.position <= upto);
         // Eviction may have left some events of the command at `since`, which are not sent.
-        for event in self.events.range(..end).rev().take_while(|event| sort_key(event) > command_key(self.since)) {
+        let is_after_since = |event: &&Arc<ClusterEvent>| sort_key(event) > command_key(self.since);
+        for event in self.events.range(..end).rev().take_while(is_after_since) {
             let is_page_full = page.events.len() >= PAGE_EVENTS_MAX || page.bytes >= PAGE_BYTES_MAX;
             let is_between_commands = page.events.front().is_some_and(|next| event.position < next.position);
             if is_page_full && is_between_commands {

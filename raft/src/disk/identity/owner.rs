@@ -34,37 +34,46 @@ pub fn intended_owner(dir: &Path) -> Option<Owner> {
 /// Refuses to start if this user cannot read the node's files, or is root and would create files that their owner
 /// cannot read.
 pub(crate) fn check_owner(dir: &Path) -> Result<()> {
+    check_files_readable(dir)?;
+    if !geteuid().is_root() {
+        return Ok(());
+    }
+    let has_run =
+        StoredIdentity::read_from(dir).is_ok_and(|stored| stored.is_some_and(|stored| stored.incarnation > 0));
+    if has_run {
+        return check_root_keeps_files_readable(dir);
+    }
+    // Before the first start, nothing tells whether the node will always run as root, so only warn.
+    if let Some(Owner { user, .. }) = intended_owner(dir) {
+        let name = user_name(user);
+        tracing::warn!(
+            "this node runs as root. To start it as user {name} later, first run: {}",
+            chown_command(dir, user)
+        );
+    }
+    Ok(())
+}
+
+fn check_files_readable(dir: &Path) -> Result<()> {
     let marker = folder_marker::path(dir);
     let identity = dir.join(IDENTITY_FILE);
-    let quote = |path: &Path| shell_quote(&path.to_string_lossy());
-    let chown = |uid| format!("chown -R {} {} {}", user_name(uid), quote(dir), quote(&marker));
-    let own_uid = geteuid().as_raw();
-    let other_owner = |path: &Path| Some(path.metadata().ok()?.uid()).filter(|uid| *uid != own_uid);
-
     for path in [dir, &marker, &identity] {
-        if let Some(owner) = other_owner(path)
+        if let Some(owner) = owner_if_other_user(path)
             && File::open(path).is_err_and(|e| e.kind() == io::ErrorKind::PermissionDenied)
         {
             return Err(Error::refused(format!(
                 "cannot read {}, which belongs to user {}. Start the node as that user, or run as root: {}",
                 path.display(),
                 user_name(owner),
-                chown(own_uid)
+                chown_command(dir, geteuid().as_raw())
             )));
         }
     }
-    if !geteuid().is_root() {
-        return Ok(());
-    }
-    // Before the first start, nothing tells whether the node will always run as root, so that case only warns.
-    let has_run =
-        StoredIdentity::read_from(dir).is_ok_and(|stored| stored.is_some_and(|stored| stored.incarnation > 0));
-    if !has_run {
-        if let Some(Owner { user, .. }) = intended_owner(dir) {
-            let name = user_name(user);
-            tracing::warn!("this node runs as root. To start it as user {name} later, first run: {}", chown(user));
-        }
-    } else if let Some(owner) = other_owner(&identity)
+    Ok(())
+}
+
+fn check_root_keeps_files_readable(dir: &Path) -> Result<()> {
+    if let Some(owner) = owner_if_other_user(&dir.join(IDENTITY_FILE))
         && owner_of_new_files(dir).is_ok_and(|uid| uid != owner)
     {
         return Err(Error::refused(format!(
@@ -72,10 +81,20 @@ pub(crate) fn check_owner(dir: &Path) -> Result<()> {
              always run it as root: {}",
             dir.display(),
             user_name(owner),
-            chown(own_uid)
+            chown_command(dir, geteuid().as_raw())
         )));
     }
     Ok(())
+}
+
+fn owner_if_other_user(path: &Path) -> Option<u32> {
+    let owner = path.metadata().ok()?.uid();
+    (owner != geteuid().as_raw()).then_some(owner)
+}
+
+fn chown_command(dir: &Path, new_owner: u32) -> String {
+    let quote = |path: &Path| shell_quote(&path.to_string_lossy());
+    format!("chown -R {} {} {}", user_name(new_owner), quote(dir), quote(&folder_marker::path(dir)))
 }
 
 /// Finds out by creating a file, because some network file systems give every file the same owner, whoever creates it.

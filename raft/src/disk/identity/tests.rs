@@ -55,24 +55,33 @@ fn an_empty_directory_beside_a_marker_may_not_form_but_may_join() {
     }
     let mut identity = Identity::open(&dir).unwrap();
     identity.set_cluster_binding(settled_binding("abc")).unwrap();
-    identity.check_may_form_cluster().unwrap();
+    identity.check_may_form_cluster().expect("joining the cluster has made up for the loss");
 }
 
 fn read_identity_file(dir: &Path) -> Vec<u8> {
     fs::read(dir.join(IDENTITY_FILE)).unwrap()
 }
 
+struct IdentityFiles {
+    old: Vec<u8>,
+    current: Vec<u8>,
+}
+
+/// Starts a settled node twice, and returns its identity file as it was after each start.
+fn start_twice(dir: &Path) -> IdentityFiles {
+    let mut identity = Identity::open(dir).unwrap();
+    identity.set_cluster_binding(settled_binding("abc")).unwrap();
+    count_start(&mut identity);
+    let old = read_identity_file(dir);
+    count_start(&mut identity);
+    IdentityFiles { old, current: read_identity_file(dir) }
+}
+
 #[test]
 fn an_old_copy_of_the_directory_is_refused_unless_the_marker_is_deleted() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
-    let mut identity = Identity::open(&dir).unwrap();
-    identity.set_cluster_binding(settled_binding("abc")).unwrap();
-    count_start(&mut identity);
-    let old = read_identity_file(&dir);
-    count_start(&mut identity);
-    drop(identity);
-    let new = read_identity_file(&dir);
+    let IdentityFiles { old, current } = start_twice(&dir);
 
     fs::write(dir.join(IDENTITY_FILE), &old).unwrap();
     let why = Identity::open(&dir).unwrap_err().to_string();
@@ -82,18 +91,24 @@ fn an_old_copy_of_the_directory_is_refused_unless_the_marker_is_deleted() {
     );
     assert!(why.contains("moim node replace") && why.contains("n1.cluster"), "{why}");
     assert_eq!(read_identity_file(&dir), old, "it is left as it was");
-    fs::write(dir.join(IDENTITY_FILE), &new).unwrap();
-    drop(Identity::open(&dir).expect("the current file is accepted"));
 
-    // A copy at another path has no marker, so it starts: the operator may have a reason.
-    let elsewhere = temp.path().join("n2");
-    fs::create_dir(&elsewhere).unwrap();
-    fs::write(elsewhere.join(IDENTITY_FILE), &old).unwrap();
-    assert_eq!(count_start(&mut Identity::open(&elsewhere).unwrap()), 2);
+    fs::write(dir.join(IDENTITY_FILE), &current).unwrap();
+    drop(Identity::open(&dir).expect("the current file is accepted"));
 
     fs::write(dir.join(IDENTITY_FILE), &old).unwrap();
     fs::remove_file(temp.path().join("n1.cluster")).unwrap();
-    assert_eq!(count_start(&mut Identity::open(&dir).unwrap()), 2);
+    assert_eq!(count_start(&mut Identity::open(&dir).unwrap()), 2, "the count continues from the old copy");
+}
+
+/// Such a copy has no marker, and the operator may have a reason to start it.
+#[test]
+fn an_old_copy_at_another_path_is_accepted() {
+    let temp = tempfile::tempdir().unwrap();
+    let old = start_twice(&temp.path().join("n1")).old;
+    let elsewhere = temp.path().join("n2");
+    fs::create_dir(&elsewhere).unwrap();
+    fs::write(elsewhere.join(IDENTITY_FILE), &old).unwrap();
+    assert_eq!(count_start(&mut Identity::open(&elsewhere).unwrap()), 2, "the count continues from the old copy");
 }
 
 #[test]
@@ -103,10 +118,10 @@ fn lagging_marker_does_not_refuse_the_directory() {
     let marker = temp.path().join("n1.cluster");
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     assert_eq!(fs::read_to_string(&marker).unwrap(), "abc\n");
-    let before = fs::read(&marker).unwrap();
+    let marker_before_start = fs::read(&marker).unwrap();
     count_start(&mut Identity::open(&dir).unwrap());
     assert!(fs::read_to_string(&marker).unwrap().ends_with("incarnation 1 applied 0\n"));
-    fs::write(&marker, before).unwrap();
+    fs::write(&marker, marker_before_start).unwrap();
     assert_eq!(count_start(&mut Identity::open(&dir).unwrap()), 2);
 }
 
@@ -156,9 +171,11 @@ fn foreign_directory_is_refused_and_left_unchanged() {
     assert!(why.starts_with("refused") && why.contains("it contains letter"), "{why}");
     assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
     assert_eq!(fs::metadata(temp.path()).unwrap().permissions().mode() & 0o777, 0o755);
+}
 
-    // These names are not foreign: a disk's root, or an interrupted first start, has them.
-    fs::remove_file(temp.path().join("letter")).unwrap();
+#[test]
+fn files_of_a_disk_root_or_an_interrupted_first_start_are_not_foreign() {
+    let temp = tempfile::tempdir().unwrap();
     for name in ["lost+found", "reserve", "identity.tmp"] {
         fs::write(temp.path().join(name), "").unwrap();
     }

@@ -93,6 +93,6 @@ mod tests {
         checkpoints.checkpoint(changes, AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: 1 });
         checkpoints.wait_idle().await.unwrap();
         kv.pop_frozen_overlay();
-        assert_eq!(kv.scan(b"a").count(), 1);
+        assert_eq!(kv.scan(b"a").count(), 1, "the stale gap does not hide the row");
     }
 }

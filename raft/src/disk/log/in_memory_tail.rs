@@ -7,7 +7,7 @@
 //!   removes both locations and cached entries.
 //! * An entry is evicted only after it is written and its location is known.
 
-use std::{collections::VecDeque, time::Instant};
+use std::{collections::VecDeque, num::TryFromIntError, time::Instant};
 
 use crate::{
     disk::wal::{WalRecordExtent, record::WalPosition},
@@ -24,10 +24,31 @@ const QUEUED: u32 = 0;
 struct LogEntryLocation {
     /// The number of the log's file, or [`QUEUED`] until the entry is written.
     segment: u32,
-    /// The offset in the file. While the entry is queued, this holds the id of its append instead.
-    offset: u32,
-    /// Cumulative size up to and including this entry, counted from the first entry that this process saw.
-    end: u64,
+    offset_or_append_id: u32,
+    /// Includes this entry.
+    cumulative_bytes: u64,
+}
+
+impl LogEntryLocation {
+    fn queued(append_id: u32, cumulative_bytes: u64) -> Self {
+        Self { segment: QUEUED, offset_or_append_id: append_id, cumulative_bytes }
+    }
+
+    fn written(position: WalPosition, cumulative_bytes: u64) -> Result<Self, TryFromIntError> {
+        Ok(Self {
+            segment: position.segment.try_into()?,
+            offset_or_append_id: position.offset.try_into()?,
+            cumulative_bytes,
+        })
+    }
+
+    fn is_queued(&self) -> bool {
+        self.segment == QUEUED
+    }
+
+    fn is_queued_by(&self, append_id: u32) -> bool {
+        self.is_queued() && self.offset_or_append_id == append_id
+    }
 }
 
 const _: () = assert!(size_of::<LogEntryLocation>() == 16);
@@ -35,17 +56,16 @@ const _: () = assert!(size_of::<LogEntryLocation>() == 16);
 /// An append that is waiting to be written.
 #[derive(Clone, Copy, Debug)]
 pub struct QueuedAppend {
-    first: u64,
+    first_index: u64,
     count: usize,
     append_id: u32,
-    /// Cumulative size of the entries before it, as in [`LogEntryLocation::end`].
-    start_bytes: u64,
+    cumulative_bytes_before: u64,
 }
 
 /// How to serve a read: first the `stored` extents from disk, then the `cached` entries.
 #[derive(Debug, Default)]
 pub struct LogReadPlan {
-    pub first: u64,
+    pub first_index: u64,
     pub stored: Vec<WalRecordExtent>,
     pub cached: Vec<LogEntry>,
 }
@@ -53,7 +73,7 @@ pub struct LogReadPlan {
 /// When the vote reached the disk.
 #[derive(Clone, Copy)]
 pub enum VoteSync {
-    BeforeStart,
+    BeforeProcessStart,
     Pending,
     At(Instant),
 }
@@ -65,10 +85,9 @@ pub struct LogTail {
     pub committed: Option<LogId>,
     pub protects_committed: bool,
     last: Option<LogId>,
-    /// Index of the first location.
-    first: u64,
-    /// Cumulative size of the entries before `first`, as in [`LogEntryLocation::end`].
-    bytes_before_first: u64,
+    /// Index of `locations[0]`.
+    first_index: u64,
+    cumulative_bytes_before_first: u64,
     locations: VecDeque<LogEntryLocation>,
     cached: VecDeque<LogEntry>,
     cache_bytes_max: u64,
@@ -80,13 +99,13 @@ impl LogTail {
     pub fn new(cache_bytes: usize) -> Self {
         Self {
             vote: None,
-            vote_sync: VoteSync::BeforeStart,
+            vote_sync: VoteSync::BeforeProcessStart,
             purged: None,
             committed: None,
             protects_committed: false,
             last: None,
-            first: 0,
-            bytes_before_first: 0,
+            first_index: 0,
+            cumulative_bytes_before_first: 0,
             locations: VecDeque::new(),
             cached: VecDeque::new(),
             cache_bytes_max: cache_bytes as u64,
@@ -103,40 +122,44 @@ impl LogTail {
         Some(self.last?.index + 1)
     }
 
-    /// Appends entries, which must follow the last one. `bytes` yields the size of each one's record.
-    pub fn append(&mut self, entries: Vec<LogEntry>, bytes: impl Iterator<Item = usize>) -> QueuedAppend {
+    /// Appends entries, which must follow the last one.
+    pub fn append(&mut self, entries: Vec<LogEntry>, record_sizes: impl Iterator<Item = usize>) -> QueuedAppend {
         if self.locations.is_empty()
             && let Some(entry) = entries.first()
         {
-            self.first = entry.log_id.index;
+            self.first_index = entry.log_id.index;
         }
         self.last_append_id = self.last_append_id.wrapping_add(1);
-        let first = self.end_index();
-        let start = self.cumulative_bytes_at_end();
-        let count = entries.len();
-        let mut end = start;
-        for bytes in bytes {
-            end += bytes as u64;
-            self.locations.push_back(LogEntryLocation { segment: QUEUED, offset: self.last_append_id, end });
+        let queued = QueuedAppend {
+            first_index: self.end_index(),
+            count: entries.len(),
+            append_id: self.last_append_id,
+            cumulative_bytes_before: self.cumulative_bytes_at_end(),
+        };
+        let mut cumulative_bytes = queued.cumulative_bytes_before;
+        for size in record_sizes {
+            cumulative_bytes += size as u64;
+            self.locations.push_back(LogEntryLocation::queued(queued.append_id, cumulative_bytes));
         }
         self.last = entries.last().map(|entry| entry.log_id).or(self.last);
         self.cached.extend(entries);
-        QueuedAppend { first, count, append_id: self.last_append_id, start_bytes: start }
+        queued
     }
 
     /// Records that an append was written at `position`, skipping entries that have since been truncated. Then shrinks
     /// the cache to its limit.
     pub fn mark_written(&mut self, queued: QueuedAppend, position: WalPosition) {
-        for index in queued.first.max(self.first)..queued.first + queued.count as u64 {
-            let at = (index - self.first) as usize;
-            let entry_start_bytes = self.cumulative_bytes_before(at);
-            let Some(location) = self.locations.get_mut(at) else { break };
-            let is_from_this_append = location.segment == QUEUED && location.offset == queued.append_id;
-            if is_from_this_append
-                && let Ok(segment) = position.segment.try_into()
-                && let Ok(offset) = (position.offset + entry_start_bytes - queued.start_bytes).try_into()
-            {
-                *location = LogEntryLocation { segment, offset, ..*location };
+        let first_unpurged = queued.first_index.max(self.first_index);
+        for index in first_unpurged..queued.first_index + queued.count as u64 {
+            let at = (index - self.first_index) as usize;
+            let Some(&location) = self.locations.get(at) else { break };
+            if !location.is_queued_by(queued.append_id) {
+                continue;
+            }
+            let offset = position.offset + self.cumulative_bytes_before(at) - queued.cumulative_bytes_before;
+            let entry_position = WalPosition { offset, ..position };
+            if let Ok(written) = LogEntryLocation::written(entry_position, location.cumulative_bytes) {
+                self.locations[at] = written;
             }
         }
         self.evict_cached_entries();
@@ -144,7 +167,7 @@ impl LogTail {
 
     fn evict_cached_entries(&mut self) {
         while let Some(at) = self.first_cached_at() {
-            let is_queued = self.locations[at].segment == QUEUED;
+            let is_queued = self.locations[at].is_queued();
             let cached_bytes = self.cumulative_bytes_at_end() - self.cumulative_bytes_before(at)
                 + LOG_ENTRY_OVERHEAD_BYTES * self.cached.len() as u64;
             if is_queued || cached_bytes <= self.cache_bytes_max {
@@ -155,19 +178,10 @@ impl LogTail {
     }
 
     /// Adds an entry that was read at startup. `bytes` is the size of its record.
-    pub fn add_recovered(
-        &mut self,
-        index: u64,
-        position: WalPosition,
-        bytes: usize,
-    ) -> Result<(), std::num::TryFromIntError> {
-        let location = LogEntryLocation {
-            segment: position.segment.try_into()?,
-            offset: position.offset.try_into()?,
-            end: self.cumulative_bytes_at_end() + bytes as u64,
-        };
+    pub fn add_recovered(&mut self, index: u64, position: WalPosition, bytes: usize) -> Result<(), TryFromIntError> {
+        let location = LogEntryLocation::written(position, self.cumulative_bytes_at_end() + bytes as u64)?;
         if self.locations.is_empty() {
-            self.first = index;
+            self.first_index = index;
         }
         self.locations.push_back(location);
         Ok(())
@@ -184,8 +198,8 @@ impl LogTail {
 
     /// Removes the entries from `next` on. `last` is the id of the entry before them.
     pub fn truncate(&mut self, next: u64, last: Option<LogId>) {
-        let kept = next.saturating_sub(self.first) as usize;
-        let removed = self.locations.len().saturating_sub(kept);
+        let kept = self.count_before(next);
+        let removed = self.locations.len() - kept;
         self.locations.truncate(kept);
         self.cached.truncate(self.cached.len().saturating_sub(removed));
         self.last = last;
@@ -193,15 +207,15 @@ impl LogTail {
 
     /// Removes the entries up to `upto`. Returns the cached ones, so that the caller can free them outside the lock.
     pub fn purge(&mut self, upto: LogId) -> VecDeque<LogEntry> {
-        let removed = ((upto.index + 1).saturating_sub(self.first) as usize).min(self.locations.len());
+        let removed = self.count_before(upto.index + 1);
         let uncached = self.locations.len() - self.cached.len();
         let removed_from_cache = removed.saturating_sub(uncached);
         let kept = self.cached.split_off(removed_from_cache);
         let freed = std::mem::replace(&mut self.cached, kept);
-        self.bytes_before_first = self.cumulative_bytes_before(removed);
+        self.cumulative_bytes_before_first = self.cumulative_bytes_before(removed);
         self.locations.drain(..removed);
         self.locations.shrink_to(self.locations.len() * 2);
-        self.first = self.first.max(upto.index + 1);
+        self.first_index = self.first_index.max(upto.index + 1);
         self.purged = Some(upto);
         let is_purged_to_end = self.locations.is_empty() && self.last.is_none_or(|last| last.index <= upto.index);
         if is_purged_to_end {
@@ -212,57 +226,64 @@ impl LogTail {
 
     /// Plans a read of the existing entries in `start..end`: up to `limit` bytes, but at least one entry.
     pub fn plan_read(&self, start: u64, end: u64, limit: u64) -> LogReadPlan {
-        let first = start.max(self.first);
-        let end = end.min(self.end_index());
-        if first >= end {
-            return LogReadPlan { first, ..LogReadPlan::default() };
+        let first_index = start.max(self.first_index);
+        let end_index = end.min(self.end_index());
+        if first_index >= end_index {
+            return LogReadPlan { first_index, ..LogReadPlan::default() };
         }
-        let first_at = (first - self.first) as usize;
+        let first_at = self.count_before(first_index);
+        let end_at = self.count_before(end_index).min(self.end_at_within_limit(first_at, limit));
+
+        let cache_start_at = self.first_cached_at().unwrap_or(self.locations.len());
+        let on_disk = first_at..end_at.min(cache_start_at);
+        let in_cache = first_at.max(cache_start_at)..end_at;
+        LogReadPlan {
+            first_index,
+            stored: on_disk.map(|at| self.record_extent_at(at)).collect(),
+            cached: in_cache.map(|at| self.cached[at - cache_start_at].clone()).collect(),
+        }
+    }
+
+    fn end_at_within_limit(&self, first_at: usize, limit: u64) -> usize {
         let start_bytes = self.cumulative_bytes_before(first_at);
-        let over_limit_at =
-            self.locations.partition_point(|location| location.end.saturating_sub(start_bytes) <= limit);
-        let allowed_end_at = over_limit_at.max(first_at + 1);
-        let end_at = ((end - self.first) as usize).min(allowed_end_at);
-        let cached_at = self.first_cached_at().unwrap_or(usize::MAX);
-        let stored = (first_at..end_at.min(cached_at)).map(|at| self.record_extent_at(at)).collect();
-        let cached = (first_at.max(cached_at)..end_at).map(|at| self.cached[at - cached_at].clone()).collect();
-        LogReadPlan { first, stored, cached }
+        let fits = |location: &LogEntryLocation| location.cumulative_bytes.saturating_sub(start_bytes) <= limit;
+        let end_after_one_entry = first_at + 1;
+        self.locations.partition_point(fits).max(end_after_one_entry)
     }
 
     pub fn starts_after(&self, index: u64) -> bool {
-        self.first > index
+        self.first_index > index
     }
 
     /// Size of the entries after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
-        let at = (index + 1).saturating_sub(self.first) as usize;
-        self.cumulative_bytes_at_end() - self.cumulative_bytes_before(at.min(self.locations.len()))
+        self.cumulative_bytes_at_end() - self.cumulative_bytes_before(self.count_before(index + 1))
     }
 
     pub fn entry_bytes(&self) -> u64 {
-        self.cumulative_bytes_at_end() - self.bytes_before_first
+        self.cumulative_bytes_at_end() - self.cumulative_bytes_before_first
     }
 
     /// The lowest index such that the entries from there to `last` fit in `bytes`, or `last + 1` if none fit.
     pub fn first_index_within_bytes(&self, last: u64, bytes: u64) -> u64 {
-        let at = ((last + 1).saturating_sub(self.first) as usize).min(self.locations.len());
-        let end = self.cumulative_bytes_before(at);
+        let end_at = self.count_before(last + 1);
+        let end_bytes = self.cumulative_bytes_before(end_at);
         // Binary search for the first entry that fits.
-        let fits = |at: usize| end - self.cumulative_bytes_before(at) <= bytes;
+        let fits = |at: usize| end_bytes - self.cumulative_bytes_before(at) <= bytes;
         let mut low = 0;
-        let mut high = at;
+        let mut high = end_at;
         while low < high {
             let middle = (low + high) / 2;
             if fits(middle) { high = middle } else { low = middle + 1 }
         }
-        self.first + low as u64
+        self.first_index + low as u64
     }
 
     /// True if the entry at `index` was written and synced, or purged.
     pub fn is_entry_durable(&self, index: u64) -> bool {
-        let Some(at) = index.checked_sub(self.first) else { return true };
+        let Some(at) = index.checked_sub(self.first_index) else { return true };
         match usize::try_from(at).ok().and_then(|at| self.locations.get(at)) {
-            Some(location) => location.segment != QUEUED,
+            Some(location) => !location.is_queued(),
             None => self.purged.is_some_and(|purged| index <= purged.index),
         }
     }
@@ -272,18 +293,23 @@ impl LogTail {
     }
 
     fn end_index(&self) -> u64 {
-        self.first + self.locations.len() as u64
+        self.first_index + self.locations.len() as u64
+    }
+
+    /// The number of entries below `index`. If that entry exists, this is also its `at`.
+    fn count_before(&self, index: u64) -> usize {
+        (index.saturating_sub(self.first_index) as usize).min(self.locations.len())
     }
 
     fn cumulative_bytes_at_end(&self) -> u64 {
-        self.locations.back().map_or(self.bytes_before_first, |location| location.end)
+        self.locations.back().map_or(self.cumulative_bytes_before_first, |location| location.cumulative_bytes)
     }
 
     /// Cumulative size of the entries before `locations[at]`.
     fn cumulative_bytes_before(&self, at: usize) -> u64 {
         at.checked_sub(1)
             .and_then(|before| self.locations.get(before))
-            .map_or(self.bytes_before_first, |location| location.end)
+            .map_or(self.cumulative_bytes_before_first, |location| location.cumulative_bytes)
     }
 
     fn first_cached_at(&self) -> Option<usize> {
@@ -291,10 +317,10 @@ impl LogTail {
     }
 
     fn record_extent_at(&self, at: usize) -> WalRecordExtent {
-        let LogEntryLocation { segment, offset, end } = self.locations[at];
+        let LogEntryLocation { segment, offset_or_append_id: offset, cumulative_bytes } = self.locations[at];
         WalRecordExtent {
             place: WalPosition { segment: segment.into(), offset: offset.into() },
-            bytes: end - self.cumulative_bytes_before(at),
+            bytes: cumulative_bytes - self.cumulative_bytes_before(at),
         }
     }
 }
@@ -305,6 +331,7 @@ mod tests {
     use crate::wire::{WireEntry, WireLogId, WirePayload};
 
     const NO_CACHE: usize = 0;
+    const BYTES_PER_ENTRY: usize = 10;
 
     fn blank_entries(term: u64, indexes: std::ops::Range<u64>) -> Vec<LogEntry> {
         let id = |index| WireLogId { term, node: 1, index };
@@ -314,7 +341,7 @@ mod tests {
     /// Appends entries of ten bytes each.
     fn append_blank_entries(tail: &mut LogTail, term: u64, indexes: std::ops::Range<u64>) -> QueuedAppend {
         let count = indexes.clone().count();
-        tail.append(blank_entries(term, indexes), std::iter::repeat_n(10, count))
+        tail.append(blank_entries(term, indexes), std::iter::repeat_n(BYTES_PER_ENTRY, count))
     }
 
     fn log_id(term: u64, index: u64) -> LogId {
@@ -343,7 +370,7 @@ mod tests {
 
         let read_from = |start, byte_limit| tail.plan_read(start, 99, byte_limit);
         let plan = read_from(0, u64::MAX);
-        assert_eq!((plan.first, planned_wal_positions(&plan)), (5, vec![(3, 100), (3, 110), (3, 120)]));
+        assert_eq!((plan.first_index, planned_wal_positions(&plan)), (5, vec![(3, 100), (3, 110), (3, 120)]));
         assert_eq!(plan.cached, blank_entries(1, 8..9));
         assert_eq!(planned_wal_positions(&read_from(6, 15)), [(3, 110)], "only one entry fits in 15 bytes");
         assert_eq!(planned_wal_positions(&read_from(6, 1)), [(3, 110)], "one is always given");

@@ -23,8 +23,8 @@ pub struct SnapshotTables {
 pub struct TableCursor<'a> {
     tables: &'a SnapshotTables,
     table: u8,
-    /// Offset of the next part, or `None` at the end of the table.
-    next_part: Option<u64>,
+    /// `None` once the cursor is past the table's last pair.
+    next_part_offset: Option<u64>,
     unread_rows: Bytes,
     key: Vec<u8>,
     value: Bytes,
@@ -36,7 +36,7 @@ impl SnapshotTables {
         let mut cursor = TableCursor {
             tables: self,
             table,
-            next_part: self.offsets.get(&table).copied(),
+            next_part_offset: self.offsets.get(&table).copied(),
             unread_rows: Bytes::new(),
             key: Vec::new(),
             value: Bytes::new(),
@@ -72,7 +72,7 @@ impl TableCursor<'_> {
     }
 
     fn is_at_end(&self) -> bool {
-        self.next_part.is_none()
+        self.next_part_offset.is_none()
     }
 
     fn skip_to(&mut self, key: &[u8]) -> Result<()> {
@@ -84,20 +84,19 @@ impl TableCursor<'_> {
 
     fn advance(&mut self) -> Result<()> {
         while self.unread_rows.is_empty() {
-            let Some(offset) = self.next_part.take() else { return Ok(()) };
-            if let Some((rows, next_part)) = self.tables.read_part(offset)? {
-                self.unread_rows = rows;
-                self.next_part = Some(next_part);
-            }
+            let Some(offset) = self.next_part_offset.take() else { return Ok(()) };
+            let Some((rows, next_offset)) = self.tables.read_part(offset)? else { return Ok(()) };
+            self.unread_rows = rows;
+            self.next_part_offset = Some(next_offset);
         }
         let mut rest = &self.unread_rows[..];
         let value = take_row(&mut rest, &mut self.key)
             .ok_or_else(|| Error::refused(format!("{} changed while it was being read", self.tables.path.display())))?;
         self.value = self.unread_rows.slice_ref(value);
         self.unread_rows.advance(self.unread_rows.len() - rest.len());
-        let has_left_table = self.key.first() > Some(&self.table);
+        let has_left_table = self.key.first().is_some_and(|table| *table > self.table);
         if has_left_table {
-            self.next_part = None;
+            self.next_part_offset = None;
         }
         Ok(())
     }
@@ -117,7 +116,8 @@ mod tests {
     fn cursors_read_their_tables_across_parts_and_side_by_side() {
         // A key is `[table, group, number]`, with ten keys in each of the groups 0 to 4. Table 5 and group 5 are empty.
         let keys = || [2, 3, 7].into_iter().flat_map(|table| (0..50).map(move |nth| [table, nth / 10, nth]));
-        let value = |key: &[u8]| vec![key[2]; usize::from(key[2]) * 2000];
+        let bytes_per_number = 2000; // This makes each table longer than a part.
+        let value = |key: &[u8]| vec![key[2]; usize::from(key[2]) * bytes_per_number];
         let mut sum = KvChecksum::default();
         keys().for_each(|key| sum.add(&key, &value(&key)));
         let membership =

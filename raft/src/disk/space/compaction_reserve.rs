@@ -35,12 +35,13 @@ struct UsageAtRelease {
 pub(super) struct CompactionReserve {
     dir: PathBuf,
     state: StateSize,
-    released: Weak<UsageAtRelease>,
+    /// Alive for as long as a [`ReserveGuard`] exists.
+    usage_at_release: Weak<UsageAtRelease>,
 }
 
 impl CompactionReserve {
     pub fn new(dir: &Path, state: StateSize) -> Self {
-        Self { dir: dir.to_path_buf(), state, released: Weak::new() }
+        Self { dir: dir.to_path_buf(), state, usage_at_release: Weak::new() }
     }
 
     pub fn remove_file(dir: &Path) {
@@ -49,67 +50,73 @@ impl CompactionReserve {
 
     /// Bytes that count as used although they are free on disk. Normally, that is what the file lacks of its full size.
     pub fn unallocated_bytes(&self) -> u64 {
-        let state = self.state.bytes();
-        let next_checkpoint = self.state.pending_disk_bytes();
-        let Some(at_release) = self.released.upgrade() else {
-            return (state + self.state.checkpoint_margin_bytes()).saturating_sub(self.file_bytes());
+        let state_bytes = self.state.bytes();
+        let next_checkpoint_bytes = self.state.pending_disk_bytes();
+        let Some(at_release) = self.usage_at_release.upgrade() else {
+            let full_size = state_bytes + self.state.checkpoint_margin_bytes();
+            return full_size.saturating_sub(self.file_bytes());
         };
-        // The copy being written must not count twice. So pretend that only the state's growth has used up free space.
-        let used_by_growth = COPIES_OF_NEW_ROW * state.saturating_sub(at_release.state_bytes);
-        let pretended_free = at_release.unreserved_bytes.saturating_sub(used_by_growth);
-        self.free_bytes().saturating_sub(pretended_free).max(next_checkpoint)
+        // A copy is being written into the released space, and must not count on top of the reserve. So start from the
+        // free space at the release, and subtract only what the state's growth has used since. Whatever is really free
+        // beyond that counts as used.
+        let used_by_growth = COPIES_OF_NEW_ROW * state_bytes.saturating_sub(at_release.state_bytes);
+        let counted_as_free = at_release.unreserved_bytes.saturating_sub(used_by_growth);
+        self.free_bytes().saturating_sub(counted_as_free).max(next_checkpoint_bytes)
     }
 
     pub fn release(&mut self) -> ReserveGuard {
-        let usage = self.released.upgrade().unwrap_or_else(|| {
+        let usage = self.usage_at_release.upgrade().unwrap_or_else(|| {
             let unreserved_bytes = self.free_bytes().saturating_sub(self.unallocated_bytes());
             Arc::new(UsageAtRelease { unreserved_bytes, state_bytes: self.state.bytes() })
         });
-        self.released = Arc::downgrade(&usage);
+        self.usage_at_release = Arc::downgrade(&usage);
         Self::remove_file(&self.dir);
         ReserveGuard(usage)
     }
 
     /// Resizes the file. `full_for` is how long the disk has been full, if it is.
     pub fn resize_file(&self, full_for: Option<Duration>) {
-        let held = self.file_bytes();
-        let wanted = self.wanted_file_bytes(held, full_for);
-        if wanted == held {
+        let current_size = self.file_bytes();
+        let wanted_size = self.wanted_file_bytes(current_size, full_for);
+        if wanted_size == current_size {
             return;
         }
         let file = OpenOptions::new().create(true).append(true).open(self.dir.join(COMPACTION_RESERVE_FILE));
-        let resized = file.and_then(|file| match wanted.checked_sub(held) {
-            Some(more) => Ok(fallocate(&file, FallocateFlags::empty(), held, more)?),
-            None => file.set_len(wanted),
+        let resized = file.and_then(|file| match wanted_size.checked_sub(current_size) {
+            Some(more) => Ok(fallocate(&file, FallocateFlags::empty(), current_size, more)?),
+            None => file.set_len(wanted_size),
         });
         if let Err(e) = resized {
             tracing::debug!("the reserve is only counted, because its file cannot be resized: {e}");
         }
     }
 
-    fn wanted_file_bytes(&self, held: u64, full_for: Option<Duration>) -> u64 {
-        let state = self.state.bytes();
+    fn wanted_file_bytes(&self, current_size: u64, full_for: Option<Duration>) -> u64 {
+        let state_bytes = self.state.bytes();
         let (free, headroom) =
             DiskCapacity::of(&self.dir).map_or((0, 0), |disk| (disk.free_bytes, disk.headroom_bytes()));
         let margin = self.state.checkpoint_margin_bytes();
-        let free_without_file = free.saturating_add(held);
-        let has_ample_space = free_without_file >= 2 * (AMPLE_FREE_BYTES + state);
-        let is_released = self.released.strong_count() > 0;
-        if has_ample_space || is_released || state < RESERVE_STEP_BYTES {
+        let free_without_file = free.saturating_add(current_size);
+        let has_ample_space = free_without_file >= 2 * (AMPLE_FREE_BYTES + state_bytes);
+        let is_released = self.usage_at_release.strong_count() > 0;
+        if has_ample_space || is_released || state_bytes < RESERVE_STEP_BYTES {
             return 0;
         }
 
-        // A copy may start only if `headroom` stays free. The margin usually covers that, but not just after a start.
-        let full_size = (state + margin).max((state + headroom).next_multiple_of(RESERVE_STEP_BYTES));
+        // `check_free_space` lets a copy start only if `headroom` stays free after it. The margin is usually larger
+        // than that, but not just after the node has started.
+        let size_for_copy = (state_bytes + headroom).next_multiple_of(RESERVE_STEP_BYTES);
+        let largest_size = (state_bytes + margin).max(size_for_copy);
         // Checkpoints and snapshots do not release the reserve, so leave space for one of each if possible.
-        let spare = free_without_file.saturating_sub(margin + state);
-        let target = spare.clamp(state, full_size);
-        let target = target - target % RESERVE_STEP_BYTES;
+        let affordable_size = free_without_file.saturating_sub(margin + state_bytes);
+        let unrounded_size = affordable_size.clamp(state_bytes, largest_size);
+        let normal_size = unrounded_size - unrounded_size % RESERVE_STEP_BYTES;
 
-        let Some(full_for) = full_for else { return target };
+        let Some(full_for) = full_for else { return normal_size };
+        // On a full disk, the file never grows.
         let deletions_need_space = free < margin + 2 * EXHAUSTED_FREE_BYTES;
         let may_release = full_for >= RESERVE_RELEASE_DELAY || free < EXHAUSTED_FREE_BYTES;
-        if deletions_need_space && may_release { 0 } else { target.min(held) }
+        if deletions_need_space && may_release { 0 } else { normal_size.min(current_size) }
     }
 
     fn file_bytes(&self) -> u64 {

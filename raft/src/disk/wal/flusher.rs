@@ -37,6 +37,15 @@ use crate::fail;
 /// The mark's interval is at least this many sync durations, or its own sync would double the latency on a slow disk.
 const SYNCS_PER_MARK_MIN: u32 = 10;
 
+enum Work {
+    Group {
+        jobs: Vec<WalJob>,
+        is_mark_due: bool,
+    },
+    /// No job has arrived for a whole mark interval, but the mark lags behind or a commit point waits to be written.
+    CatchUp,
+}
+
 pub struct WalFlusher {
     pub timer: Arc<SyncTimer>,
     dir: PathBuf,
@@ -48,13 +57,12 @@ pub struct WalFlusher {
     file: File,
     /// Position of the next record. Everything before it is synced.
     end: WalPosition,
-    /// End of the file, which is zeroed after `end`.
-    file_end: u64,
+    /// The file is zeroed from `end` up to this length.
+    file_len: u64,
     commit_point: Arc<Mutex<PendingCommitPoint>>,
-    /// Number of jobs taken from the queue.
-    jobs: u64,
+    taken_jobs: u64,
     buffer: Vec<u8>,
-    bytes: Arc<AtomicU64>,
+    total_file_bytes: Arc<AtomicU64>,
     failure: Arc<watch::Sender<Option<LogFailure>>>,
 }
 
@@ -65,7 +73,7 @@ impl WalFlusher {
         options: WalOptions,
         recovered: RecoveredLog,
         commit_point: Arc<Mutex<PendingCommitPoint>>,
-        bytes: Arc<AtomicU64>,
+        total_file_bytes: Arc<AtomicU64>,
         failure: Arc<watch::Sender<Option<LogFailure>>>,
     ) -> io::Result<Self> {
         let RecoveredLog { mut mark, mut state, open_segment, end } = recovered;
@@ -74,7 +82,7 @@ impl WalFlusher {
             Some((header, file)) => (header, file, end),
             None => start_next_wal_segment(&dir, &mut mark, &mut state, end)?,
         };
-        bytes.store(state.total_file_bytes(), Ordering::Relaxed);
+        total_file_bytes.store(state.total_file_bytes(), Ordering::Relaxed);
         Ok(Self {
             timer: Arc::default(),
             dir,
@@ -85,28 +93,26 @@ impl WalFlusher {
             header,
             file,
             end,
-            file_end: end.offset,
+            file_len: end.offset,
             commit_point,
-            jobs: 0,
+            taken_jobs: 0,
             buffer: Vec::new(),
-            bytes,
+            total_file_bytes,
             failure,
         })
     }
 
     /// Runs until the queue is closed and empty.
     pub fn run(mut self, queue: &Receiver<WalJob>) {
-        let timer = Arc::clone(&self.timer);
-        while let Some((mut group, mark_is_due)) = self.next_group(queue) {
-            let written = timer.watch(|| self.write_group(&mut group));
-            let mut failure = written.err().map(|e| self.record_failure("written", &e));
-            group.into_iter().for_each(|job| job.complete(failure.as_ref()));
-            if failure.is_none()
-                && let Err(e) = timer.watch(|| self.run_housekeeping(mark_is_due))
-            {
-                failure = Some(self.record_failure("kept in order", &e));
-            }
-            if let Some(failure) = failure {
+        while let Some(work) = self.wait_for_work(queue) {
+            let outcome = match work {
+                Work::Group { jobs, is_mark_due } => self.flush(jobs, is_mark_due),
+                Work::CatchUp => {
+                    let is_mark_due = true;
+                    self.flush(Vec::new(), is_mark_due)
+                }
+            };
+            if let Err(failure) = outcome {
                 for later_job in queue {
                     later_job.complete(Some(&failure));
                 }
@@ -116,6 +122,14 @@ impl WalFlusher {
         if let Err(e) = self.trim_preallocated() {
             self.record_failure("closed", &e);
         }
+    }
+
+    fn flush(&mut self, mut group: Vec<WalJob>, is_mark_due: bool) -> Result<(), LogFailure> {
+        let timer = Arc::clone(&self.timer);
+        let written = timer.watch(|| self.write_group(&mut group)).map_err(|e| self.record_failure("written", &e));
+        group.into_iter().for_each(|job| job.complete(written.as_ref().err()));
+        written?;
+        timer.watch(|| self.run_housekeeping(is_mark_due)).map_err(|e| self.record_failure("kept in order", &e))
     }
 
     fn record_failure(&self, what: &str, error: &io::Error) -> LogFailure {
@@ -129,19 +143,14 @@ impl WalFlusher {
         failure
     }
 
-    /// Takes up to [`GROUP_BYTES_MAX`] of jobs from the queue, and also returns whether the mark is due. If work is
-    /// left but no job arrives, the group is empty. Returns `None` once the queue is closed and no work is left.
-    fn next_group(&mut self, queue: &Receiver<WalJob>) -> Option<(Vec<WalJob>, bool)> {
+    /// Takes up to [`GROUP_BYTES_MAX`] of jobs from the queue. Returns `None` once it is closed and no work is left.
+    fn wait_for_work(&mut self, queue: &Receiver<WalJob>) -> Option<Work> {
         let first = if self.try_go_idle() {
             queue.recv().ok()?
         } else {
-            match queue.recv_timeout(self.mark_interval()) {
-                Ok(job) => job,
-                Err(_) => {
-                    let mark_is_due = true;
-                    return Some((vec![], mark_is_due));
-                }
-            }
+            // A closed queue ends this wait too, so the flusher catches up before it stops.
+            let Ok(job) = queue.recv_timeout(self.mark_interval()) else { return Some(Work::CatchUp) };
+            job
         };
         self.commit_point.lock().flusher_idle = false;
         let mut bytes = first.bytes();
@@ -152,8 +161,8 @@ impl WalFlusher {
             bytes += job.bytes();
             group.push(job);
         }
-        self.jobs += group.len() as u64;
-        Some((group, self.marked_at.elapsed() >= self.mark_interval()))
+        self.taken_jobs += group.len() as u64;
+        Some(Work::Group { jobs: group, is_mark_due: self.marked_at.elapsed() >= self.mark_interval() })
     }
 
     fn mark_interval(&self) -> Duration {
@@ -165,12 +174,12 @@ impl WalFlusher {
     fn try_go_idle(&self) -> bool {
         let mut commit_point = self.commit_point.lock();
         let is_mark_at_end = self.mark.position() == self.end;
-        commit_point.flusher_idle = is_mark_at_end && commit_point.writable_record(self.progress()).is_none();
+        commit_point.flusher_idle = is_mark_at_end && !commit_point.is_writable(self.progress());
         commit_point.flusher_idle
     }
 
     fn progress(&self) -> WalWriteProgress {
-        WalWriteProgress { next_index: self.state.span.next, jobs: self.jobs }
+        WalWriteProgress { next_index: self.state.span.next, jobs: self.taken_jobs }
     }
 
     /// Writes and syncs the group and the newest commit point. Only an empty group writes the commit point on its own.
@@ -179,8 +188,7 @@ impl WalFlusher {
             self.start_segment()?;
         }
         let has_records = group.iter().any(|job| !job.records.is_empty());
-        let writes_commit_point_alone =
-            group.is_empty() && self.commit_point.lock().writable_record(self.progress()).is_some();
+        let writes_commit_point_alone = group.is_empty() && self.commit_point.lock().is_writable(self.progress());
         if !has_records && !writes_commit_point_alone {
             return if group.iter().any(|job| job.forces_sync) { self.sync() } else { Ok(()) };
         }
@@ -192,11 +200,11 @@ impl WalFlusher {
         record::frame_group(&mut self.buffer, self.header.salted_offset(self.end.offset));
         for job in group {
             job.position = WalPosition { offset: self.end.offset + self.buffer.len() as u64, ..self.end };
-            job.records.iter().try_for_each(|record| self.buffer_record(record))?;
+            job.records.iter().try_for_each(|record| self.apply_and_buffer(record))?;
         }
         let committed = self.commit_point.lock().take_writable(self.progress());
         if let Some(record) = &committed {
-            self.buffer_record(record)?;
+            self.apply_and_buffer(record)?;
         }
 
         fail::point("log-before-write")?;
@@ -205,7 +213,7 @@ impl WalFlusher {
         self.sync()?;
         fail::point("log-after-sync")?;
         self.end.offset += self.buffer.len() as u64;
-        self.file_end = self.file_end.max(self.end.offset);
+        self.file_len = self.file_len.max(self.end.offset);
         Ok(())
     }
 
@@ -213,7 +221,7 @@ impl WalFlusher {
         self.trim_preallocated()?;
         (self.header, self.file, self.end) =
             start_next_wal_segment(&self.dir, &mut self.mark, &mut self.state, self.end)?;
-        self.file_end = self.end.offset;
+        self.file_len = self.end.offset;
         Ok(())
     }
 
@@ -221,7 +229,7 @@ impl WalFlusher {
         self.timer.time_sync(|| (self.options.sync)(&self.file))
     }
 
-    fn buffer_record(&mut self, record: &WalRecord<'_>) -> io::Result<()> {
+    fn apply_and_buffer(&mut self, record: &WalRecord<'_>) -> io::Result<()> {
         self.state.apply(record)?;
         let buffer_start = self.header.salted_offset(self.end.offset);
         record.frame(&mut self.buffer, buffer_start);
@@ -231,25 +239,25 @@ impl WalFlusher {
     /// Tops up the preallocated zeros once half are used. The next group's sync covers them.
     fn preallocate(&mut self) -> io::Result<()> {
         let ahead = self.options.ahead_bytes;
-        if self.file_end - self.end.offset < ahead.div_ceil(2) {
-            let zeros = vec![0; (self.end.offset + ahead - self.file_end) as usize];
-            self.file.write_all_at(&zeros, self.file_end)?;
-            self.file_end += zeros.len() as u64;
+        if self.file_len - self.end.offset < ahead.div_ceil(2) {
+            let zeros = vec![0; (self.end.offset + ahead - self.file_len) as usize];
+            self.file.write_all_at(&zeros, self.file_len)?;
+            self.file_len += zeros.len() as u64;
         }
         Ok(())
     }
 
     fn trim_preallocated(&mut self) -> io::Result<()> {
-        if self.file_end > self.end.offset {
+        if self.file_len > self.end.offset {
             self.file.set_len(self.end.offset)?;
             self.file.sync_all()?;
-            self.file_end = self.end.offset;
+            self.file_len = self.end.offset;
         }
         Ok(())
     }
 
     /// Does what can wait until the group has completed: removes obsolete files, preallocates, and moves the mark.
-    fn run_housekeeping(&mut self, mark_is_due: bool) -> io::Result<()> {
+    fn run_housekeeping(&mut self, is_mark_due: bool) -> io::Result<()> {
         let mut removed = false;
         while let Some(segment) = self.state.pop_obsolete_segment() {
             fs::remove_file(segment::segment_path(&self.dir, segment.number))?;
@@ -259,14 +267,14 @@ impl WalFlusher {
             segment::sync_dir(&self.dir)?;
         }
         self.preallocate()?;
-        if mark_is_due {
+        if is_mark_due {
             self.mark.set(self.end)?;
             self.marked_at = Instant::now();
         }
         if let Some(segment) = self.state.segments.back_mut() {
             segment.bytes = self.end.offset;
         }
-        self.bytes.store(self.state.total_file_bytes(), Ordering::Relaxed);
+        self.total_file_bytes.store(self.state.total_file_bytes(), Ordering::Relaxed);
         Ok(())
     }
 }

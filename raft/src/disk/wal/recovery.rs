@@ -32,10 +32,7 @@ pub struct RecoveredLog {
 
 /// Reads the log in `dir` and passes every record and its position to `visit`, in order. Removes unfinished and
 /// leftover segments, truncates a torn end, and syncs what remains.
-pub fn recover_log(
-    dir: &Path,
-    mut visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>,
-) -> Result<RecoveredLog> {
+pub fn recover_log(dir: &Path, visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>) -> Result<RecoveredLog> {
     let mut numbers = list_segments(dir)?;
     let is_new_log = numbers.is_empty();
     let mark = WalSyncMark::open(dir, is_new_log)?;
@@ -43,56 +40,87 @@ pub fn recover_log(
         numbers.pop();
     }
     let (leftovers, contiguous) = numbers.split_at(first_contiguous_segment(&numbers));
-    let Some(&last) = contiguous.last() else {
-        return match mark.position() {
-            WalPosition { segment: NO_SEGMENT, .. } => {
-                Ok(RecoveredLog { mark, state: WalState::default(), open_segment: None, end: WalPosition::default() })
-            }
-            at => damaged_wal_error(dir, format!("it was synced to {at}, but there is no segment")),
-        };
-    };
-    let marked_segment = mark.position().segment;
-    if marked_segment != NO_SEGMENT && !contiguous.contains(&marked_segment) {
-        return damaged_wal_error(dir, format!("it was synced to {}, but that segment is missing", mark.position()));
-    }
-
-    let mut state = None;
-    let mut end = WalPosition::default();
-    let mut appendable_header = None;
-    for &number in contiguous {
-        let Some(header) = segment::read_segment_header(dir, number)? else {
-            return damaged_wal_error(dir, format!("the header of segment {number} is damaged"));
-        };
-        let state = state.get_or_insert_with(|| WalState::from_index_range(header.span));
-        check_segment_continuity(dir, end, &header, state)?;
-        state.begin_segment(number);
-        let (records_end, tail) = segment::scan_segment_records(dir, &header, |record, position| {
-            state.apply(&record)?;
-            visit(record, position)
-        })?;
-        end = records_end;
-        // Zeros are only preallocated space.
-        let torn = tail.iter().any(|byte| *byte != 0);
-        appendable_header = (!torn).then_some(header);
-        if number == last {
-            check_torn_wal_tail(dir, &tail, torn, &header, end, mark.position())?;
-        } else if torn {
-            return damaged_wal_error(dir, format!("{end} is damaged"));
+    let marked = mark.position();
+    if contiguous.is_empty() {
+        if marked.segment != NO_SEGMENT {
+            return damaged_wal_error(dir, format!("it was synced to {marked}, but there is no segment"));
         }
-        state.segments.back_mut().expect("begun above").bytes = end.offset;
+        return Ok(RecoveredLog { mark, state: WalState::default(), open_segment: None, end: WalPosition::default() });
+    }
+    if marked.segment != NO_SEGMENT && !contiguous.contains(&marked.segment) {
+        return damaged_wal_error(dir, format!("it was synced to {marked}, but that segment is missing"));
     }
 
-    let state = state.expect("there is at least one segment");
+    let (state, last) = replay_segments(dir, contiguous, visit)?;
+    check_tail_was_never_synced(dir, &last, marked)?;
+    let end = last.end;
+    if last.is_torn {
+        tracing::warn!("log: dropping {} bytes that a crash has left unfinished at {end}", last.tail.len());
+    }
     if !state.has_seen_all_entries() {
         return damaged_wal_error(
             dir,
             format!("its oldest file is segment {}, earlier ones are missing", state.segments[0].number),
         );
     }
-    let file = truncate_and_resync_wal_tail(dir, mark.position(), end)
+
+    let file = truncate_and_resync_wal_tail(dir, marked, end)
         .map_err(|e| Error::fatal(format!("cannot rewrite the end of the log at {end}: {e}")))?;
     remove_segments(dir, leftovers)?;
-    Ok(RecoveredLog { mark, state, open_segment: appendable_header.map(|header| (header, file)), end })
+    let open_segment = if last.is_torn { None } else { Some((last.header, file)) };
+    Ok(RecoveredLog { mark, state, open_segment, end })
+}
+
+struct ReplayedSegment {
+    header: SegmentHeader,
+    /// The position after the last complete record.
+    end: WalPosition,
+    tail: Vec<u8>,
+    /// True if `tail`, the bytes after `end`, holds more than preallocated zeros.
+    is_torn: bool,
+}
+
+/// Replays consecutive segments, of which there must be at least one. Returns the state and the last segment.
+fn replay_segments(
+    dir: &Path,
+    numbers: &[u64],
+    mut visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>,
+) -> Result<(WalState, ReplayedSegment)> {
+    let first_header = read_intact_header(dir, numbers[0])?;
+    let mut state = WalState::from_index_range(first_header.span);
+    let mut replayed = replay_segment(dir, first_header, &mut state, &mut visit)?;
+    for &number in &numbers[1..] {
+        if replayed.is_torn {
+            return damaged_wal_error(dir, format!("{} is damaged", replayed.end));
+        }
+        let header = read_intact_header(dir, number)?;
+        check_segment_continuity(dir, replayed.end, &header, &state)?;
+        replayed = replay_segment(dir, header, &mut state, &mut visit)?;
+    }
+    Ok((state, replayed))
+}
+
+fn replay_segment(
+    dir: &Path,
+    header: SegmentHeader,
+    state: &mut WalState,
+    visit: &mut impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>,
+) -> Result<ReplayedSegment> {
+    state.begin_segment(header.number);
+    let (end, tail) = segment::scan_segment_records(dir, &header, |record, position| {
+        state.apply(&record)?;
+        visit(record, position)
+    })?;
+    state.segments.back_mut().expect("begun above").bytes = end.offset;
+    let is_torn = tail.iter().any(|byte| *byte != 0);
+    Ok(ReplayedSegment { header, end, tail, is_torn })
+}
+
+fn read_intact_header(dir: &Path, number: u64) -> Result<SegmentHeader> {
+    match segment::read_segment_header(dir, number)? {
+        Some(header) => Ok(header),
+        None => damaged_wal_error(dir, format!("the header of segment {number} is damaged")),
+    }
 }
 
 fn list_segments(dir: &Path) -> Result<Vec<u64>> {
@@ -120,9 +148,6 @@ fn first_contiguous_segment(numbers: &[u64]) -> usize {
 
 /// Checks that a segment continues the previous one, if any, which ends at `end`.
 fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader, state: &WalState) -> Result<()> {
-    if end.segment == NO_SEGMENT {
-        return Ok(());
-    }
     if end.offset != header.previous_len {
         return damaged_wal_error(
             dir,
@@ -135,24 +160,14 @@ fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader
     Ok(())
 }
 
-/// Checks that `tail`, the bytes after the last complete record at `end`, was never synced.
-fn check_torn_wal_tail(
-    dir: &Path,
-    tail: &[u8],
-    torn: bool,
-    header: &SegmentHeader,
-    end: WalPosition,
-    mark: WalPosition,
-) -> Result<()> {
+fn check_tail_was_never_synced(dir: &Path, last: &ReplayedSegment, mark: WalPosition) -> Result<()> {
+    let end = last.end;
     if end < mark {
         return damaged_wal_error(dir, format!("it is intact only up to {end}, but it was synced to {mark}"));
     }
     // A group is written only after all earlier ones are synced.
-    if record::contains_wal_group_start(tail, header.salted_offset(end.offset)) {
+    if record::contains_wal_group_start(&last.tail, last.header.salted_offset(end.offset)) {
         return damaged_wal_error(dir, format!("{end} is damaged, and later records show that it was synced"));
-    }
-    if torn {
-        tracing::warn!("log: dropping {} bytes that a crash has left unfinished at {end}", tail.len());
     }
     Ok(())
 }
