@@ -1,8 +1,8 @@
 //! Golden file tests, which ensure that everything a released version has stored or sent stays readable forever.
 //!
-//! `tests/golden/<level>/` has a file for each such type that changed at that format [level](crate::level), with each
-//! variant as `Debug` text and as bytes. Every file must decode to its text and encode back to its bytes. A type's
-//! newest file must also cover all of its variants.
+//! `tests/golden/<level>/` has a file for each stored or sent type that changed at that format [level](crate::level),
+//! with each variant as `Debug` text and as bytes. Every file must decode to its text and encode back to its bytes. A
+//! type's newest file must also cover all of its variants.
 //!
 //! `MOIM_GOLDEN=write cargo test --lib golden` writes the changed files for the highest level. It refuses to touch a
 //! released level, because changing those bytes needs a new variant and a new level.

@@ -1,10 +1,13 @@
-//! The ordered key-value view that the state machine works on.
+//! The ordered key-value view that the state machine works on. It also keeps a checksum of its contents, meters the
+//! [`Cost`] of reads and writes, and collects the keys that are created or deleted in watched tables.
 //!
 //! ```text
 //! put, delete ──▶ overlay:    changes since the last checkpoint began      in memory
 //!                 frozen:     changes that checkpoints are writing now     in memory
 //! get, scan  ◀──  checkpoint: the last one written, if any                 in the journal's memtable and sled
 //! ```
+//!
+//! A checkpoint goes to the journal first. Its changes stay in the *memtable* until they are *merged* into sled.
 //!
 //! Invariants:
 //! - A read checks the overlay, then the frozen changes (newest first), then the checkpoint. The first layer with a
@@ -357,7 +360,7 @@ impl Kv {
         self.scan_memory((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), ASCENDING)
     }
 
-    /// The value of `position_key` in sled alone, cached until the next checkpoint. No row in sled is newer than that.
+    /// The log position that sled has reached, which is stored under `position_key`. No row in sled is newer than that.
     pub(crate) fn merged_position(&self, position_key: &[u8]) -> Option<&[u8]> {
         let checkpoint = self.checkpoint.as_ref()?;
         self.merged_position.get_or_init(|| checkpoint.get(position_key)).as_deref()

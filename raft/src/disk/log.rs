@@ -72,7 +72,7 @@ struct LogInner {
     defers_payloads: AtomicBool,
 }
 
-/// Replays one record at startup. Entries are decoded, so that one from a later version is refused immediately.
+/// Replays one record at startup. Entries are decoded only to refuse at once those that a later version wrote.
 fn replay_wal_record(tail: &mut LogTail, record: WalRecord<'_>, position: WalPosition) -> Result<()> {
     match record {
         WalRecord::Entry { index, .. } => {

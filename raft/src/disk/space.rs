@@ -1,8 +1,8 @@
 //! Monitors free disk space, so that a node can react before it runs out.
 //!
 //! A node exits if it cannot write its log, so it backs off while some space is left: it refuses commands that add
-//! data, transfers leadership and turns unready, until space is freed. It keeps accepting replicated entries, because
-//! the other nodes would otherwise have to wait for it.
+//! data, transfers leadership and turns unready, until space is freed. The disk is then called *full*. The node keeps
+//! accepting replicated entries, because the other nodes would otherwise have to wait for it.
 //!
 //! Two files hold space back. The *start reserve* is deleted when a node starts on a full disk, because starting writes
 //! a few files. The *compaction reserve*, as large as the state, lets deletions, compactions and backups work on a full
@@ -62,7 +62,6 @@ impl Default for DiskThresholds {
     }
 }
 
-/// Free space on the disk, classified by the [`DiskThresholds`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DiskSpaceLevel {
     #[default]
@@ -150,8 +149,8 @@ impl SpaceMonitor {
         (self.level() == DiskSpaceLevel::None).then(|| self.0.level_changed_at.lock().elapsed())
     }
 
-    /// True just after the disk has filled up. The compaction reserve stays that long, or another program might take
-    /// it.
+    /// True if the disk has filled up so recently that the compaction reserve is still kept. Whatever program filled
+    /// the disk might otherwise take that space as well.
     pub fn has_just_filled(&self) -> bool {
         self.full_for().is_some_and(|time| time < compaction_reserve::RESERVE_RELEASE_DELAY)
     }
@@ -176,7 +175,6 @@ impl SpaceMonitor {
         self.state_bytes() + self.0.state.pending_disk_bytes()
     }
 
-    /// True if the disk would count as full with one more snapshot.
     pub fn would_snapshot_fill_disk(&self) -> bool {
         self.0.would_snapshot_fill.load(Ordering::Relaxed)
     }
@@ -204,7 +202,6 @@ impl SpaceMonitor {
         })
     }
 
-    /// Warns that the disk will soon be full, if it is low but not full yet.
     pub fn low_warning(&self) -> Option<String> {
         let DiskThresholds { warn, stop } = self.0.thresholds;
         let scarcest = *self.0.scarcest.lock();
@@ -234,7 +231,7 @@ impl SpaceMonitor {
         }
     }
 
-    /// Measures the usage, updates the level and adjusts both reserves. Blocks.
+    /// Deletes quarantined files if space is short, updates the level, and adjusts both reserves. Blocks.
     pub fn poll_usage(&self) {
         let compaction_reserve = self.0.compaction_reserve.lock();
         // The compaction reserve counts as used even where its file does not occupy the space.

@@ -69,7 +69,6 @@ impl StateSize {
         }
     }
 
-    /// Records the growth up to the newest checkpoint.
     pub fn record_checkpoint(&self, growth: i64) {
         self.0.checkpointed_growth.store(growth, Relaxed);
         self.0.changed.notify_one();

@@ -1,7 +1,8 @@
 //! A write-ahead log: an ordered stream of records in numbered files, synced in groups by one thread (group commit).
 //!
 //! Every guarantee depends on this log, because it holds Raft's entries and vote. It is therefore kept small, and
-//! refuses to open rather than guess. Its files are called *segments*, and a *job* is a list of records to write.
+//! refuses to open rather than guess. Its files are called *segments*, and a *job* is a list of records to write. The
+//! thread, called the *flusher*, takes the queued jobs as one *group*, which shares a write and a sync.
 //!
 //! # Invariants
 //!
@@ -80,7 +81,6 @@ pub const WAL_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A group is closed once it has this many bytes. The remaining jobs form the next group.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 
-/// A one-line reason why the log stopped.
 pub type LogFailure = Arc<str>;
 /// Syncs a segment's data.
 pub type SyncFn = Arc<dyn Fn(&File) -> io::Result<()> + Send + Sync>;
@@ -123,8 +123,8 @@ pub struct WalQueuePermit(#[allow(dead_code, reason = "held for its drop")] Owne
 type WalWrittenFn = dyn FnOnce(io::Result<WalPosition>) + Send;
 
 /// Receives a job's outcome exactly once. It runs on the flusher thread, so it must not block. The position is that of
-/// the job's first record, and the others follow contiguously; it is meaningless for a commit point. Dropping the
-/// callback fails the job, as the log is closed.
+/// the job's first record, and the others follow contiguously; it is meaningless for a job without records. If the
+/// callback is dropped instead, it receives the error that the log is closed.
 pub struct WalJobCallback(Option<Box<WalWrittenFn>>);
 
 impl WalJobCallback {
@@ -190,7 +190,7 @@ impl WalJob {
     }
 }
 
-/// How far the flusher, the thread that writes the log, has got, or must get before a commit point may be written.
+/// How far the flusher has got, or must get before a commit point may be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct WalWriteProgress {
     /// Index after the last entry.
@@ -230,7 +230,6 @@ impl PendingCommitPoint {
     }
 }
 
-/// An open write-ahead log.
 pub struct Wal {
     queue: Mutex<Option<Sender<WalJob>>>,
     commit_point: Arc<Mutex<PendingCommitPoint>>,
@@ -322,8 +321,8 @@ impl Wal {
         self.run_empty_job(starts_segment).await
     }
 
-    /// Waits until the files that earlier purges made obsolete are removed. That happens only after their group
-    /// completes, so the first job waits for that group, and the second for the removals.
+    /// Waits until the files that earlier purges made obsolete are removed. The flusher removes them after it has
+    /// completed the purge's group. The first wait may join that very group, so only the second is sure to end later.
     pub(super) async fn wait_for_removals(&self) -> io::Result<()> {
         self.wait_for_queued_jobs().await?;
         self.wait_for_queued_jobs().await
@@ -364,7 +363,6 @@ impl Wal {
         }
     }
 
-    /// Total size of all files.
     pub fn bytes(&self) -> u64 {
         self.total_file_bytes.load(Ordering::Relaxed)
     }

@@ -1,5 +1,6 @@
 //! A node's buffer of recent events: `apply` appends to it, and readers follow it with cursors. After a crash or a
-//! snapshot it starts empty, and the node *backfills* it by copying older events from the other nodes.
+//! snapshot it starts empty, and the node *backfills* it by copying older events from the other nodes. The buffer also
+//! erases deleted texts after a compaction, and is saved to a file across a clean restart.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -22,7 +23,6 @@ use crate::{
 
 const EVENTS_FILE: &str = "events";
 
-/// Selects which events a reader receives: all, or only node events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventScope {
     All,
@@ -105,7 +105,6 @@ impl EventBuffer {
         if awaits_backfill { None } else { Some(ring.read(cursor, count)) }
     }
 
-    /// How often each node has started since this time.
     pub fn node_starts_since(&self, since: Stamp) -> BTreeMap<NodeId, usize> {
         let mut starts = BTreeMap::new();
         let ring = &self.rings.lock().by_scope[EventScope::Nodes as usize];
@@ -152,6 +151,7 @@ impl EventBuffer {
         let mut rings = self.rings.lock();
         let is_added = rings.by_scope[scope as usize].prepend(page.ring);
         if is_added {
+            // The page may still hold texts that were erased here, so that erasure has to run again.
             rings.erased = rings.erased.min(page.erased);
         }
         is_added

@@ -1,5 +1,8 @@
 //! A bounded ring of the newest events, and the cursors of its readers. A *gap* arises when a compaction erases the
 //! event of a message that no longer exists; a reader that had not read it is told so once.
+//!
+//! Events are ordered by the position of their command. A leader change is not a command, so it shares the position of
+//! the command before it, and sorts after that command's events by its term.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -14,6 +17,7 @@ const RING_BYTES_MAX: usize = 16 << 20;
 const PAGE_EVENTS_MAX: usize = 2000;
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
+/// The term in the sort key of a command's own events.
 const NO_LEADER_CHANGE: u64 = 0;
 
 /// All events of the commands in `(since, upto]`.
@@ -29,7 +33,6 @@ pub(super) struct EventRing {
     pub is_full: bool,
 }
 
-/// A reader's position among the events.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct EventCursor {
     /// Everything up to this command has been read.
@@ -133,7 +136,8 @@ impl EventRing {
         let upto = last_wanted.map_or(self.upto, |last| last.position);
         let events: Vec<_> = self.events.range(begin..).take_while(|event| event.position <= upto).cloned().collect();
 
-        // The reader may come from a node that is ahead of this one, so never move its cursor back.
+        // The cursor also passes commands that had no events. But the reader may come from a node that is ahead of this
+        // one, so its cursor never moves back.
         let last_read = events.last().map_or(from, |last| sort_key(last));
         *cursor = EventCursor::at_key(last_read.max(command_key(upto)), self.gap.max(cursor.gaps_ignored_upto));
         EventBatch { events, missed: missed_evicted || missed_erased }

@@ -4,6 +4,7 @@ use super::{EventScope::*, ring::RING_EVENTS_MAX, *};
 use crate::command::{ClusterEvent, ClusterEventKind, Position, User};
 
 const TWO_OVER_CAPACITY: u64 = RING_EVENTS_MAX as u64 + 2;
+/// Stands for a gap in a list of positions.
 const GAP: u64 = 0;
 const PLENTY: usize = 9;
 

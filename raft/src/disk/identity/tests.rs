@@ -194,7 +194,7 @@ fn directory_with_data_but_no_identity_file_is_refused() {
         let data_file = dir.join(name).join("1");
         fs::create_dir_all(dir.join(name).join(LOST_AND_FOUND)).unwrap();
         Identity::open(&dir).expect("a subdirectory with only lost+found holds no data");
-
+        // That open has written a new identity file.
         fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
         fs::write(&data_file, "").unwrap();
         let why = Identity::open(&dir).unwrap_err().to_string();

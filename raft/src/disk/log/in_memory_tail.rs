@@ -1,6 +1,8 @@
 //! The in-memory part of the Raft log: the vote, each entry's location on disk, and a cache of the newest entries.
 //!
-//! This module does no I/O. An `index` is a Raft index, whereas `at` is an offset into `locations`. Invariants:
+//! This module does no I/O. An `index` is a Raft index, whereas `at` is an offset into `locations`. Sizes are kept as
+//! *cumulative bytes*: a running total since the first entry that this process saw, so that the size of any range of
+//! entries is one subtraction. Invariants:
 //!
 //! * Every entry has a 16-byte [`LogEntryLocation`]. The cached entries are always the last ones.
 //! * Lookups use indexes and never compare log ids, so entries of an older term may replace newer ones. A truncation
@@ -14,12 +16,11 @@ use crate::{
     raft::{LogEntry, LogId, Vote},
 };
 
-/// Memory overhead of an entry, in addition to its bytes.
 const LOG_ENTRY_OVERHEAD_BYTES: u64 = size_of::<LogEntry>() as u64;
 
 const QUEUED: u32 = 0;
 
-/// Where an entry is in the files. Its length is its `end` minus the previous entry's.
+/// Where an entry is in the files, or else which queued append will write it.
 #[derive(Clone, Copy, Debug)]
 struct LogEntryLocation {
     /// The number of the log's file, or [`QUEUED`] until the entry is written.
@@ -53,7 +54,6 @@ impl LogEntryLocation {
 
 const _: () = assert!(size_of::<LogEntryLocation>() == 16);
 
-/// An append that is waiting to be written.
 #[derive(Clone, Copy, Debug)]
 pub struct QueuedAppend {
     first_index: u64,
@@ -146,8 +146,8 @@ impl LogTail {
         queued
     }
 
-    /// Records that an append was written at `position`, skipping entries that have since been truncated. Then shrinks
-    /// the cache to its limit.
+    /// Records that an append was written at `position`, and then shrinks the cache to its limit. While the append was
+    /// queued, its entries may have been purged, truncated, or replaced by a later append. Those are skipped.
     pub fn mark_written(&mut self, queued: QueuedAppend, position: WalPosition) {
         let first_unpurged = queued.first_index.max(self.first_index);
         for index in first_unpurged..queued.first_index + queued.count as u64 {
@@ -255,7 +255,6 @@ impl LogTail {
         self.first_index > index
     }
 
-    /// Size of the entries after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.cumulative_bytes_at_end() - self.cumulative_bytes_before(self.count_before(index + 1))
     }
@@ -305,7 +304,6 @@ impl LogTail {
         self.locations.back().map_or(self.cumulative_bytes_before_first, |location| location.cumulative_bytes)
     }
 
-    /// Cumulative size of the entries before `locations[at]`.
     fn cumulative_bytes_before(&self, at: usize) -> u64 {
         at.checked_sub(1)
             .and_then(|before| self.locations.get(before))
@@ -316,6 +314,7 @@ impl LogTail {
         (!self.cached.is_empty()).then(|| self.locations.len() - self.cached.len())
     }
 
+    /// The entry must have been written.
     fn record_extent_at(&self, at: usize) -> WalRecordExtent {
         let LogEntryLocation { segment, offset_or_append_id: offset, cumulative_bytes } = self.locations[at];
         WalRecordExtent {
@@ -338,7 +337,6 @@ mod tests {
         indexes.map(|index| WireEntry { id: id(index), payload: WirePayload::Blank }.try_into().unwrap()).collect()
     }
 
-    /// Appends entries of ten bytes each.
     fn append_blank_entries(tail: &mut LogTail, term: u64, indexes: std::ops::Range<u64>) -> QueuedAppend {
         let count = indexes.clone().count();
         tail.append(blank_entries(term, indexes), std::iter::repeat_n(BYTES_PER_ENTRY, count))

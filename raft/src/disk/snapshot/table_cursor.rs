@@ -19,7 +19,8 @@ pub struct SnapshotTables {
     pub(super) offsets: BTreeMap<u8, u64>,
 }
 
-/// Reads the pairs of one table in key order. It holds one part of the file in memory.
+/// Reads the pairs of one table in key order. It holds one part of the file in memory, and has already decoded the pair
+/// that comes next into `key` and `value`.
 pub struct TableCursor<'a> {
     tables: &'a SnapshotTables,
     table: u8,
@@ -41,6 +42,7 @@ impl SnapshotTables {
             key: Vec::new(),
             value: Bytes::new(),
         };
+        // The part may begin with rows of earlier tables.
         cursor.skip_to(&[table])?;
         Ok(cursor)
     }

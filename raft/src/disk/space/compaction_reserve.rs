@@ -48,7 +48,7 @@ impl CompactionReserve {
         _ = fs::remove_file(dir.join(COMPACTION_RESERVE_FILE));
     }
 
-    /// Bytes that count as used although they are free on disk. Normally, that is what the file lacks of its full size.
+    /// Bytes that count as used although they are free on disk.
     pub fn unallocated_bytes(&self) -> u64 {
         let state_bytes = self.state.bytes();
         let next_checkpoint_bytes = self.state.pending_disk_bytes();
@@ -74,7 +74,7 @@ impl CompactionReserve {
         ReserveGuard(usage)
     }
 
-    /// Resizes the file. `full_for` is how long the disk has been full, if it is.
+    /// `full_for` is how long the disk has been full, if it is.
     pub fn resize_file(&self, full_for: Option<Duration>) {
         let current_size = self.file_bytes();
         let wanted_size = self.wanted_file_bytes(current_size, full_for);

@@ -182,7 +182,8 @@ impl WalFlusher {
         WalWriteProgress { next_index: self.state.span.next, jobs: self.taken_jobs }
     }
 
-    /// Writes and syncs the group and the newest commit point. Only an empty group writes the commit point on its own.
+    /// Writes and syncs the group's records, followed by the newest commit point. If there are no records, a commit
+    /// point is only worth a sync of its own during a [`Work::CatchUp`], whose group has no jobs at all.
     fn write_group(&mut self, group: &mut [WalJob]) -> io::Result<()> {
         if group.iter().any(|job| job.starts_segment) {
             self.start_segment()?;

@@ -24,8 +24,8 @@ const NO_SEGMENT: u64 = 0;
 pub struct RecoveredLog {
     pub mark: WalSyncMark,
     pub state: WalState,
-    /// The last segment, for appending. `None` if there is none or its end was torn: truncated bytes can reappear after
-    /// a power cut, and could be taken for records only in the same segment.
+    /// The last segment, for appending. `None` if there is none, or if its end was torn and has been truncated. Those
+    /// bytes could reappear after a power cut and be taken for records, so writing continues in a new segment.
     pub open_segment: Option<(SegmentHeader, File)>,
     pub end: WalPosition,
 }
@@ -146,7 +146,7 @@ fn first_contiguous_segment(numbers: &[u64]) -> usize {
     gap.map_or(0, |at| at + 1)
 }
 
-/// Checks that a segment continues the previous one, if any, which ends at `end`.
+/// Checks that a segment continues the previous one, which ends at `end`.
 fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader, state: &WalState) -> Result<()> {
     if end.offset != header.previous_len {
         return damaged_wal_error(

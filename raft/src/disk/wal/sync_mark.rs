@@ -81,7 +81,6 @@ fn slot_offset(sequence: u64) -> u64 {
     (sequence % 2) * SYNC_MARK_SLOT_STRIDE
 }
 
-/// The intact slot with the highest sequence number.
 fn newest_mark_slot(file: &File) -> Option<(u64, WalPosition)> {
     (0..2).filter_map(|slot| read_mark_slot(file, slot * SYNC_MARK_SLOT_STRIDE)).max()
 }
