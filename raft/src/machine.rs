@@ -148,22 +148,22 @@ impl StateMachine {
         }
     }
 
-    fn start_checkpoint(&mut self, when: When) {
+    fn request_checkpoint(&mut self, when: When) {
         self.drop_checkpointed_overlays();
-        let (changes, point, level) = {
-            let mut inner = self.replica.lock();
-            let kv = inner.state.kv();
-            self.checkpoints.state_size().record_applied(kv.growth());
-            let is_due = !self.checkpoints.is_busy() && kv.changed_bytes() >= CHECKPOINT_AFTER_BYTES;
-            if when == When::IfDue && !is_due {
-                return;
-            }
-            let point = inner.applied_point();
-            let level = inner.state.level();
-            (inner.state.kv_mut().freeze(), point, level)
-        };
+        let mut inner = self.replica.lock();
+        let kv = inner.state.kv();
+        self.checkpoints.state_size().record_applied(kv.growth());
+        let is_due = !self.checkpoints.is_busy() && kv.changed_bytes() >= CHECKPOINT_AFTER_BYTES;
+        if when == When::IfDue && !is_due {
+            return;
+        }
+        let point = inner.applied_point();
+        let level = inner.state.level();
+        let overlay = inner.state.kv_mut().freeze();
+        drop(inner);
+
         self.checkpointed_id = point.applied.map(LogId::from);
-        self.checkpoints.checkpoint(changes, point);
+        self.checkpoints.checkpoint(overlay, point);
         // A binary that is too old for the new level must find that level in sled, so that it refuses to start.
         if self.checkpointed_level != level {
             self.checkpointed_level = level;
@@ -175,7 +175,7 @@ impl StateMachine {
     fn ensure_checkpoint(&mut self) {
         let applied = self.replica.lock().applied;
         if applied != self.checkpointed_id {
-            self.start_checkpoint(When::Now);
+            self.request_checkpoint(When::Now);
         }
     }
 
@@ -216,7 +216,7 @@ impl StateMachine {
     fn begin_snapshot(&mut self) -> ResultReceiver<(PathBuf, AppliedPoint)> {
         match self.checkpointed_id {
             // `ensure_checkpoint` would skip an empty state, but a snapshot needs a checkpoint even then.
-            None => self.start_checkpoint(When::Now),
+            None => self.request_checkpoint(When::Now),
             Some(_) => self.ensure_checkpoint(),
         }
         self.checkpoints.snapshot()
@@ -226,9 +226,9 @@ impl StateMachine {
     fn drop_checkpointed_overlays(&mut self) {
         while self.dropped_overlays < self.checkpoints.written() {
             self.dropped_overlays += 1;
-            let written = self.replica.lock().state.kv_mut().pop_frozen_overlay();
-            if let Some(written) = written {
-                self.checkpoints.discard(written);
+            let oldest = self.replica.lock().state.kv_mut().pop_frozen_overlay();
+            if let Some(overlay) = oldest {
+                self.checkpoints.discard(overlay);
             }
         }
     }
@@ -242,10 +242,10 @@ impl StateMachine {
 
     /// Backpressure: pauses apply while too many changes are waiting for a slow disk, to keep memory bounded.
     async fn wait_for_checkpoint_backlog(&mut self) -> Result<()> {
-        let waiting = self.replica.lock().state.kv().changed_bytes();
-        if waiting >= CHECKPOINT_AFTER_BYTES * CHECKPOINT_BACKLOG_FACTOR && self.checkpoints.is_busy() {
+        let unwritten_bytes = self.replica.lock().state.kv().changed_bytes();
+        if unwritten_bytes >= CHECKPOINT_AFTER_BYTES * CHECKPOINT_BACKLOG_FACTOR && self.checkpoints.is_busy() {
             self.checkpoints.wait_idle().await?;
-            self.start_checkpoint(When::IfDue);
+            self.request_checkpoint(When::IfDue);
         }
         Ok(())
     }
@@ -269,7 +269,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 entry = payloads.load(entry).await?;
             }
             self.apply_entry(entry).await?;
-            self.start_checkpoint(When::IfDue);
+            self.request_checkpoint(When::IfDue);
             self.wait_for_checkpoint_backlog().await?;
             if let Some(responder) = responder {
                 responder.send(EmptyApplyResponse);

@@ -43,14 +43,15 @@ type LeaderLookup = Box<dyn Fn(u64) -> Option<(NodeId, Stamp)> + Send + Sync>;
 pub struct Replica {
     node: NodeId,
     inner: Mutex<ReplicaInner>,
-    applied: watch::Sender<u64>,
+    /// Trails `inner.applied`: an index is published only after its changes were fed.
+    published_index: watch::Sender<u64>,
     proposals: Arc<Proposals>,
     /// Levels that this binary supports.
     levels: Levels,
     /// Why apply has stopped permanently.
     failed: watch::Sender<Option<Error>>,
-    /// False while the node reapplies entries from before its start, which must not be played again.
-    playing: AtomicBool,
+    /// False until this process applies a batch of its own, so that entries from before its start are not played again.
+    is_playing: AtomicBool,
     refuses_gaps: AtomicBool,
     pub(crate) cost_observer: OnceLock<CostObserver>,
     pub(crate) leader_lookup: OnceLock<LeaderLookup>,
@@ -104,16 +105,16 @@ impl Replica {
         let hashes = applied.iter().map(|id| (id.index, state.hash())).collect();
         let events = EventBuffer::empty_at(state.position());
         let inner = Mutex::new(ReplicaInner { state, applied, membership, hashes });
-        let applied = watch::Sender::new(applied.map_or(0, |id| id.index));
+        let published_index = watch::Sender::new(applied.map_or(0, |id| id.index));
         let failed = watch::Sender::new(None);
         Ok(Self {
             node,
             inner,
-            applied,
+            published_index,
             proposals,
             levels,
             failed,
-            playing: false.into(),
+            is_playing: false.into(),
             refuses_gaps: false.into(),
             cost_observer: OnceLock::new(),
             limits_at_start: OnceLock::new(),
@@ -139,7 +140,7 @@ impl Replica {
     }
 
     pub fn applied(&self) -> watch::Receiver<u64> {
-        self.applied.subscribe()
+        self.published_index.subscribe()
     }
 
     /// The state hash at an applied index, or at the newest if `index` is `None`. If that hash is not remembered, the
@@ -185,45 +186,67 @@ impl Replica {
     fn try_apply(&self, entry: LogEntry) -> Result<Option<Play>> {
         let id = entry.log_id;
         self.check_is_next(id)?;
-        let is_first_of_leader = matches!(entry.payload, EntryPayload::Blank);
-        let batch = match entry.payload {
-            EntryPayload::Normal(EncodedBatch(bytes)) => Some(self.decode_batch(id.index, &bytes)?),
+        match entry.payload {
+            EntryPayload::Normal(encoded) => {
+                let batch = self.decode_batch(id.index, encoded)?;
+                self.apply_batch(id, &batch)
+            }
             EntryPayload::Membership(membership) => {
                 self.lock().membership = StoredMembership::new(Some(id), membership);
-                None
+                self.advance_to(id, |_state, _events| {});
+                Ok(None)
             }
-            EntryPayload::Blank => None,
-        };
+            // A new leader's first entry.
+            EntryPayload::Blank => {
+                let term = id.leader_id.term;
+                self.advance_to(id, |state, events| events.push(self.leader_event(state, term)));
+                Ok(self.is_playing().then_some(Play::Led(term)))
+            }
+        }
+    }
 
+    fn apply_batch(&self, id: LogId, batch: &Batch) -> Result<Option<Play>> {
         // The observer charges users' quotas. Entries from before this start are exempt, because they may span hours.
-        let observer = if self.playing.load(Ordering::Relaxed) { self.cost_observer.get() } else { None };
-        let charge = |user, cost| {
+        let observer = if self.is_playing() { self.cost_observer.get() } else { None };
+        let charge = |user: User, cost: Cost| {
             if let Some(observer) = observer {
                 observer(&user, cost);
             }
         };
-        let outcome = {
-            let mut inner = self.lock();
-            let mut events = Vec::new();
-            if is_first_of_leader {
-                events.push(self.leader_event(&inner.state, id.leader_id.term));
-            }
-            let outcome = batch.as_ref().map(|batch| inner.state.apply_with_events(batch, charge, &mut events));
-            self.events.append(inner.state.position(), events);
-            inner.record_applied(id);
-            outcome
-        };
-
-        if is_first_of_leader && self.playing.load(Ordering::Relaxed) {
-            return Ok(Some(Play::Led(id.leader_id.term)));
-        }
-        let Some((batch, outcome)) = batch.zip(outcome) else { return Ok(None) };
+        let outcome = self.advance_to(id, |state, events| state.apply_with_events(batch, charge, events));
         if let BatchOutcome::Applied(commands) = &outcome {
             log_new_messages(id.index, commands);
-            self.check_no_duplicate_node(&batch)?;
+            self.check_no_duplicate_node(batch)?;
         }
-        // Runs outside the lock, because a dropped ticket calls back into code that may read the state.
-        Ok(self.batch_outcome_to_feed_item(&batch, outcome))
+
+        // The rest must run outside the lock, because a dropped ticket calls back into code that may read the state.
+        let is_local = batch.node == self.node;
+        let tickets = if is_local { self.proposals.complete_batch(batch, &outcome) } else { Vec::new() };
+        let BatchOutcome::Applied(commands) = outcome else { return Ok(None) };
+        self.end_incarnations_declared_down(&commands);
+
+        let is_from_this_process = is_local && batch.incarnation == self.proposals.incarnation();
+        if is_from_this_process {
+            self.is_playing.store(true, Ordering::Relaxed);
+        }
+        if !self.is_playing() {
+            return Ok(None);
+        }
+        Ok(Some(Play::Commands(self.pair_with_tickets(batch, commands, tickets))))
+    }
+
+    /// Runs `change`, buffers the events that it adds, and records entry `id` as applied, all under one lock.
+    fn advance_to<T>(&self, id: LogId, change: impl FnOnce(&mut State, &mut Vec<ClusterEvent>) -> T) -> T {
+        let mut inner = self.lock();
+        let mut events = Vec::new();
+        let result = change(&mut inner.state, &mut events);
+        self.events.append(inner.state.position(), events);
+        inner.record_applied(id);
+        result
+    }
+
+    fn is_playing(&self) -> bool {
+        self.is_playing.load(Ordering::Relaxed)
     }
 
     fn leader_event(&self, state: &State, term: u64) -> ClusterEvent {
@@ -260,7 +283,7 @@ impl Replica {
 
     /// Notifies readers that the state is current up to `index` and that its changes were fed.
     pub(super) fn publish_applied(&self, index: u64) {
-        self.applied.send_replace(index);
+        self.published_index.send_replace(index);
     }
 
     /// From now on, refuses any entry that does not follow the last applied one, which openraft checks only in debug
@@ -283,8 +306,8 @@ impl Replica {
     }
 
     /// Decodes a batch, and refuses it if it sets a level that this version does not know.
-    fn decode_batch(&self, index: u64, bytes: &[u8]) -> Result<Batch> {
-        let batch = codec::decode::<Batch>(EnvelopeKind::Batch, bytes)
+    fn decode_batch(&self, index: u64, EncodedBatch(bytes): EncodedBatch) -> Result<Batch> {
+        let batch = codec::decode::<Batch>(EnvelopeKind::Batch, &bytes)
             .map_err(|e| Error::fatal(unknown_log_entry_message(index, &e)))?;
         for command in &batch.commands {
             if let Command::SetLevel(level) = command {
@@ -320,12 +343,7 @@ impl Replica {
         self.failed.subscribe()
     }
 
-    /// Tells `proposals` what the batch means for this node, and pairs its commands with their tickets.
-    fn batch_outcome_to_feed_item(&self, batch: &Batch, outcome: BatchOutcome) -> Option<Play> {
-        let is_local = batch.node == self.node;
-        let tickets = if is_local { self.proposals.complete_batch(batch, &outcome) } else { Vec::new() };
-        let mut tickets = tickets.into_iter();
-        let BatchOutcome::Applied(commands) = outcome else { return None };
+    fn end_incarnations_declared_down(&self, commands: &[AppliedCommand]) {
         for effect in commands.iter().flat_map(|applied| &applied.effects) {
             if let Effect::Down { node, incarnation } = effect
                 && *node == self.node
@@ -333,24 +351,26 @@ impl Replica {
                 self.proposals.end_incarnation(*incarnation);
             }
         }
+    }
 
-        // Playing begins with the first batch that this process has proposed.
-        if is_local && batch.incarnation == self.proposals.incarnation() {
-            self.playing.store(true, Ordering::Relaxed);
-        }
-        if !self.playing.load(Ordering::Relaxed) {
-            return None;
-        }
-        let with_ticket = |(applied, command): (_, &Command)| match tickets.next() {
+    /// `tickets` are those of the batch's commands, in order. A command without one gets a ticket that nobody awaits.
+    fn pair_with_tickets(
+        &self,
+        batch: &Batch,
+        commands: Vec<AppliedCommand>,
+        tickets: Vec<Ticket>,
+    ) -> Vec<(AppliedCommand, Ticket)> {
+        let mut tickets = tickets.into_iter();
+        let mut next_ticket = |command: &Command| match tickets.next() {
             // A leader with a full disk has replaced the proposed command.
             Some(ticket) if matches!(command, Command::DiskFull) => {
                 self.proposals.fail_for_full_leader(ticket);
-                (applied, Ticket::fire_and_forget())
+                Ticket::fire_and_forget()
             }
-            Some(ticket) => (applied, ticket),
-            None => (applied, Ticket::fire_and_forget()),
+            Some(ticket) => ticket,
+            None => Ticket::fire_and_forget(),
         };
-        Some(Play::Commands(commands.into_iter().zip(&batch.commands).map(with_ticket).collect()))
+        commands.into_iter().zip(&batch.commands).map(|(applied, command)| (applied, next_ticket(command))).collect()
     }
 }
 

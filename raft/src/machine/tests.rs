@@ -88,7 +88,7 @@ async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
     std::fs::copy(&file, &received).expect("the disk has space");
     let Snapshot { meta, snapshot } = to_raft_snapshot(received, point).expect("a valid snapshot");
     machine.install_snapshot(&meta, snapshot).await.expect("the snapshot is intact");
-    machine.snapshot().await.expect("written after all earlier requests");
+    machine.snapshot().await.expect("queued behind the deletion of the old checkpoints");
     assert!(!state_dir_exists("1") && !state_dir_exists("2") && state_dir_exists("3"));
 }
 
@@ -99,7 +99,7 @@ async fn a_requested_checkpoint_leaves_nothing_for_the_next_one() {
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     for _ in 0..2 {
         machine.checkpoint().await.expect("the disk has space");
-        assert_eq!(machine.checkpoints.written(), 1);
+        assert_eq!(machine.checkpoints.written(), 1, "the second request has nothing to write");
     }
 }
 

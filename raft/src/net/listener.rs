@@ -7,7 +7,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, BufReader},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
+    sync::{OwnedSemaphorePermit, Semaphore},
     task::{JoinSet, unconstrained},
     time::timeout,
 };
@@ -78,15 +78,15 @@ pub async fn serve(
     let server = PeerServer { local, consensus, app, snapshots };
     let mut connections = JoinSet::new();
     loop {
-        let handshake_permit = Arc::clone(&handshakes).acquire_owned();
-        let accepted = async {
-            let permit = handshake_permit.await.expect("this semaphore is never closed");
+        let next_permit = Arc::clone(&handshakes).acquire_owned();
+        let next_connection = async {
+            let permit = next_permit.await.expect("this semaphore is never closed");
             (listener.accept().await, permit)
         };
         tokio::select! {
             () = stop.cancelled() => break,
             Some(_) = connections.join_next() => {}
-            (accepted, permit) = accepted => match accepted {
+            (accepted, permit) = next_connection => match accepted {
                 Ok((stream, _)) => {
                     let server = server.clone();
                     connections.spawn(async move { server.serve_connection(stream, permit).await });
@@ -113,16 +113,20 @@ struct PeerServer {
 }
 
 impl PeerServer {
-    async fn serve_connection<P>(self, stream: TcpStream, handshake_permit: P) {
+    async fn serve_connection(self, stream: TcpStream, handshake_permit: OwnedSemaphorePermit) {
         // Box the large futures, or every tunnel would reserve memory for them as long as it lives.
         let handshake = Box::pin(accept(&self.local, stream)).await;
         drop(handshake_permit);
         let ended = match handshake {
             Ok((stream, remote)) => self.clone().dispatch_by_lane(stream, remote).await,
             Err(Error::Refused(why)) if self.local.refusals.should_log(&why) => {
-                return tracing::info!("a peer connection was refused: {why}");
+                tracing::info!("a peer connection was refused: {why}");
+                return;
             }
-            Err(e) => return tracing::debug!("a peer connection failed: {e}"),
+            Err(e) => {
+                tracing::debug!("a peer connection failed: {e}");
+                return;
+            }
         };
         match ended {
             Err(Error::Refused(why)) if self.local.refusals.should_log(&why) => {
@@ -173,8 +177,8 @@ impl PeerServer {
     /// After upgrading in place, a peer reconnects a tunnel by its id, or asks which of its tunnels have traffic.
     async fn serve_resume(self, mut stream: PeerStream, from: NodeId) -> Result<()> {
         let mut id = TunnelId::default();
-        let read = timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut id)).await;
-        read.map_err(Error::unavailable)?.map_err(Error::unavailable)?;
+        let read = timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut id)).await.map_err(Error::unavailable)?;
+        read.map_err(Error::unavailable)?;
         match id {
             TRAFFIC_REPORT_ID => self.local.tunnels.report_traffic(from, stream).await.map_err(Error::unavailable)?,
             id => self.local.tunnels.resume(from, &id, stream),
@@ -196,17 +200,18 @@ impl PeerServer {
         let (read, write) = stream.into_split();
         let mut read = BufReader::with_capacity(READ_BUFFER_BYTES, read);
         let (out, frames) = FrameOutbox::new();
-        let mut work = JoinSet::new();
-        work.spawn(run_frame_writer(frames, write));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(run_frame_writer(frames, write));
         while let Some(frame) = self.read_frame(&mut read, remote.node).await? {
             let FrameBody::Request(body) = frame.what else { return Err(unexpected_frame_error()) };
             if self.local.is_removed(remote.node) {
                 // The node learns of its removal when it reconnects.
                 return Err(Error::refused(format!("{} was removed from this cluster", remote.name)));
             }
-            while work.try_join_next().is_some() {}
-            if work.len() > REQUESTS_PER_CONNECTION_MAX {
-                work.join_next().await;
+            while tasks.try_join_next().is_some() {}
+            let running_requests = tasks.len().saturating_sub(1); // One task is the frame writer.
+            if running_requests >= REQUESTS_PER_CONNECTION_MAX {
+                tasks.join_next().await;
             }
             let mut respond = Box::pin(self.clone().respond(remote.clone(), frame.id, body, out.clone()));
             // The first poll passes an append or a batch to Raft. Do it here, because tasks start in any order, and a
@@ -214,7 +219,7 @@ impl PeerServer {
             // which its sender repeats, so it is dropped after this poll. `unconstrained` prevents an early yield.
             let is_done = unconstrained(&mut respond).now_or_never().is_some();
             if !is_done && frame.id != ONE_WAY_FRAME_ID {
-                work.spawn(respond);
+                tasks.spawn(respond);
             }
         }
         Ok(())
@@ -251,10 +256,12 @@ impl PeerServer {
         // Check every request, because since the handshake another process may have turned out to be the real node.
         check_not_cloned_node(&self.local, &remote).await?;
         let response = if remote.lane == Lane::Call {
-            codec::body(&self.app.call(remote, codec::from_body(&body)?).await?)?
+            let request: CallRequest = codec::from_body(&body)?;
+            codec::body(&self.app.call(remote, request).await?)?
         } else {
             self.check_same_cluster(&remote)?;
-            codec::body(&self.handle_raft(remote.node, codec::from_body(&body)?).await?)?
+            let request: RaftRequest = codec::from_body(&body)?;
+            codec::body(&self.handle_raft(remote.node, request).await?)?
         };
         Ok(response.into())
     }

@@ -5,9 +5,9 @@ use tokio::{net::TcpStream, time::timeout};
 use super::{
     duplicate_id::check_not_cloned_node,
     handshake::{
-        COMMAND_NODE_ID, HANDSHAKE_TIMEOUT, HandshakeProofInputs, RemoteNode, check_hellos_compatible, is_same_cluster,
-        make_hello, receive_handshake_step, receive_hello, refuse_plain_if_tls_expected, remote_from_hello,
-        send_handshake_step, unexpected_handshake_error,
+        CLI_NODE_ID, HANDSHAKE_TIMEOUT, HandshakeProofInputs, ProofRole, RemoteNode, check_hellos_compatible,
+        check_wanted_node_reached, is_same_settled_cluster, make_hello, receive_handshake_step, receive_hello,
+        refuse_plain_if_tls_expected, remote_from_hello, send_handshake_step, unexpected_handshake_error,
     },
     recovered_cluster_notice,
 };
@@ -62,41 +62,22 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     let mine = make_hello(local, theirs.lane, no_wanted_node)?;
     send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
     // A CLI command only asks who listens here, and proves nothing.
-    if theirs.node == COMMAND_NODE_ID {
-        let why = recovered_cluster_notice::command_refusal(local);
+    if theirs.node == CLI_NODE_ID {
+        let why = recovered_cluster_notice::cli_refusal(local);
         send_refusal(stream, &why).await?;
         return Err(Error::unavailable(why));
     }
 
-    let HandshakeStep::Proof(their_proof) = receive_handshake_step(stream).await? else {
-        return Err(unexpected_handshake_error());
-    };
-    let proofs = HandshakeProofInputs::new(local, stream, &theirs)?;
-    // Inside TLS, the dialer sends its proof before it has seen this side's hello.
-    let listener_hello = if stream.is_encrypted() { None } else { Some(&mine) };
-    if let Err(e) = proofs.verify(b"dialer", listener_hello, &their_proof) {
-        if let Error::Refused(why) = &e {
-            send_refusal(stream, why).await?;
-        }
-        return Err(e);
-    }
+    let proofs = receive_and_verify_proof(local, stream, &mine, &theirs).await?;
 
-    // The dialer knows the secret, but its cluster may have been replaced, or it may not belong here.
-    if let Some(successor) = recovered_cluster_notice::successor_of(local, &theirs) {
-        let is_alone = successor.is_alone;
-        let proof = proofs.prove(recovered_cluster_notice::successor_proof_role(is_alone), Some(&mine))?;
-        send_handshake_step(stream, &HandshakeStep::Heir { proof, is_alone }).await?;
-        return Err(Error::refused(format!("{} belongs to a cluster that was replaced by this one", theirs.name)));
-    }
+    // The dialer knows the secret. Each of the following steps may still turn it away.
+    check_cluster_not_replaced(local, stream, &proofs, &mine, &theirs).await?;
     check_not_yielded(local, stream, &theirs).await?;
     record_address_claim(local, stream, &theirs);
-    refuse_unless_compatible(local, stream, &mine, &theirs).await?;
-    if is_same_cluster(&mine, &theirs) && local.is_removed(theirs.node) {
-        send_handshake_step(stream, &HandshakeStep::Removed(proofs.prove(b"removed", Some(&mine))?)).await?;
-        return Err(Error::refused(format!("{} (id {}) was removed from this cluster", theirs.name, theirs.node)));
-    }
+    check_compatible(local, stream, &mine, &theirs).await?;
+    check_not_removed(local, stream, &proofs, &mine, &theirs).await?;
 
-    let proof = proofs.prove(b"listener", Some(&mine))?;
+    let proof = proofs.prove(ProofRole::Listener, Some(&mine))?;
     let lane = theirs.lane;
     let remote = remote_from_hello(theirs, lane);
     // The call lane checks each request instead: this check dials that lane, so two nodes would wait for each other.
@@ -110,13 +91,59 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     Ok(remote)
 }
 
-async fn refuse_unless_compatible(
+/// Returns the inputs for this side's proofs.
+async fn receive_and_verify_proof<'a>(
     local: &LocalNode,
     stream: &mut PeerStream,
     mine: &Hello,
+    theirs: &'a Hello,
+) -> Result<HandshakeProofInputs<'a>> {
+    let HandshakeStep::Proof(their_proof) = receive_handshake_step(stream).await? else {
+        return Err(unexpected_handshake_error());
+    };
+    let proofs = HandshakeProofInputs::new(local, stream, theirs)?;
+    // Inside TLS, the dialer sends its proof before it has seen this side's hello.
+    let listener_hello = if stream.is_encrypted() { None } else { Some(mine) };
+    let verified = proofs.verify(ProofRole::Dialer, listener_hello, &their_proof);
+    if let Err(Error::Refused(why)) = &verified {
+        send_refusal(stream, why).await?;
+    }
+    verified.map(|()| proofs)
+}
+
+async fn check_cluster_not_replaced(
+    local: &LocalNode,
+    stream: &mut PeerStream,
+    proofs: &HandshakeProofInputs<'_>,
+    mine: &Hello,
     theirs: &Hello,
 ) -> Result<()> {
-    let checked = check_hellos_compatible(mine, theirs, &theirs.wanted, mine.node)
+    let Some(successor) = recovered_cluster_notice::successor_of(local, theirs) else { return Ok(()) };
+    let is_alone = successor.is_alone;
+    let proof = proofs.prove(ProofRole::Successor { is_alone }, Some(mine))?;
+    send_handshake_step(stream, &HandshakeStep::Heir { proof, is_alone }).await?;
+    Err(Error::refused(format!("{} belongs to a cluster that was replaced by this one", theirs.name)))
+}
+
+async fn check_not_removed(
+    local: &LocalNode,
+    stream: &mut PeerStream,
+    proofs: &HandshakeProofInputs<'_>,
+    mine: &Hello,
+    theirs: &Hello,
+) -> Result<()> {
+    let was_removed = is_same_settled_cluster(mine, theirs) && local.is_removed(theirs.node);
+    if !was_removed {
+        return Ok(());
+    }
+    let proof = proofs.prove(ProofRole::Removed, Some(mine))?;
+    send_handshake_step(stream, &HandshakeStep::Removed(proof)).await?;
+    Err(Error::refused(format!("{} (id {}) was removed from this cluster", theirs.name, theirs.node)))
+}
+
+async fn check_compatible(local: &LocalNode, stream: &mut PeerStream, mine: &Hello, theirs: &Hello) -> Result<()> {
+    let checked = check_wanted_node_reached(theirs.wanted, mine.node)
+        .and_then(|()| check_hellos_compatible(mine, theirs))
         .and_then(|()| refuse_plain_if_tls_expected(local, stream, mine, theirs))
         .and_then(|()| local.check_certificate(stream, &theirs.name));
     if let Err(Error::Refused(why)) = &checked {

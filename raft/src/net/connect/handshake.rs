@@ -55,7 +55,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest frame that is accepted from an unauthenticated peer.
 const HELLO_BYTES_MAX: usize = 4096;
 /// The node id in the hello of a CLI command, which proves nothing and is disconnected after the hellos.
-pub(super) const COMMAND_NODE_ID: NodeId = 0;
+pub(super) const CLI_NODE_ID: NodeId = 0;
 
 /// The node at the other end. Its claims are trusted because it knows the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl HelloExchange {
         send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
         if stream.is_encrypted() {
             let listener_hello = None;
-            let proof = HandshakeProofInputs::new(local, stream, &mine)?.prove(b"dialer", listener_hello)?;
+            let proof = HandshakeProofInputs::new(local, stream, &mine)?.prove(ProofRole::Dialer, listener_hello)?;
             send_handshake_step(stream, &HandshakeStep::Proof(proof)).await?;
         }
         PeerPreamble::read(stream).await?.check_version_overlap()?;
@@ -101,23 +101,25 @@ impl HelloExchange {
         let proofs = HandshakeProofInputs::new(local, stream, &mine)?;
         refuse_plain_if_tls_expected(local, stream, &mine, &theirs)?;
         if !stream.is_encrypted() {
-            send_handshake_step(stream, &HandshakeStep::Proof(proofs.prove(b"dialer", Some(&theirs))?)).await?;
+            let proof = proofs.prove(ProofRole::Dialer, Some(&theirs))?;
+            send_handshake_step(stream, &HandshakeStep::Proof(proof)).await?;
         }
         let proof = match receive_handshake_step(stream).await? {
             HandshakeStep::Proof(proof) => proof,
-            HandshakeStep::Removed(proof) if is_same_cluster(&mine, &theirs) => {
-                proofs.verify(b"removed", Some(&theirs), &proof)?;
+            HandshakeStep::Removed(proof) if is_same_settled_cluster(&mine, &theirs) => {
+                proofs.verify(ProofRole::Removed, Some(&theirs), &proof)?;
                 local.mark_expelled();
                 return Err(Error::refused(NODE_REMOVED_MESSAGE));
             }
             HandshakeStep::Heir { proof, is_alone } => {
-                proofs.verify(recovered_cluster_notice::successor_proof_role(is_alone), Some(&theirs), &proof)?;
-                return Err(recovered_cluster_notice::yield_to_successor_cluster(local, &theirs, is_alone));
+                proofs.verify(ProofRole::Successor { is_alone }, Some(&theirs), &proof)?;
+                return Err(recovered_cluster_notice::handle_successor_notice(local, &theirs, is_alone));
             }
             _ => return Err(unexpected_handshake_error()),
         };
-        proofs.verify(b"listener", Some(&theirs), &proof)?;
-        check_hellos_compatible(&mine, &theirs, &mine.wanted, theirs.node)?;
+        proofs.verify(ProofRole::Listener, Some(&theirs), &proof)?;
+        check_wanted_node_reached(mine.wanted, theirs.node)?;
+        check_hellos_compatible(&mine, &theirs)?;
         let lane = mine.lane;
         Ok(remote_from_hello(theirs, lane))
     }
@@ -165,7 +167,7 @@ async fn greet_listener(addr: &str) -> std::result::Result<(RemoteNode, PeerStre
         Ok(Err(_)) | Err(_) => return Err(ListenerAtAddress::Unreachable),
     };
     let mut stream = PeerStream::Plain(stream);
-    let exchanged = timeout(HANDSHAKE_TIMEOUT, exchange_hellos_as_command(&mut stream)).await;
+    let exchanged = timeout(HANDSHAKE_TIMEOUT, exchange_hellos_as_cli(&mut stream)).await;
     match exchanged {
         Ok(Ok(remote)) => Ok((remote, stream)),
         Ok(Err(_)) => Err(ListenerAtAddress::Nobody),
@@ -173,7 +175,7 @@ async fn greet_listener(addr: &str) -> std::result::Result<(RemoteNode, PeerStre
     }
 }
 
-async fn exchange_hellos_as_command(stream: &mut PeerStream) -> Result<RemoteNode> {
+async fn exchange_hellos_as_cli(stream: &mut PeerStream) -> Result<RemoteNode> {
     let mut nonce = [0; 32];
     getrandom::fill(&mut nonce).map_err(Error::fatal)?;
     let lane = Lane::Call;
@@ -181,7 +183,7 @@ async fn exchange_hellos_as_command(stream: &mut PeerStream) -> Result<RemoteNod
         lane,
         cluster: None,
         settled: false,
-        node: COMMAND_NODE_ID,
+        node: CLI_NODE_ID,
         name: "a command".to_owned(),
         wanted: None,
         levels: level::KNOWN,
@@ -213,38 +215,26 @@ pub(super) fn refuse_plain_if_tls_expected(
     )))
 }
 
-/// Checks that the two sides may talk; both ends run this. `wanted` is the node that the dialer asked for, and
-/// `reached` is the one that responded.
-pub(super) fn check_hellos_compatible(
-    mine: &Hello,
-    theirs: &Hello,
-    wanted: &Option<NodeId>,
-    reached: NodeId,
-) -> Result<()> {
+pub(super) fn check_wanted_node_reached(wanted: Option<NodeId>, reached: NodeId) -> Result<()> {
     if let Some(wanted) = wanted
-        && *wanted != reached
+        && wanted != reached
     {
         return Err(Error::refused(format!("expected node {wanted:016x}, but reached node {reached:016x}")));
     }
+    Ok(())
+}
+
+/// Checks that the levels and clusters of the two sides allow them to talk on this lane. Both ends run this.
+pub(super) fn check_hellos_compatible(mine: &Hello, theirs: &Hello) -> Result<()> {
     let may_share_cluster = mine.cluster == theirs.cluster || theirs.cluster.is_none() || mine.cluster.is_none();
     if may_share_cluster {
-        check_cluster_level_known(theirs, mine)?;
-        check_cluster_level_known(mine, theirs)?;
+        check_supports_reported_level(theirs, mine.level)?;
+        check_supports_reported_level(mine, theirs.level)?;
     }
-    let name = |cluster: &Option<ClusterId>| cluster.clone().unwrap_or_else(|| "none".to_owned());
-    let different_clusters = || {
-        Err(Error::refused(format!(
-            "different clusters: {} is in {}, {} is in {}",
-            mine.name,
-            name(&mine.cluster),
-            theirs.name,
-            name(&theirs.cluster)
-        )))
-    };
     if mine.lane == Lane::Call {
         // A node is settled once its choice of cluster is final. Until then it uses this lane to find one.
         if mine.settled && theirs.settled && mine.cluster != theirs.cluster {
-            return different_clusters();
+            return Err(different_clusters_error(mine, theirs));
         }
         return Ok(());
     }
@@ -252,21 +242,32 @@ pub(super) fn check_hellos_compatible(
         return Err(Error::refused(format!("node {:016x} is at both ends", mine.node)));
     }
     if mine.cluster.is_none() || mine.cluster != theirs.cluster {
-        return different_clusters();
+        return Err(different_clusters_error(mine, theirs));
     }
     Ok(())
 }
 
-/// Checks that `who` supports the cluster level that `other` reports. A lagging node may report an old level, so a
-/// level that is too low matters only if `who` has not applied any level yet.
-fn check_cluster_level_known(who: &Hello, other: &Hello) -> Result<()> {
-    match other.level {
-        Some(level) if level > who.levels.max || who.level.is_none() => who.levels.check(level, &who.name),
+fn different_clusters_error(mine: &Hello, theirs: &Hello) -> Error {
+    let cluster_of = |hello: &Hello| hello.cluster.clone().unwrap_or_else(|| "none".to_owned());
+    Error::refused(format!(
+        "different clusters: {} is in {}, {} is in {}",
+        mine.name,
+        cluster_of(mine),
+        theirs.name,
+        cluster_of(theirs)
+    ))
+}
+
+/// Checks that `node` supports the cluster level that the other side reports. That side may lag and report an old
+/// level, so a level that is too low matters only if `node` has not applied any level yet.
+fn check_supports_reported_level(node: &Hello, reported: Option<level::Level>) -> Result<()> {
+    match reported {
+        Some(level) if level > node.levels.max || node.level.is_none() => node.levels.check(level, &node.name),
         _ => Ok(()),
     }
 }
 
-pub(super) fn is_same_cluster(mine: &Hello, theirs: &Hello) -> bool {
+pub(super) fn is_same_settled_cluster(mine: &Hello, theirs: &Hello) -> bool {
     mine.settled && theirs.settled && mine.cluster == theirs.cluster
 }
 
@@ -295,39 +296,59 @@ pub(super) fn remote_from_hello(theirs: Hello, lane: Lane) -> RemoteNode {
     RemoteNode { node: theirs.node, name: theirs.name, cluster: theirs.cluster, lane, process }
 }
 
-/// Inputs of the proofs of one handshake.
+/// Who sends a proof, and with which message. The proof covers this, so it cannot be reused for another message.
+#[derive(Clone, Copy)]
+pub(super) enum ProofRole {
+    Dialer,
+    Listener,
+    Removed,
+    Successor { is_alone: bool },
+}
+
+impl ProofRole {
+    fn wire_label(self) -> &'static [u8] {
+        match self {
+            Self::Dialer => b"dialer",
+            Self::Listener => b"listener",
+            Self::Removed => b"removed",
+            Self::Successor { is_alone: true } => b"heir, alone",
+            Self::Successor { is_alone: false } => b"heir",
+        }
+    }
+}
+
 pub(super) struct HandshakeProofInputs<'a> {
     /// All accepted secrets. This node's own proofs use the first.
     secrets: Vec<Vec<u8>>,
     /// The TLS channel binding; empty on a plain connection.
     binding: Vec<u8>,
-    dialer: &'a Hello,
+    dialer_hello: &'a Hello,
 }
 
 impl<'a> HandshakeProofInputs<'a> {
-    pub fn new(local: &LocalNode, stream: &PeerStream, dialer: &'a Hello) -> Result<Self> {
-        Ok(Self { secrets: local.secret.accepted_values(), binding: stream.channel_binding()?, dialer })
+    pub fn new(local: &LocalNode, stream: &PeerStream, dialer_hello: &'a Hello) -> Result<Self> {
+        Ok(Self { secrets: local.secret.accepted_values(), binding: stream.channel_binding()?, dialer_hello })
     }
 
-    fn mac(&self, secret: &[u8], role: &[u8], listener: Option<&Hello>) -> Result<Hmac<Sha256>> {
+    fn mac(&self, secret: &[u8], role: ProofRole, listener_hello: Option<&Hello>) -> Result<Hmac<Sha256>> {
         let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes a key of any length");
-        mac.update(role);
-        mac.update(&frame::encode(self.dialer)?);
-        if let Some(listener) = listener {
-            mac.update(&frame::encode(listener)?);
+        mac.update(role.wire_label());
+        mac.update(&frame::encode(self.dialer_hello)?);
+        if let Some(hello) = listener_hello {
+            mac.update(&frame::encode(hello)?);
         }
         mac.update(&self.binding);
         Ok(mac)
     }
 
-    pub fn prove(&self, role: &[u8], listener: Option<&Hello>) -> Result<[u8; 32]> {
-        Ok(self.mac(&self.secrets[0], role, listener)?.finalize().into_bytes().into())
+    pub fn prove(&self, role: ProofRole, listener_hello: Option<&Hello>) -> Result<[u8; 32]> {
+        Ok(self.mac(&self.secrets[0], role, listener_hello)?.finalize().into_bytes().into())
     }
 
     /// Checks the other side's proof, in constant time.
-    pub fn verify(&self, role: &[u8], listener: Option<&Hello>, proof: &[u8; 32]) -> Result<()> {
+    pub fn verify(&self, role: ProofRole, listener_hello: Option<&Hello>, proof: &[u8; 32]) -> Result<()> {
         for key in self.secrets.iter().flat_map(|secret| secret::secret_encodings(secret)) {
-            if self.mac(&key, role, listener)?.verify_slice(proof).is_ok() {
+            if self.mac(&key, role, listener_hello)?.verify_slice(proof).is_ok() {
                 return Ok(());
             }
         }

@@ -17,11 +17,6 @@ use crate::{
     net::{local::LocalNode, protocol::hello::Hello},
 };
 
-/// The role that a successor signs in its handshake proof. It depends on `is_alone`, so the proof covers that flag.
-pub(super) fn successor_proof_role(is_alone: bool) -> &'static [u8] {
-    if is_alone { b"heir, alone" } else { b"heir" }
-}
-
 pub(super) struct SuccessorCluster {
     /// True if this node is the only one in the successor cluster.
     pub is_alone: bool,
@@ -34,8 +29,8 @@ pub(super) fn successor_of(local: &LocalNode, theirs: &Hello) -> Option<Successo
     }
     let cluster = theirs.cluster.as_ref()?;
     let view = local.cluster_view()?;
-    let is_abandoned = view.succeeds(cluster)?;
-    is_abandoned.then(|| SuccessorCluster { is_alone: view.members() == 1 })
+    let is_theirs_abandoned = view.succeeds(cluster)?;
+    is_theirs_abandoned.then(|| SuccessorCluster { is_alone: view.members() == 1 })
 }
 
 /// Appended to a refusal if the refusing node's cluster has several nodes and a majority.
@@ -61,14 +56,14 @@ pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &
     format!("{why}{}", if has_majority { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" })
 }
 
-/// The refusal sent to a CLI command after the hello. It tells `moim node recover` if the cluster was not lost.
-pub(super) fn command_refusal(local: &LocalNode) -> String {
+/// Sent to a CLI command after the hello. The suffix tells `moim node recover` that the cluster is not lost.
+pub(super) fn cli_refusal(local: &LocalNode) -> String {
     let has_majority = local.cluster_view().is_some_and(|view| view.has_quorum());
     format!("a command is no node of a cluster{}", if has_majority { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" })
 }
 
-/// Applies the module's table on a node of the old cluster. Returns the error that ends the connection.
-pub(super) fn yield_to_successor_cluster(local: &LocalNode, successor: &Hello, is_alone: bool) -> Error {
+/// Runs on the dialer, a node of the old cluster, and applies the table above. Returns the error that ends the dial.
+pub(super) fn handle_successor_notice(local: &LocalNode, successor: &Hello, is_successor_alone: bool) -> Error {
     let old = local.cluster().unwrap_or_default();
     let new = successor.cluster.clone().unwrap_or_default();
     let recovered = format!("an operator has recovered cluster {old} as cluster {new} ({})", successor.name);
@@ -76,12 +71,12 @@ pub(super) fn yield_to_successor_cluster(local: &LocalNode, successor: &Hello, i
     let was_admitted = view.is_some_and(|view| view.members() > 0);
     let has_quorum = view.is_some_and(|view| view.has_quorum());
     if !was_admitted {
-        return match cancel_pending_cluster_join(local) {
+        return match forget_settled_cluster(local) {
             Ok(()) => Error::refused(recovered),
             Err(e) => e,
         };
     }
-    if is_alone && has_quorum {
+    if is_successor_alone && has_quorum {
         return Error::refused(format!(
             "{recovered}, although the old cluster still has a majority: this would cause a split brain. Stop {}, move \
              its data directory aside and start it again",
@@ -95,8 +90,7 @@ pub(super) fn yield_to_successor_cluster(local: &LocalNode, successor: &Hello, i
     Error::refused(why)
 }
 
-/// Leaves a cluster that this node agreed to join but holds no data from.
-fn cancel_pending_cluster_join(local: &LocalNode) -> Result<()> {
+fn forget_settled_cluster(local: &LocalNode) -> Result<()> {
     let mut identity = local.identity();
     if identity.is_settled() { identity.forget_cluster() } else { Ok(()) }
 }

@@ -85,15 +85,20 @@ mod tests {
     #[test]
     fn disconnects_in_quick_succession_count_once_and_a_frame_revives_the_node() {
         let tracker = LivenessTracker::default();
+        let last_disconnect = || tracker.last.lock()[&1].last_disconnect;
+        tracker.record_frame(1);
+        assert!(!tracker.get(1).is_gone());
+
+        tracker.record_disconnect(1);
+        let first = last_disconnect();
+        tracker.record_disconnect(1);
+        assert!(tracker.get(1).is_gone());
+        assert_eq!(last_disconnect(), first, "the second disconnect is merged into the first");
+
         tracker.record_frame(1);
         assert!(!tracker.get(1).is_gone());
         tracker.record_disconnect(1);
-        let first = tracker.last.lock()[&1].last_disconnect;
-        tracker.record_disconnect(1);
-        assert!(tracker.get(1).is_gone() && tracker.last.lock()[&1].last_disconnect == first);
-        tracker.record_frame(1);
-        assert!(!tracker.get(1).is_gone());
-        tracker.record_disconnect(1);
-        assert!(tracker.get(1).is_gone() && tracker.last.lock()[&1].last_disconnect > first);
+        assert!(tracker.get(1).is_gone());
+        assert!(last_disconnect() > first, "after a frame, a disconnect counts as a new one");
     }
 }

@@ -4,21 +4,27 @@ use tokio::runtime::Handle;
 
 /// By default, each task runs on its caller's runtime.
 #[derive(Clone, Default)]
-pub(crate) struct StoreAndAppRuntimes(Option<(Handle, Handle)>);
+pub(crate) struct StoreAndAppRuntimes(Option<Handles>);
+
+#[derive(Clone)]
+struct Handles {
+    store: Handle,
+    app: Handle,
+}
 
 impl StoreAndAppRuntimes {
     /// Uses the current runtime for the store, and `app` for the work of the layers above.
     pub fn new(app: Handle) -> Self {
-        Self(Some((Handle::current(), app)))
+        Self(Some(Handles { store: Handle::current(), app }))
     }
 
     /// The runtime for links. Raft shares some links with the layers above, and must not wait for those layers.
     pub fn store_runtime(&self) -> Handle {
-        self.0.as_ref().map_or_else(Handle::current, |(store, _)| store.clone())
+        self.0.as_ref().map_or_else(Handle::current, |handles| handles.store.clone())
     }
 
     /// The runtime for tunnels, which carry client traffic.
     pub fn app_runtime(&self) -> Handle {
-        self.0.as_ref().map_or_else(Handle::current, |(_, app)| app.clone())
+        self.0.as_ref().map_or_else(Handle::current, |handles| handles.app.clone())
     }
 }

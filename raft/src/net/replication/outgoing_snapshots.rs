@@ -26,20 +26,19 @@ pub struct OutgoingSnapshots(Mutex<OutgoingSnapshotsState>);
 #[derive(Default)]
 struct OutgoingSnapshotsState {
     attempts: Vec<SnapshotSendAttempt>,
-    last_number: u64,
+    last_attempt_id: u64,
     /// When the bytes reserved so far will have been sent at the allowed rate.
     busy_until: Option<Instant>,
     /// Last index covered by a snapshot whose file may be damaged.
-    suspect_index: Option<u64>,
+    maybe_damaged_index: Option<u64>,
 }
 
 struct SnapshotSendAttempt {
-    number: u64,
+    id: u64,
     target: NodeId,
     /// Last index covered by the snapshot.
     index: u64,
-    /// Start of the transfer's first attempt.
-    began: Instant,
+    transfer_began: Instant,
     ended: Option<Instant>,
     arrived: bool,
 }
@@ -47,13 +46,13 @@ struct SnapshotSendAttempt {
 /// A running attempt. Dropping it records its end, whatever the outcome.
 pub struct RunningTransfer {
     transfers: Arc<OutgoingSnapshots>,
-    number: u64,
+    attempt_id: u64,
 }
 
 impl OutgoingSnapshots {
     pub fn begin(self: &Arc<Self>, target: NodeId, index: u64) -> RunningTransfer {
-        let number = self.0.lock().begin_attempt(target, index, Instant::now());
-        RunningTransfer { transfers: Arc::clone(self), number }
+        let attempt_id = self.0.lock().begin_attempt(target, index, Instant::now());
+        RunningTransfer { transfers: Arc::clone(self), attempt_id }
     }
 
     /// The lowest last index of the snapshots being sent, or just sent. Transfers older than `timeout` do not count.
@@ -63,7 +62,7 @@ impl OutgoingSnapshots {
 
     /// The last index of a snapshot whose file may be damaged, as when a node rejected it. It is returned only once.
     pub fn take_rejected_index(&self) -> Option<u64> {
-        self.0.lock().suspect_index.take()
+        self.0.lock().maybe_damaged_index.take()
     }
 
     /// Waits until the rate limit allows that many more bytes.
@@ -76,40 +75,35 @@ impl OutgoingSnapshots {
 impl OutgoingSnapshotsState {
     /// Records a new attempt and returns its number. The new attempt replaces the earlier ones of the same transfer.
     fn begin_attempt(&mut self, target: NodeId, index: u64, now: Instant) -> u64 {
-        self.prune(now);
-        let earlier = self.attempts.extract_if(.., |attempt| attempt.target == target && !attempt.arrived);
-        let began = earlier.map(|attempt| attempt.began).min().unwrap_or(now);
-        self.last_number += 1;
-        self.attempts.push(SnapshotSendAttempt {
-            number: self.last_number,
-            target,
-            index,
-            began,
-            ended: None,
-            arrived: false,
-        });
-        self.last_number
+        self.forget_attempts_past_linger(now);
+        let replaced = self.attempts.extract_if(.., |attempt| attempt.target == target && !attempt.arrived);
+        let transfer_began = replaced.map(|attempt| attempt.transfer_began).min().unwrap_or(now);
+        self.last_attempt_id += 1;
+        let id = self.last_attempt_id;
+        self.attempts.push(SnapshotSendAttempt { id, target, index, transfer_began, ended: None, arrived: false });
+        id
     }
 
-    fn end_attempt(&mut self, number: u64, now: Instant) {
-        if let Some(attempt) = self.attempt_mut(number) {
+    fn end_attempt(&mut self, id: u64, now: Instant) {
+        if let Some(attempt) = self.attempt_mut(id) {
             attempt.ended = Some(now);
         }
     }
 
-    /// The attempt with this number; `None` once another one has replaced it.
-    fn attempt_mut(&mut self, number: u64) -> Option<&mut SnapshotSendAttempt> {
-        self.attempts.iter_mut().find(|attempt| attempt.number == number)
+    /// `None` once another attempt has replaced this one.
+    fn attempt_mut(&mut self, id: u64) -> Option<&mut SnapshotSendAttempt> {
+        self.attempts.iter_mut().find(|attempt| attempt.id == id)
     }
 
-    fn prune(&mut self, now: Instant) {
+    fn forget_attempts_past_linger(&mut self, now: Instant) {
         self.attempts
             .retain(|attempt| attempt.ended.is_none_or(|at| now.duration_since(at) < SNAPSHOT_TRANSFER_LINGER));
     }
 
     fn oldest_index(&mut self, timeout: Duration, now: Instant) -> Option<u64> {
-        self.prune(now);
-        let within_timeout = self.attempts.iter().filter(|attempt| now.duration_since(attempt.began) < timeout);
+        self.forget_attempts_past_linger(now);
+        let within_timeout =
+            self.attempts.iter().filter(|attempt| now.duration_since(attempt.transfer_began) < timeout);
         within_timeout.map(|attempt| attempt.index).min()
     }
 
@@ -124,22 +118,22 @@ impl OutgoingSnapshotsState {
 impl RunningTransfer {
     /// Records that the snapshot has arrived, so that the next one to this node counts as a new transfer.
     pub fn mark_arrived(self) {
-        if let Some(attempt) = self.transfers.0.lock().attempt_mut(self.number) {
+        if let Some(attempt) = self.transfers.0.lock().attempt_mut(self.attempt_id) {
             attempt.arrived = true;
         }
     }
 
     pub fn mark_file_maybe_damaged(self) {
         let mut state = self.transfers.0.lock();
-        if let Some(index) = state.attempt_mut(self.number).map(|attempt| attempt.index) {
-            state.suspect_index = Some(index);
+        if let Some(index) = state.attempt_mut(self.attempt_id).map(|attempt| attempt.index) {
+            state.maybe_damaged_index = Some(index);
         }
     }
 }
 
 impl Drop for RunningTransfer {
     fn drop(&mut self) {
-        self.transfers.0.lock().end_attempt(self.number, Instant::now());
+        self.transfers.0.lock().end_attempt(self.attempt_id, Instant::now());
     }
 }
 
@@ -149,6 +143,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
     const LINGER: Duration = SNAPSHOT_TRANSFER_LINGER;
+    const TIMEOUT: Duration = LINGER.saturating_mul(10);
     const NODE_A: NodeId = 1;
     const NODE_B: NodeId = 2;
 
@@ -167,40 +162,55 @@ mod tests {
         assert_eq!(oldest_index(short_timeout, now + LINGER * 3 / 2), None, "the running one takes too long");
     }
 
-    #[test]
-    fn consecutive_retries_are_one_transfer_until_one_arrives() {
-        let mut state = OutgoingSnapshotsState::default();
+    /// Retries snapshot 7 to `NODE_A` until `TIMEOUT` has passed. Returns the last, still running attempt and the time.
+    fn retry_until_timeout(state: &mut OutgoingSnapshotsState) -> (u64, Instant) {
+        let attempt_time = LINGER / 3;
+        let retry_delay = LINGER / 3;
         let began = Instant::now();
         let mut now = began;
-        let timeout = LINGER * 10;
-        while now.duration_since(began) < timeout {
+        while now.duration_since(began) < TIMEOUT {
             let failing = state.begin_attempt(NODE_A, 7, now);
-            assert_eq!(state.oldest_index(timeout, now), Some(7));
-            now += LINGER / 3;
+            assert_eq!(state.oldest_index(TIMEOUT, now), Some(7));
+            now += attempt_time;
             state.end_attempt(failing, now);
-            now += LINGER / 3;
+            now += retry_delay;
         }
-        let last_retry = state.begin_attempt(NODE_A, 7, now);
-        assert_eq!(state.oldest_index(timeout, now), None, "the retries have used up the timeout");
-        let other = state.begin_attempt(NODE_B, 8, now);
-        assert_eq!(state.oldest_index(timeout, now), Some(8), "a transfer to another node is timed separately");
-        state.end_attempt(other, now);
-
-        state.attempt_mut(last_retry).unwrap().arrived = true;
-        state.end_attempt(last_retry, now);
-        let after_arrival = state.begin_attempt(NODE_A, 9, now + LINGER / 2);
-        now += LINGER * 2;
-        assert_eq!(state.oldest_index(timeout, now), Some(9), "the timeout restarts after an arrival");
-
-        state.end_attempt(after_arrival, now);
-        now += LINGER * 2;
-        state.begin_attempt(NODE_A, 10, now);
-        let just_before_timeout = now + timeout - LINGER;
-        assert_eq!(state.oldest_index(timeout, just_before_timeout), Some(10), "it also restarts after a long pause");
+        (state.begin_attempt(NODE_A, 7, now), now)
     }
 
     #[test]
-    fn a_suspect_snapshot_is_reported_once() {
+    fn consecutive_retries_to_one_node_share_a_timeout() {
+        let mut state = OutgoingSnapshotsState::default();
+        let (_last_retry, now) = retry_until_timeout(&mut state);
+        assert_eq!(state.oldest_index(TIMEOUT, now), None, "the retries have used up the timeout");
+        state.begin_attempt(NODE_B, 8, now);
+        assert_eq!(state.oldest_index(TIMEOUT, now), Some(8), "a transfer to another node is timed separately");
+    }
+
+    #[test]
+    fn the_timeout_restarts_after_an_arrival() {
+        let mut state = OutgoingSnapshotsState::default();
+        let (last_retry, now) = retry_until_timeout(&mut state);
+        state.attempt_mut(last_retry).unwrap().arrived = true;
+        state.end_attempt(last_retry, now);
+        let within_linger = now + LINGER / 2;
+        state.begin_attempt(NODE_A, 9, within_linger);
+        assert_eq!(state.oldest_index(TIMEOUT, now + LINGER * 2), Some(9));
+    }
+
+    #[test]
+    fn the_timeout_restarts_after_a_long_pause() {
+        let mut state = OutgoingSnapshotsState::default();
+        let (last_retry, now) = retry_until_timeout(&mut state);
+        state.end_attempt(last_retry, now);
+        let after_linger = now + LINGER * 2;
+        state.begin_attempt(NODE_A, 10, after_linger);
+        let just_before_timeout = after_linger + TIMEOUT - LINGER;
+        assert_eq!(state.oldest_index(TIMEOUT, just_before_timeout), Some(10));
+    }
+
+    #[test]
+    fn a_possibly_damaged_snapshot_is_reported_once() {
         let transfers = Arc::new(OutgoingSnapshots::default());
         transfers.begin(NODE_A, 7).mark_arrived();
         assert_eq!(transfers.take_rejected_index(), None);

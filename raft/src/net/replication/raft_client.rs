@@ -69,8 +69,7 @@ pub(crate) enum ProbeOutcome {
     Failed,
 }
 
-/// Connections by node and address.
-type SharedLinks = Arc<Mutex<HashMap<(NodeId, String), Arc<OnDemandLink>>>>;
+type LinksByNodeAndAddr = Arc<Mutex<HashMap<(NodeId, String), Arc<OnDemandLink>>>>;
 
 /// Each peer's current address. openraft keeps a client for as long as it leads, even if the address changes.
 type PeerAddrs = Arc<Mutex<HashMap<NodeId, String>>>;
@@ -78,10 +77,10 @@ type PeerAddrs = Arc<Mutex<HashMap<NodeId, String>>>;
 #[derive(Clone)]
 pub struct PeerClientFactory {
     local: Arc<LocalNode>,
-    addrs: PeerAddrs,
+    current_addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
     /// The connection for urgent requests to each peer. Bounded by the addresses that this process has seen.
-    beat_links: SharedLinks,
+    beat_links: LinksByNodeAndAddr,
     transfers: Arc<OutgoingSnapshots>,
     append_grace: Duration,
 }
@@ -90,9 +89,9 @@ impl PeerClientFactory {
     pub fn new(local: Arc<LocalNode>) -> Self {
         Self {
             local,
-            addrs: PeerAddrs::default(),
+            current_addrs: PeerAddrs::default(),
             follower_acks: Arc::default(),
-            beat_links: SharedLinks::default(),
+            beat_links: LinksByNodeAndAddr::default(),
             transfers: Arc::default(),
             append_grace: Duration::ZERO,
         }
@@ -110,7 +109,7 @@ impl PeerClientFactory {
     /// Sets the current addresses of all peers. Existing connections are kept.
     pub fn set_addrs(&self, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
         let addrs = peers.into_iter().map(|(node, peer)| (node, peer.addr)).collect();
-        *self.addrs.lock() = addrs;
+        *self.current_addrs.lock() = addrs;
     }
 
     pub fn transfers(&self) -> Arc<OutgoingSnapshots> {
@@ -149,26 +148,19 @@ impl PeerClientFactory {
     }
 
     fn build_client(&self, target: NodeId, node: &Peer, lane: Lane) -> PeerClient {
-        let beat_link = self.beat_link(target, node);
-        let append_link = Arc::default();
-        let local = Arc::clone(&self.local);
-        let transfers = Arc::clone(&self.transfers);
-        let addr = node.addr.clone();
-        let addrs = Arc::clone(&self.addrs);
-        let follower_acks = Arc::clone(&self.follower_acks);
         PeerClient {
-            local,
+            local: Arc::clone(&self.local),
             target,
-            addr,
-            addrs,
-            follower_acks,
+            addr: node.addr.clone(),
+            current_addrs: Arc::clone(&self.current_addrs),
+            follower_acks: Arc::clone(&self.follower_acks),
             lane,
-            append_link,
-            beat_link,
-            transfers,
+            append_link: Arc::default(),
+            beat_link: self.beat_link(target, node),
+            transfers: Arc::clone(&self.transfers),
             append_grace: self.append_grace,
             append_size: AppendSizeLimit::new(),
-            logged_at: None,
+            problem_logged_at: None,
         }
     }
 }
@@ -195,7 +187,7 @@ pub struct PeerClient {
     target: NodeId,
     /// The target's address: initially from openraft, later from `addrs`.
     addr: String,
-    addrs: PeerAddrs,
+    current_addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
     /// The lane that openraft created this client for. Votes and leadership transfers always use the `beat` lane.
     lane: Lane,
@@ -205,7 +197,7 @@ pub struct PeerClient {
     transfers: Arc<OutgoingSnapshots>,
     append_grace: Duration,
     append_size: AppendSizeLimit,
-    logged_at: Option<Instant>,
+    problem_logged_at: Option<Instant>,
 }
 
 struct SentAppend {
@@ -214,16 +206,16 @@ struct SentAppend {
     last: Option<LogId>,
     payload_bytes: usize,
     /// True if the size limit cut off the entries after `last`.
-    is_partial: bool,
-    /// The follower's last ack before this append was sent. Later acks may arrive on the other lane, and prove nothing
-    /// about its log when it responded to this append.
+    is_truncated: bool,
+    /// The follower's last ack before this append was sent. Only this can show that it has lost an entry: a later ack
+    /// may be for entries that it received after it responded to this append.
     acked_before: Option<u64>,
     at: Instant,
 }
 
 impl PeerClient {
     fn update_addr(&mut self) {
-        if let Some(addr) = self.addrs.lock().get(&self.target) {
+        if let Some(addr) = self.current_addrs.lock().get(&self.target) {
             self.addr.clone_from(addr);
         }
     }
@@ -234,27 +226,27 @@ impl PeerClient {
         option: &RPCOption,
     ) -> Result<RaftResponse, RPCError<TypeConfig>> {
         let openraft_timeout = option.hard_ttl();
-        let (lane, on_demand_link, within) = match (self.lane, request) {
-            (Lane::Raft, RaftRequest::Append { .. }) => {
-                (Lane::Raft, &self.append_link, APPEND_REQUEST_TIMEOUT.max(openraft_timeout))
+        let (lane, timeout) = match request {
+            RaftRequest::Append { .. } if self.lane == Lane::Raft => {
+                (Lane::Raft, APPEND_REQUEST_TIMEOUT.max(openraft_timeout))
             }
-            (_, RaftRequest::PreVote(_)) => (Lane::Beat, &self.beat_link, DISKLESS_REQUEST_TIMEOUT),
-            (_, RaftRequest::Vote(_)) => (Lane::Beat, &self.beat_link, VOTE_REQUEST_TIMEOUT),
-            _ => (Lane::Beat, &self.beat_link, openraft_timeout),
+            RaftRequest::PreVote(_) => (Lane::Beat, DISKLESS_REQUEST_TIMEOUT),
+            RaftRequest::Vote(_) => (Lane::Beat, VOTE_REQUEST_TIMEOUT),
+            // A leadership transfer, or the empty append of a heartbeat client.
+            _ => (Lane::Beat, openraft_timeout),
         };
-        let on_demand_link = Arc::clone(on_demand_link);
-        let deadline = Instant::now() + within;
+        let on_demand_link = Arc::clone(if lane == Lane::Raft { &self.append_link } else { &self.beat_link });
+        let deadline = Instant::now() + timeout;
         self.update_addr();
-        let dialed = on_demand_link.get_or_dial(&self.local, &self.addr, lane, Some(self.target), within).await;
+        let dialed = on_demand_link.get_or_dial(&self.local, &self.addr, lane, Some(self.target), timeout).await;
         let link = dialed.map_err(|e| {
             self.log_wrong_peer(&e);
             RPCError::Unreachable(peer_unreachable_error(&e))
         })?;
         let body = codec::body(request).map_err(network_error)?;
-        let left = deadline.saturating_duration_since(Instant::now());
-        let response = link.request(Bytes::from(body), left).await;
-        let reply = response.and_then(|body| codec::from_body(&body));
-        reply.map_err(network_error)
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let response = link.request(Bytes::from(body), time_left).await;
+        response.and_then(|body| codec::from_body(&body)).map_err(network_error)
     }
 
     fn prepare_append(&self, mut rpc: AppendEntriesRequest<TypeConfig>) -> (SentAppend, RaftRequest) {
@@ -266,7 +258,7 @@ impl PeerClient {
             prev: rpc.prev_log_id,
             last: last_log_id_of(&rpc),
             payload_bytes,
-            is_partial: count < offered,
+            is_truncated: count < offered,
             acked_before: self.follower_acks.acked_index(self.target, &rpc.vote),
             at: Instant::now(),
         };
@@ -274,32 +266,39 @@ impl PeerClient {
     }
 
     /// Records what the follower has acknowledged, and adapts the size limit. Fails if the follower has lost an entry.
-    fn check_append_response(
+    fn handle_append_response(
         &mut self,
         sent: &SentAppend,
         response: Result<RaftResponse, RPCError<TypeConfig>>,
     ) -> AppendOutcome {
         match response {
-            Ok(_) if sent.is_partial => self.append_size.record_success(sent.at.elapsed()),
+            Ok(_) if sent.is_truncated => self.append_size.record_success(sent.at.elapsed()),
             Err(RPCError::Network(_)) => self.append_size.record_failure(sent.payload_bytes, sent.at.elapsed()),
             _ => {}
         }
         let result = response?.into_append(sent.prev, sent.last).map_err(network_error)?;
-        let covers = |acked: Option<u64>, entry: &LogId| acked.is_some_and(|acked| entry.index <= acked);
         match &result {
             Ok(Some(acked)) => self.follower_acks.record_ack(self.target, &sent.vote, acked.index),
-            Err(AppendError::Conflict { log_id, .. }) if covers(sent.acked_before, log_id) => {
-                return Err(self.report_lost_entry(log_id.index));
-            }
-            // A later ack covers the entry, so this append overtook another. openraft would take that for a rollback.
-            Err(AppendError::Conflict { log_id, .. })
-                if covers(self.follower_acks.acked_index(self.target, &sent.vote), log_id) =>
-            {
-                return Err(network_error(Error::unavailable("an append has overtaken the one before it")));
+            Err(AppendError::Conflict { log_id, .. }) => {
+                if let Some(error) = self.error_for_acked_conflict(sent, log_id.index) {
+                    return Err(error);
+                }
             }
             Ok(None) | Err(_) => {}
         }
         Ok(result)
+    }
+
+    /// The follower says that it lacks the entry at `index`. If it has acknowledged that entry, openraft must not see
+    /// the conflict, which it would take for a rollback, so this returns the error to report instead.
+    fn error_for_acked_conflict(&mut self, sent: &SentAppend, index: u64) -> Option<RPCError<TypeConfig>> {
+        let was_acked_before_sending = sent.acked_before.is_some_and(|acked| index <= acked);
+        if was_acked_before_sending {
+            return Some(self.report_lost_entry(index));
+        }
+        let acked_now = self.follower_acks.acked_index(self.target, &sent.vote);
+        let was_acked_since = acked_now.is_some_and(|acked| index <= acked);
+        was_acked_since.then(|| network_error(Error::unavailable("an append has overtaken the one before it")))
     }
 
     /// Warns the operator if the wrong node responds at the peer's address. A peer that does not respond is routine.
@@ -312,9 +311,9 @@ impl PeerClient {
     }
 
     fn should_log_problem(&mut self) -> bool {
-        let due = self.logged_at.is_none_or(|at| at.elapsed() > PROBLEM_LOG_INTERVAL);
+        let due = self.problem_logged_at.is_none_or(|at| at.elapsed() > PROBLEM_LOG_INTERVAL);
         if due {
-            self.logged_at = Some(Instant::now());
+            self.problem_logged_at = Some(Instant::now());
         }
         due
     }
@@ -365,7 +364,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> AppendOutcome {
         let (sent, request) = self.prepare_append(rpc);
         let response = self.request(&request, &option).await;
-        self.check_append_response(&sent, response)
+        self.handle_append_response(&sent, response)
     }
 
     fn stream_append<'s, S>(
@@ -384,8 +383,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.request(&RaftRequest::Vote((&rpc).into()), &option).await?;
-        reply.into_vote().map_err(network_error)
+        let response = self.request(&RaftRequest::Vote((&rpc).into()), &option).await?;
+        response.into_vote().map_err(network_error)
     }
 
     async fn pre_vote(
@@ -393,8 +392,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.request(&RaftRequest::PreVote((&rpc).into()), &option).await?;
-        reply.into_vote().map_err(network_error)
+        let response = self.request(&RaftRequest::PreVote((&rpc).into()), &option).await?;
+        response.into_vote().map_err(network_error)
     }
 
     async fn full_snapshot(
@@ -416,8 +415,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.request(&RaftRequest::from(&rpc), &option).await?;
-        reply.into_leader_transfer().map_err(network_error)
+        let response = self.request(&RaftRequest::from(&rpc), &option).await?;
+        response.into_leader_transfer().map_err(network_error)
     }
 }
 
@@ -459,11 +458,11 @@ mod tests {
             prev: entry(index),
             last: entry(index + 1),
             payload_bytes: 0,
-            is_partial: false,
+            is_truncated: false,
             acked_before: None,
             at: Instant::now(),
         };
-        let mut respond = |sent, response| client.check_append_response(&sent, Ok(RaftResponse::Append(response)));
+        let mut respond = |sent, response| client.handle_append_response(&sent, Ok(RaftResponse::Append(response)));
 
         let success = respond(append_after(4), WireAppendResponse::Success);
         assert!(matches!(success, Ok(Ok(_))), "entry 5 is acknowledged");

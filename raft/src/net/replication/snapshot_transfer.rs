@@ -18,6 +18,7 @@
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::AsyncWriteExt,
@@ -97,9 +98,9 @@ pub(crate) async fn send_snapshot_file(
     let len = source.metadata().map_err(read_error)?.len();
     let offer = SnapshotTransferMessage::Offer { vote: vote.into(), meta: meta.into(), len };
     write_snapshot_message(stream, &offer, step_timeout).await?;
-    let (mut offset, mut crc) = match read_snapshot_message(stream, step_timeout).await? {
+    let ResumePoint { mut offset, mut crc } = match read_snapshot_message(stream, step_timeout).await? {
         SnapshotTransferMessage::Have { bytes, crc } => {
-            snapshot_resume_offset(&mut source, len, bytes, crc).await.map_err(read_error)?
+            find_resume_point(&mut source, len, bytes, crc).await.map_err(read_error)?
         }
         SnapshotTransferMessage::Failed(why) => return Err(Error::unavailable(why)),
         _ => return Err(snapshot_protocol_error()),
@@ -118,7 +119,10 @@ pub(crate) async fn send_snapshot_file(
         write_snapshot_message(stream, &SnapshotTransferMessage::Chunk(chunk.into()), step_timeout).await?;
     }
     write_snapshot_message(stream, &SnapshotTransferMessage::End { crc: crc.finalize() }, step_timeout).await?;
+    wait_until_installed(stream, step_timeout).await
+}
 
+async fn wait_until_installed(stream: &mut PeerStream, step_timeout: Duration) -> Result<Vote> {
     loop {
         match read_snapshot_message(stream, step_timeout).await? {
             SnapshotTransferMessage::Installing => {}
@@ -131,20 +135,27 @@ pub(crate) async fn send_snapshot_file(
     }
 }
 
-/// Returns the offset to resume at, and the file's checksum up to there. That is `bytes` if the file's first `bytes`
-/// bytes match the receiver's checksum `crc`, and otherwise 0.
-async fn snapshot_resume_offset(
+/// Where the chunks begin, and the running checksum of the bytes before that. The default is the start of the file.
+#[derive(Default)]
+struct ResumePoint {
+    offset: u64,
+    crc: crc32fast::Hasher,
+}
+
+/// The sender resumes after the bytes that the receiver has if its own file begins with them, and otherwise restarts.
+async fn find_resume_point(
     file: &mut File,
     len: u64,
-    bytes: u64,
-    crc: u32,
-) -> io::Result<(u64, crc32fast::Hasher)> {
-    if bytes == 0 || bytes > len {
-        return Ok((0, crc32fast::Hasher::new()));
+    received_bytes: u64,
+    received_crc: u32,
+) -> io::Result<ResumePoint> {
+    if received_bytes == 0 || received_bytes > len {
+        return Ok(ResumePoint::default());
     }
     let file = file.try_clone()?;
-    let ours = run_blocking(move || file_prefix_checksum(&file, bytes)).await?;
-    Ok(if ours.clone().finalize() == crc { (bytes, ours) } else { (0, crc32fast::Hasher::new()) })
+    let crc = run_blocking(move || file_prefix_checksum(&file, received_bytes)).await?;
+    let is_same_prefix = crc.clone().finalize() == received_crc;
+    Ok(if is_same_prefix { ResumePoint { offset: received_bytes, crc } } else { ResumePoint::default() })
 }
 
 fn file_prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
@@ -199,14 +210,19 @@ impl SnapshotReceiver {
                 self.receive_and_install(stream, dir, consensus, offer_number, SnapshotOffer { vote, meta, len }).await
             }
         };
-        let (message, result) = match outcome {
-            Ok(vote) => (SnapshotTransferMessage::Installed { vote: (&vote).into() }, Ok(())),
-            // The connection is gone, so the sender cannot be notified.
-            Err(gone @ Error::Unavailable(_)) => return Err(gone),
-            Err(e) => (SnapshotTransferMessage::Failed(e.to_string()), Err(e)),
-        };
-        write_snapshot_message(stream, &message, SNAPSHOT_IDLE_TIMEOUT).await?;
-        result
+        match outcome {
+            Ok(vote) => {
+                let installed = SnapshotTransferMessage::Installed { vote: (&vote).into() };
+                write_snapshot_message(stream, &installed, SNAPSHOT_IDLE_TIMEOUT).await
+            }
+            // The connection is gone, or the transfer was cut short. The sender only sees the connection close.
+            Err(e @ Error::Unavailable(_)) => Err(e),
+            Err(e) => {
+                let failed = SnapshotTransferMessage::Failed(e.to_string());
+                write_snapshot_message(stream, &failed, SNAPSHOT_IDLE_TIMEOUT).await?;
+                Err(e)
+            }
+        }
     }
 
     /// Makes an offer the newest and returns its number; `None` if a later term has already made one.
@@ -249,17 +265,17 @@ impl SnapshotReceiver {
         }
 
         let install = consensus.install(vote.into(), meta, incoming.finish()?);
-        let mut install = std::pin::pin!(install);
-        loop {
-            match timeout(INSTALL_KEEPALIVE_INTERVAL, &mut install).await {
-                Ok(installed) => return installed,
-                // Once started, the installation continues even if the sender is gone.
-                Err(_) => {
-                    _ = write_snapshot_message(stream, &SnapshotTransferMessage::Installing, SNAPSHOT_IDLE_TIMEOUT)
-                        .await
-                }
-            }
+        install_with_keepalives(stream, install).await
+    }
+}
+
+async fn install_with_keepalives(stream: &mut PeerStream, mut install: BoxFuture<'_, Result<Vote>>) -> Result<Vote> {
+    loop {
+        if let Ok(installed) = timeout(INSTALL_KEEPALIVE_INTERVAL, &mut install).await {
+            return installed;
         }
+        // Once started, the installation continues even if the sender is gone.
+        _ = write_snapshot_message(stream, &SnapshotTransferMessage::Installing, SNAPSHOT_IDLE_TIMEOUT).await;
     }
 }
 
@@ -269,24 +285,22 @@ async fn receive_snapshot_file(
     len: u64,
     progress: &SnapshotProgressGuard<'_>,
 ) -> Result<()> {
-    let io = |e: io::Error| Error::fatal(format!("cannot write {}: {e}", incoming.path.display()));
-    let file = Arc::new(incoming.file.try_clone().map_err(io)?);
+    let write_error = |e: io::Error| Error::fatal(format!("cannot write {}: {e}", incoming.path.display()));
+    let file = Arc::new(incoming.file.try_clone().map_err(write_error)?);
 
     // Agree on the offset: after the bytes of an earlier transfer, or 0 if the sender's file differs from them.
-    let have = file.metadata().map_err(io)?.len();
+    let kept_bytes = file.metadata().map_err(write_error)?.len();
     let partial = Arc::clone(&file);
-    let mut crc = run_blocking(move || file_prefix_checksum(&partial, have)).await.map_err(io)?;
-    let message = SnapshotTransferMessage::Have { bytes: have, crc: crc.clone().finalize() };
-    write_snapshot_message(stream, &message, SNAPSHOT_IDLE_TIMEOUT).await?;
-    let mut written = match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
-        SnapshotTransferMessage::From { offset } if offset == have => have,
-        SnapshotTransferMessage::From { offset: 0 } => {
-            crc = crc32fast::Hasher::new();
-            0
-        }
+    let kept_crc = run_blocking(move || file_prefix_checksum(&partial, kept_bytes)).await.map_err(write_error)?;
+    let have = SnapshotTransferMessage::Have { bytes: kept_bytes, crc: kept_crc.clone().finalize() };
+    write_snapshot_message(stream, &have, SNAPSHOT_IDLE_TIMEOUT).await?;
+    let resume_point = match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
+        SnapshotTransferMessage::From { offset } if offset == kept_bytes => ResumePoint { offset, crc: kept_crc },
+        SnapshotTransferMessage::From { offset: 0 } => ResumePoint::default(),
         _ => return Err(snapshot_protocol_error()),
     };
-    file.set_len(written).map_err(io)?;
+    let ResumePoint { offset: mut written, mut crc } = resume_point;
+    file.set_len(written).map_err(write_error)?;
 
     loop {
         progress.set_progress(written, len);
@@ -299,10 +313,10 @@ async fn receive_snapshot_file(
                 }
                 crc.update(&chunk);
                 let file = Arc::clone(&file);
-                run_blocking(move || file.write_all_at(&chunk, at)).await.map_err(io)?;
+                run_blocking(move || file.write_all_at(&chunk, at)).await.map_err(write_error)?;
             }
             SnapshotTransferMessage::End { crc: expected } if written == len && crc.clone().finalize() == expected => {
-                return run_blocking(move || file.sync_all()).await.map_err(io);
+                return run_blocking(move || file.sync_all()).await.map_err(write_error);
             }
             SnapshotTransferMessage::End { .. } => {
                 return Err(incoming.discard("the snapshot is damaged: length or checksum differ"));
@@ -373,7 +387,7 @@ mod tests {
             receive_snapshot_file(&mut receiver, &incoming, len, &SnapshotReceiveProgress::default().begin()).await;
         let must_keep_file = matches!(result, Ok(()) | Err(Error::Unavailable(_)));
         let bytes = fs::read(&incoming.path);
-        assert!(bytes.is_ok() || !must_keep_file);
+        assert!(bytes.is_ok() || !must_keep_file, "a complete or interrupted transfer keeps its file");
         result.map(|()| bytes.unwrap())
     }
 
@@ -390,8 +404,7 @@ mod tests {
         file.write_all_at(b"statestate", 0).unwrap();
         let mut resume_offset = async |received: &str| {
             let crc = crc32fast::hash(received.as_bytes());
-            let (offset, _) = snapshot_resume_offset(&mut file, 10, received.len() as u64, crc).await.unwrap();
-            offset
+            find_resume_point(&mut file, 10, received.len() as u64, crc).await.unwrap().offset
         };
         assert_eq!(resume_offset("state").await, 5);
         assert_eq!(resume_offset("other").await, 0);

@@ -43,6 +43,13 @@ const APPEND_BYTES_IN_FLIGHT_MAX: usize = 1 << 20;
 
 pub(super) type AppendOutcome = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
+/// Whether another append may be sent now.
+enum SendWindow {
+    Open,
+    OpenUntil(Instant),
+    Closed,
+}
+
 struct InFlightAppend {
     sent: SentAppend,
     response: BoxFuture<'static, Result<RaftResponse>>,
@@ -56,8 +63,8 @@ pub(super) struct AppendPipeline<'c, S> {
     /// The connection, once the first append has succeeded on it.
     link: Option<Arc<Link>>,
     in_flight: VecDeque<InFlightAppend>,
-    /// True once the cluster's level says that followers handle appends in order.
-    is_supported: bool,
+    /// Cached once true, because the level never falls.
+    cluster_supports_pipelining: bool,
 }
 
 impl<'c, S> AppendPipeline<'c, S>
@@ -65,60 +72,75 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
 {
     pub fn new(client: &'c mut PeerClient, requests: S, option: RPCOption) -> Self {
-        Self { client, requests: Some(requests), option, link: None, in_flight: VecDeque::new(), is_supported: false }
+        Self {
+            client,
+            requests: Some(requests),
+            option,
+            link: None,
+            in_flight: VecDeque::new(),
+            cluster_supports_pipelining: false,
+        }
     }
 
     pub fn into_outcomes(self) -> impl Stream<Item = AppendOutcome> {
         stream::unfold(Some(self), |pipeline| async {
             let mut pipeline = pipeline?;
-            let (sent, response) = pipeline.next_response().await?;
-            let outcome = pipeline.client.check_append_response(&sent, response);
+            let (sent, response) = pipeline.send_until_next_response().await?;
+            let outcome = pipeline.client.handle_append_response(&sent, response);
             let is_fully_acked = matches!(outcome, Ok(Ok(matched)) if matched == sent.last);
             // If the size limit left entries out, openraft's next request would leave a gap.
-            let continues = is_fully_acked && !sent.is_partial;
+            let continues = is_fully_acked && !sent.is_truncated;
             Some((outcome, continues.then_some(pipeline)))
         })
     }
 
     /// Sends requests as they come, until the oldest gets its response. Returns `None` after the last one.
-    async fn next_response(&mut self) -> Option<(SentAppend, Result<RaftResponse, RPCError<TypeConfig>>)> {
+    async fn send_until_next_response(&mut self) -> Option<(SentAppend, Result<RaftResponse, RPCError<TypeConfig>>)> {
         let Some(link) = self.link.clone() else {
             let rpc = self.requests.as_mut()?.next().await?;
             return Some(self.send_alone(rpc).await);
         };
         loop {
-            let deadline = self.pipelining_deadline();
-            let may_send = self.in_flight.is_empty() || deadline.is_some();
+            let (requests, window_end) = match self.send_window() {
+                SendWindow::Open => (self.requests.as_mut(), None),
+                SendWindow::OpenUntil(end) => (self.requests.as_mut(), Some(end)),
+                SendWindow::Closed => (None, None),
+            };
             let oldest = self.in_flight.front_mut();
-            let requests = if may_send { self.requests.as_mut() } else { None };
-            // A branch that yields `None` is disabled. The deadline only makes the loop recompute `may_send`.
+            // Each branch is disabled if its input (`oldest`, `window_end` or `requests`) is `None`.
             tokio::select! {
                 biased;
                 Some(response) = async { Some(oldest?.response.as_mut().await) } => {
                     return Some((self.in_flight.pop_front()?.sent, response.map_err(network_error)));
                 }
-                Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
+                // The next iteration finds the window closed.
+                Some(()) = OptionFuture::from(window_end.map(sleep_until)) => {}
                 Some(rpc) = async { Some(requests?.next().await) } => match rpc {
                     None => self.requests = None,
                     // The follower closes idle connections. That is not a failure, so reconnect.
                     Some(rpc) if link.is_closed() && self.in_flight.is_empty() => return Some(self.send_alone(rpc).await),
-                    Some(rpc) => self.send(&link, rpc),
+                    Some(rpc) => self.send_without_waiting(&link, rpc),
                 },
                 else => return None,
             }
         }
     }
 
-    /// Until when another append may follow those in flight. `None` if none is in flight, the follower is not distant,
-    /// or the next append must wait for a response.
-    fn pipelining_deadline(&mut self) -> Option<Instant> {
+    fn send_window(&mut self) -> SendWindow {
+        let Some(oldest) = self.in_flight.front() else { return SendWindow::Open };
         let PeerClient { local, target, append_grace, .. } = &self.client;
-        let response_due = self.in_flight.front()?.sent.at + local.round_trips.to_distant(*target)?;
-        let deadline = response_due + *append_grace;
-        self.is_supported = self.is_supported || local.cluster_supports(level::PIPELINING);
+        // A follower that is not distant gets one append at a time.
+        let Some(round_trip) = local.round_trips.to_distant(*target) else { return SendWindow::Closed };
+        let overdue_at = oldest.sent.at + round_trip + *append_grace;
+        self.cluster_supports_pipelining =
+            self.cluster_supports_pipelining || local.cluster_supports(level::PIPELINING);
         let bytes: usize = self.in_flight.iter().map(|append| append.sent.payload_bytes).sum();
         let has_capacity = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX && bytes < APPEND_BYTES_IN_FLIGHT_MAX;
-        (self.is_supported && has_capacity && Instant::now() < deadline).then_some(deadline)
+        if self.cluster_supports_pipelining && has_capacity && Instant::now() < overdue_at {
+            SendWindow::OpenUntil(overdue_at)
+        } else {
+            SendWindow::Closed
+        }
     }
 
     /// Connects if necessary, sends one append and waits for its response.
@@ -132,7 +154,7 @@ where
         (sent, response)
     }
 
-    fn send(&mut self, link: &Link, rpc: AppendEntriesRequest<TypeConfig>) {
+    fn send_without_waiting(&mut self, link: &Link, rpc: AppendEntriesRequest<TypeConfig>) {
         let is_only_commit_index = rpc.entries.is_empty();
         if is_only_commit_index {
             if let Ok(body) = codec::body(&RaftRequest::from(&rpc)) {
@@ -141,7 +163,7 @@ where
             return;
         }
         let (sent, request) = self.client.prepare_append(rpc);
-        if sent.is_partial {
+        if sent.is_truncated {
             self.requests = None; // The next request would leave a gap.
         }
         let pending = codec::body(&request).and_then(|body| link.try_request(body.into()));
