@@ -1,6 +1,9 @@
 //! The state machine that openraft drives. It decodes and applies committed entries, and sends the changes through a
 //! queue, the *feed*, to the server's *player*, which writes them to the sockets.
 //!
+//! It also requests checkpoints and snapshots from the checkpoint thread, and apply continues while they are written.
+//! Changes collect in an in-memory *overlay*, which each checkpoint freezes, and which is dropped once it is written.
+//!
 //! Invariants:
 //! - The feed loses nothing: it is bounded, and apply waits while it is full (backpressure).
 //! - A change is visible to readers before it is fed, so a player never knows more than the state.
@@ -72,7 +75,7 @@ pub struct StateMachine {
     snapshots: Snapshots,
     feed: mpsc::Sender<Play>,
     stop: CancellationToken,
-    /// Last log entry covered by the newest checkpoint, whether requested or loaded at startup.
+    /// Last log entry and level of the newest checkpoint, whether requested or loaded at startup.
     checkpointed_id: Option<LogId>,
     checkpointed_level: Option<Level>,
     /// Number of written checkpoints whose overlay was dropped from memory.
@@ -179,7 +182,7 @@ impl StateMachine {
         }
     }
 
-    /// Writes a checkpoint of the applied state. Apply continues meanwhile.
+    /// Writes a checkpoint of the applied state.
     pub(crate) fn checkpoint(&mut self) -> impl Future<Output = Result<()>> + use<> {
         self.ensure_checkpoint();
         self.checkpoints.requested_are_written()
@@ -194,7 +197,7 @@ impl StateMachine {
         self.checkpoints.requested_are_written()
     }
 
-    /// Writes a snapshot of the applied state. Apply continues meanwhile.
+    /// Writes a snapshot of the applied state.
     pub fn snapshot(&mut self) -> impl Future<Output = Result<(PathBuf, AppliedPoint)>> + use<> {
         receive_checkpoint_result(self.begin_snapshot())
     }
@@ -206,7 +209,7 @@ impl StateMachine {
         receive_checkpoint_result(self.checkpoints.export())
     }
 
-    /// Rewrites the checkpoint without the pairs that were deleted before the last snapshot. Apply continues meanwhile.
+    /// Rewrites the checkpoint without the pairs that were deleted before the last snapshot.
     pub(crate) fn rewrite_checkpoint(&mut self) -> impl Future<Output = Result<()>> + use<> {
         receive_checkpoint_result(self.checkpoints.rewrite())
     }
@@ -222,7 +225,6 @@ impl StateMachine {
         self.checkpoints.snapshot()
     }
 
-    /// Drops the overlays of checkpoints that were written: the memtable or sled has their changes now.
     fn drop_checkpointed_overlays(&mut self) {
         while self.dropped_overlays < self.checkpoints.written() {
             self.dropped_overlays += 1;
@@ -292,7 +294,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let LoadedCheckpoint { kv, point } = installed?;
         let point = point.ok_or_else(|| Error::fatal("a snapshot without a log position"))?;
         self.checkpointed_id = point.applied.map(LogId::from);
-        // The installation was queued behind all earlier checkpoints, so they are written.
+        // All earlier checkpoints were written before the installation, and their overlays go away with the old state.
         self.dropped_overlays = self.checkpoints.written();
         let index = point.applied.map_or(0, |id| id.index);
         let old_kv = self.replica.install_snapshot(kv, point)?;

@@ -281,7 +281,6 @@ impl Replica {
         Ok(old_kv)
     }
 
-    /// Notifies readers that the state is current up to `index` and that its changes were fed.
     pub(super) fn publish_applied(&self, index: u64) {
         self.published_index.send_replace(index);
     }

@@ -56,6 +56,7 @@ async fn a_half_applied_entry_is_not_checkpointed_after_a_panic() {
     let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     let before = machine.replica.lock().state.hash();
+    // The closure owns the machine, so the panic drops it while unwinding.
     let panic_midway = move || {
         // Change the state without advancing its index, as a panic inside apply would.
         machine.replica.lock().state.apply(&command_batch_at_index(2, vec![Command::SetLimits(Limits::default())]));
@@ -79,12 +80,13 @@ async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
     let received = dir.path().join("received");
     let state_dir_exists = |name: &str| dir.path().join("state").join(name).exists();
 
-    // The first installation bypasses the machine, and the second goes through it.
+    // This installation bypasses the machine, which therefore keeps reading checkpoint 1.
     std::fs::copy(&file, &received).expect("the disk has space");
     let install = machine.checkpoints.install(&received, point.applied.map(LogId::from));
     drop(receive_checkpoint_result(install).await.expect("the snapshot is intact"));
     assert!(state_dir_exists("1") && state_dir_exists("2"), "the machine still reads the first checkpoint");
 
+    // This one goes through the machine, which switches to checkpoint 3.
     std::fs::copy(&file, &received).expect("the disk has space");
     let Snapshot { meta, snapshot } = to_raft_snapshot(received, point).expect("a valid snapshot");
     machine.install_snapshot(&meta, snapshot).await.expect("the snapshot is intact");

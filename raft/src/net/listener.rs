@@ -213,11 +213,12 @@ impl PeerServer {
             if running_requests >= REQUESTS_PER_CONNECTION_MAX {
                 tasks.join_next().await;
             }
-            let mut respond = Box::pin(self.clone().respond(remote.clone(), frame.id, body, out.clone()));
+
             // The first poll passes an append or a batch to Raft. Do it here, because tasks start in any order, and a
-            // pipelined request that overtakes another must be resent. A one-way request only carries a commit index,
-            // which its sender repeats, so it is dropped after this poll. `unconstrained` prevents an early yield.
+            // pipelined request that overtakes another must be resent. `unconstrained` prevents an early yield.
+            let mut respond = Box::pin(self.clone().respond(remote.clone(), frame.id, body, out.clone()));
             let is_done = unconstrained(&mut respond).now_or_never().is_some();
+            // A one-way request gets no further poll. It only carries a commit index, which its sender repeats.
             if !is_done && frame.id != ONE_WAY_FRAME_ID {
                 tasks.spawn(respond);
             }

@@ -73,6 +73,7 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     // The dialer knows the secret. Each of the following steps may still turn it away.
     check_cluster_not_replaced(local, stream, &proofs, &mine, &theirs).await?;
     check_not_yielded(local, stream, &theirs).await?;
+    // This must precede the next check, which refuses every dialer that wanted another node.
     record_address_claim(local, stream, &theirs);
     check_compatible(local, stream, &mine, &theirs).await?;
     check_not_removed(local, stream, &proofs, &mine, &theirs).await?;
@@ -80,7 +81,8 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     let proof = proofs.prove(ProofRole::Listener, Some(&mine))?;
     let lane = theirs.lane;
     let remote = remote_from_hello(theirs, lane);
-    // The call lane checks each request instead: this check dials that lane, so two nodes would wait for each other.
+    // The clone check dials the peer's call lane. If accepting that lane ran the check too, two nodes would wait for
+    // each other. On that lane, the listener checks each request instead.
     if lane != Lane::Call
         && let Err(e) = check_not_cloned_node(local, &remote).await
     {
@@ -180,8 +182,8 @@ fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) 
 
 /// Ends the handshake if this node has *yielded* to a claim and stopped serving, so that no new node joins its cluster.
 ///
-/// The claiming cluster is not sent a refusal, because it would back off. The next process at this address may again
-/// have an empty directory, and must receive the claim at once.
+/// A dialer that may belong to the claiming cluster is not sent a refusal, because it would then back off. It must keep
+/// dialing, so that if this node restarts with an empty directory again, the new process receives the claim at once.
 async fn check_not_yielded(local: &LocalNode, stream: &mut PeerStream, theirs: &Hello) -> Result<()> {
     if !local.address_claims.has_yielded() {
         return Ok(());

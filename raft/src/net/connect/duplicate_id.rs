@@ -28,13 +28,13 @@ const CLONE_CHECK_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A clone recognises its refusal by these words, which all versions send.
 const CLONE_REFUSAL: &str = "this is another process: it runs on a copy of its data folder";
 
-/// The reason in `error`, if a peer's response refuses this process as a clone. A failed handshake does not count,
-/// because its sender has not proved the secret. Its text begins with an address, so the prefix excludes it.
+/// The reason in `error`, if a peer's response refuses this process as a clone. A refusal during the handshake must not
+/// count, because its sender has not proved the secret. Such an error begins with an address instead of `refused: `.
 pub(crate) fn clone_refusal(error: &Error) -> Option<&str> {
     error.why().strip_prefix("refused: ").filter(|why| why.contains(CLONE_REFUSAL))
 }
 
-/// Admits a process if it is the node that it claims to be. `Refused` when another process is that node.
+/// Returns `Refused` if another process responds at the recorded address of the node that `remote` claims to be.
 pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &RemoteNode) -> Result<()> {
     // Versions that do not send their process id cannot be checked.
     let Some(process) = remote.process else { return Ok(()) };
@@ -48,7 +48,7 @@ pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &Re
     }
     // A node that is not yet a member has no original.
     let Some(addr) = local.peer_address(remote.node) else { return Ok(()) };
-    // The connection is closed after the handshake, so the other side never has to verify this node in return.
+    // The call lane runs this check only on a request, and none is sent, so the other side does not dial back.
     let dialed =
         timeout(CLONE_CHECK_DIAL_TIMEOUT, dial_exact_address(local, &addr, Lane::Call, Some(remote.node))).await;
     if let Ok(Ok((_, original))) = dialed

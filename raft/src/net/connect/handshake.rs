@@ -1,5 +1,6 @@
 //! The handshake: both sides identify themselves, check that they wanted each other, and prove that they know the
-//! cluster's secret.
+//! cluster's secret. This file has the shared proofs and checks, the dialer's steps, and the probes with which a CLI
+//! command finds out who listens at an address.
 //!
 //! ```text
 //! dialer                                   listener
@@ -95,7 +96,7 @@ impl HelloExchange {
         refuse_plain_if_tls_expected(local, stream, &self.mine, &self.theirs).is_err()
     }
 
-    /// The dialer's second step: completes the exchange of proofs. Returns the node at the other end.
+    /// The dialer's second step: sends its proof unless `start` already has, and checks the listener's response.
     pub async fn authenticate(self, local: &LocalNode, stream: &mut PeerStream) -> Result<RemoteNode> {
         let Self { mine, theirs } = self;
         let proofs = HandshakeProofInputs::new(local, stream, &mine)?;

@@ -10,6 +10,8 @@
 //! | has a quorum, so its cluster was not lost | continues; the new node is not ready | stops |
 //!
 //! In the last row, `formation::join_to_other_cluster` keeps the single new node unready.
+//!
+//! This file also builds the refusals for nodes of other clusters and for CLI commands.
 
 use crate::{
     error::{Error, Result},
@@ -22,7 +24,7 @@ pub(super) struct SuccessorCluster {
     pub is_alone: bool,
 }
 
-/// This node's cluster, if an operator has abandoned the dialer's cluster in its favour.
+/// Runs on the listener. Describes its cluster if an operator has abandoned the dialer's cluster in its favour.
 pub(super) fn successor_of(local: &LocalNode, theirs: &Hello) -> Option<SuccessorCluster> {
     if !theirs.settled || !theirs.levels.supports(level::SUCCESSOR_CLUSTERS) {
         return None;
@@ -33,7 +35,7 @@ pub(super) fn successor_of(local: &LocalNode, theirs: &Hello) -> Option<Successo
     is_theirs_abandoned.then(|| SuccessorCluster { is_alone: view.members() == 1 })
 }
 
-/// Appended to a refusal if the refusing node's cluster has several nodes and a majority.
+/// Appended to a refusal to report that the refusing node's cluster has a majority.
 pub(crate) const REFUSAL_HAS_MAJORITY_SUFFIX: &str = "; that one has its majority";
 
 /// Adds detail to `why`, the reason for refusing a node of another cluster.

@@ -43,7 +43,7 @@ struct SnapshotSendAttempt {
     arrived: bool,
 }
 
-/// A running attempt. Dropping it records its end, whatever the outcome.
+/// One running attempt of a transfer. Dropping it records the attempt's end, whatever the outcome.
 pub struct RunningTransfer {
     transfers: Arc<OutgoingSnapshots>,
     attempt_id: u64,
@@ -55,7 +55,7 @@ impl OutgoingSnapshots {
         RunningTransfer { transfers: Arc::clone(self), attempt_id }
     }
 
-    /// The lowest last index of the snapshots being sent, or just sent. Transfers older than `timeout` do not count.
+    /// The index of the oldest snapshot being sent, or just sent. Transfers older than `timeout` do not count.
     pub fn oldest_index(&self, timeout: Duration) -> Option<u64> {
         self.0.lock().oldest_index(timeout, Instant::now())
     }
@@ -73,7 +73,7 @@ impl OutgoingSnapshots {
 }
 
 impl OutgoingSnapshotsState {
-    /// Records a new attempt and returns its number. The new attempt replaces the earlier ones of the same transfer.
+    /// Records a new attempt and returns its id. The new attempt replaces the earlier ones of the same transfer.
     fn begin_attempt(&mut self, target: NodeId, index: u64, now: Instant) -> u64 {
         self.forget_attempts_past_linger(now);
         let replaced = self.attempts.extract_if(.., |attempt| attempt.target == target && !attempt.arrived);

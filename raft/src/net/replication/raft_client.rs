@@ -1,4 +1,4 @@
-//! openraft's sending side: one client for each peer and lane.
+//! openraft's sending side: one client for each peer and lane. The clients' factory also sends progress probes.
 //!
 //! A client connects on first use, and again after its link breaks. All urgent requests to a node (heartbeats, votes,
 //! leadership transfers) share one connection on the `beat` lane, because openraft creates a new client for each vote.
@@ -181,11 +181,10 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
     }
 }
 
-/// A client for one peer and one lane.
 pub struct PeerClient {
     local: Arc<LocalNode>,
     target: NodeId,
-    /// The target's address: initially from openraft, later from `addrs`.
+    /// The target's address: initially from openraft, later from `current_addrs`.
     addr: String,
     current_addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,

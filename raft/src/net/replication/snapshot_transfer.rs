@@ -171,12 +171,11 @@ fn file_prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher
     Ok(crc)
 }
 
-/// Receives snapshots, one at a time.
 #[derive(Default)]
 pub(crate) struct SnapshotReceiver {
     progress: Arc<SnapshotReceiveProgress>,
     transfer_lock: Mutex<()>,
-    /// The newest offer preempts any older transfer.
+    /// A transfer that is still receiving bytes gives up when a newer offer appears here.
     newest_offer: watch::Sender<NewestOffer>,
 }
 

@@ -57,10 +57,10 @@ struct InFlightAppend {
 
 pub(super) struct AppendPipeline<'c, S> {
     client: &'c mut PeerClient,
-    /// `None` once no more requests are sent.
+    /// openraft's requests; `None` once they have ended, or one was truncated.
     requests: Option<S>,
     option: RPCOption,
-    /// The connection, once the first append has succeeded on it.
+    /// The connection that the last `send_alone` left open. Without one, the next append is sent alone too.
     link: Option<Arc<Link>>,
     in_flight: VecDeque<InFlightAppend>,
     /// Cached once true, because the level never falls.
@@ -167,6 +167,7 @@ where
             self.requests = None; // The next request would leave a gap.
         }
         let pending = codec::body(&request).and_then(|body| link.try_request(body.into()));
+        // This is first polled, which starts the timeout, when the append is the oldest.
         let response = async { codec::from_body(&pending?.wait(APPEND_REQUEST_TIMEOUT).await?) }.boxed();
         self.in_flight.push_back(InFlightAppend { sent, response });
     }
