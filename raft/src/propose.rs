@@ -51,7 +51,7 @@ struct InFlightBatch {
     incarnation: Incarnation,
     sequence: u64,
     tickets: Vec<Ticket>,
-    since: Instant,
+    started_at: Instant,
     /// True once the leader has reported that the batch is committed.
     is_committed: bool,
 }
@@ -68,7 +68,7 @@ pub struct OwnBatchProgress {
 /// The queue, the batches in flight, and the progress of earlier ones. Shared by proposers, the sender and apply.
 pub struct Proposals {
     queue: Mutex<ProposalQueue>,
-    arrived: Notify,
+    command_queued: Notify,
     /// Oldest first.
     in_flight: Mutex<VecDeque<InFlightBatch>>,
     progress: watch::Sender<OwnBatchProgress>,
@@ -82,7 +82,7 @@ impl Default for Proposals {
     fn default() -> Self {
         Self {
             queue: Mutex::new(ProposalQueue::refusing("this node has not started yet")),
-            arrived: Notify::new(),
+            command_queued: Notify::new(),
             in_flight: Mutex::default(),
             progress: watch::channel(OwnBatchProgress::default()).0,
             incarnation: AtomicU64::new(0),
@@ -120,15 +120,14 @@ impl Proposals {
     pub fn push(&self, command: Command, ticket: Ticket) {
         let level = self.level();
         let mut queue = self.queue.lock();
-        match queue.refusal_reason(&command, level) {
-            None => queue.push(command, ticket),
-            Some(why) => {
-                drop(queue);
-                return ticket.resolve(Err(why));
-            }
+        if let Some(why) = queue.refusal_reason(&command, level) {
+            drop(queue);
+            ticket.resolve(Err(why));
+            return;
         }
+        queue.push(command, ticket);
         drop(queue);
-        self.arrived.notify_one();
+        self.command_queued.notify_one();
     }
 
     /// Queues a command, and waits until this node has played it.
@@ -174,7 +173,7 @@ impl Proposals {
     pub fn close(&self, why: &str) {
         self.queue.lock().close(why);
         self.refuse(why);
-        drop(self.take_in_flight(|_| true));
+        self.fail_in_flight(|_| true);
     }
 
     /// Waits for commands, and puts them in flight as the batch that follows `after`.
@@ -183,13 +182,13 @@ impl Proposals {
             if let Some(batch) = self.try_start_batch(node, after) {
                 return batch;
             }
-            self.arrived.notified().await;
+            self.command_queued.notified().await;
         }
     }
 
     pub(crate) async fn wait_for_commands(&self) {
         while self.queued() == 0 {
-            self.arrived.notified().await;
+            self.command_queued.notified().await;
         }
     }
 
@@ -209,18 +208,22 @@ impl Proposals {
     ) -> Batch {
         self.observer.notify(Observation::Batch(commands.len()));
         let is_earlier = |flight: &InFlightBatch| flight.incarnation == incarnation && flight.sequence < sequence;
-        drop(self.take_in_flight(|flight| !is_earlier(flight)));
+        self.fail_in_flight(|flight| !is_earlier(flight));
         self.in_flight.lock().push_back(InFlightBatch {
             incarnation,
             sequence,
             tickets,
-            since: Instant::now(),
+            started_at: Instant::now(),
             is_committed: false,
         });
         Batch { node, incarnation, sequence, stamp: 0, commands } // The leader sets the stamp.
     }
 
-    /// Removes batches in flight. The caller drops them outside the lock, because dropping fails their tickets.
+    /// Removes batches and drops them, which fails their tickets. The tickets' callbacks run outside the lock.
+    fn fail_in_flight(&self, should_fail: impl Fn(&InFlightBatch) -> bool) {
+        drop(self.take_in_flight(should_fail));
+    }
+
     fn take_in_flight(&self, is_taken: impl Fn(&InFlightBatch) -> bool) -> VecDeque<InFlightBatch> {
         let mut in_flight = self.in_flight.lock();
         let (taken, kept) = in_flight.drain(..).partition(is_taken);
@@ -232,11 +235,11 @@ impl Proposals {
     /// batch can be applied before it.
     pub fn time_out(&self, now: Instant) {
         let is_late = |since: Instant| now.saturating_duration_since(since) >= PROPOSAL_TIMEOUT;
-        let mut dropped = self.queue.lock().pop_expired(is_late);
-        for flight in self.in_flight.lock().iter_mut().filter(|flight| is_late(flight.since)) {
-            dropped.append(&mut flight.tickets);
+        let mut timed_out = self.queue.lock().pop_expired(is_late);
+        for flight in self.in_flight.lock().iter_mut().filter(|flight| is_late(flight.started_at)) {
+            timed_out.append(&mut flight.tickets);
         }
-        for ticket in dropped {
+        for ticket in timed_out {
             ticket.resolve(Err(Error::unavailable("no quorum responded in time; the outcome is not known")));
         }
     }
@@ -253,7 +256,7 @@ impl Proposals {
 
     /// Age of the oldest batch in flight, unless it is known to be committed.
     pub(crate) fn uncommitted_for(&self) -> Option<Duration> {
-        self.in_flight.lock().front().filter(|flight| !flight.is_committed).map(|flight| flight.since.elapsed())
+        self.in_flight.lock().front().filter(|flight| !flight.is_committed).map(|flight| flight.started_at.elapsed())
     }
 
     /// Records that apply has reached a batch of this node. Returns the tickets of its commands, in order.
@@ -302,7 +305,8 @@ impl Proposals {
     pub fn resume_from_snapshot(&self, incarnation: Incarnation, sequence: u64, live: bool) {
         let was_live_before_snapshot = self.is_incarnation_live();
         let has_ended_in_log = !live;
-        drop(self.record_progress(OwnBatchProgress { incarnation, sequence, over: false }));
+        let tickets_without_outcome = self.record_progress(OwnBatchProgress { incarnation, sequence, over: false });
+        drop(tickets_without_outcome);
         if was_live_before_snapshot || has_ended_in_log {
             self.end_incarnation(incarnation);
         }
@@ -314,14 +318,14 @@ impl Proposals {
             |flight: &InFlightBatch| flight.incarnation == progress.incarnation && flight.sequence <= progress.sequence;
         let completed = self.take_in_flight(is_complete).pop_back();
         self.progress.send_replace(progress);
-        let Some(InFlightBatch { tickets, since, .. }) = completed else { return Vec::new() };
-        self.observer.notify(Observation::Commit(since.elapsed()));
+        let Some(InFlightBatch { tickets, started_at, .. }) = completed else { return Vec::new() };
+        self.observer.notify(Observation::Commit(started_at.elapsed()));
         tickets
     }
 
     /// Records that the log has ended an incarnation of this node.
     pub fn end_incarnation(&self, incarnation: Incarnation) {
-        drop(self.take_in_flight(|flight| flight.incarnation <= incarnation));
+        self.fail_in_flight(|flight| flight.incarnation <= incarnation);
         self.progress.send_if_modified(|progress| {
             let is_recorded =
                 progress.incarnation > incarnation || (progress.incarnation == incarnation && progress.over);

@@ -24,6 +24,10 @@ fn recording_ticket(outcomes: &TicketOutcomes, name: &str) -> Ticket {
     })
 }
 
+fn resolved_names(outcomes: &TicketOutcomes) -> Vec<String> {
+    outcomes.lock().unwrap().iter().map(|outcome| outcome.split(':').next().unwrap().to_owned()).collect()
+}
+
 fn publish(text: String) -> Command {
     let by = SessionEpoch { sid: Sid::from_random([7; 16]), generation: 1 };
     Command::Publish { by, room: Room::new("r").unwrap(), text, mid: None }
@@ -106,7 +110,8 @@ fn a_session_note_counts_towards_the_size_of_a_batch() {
     let by = SessionEpoch { sid: Sid::from_random([1; _]), generation: 1 };
     let note = Command::Note { by, note: vec![0; BATCH_BYTES_MAX / 3] };
     push_copies(&proposals, 5, note);
-    assert_eq!(proposals.try_start_batch(NODE, last_batch).unwrap().commands.len(), 3);
+    let batch = proposals.try_start_batch(NODE, last_batch).unwrap();
+    assert_eq!(batch.commands.len(), 3, "each note takes a third of a batch");
 }
 
 #[test]
@@ -136,51 +141,51 @@ fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
     proposals.set_level(1);
     proposals.push(publish("in time".into()), recording_ticket(&outcomes, "in time"));
     assert_eq!(proposals.try_start_batch(NODE, last_batch).unwrap().commands, [publish("in time".into())]);
+}
 
+#[test]
+fn level_2_commands_are_refused_until_the_cluster_reaches_level_2() {
+    let outcomes = TicketOutcomes::default();
+    let (proposals, last_batch) = started_proposals();
+    proposals.set_level(1);
     let level_2_commands = [Command::ForgetMids(Vec::new()), Command::Undrain { node: NODE, incarnation: 1 }];
     for command in level_2_commands.clone() {
-        proposals.push(command, recording_ticket(&outcomes, "second"));
-        assert!(
-            outcomes.lock().unwrap().pop().unwrap().starts_with("second: unavailable: the cluster is at level 1 until")
-        );
+        proposals.push(command, recording_ticket(&outcomes, "early"));
+        let outcome = outcomes.lock().unwrap().pop().unwrap();
+        assert!(outcome.starts_with("early: unavailable: the cluster is at level 1 until"), "{outcome}");
     }
     proposals.set_level(2);
     level_2_commands.iter().for_each(|command| proposals.push(command.clone(), Ticket::fire_and_forget()));
     assert_eq!(proposals.try_start_batch(NODE, last_batch).unwrap().commands, level_2_commands);
 }
 
-#[test]
-fn every_ticket_is_resolved_whatever_ends_the_wait() {
+fn one_proposal_in_flight_and_one_queued() -> (Proposals, TicketOutcomes) {
     let outcomes = TicketOutcomes::default();
     let (proposals, last_batch) = started_proposals();
-    let take_resolved_names = || {
-        let mut outcomes = outcomes.lock().unwrap();
-        outcomes.drain(..).map(|what| what.split(':').next().unwrap().to_owned()).collect::<Vec<_>>()
-    };
-    let send_one_and_queue_one = |proposals: &Proposals| {
-        proposals.push(publish("1".into()), recording_ticket(&outcomes, "in flight"));
-        proposals.try_start_batch(NODE, last_batch).unwrap();
-        proposals.push(publish("2".into()), recording_ticket(&outcomes, "queued"));
-    };
+    proposals.push(publish("1".into()), recording_ticket(&outcomes, "in flight"));
+    proposals.try_start_batch(NODE, last_batch).unwrap();
+    proposals.push(publish("2".into()), recording_ticket(&outcomes, "queued"));
+    (proposals, outcomes)
+}
 
-    send_one_and_queue_one(&proposals);
+#[test]
+fn every_ticket_is_resolved_whatever_ends_the_wait() {
+    let (proposals, outcomes) = one_proposal_in_flight_and_one_queued();
     proposals.time_out(Instant::now() + PROPOSAL_TIMEOUT);
-    assert_eq!(take_resolved_names(), ["queued", "in flight"]);
+    assert_eq!(resolved_names(&outcomes), ["queued", "in flight"], "after a timeout");
 
-    send_one_and_queue_one(&proposals);
+    let (proposals, outcomes) = one_proposal_in_flight_and_one_queued();
     proposals.end_incarnation(1);
     proposals.refuse("starting again");
-    assert_eq!(take_resolved_names(), ["in flight", "queued"]);
+    assert_eq!(resolved_names(&outcomes), ["in flight", "queued"], "after the incarnation has ended");
 
-    proposals.accept();
-    send_one_and_queue_one(&proposals);
+    let (proposals, outcomes) = one_proposal_in_flight_and_one_queued();
     proposals.close("stopping");
-    assert_eq!(take_resolved_names(), ["queued", "in flight"]);
+    assert_eq!(resolved_names(&outcomes), ["queued", "in flight"], "after closing");
 
-    let (proposals, _) = started_proposals();
-    send_one_and_queue_one(&proposals);
+    let (proposals, outcomes) = one_proposal_in_flight_and_one_queued();
     drop(proposals);
-    assert_eq!(take_resolved_names().len(), 2);
+    assert_eq!(resolved_names(&outcomes).len(), 2, "after a drop");
 }
 
 #[test]
@@ -217,17 +222,16 @@ fn each_batch_in_flight_keeps_its_tickets_until_it_is_applied_or_its_incarnation
         let ticket = recording_ticket(&outcomes, &sequence.to_string());
         put_in_flight(&proposals, BatchId { incarnation: 1, sequence }, Vec::new(), vec![ticket])
     });
-    let resolved_sequences = || outcomes.lock().unwrap().iter().map(|outcome| &outcome[..1]).collect::<String>();
     proposals.complete_batch(&third, &BatchOutcome::Skipped(BatchSkipReason::TooEarly));
     proposals.complete_batch(&second, &BatchOutcome::Applied(Vec::new()));
     proposals.complete_batch(&second, &BatchOutcome::Skipped(BatchSkipReason::Repeated));
-    assert_eq!(resolved_sequences(), "2", "dropping the returned ticket has resolved it");
+    assert_eq!(resolved_names(&outcomes), ["2"], "dropping the returned ticket has resolved it");
     proposals.end_incarnation(1);
-    assert_eq!(resolved_sequences(), "234");
+    assert_eq!(resolved_names(&outcomes), ["2", "3", "4"]);
 }
 
 #[test]
-fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_supersedes_it() {
+fn a_reused_sequence_number_ends_the_incarnation() {
     let outcomes = TicketOutcomes::default();
     let (proposals, _) = started_proposals();
     let started = vec![Command::Started(Default::default())];
@@ -236,8 +240,13 @@ fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_superse
     // The batch is skipped as a duplicate although it was never applied, so another process has used its number.
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::Repeated)).is_empty());
     assert!(is_incarnation_over(&proposals), "it would be retried forever");
-    assert_eq!(outcomes.lock().unwrap().len(), 1);
+    assert_eq!(resolved_names(&outcomes), ["one"]);
+}
 
+#[test]
+fn only_a_live_incarnation_is_superseded_by_a_later_one() {
+    let (proposals, _) = started_proposals();
+    proposals.end_incarnation(1);
     proposals.begin_incarnation(2);
     assert!(!proposals.is_superseded_by(3), "incarnation 2 is not live yet");
     let batch = put_in_flight(&proposals, BatchId { incarnation: 2, sequence: 1 }, Vec::new(), Vec::new());
@@ -257,9 +266,9 @@ fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
     proposals.end_incarnation(4);
     assert!(outcomes.lock().unwrap().is_empty());
     let progress = *proposals.watch_batch_progress().borrow();
-    assert!(progress.over && progress.incarnation == 4);
+    assert!(progress.over && progress.incarnation == 4, "only the end of incarnation 4 is recorded");
     proposals.end_incarnation(5);
-    assert_eq!(outcomes.lock().unwrap().len(), 1);
+    assert_eq!(resolved_names(&outcomes), ["one"]);
     assert!(is_incarnation_over(&proposals));
 }
 
@@ -292,8 +301,8 @@ fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
     let ticket = recording_ticket(&outcomes, "one");
     put_in_flight(&proposals, BatchId { incarnation: 5, sequence: 2 }, vec![publish("1".into())], vec![ticket]);
     install_snapshot_after(BatchId { incarnation: 5, sequence: 2 });
-    assert!(is_incarnation_over(&proposals), "the skipped entries may have attached sessions");
-    assert_eq!(outcomes.lock().unwrap().len(), 2);
+    assert!(is_incarnation_over(&proposals), "it was live, and the skipped commands may have attached sessions to it");
+    assert_eq!(resolved_names(&outcomes), ["start", "one"]);
 }
 
 #[test]

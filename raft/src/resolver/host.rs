@@ -38,6 +38,12 @@ pub enum Remote {
     Unverified,
 }
 
+impl Remote {
+    fn dialable_addresses(self, state: &LookupState) -> &[SocketAddr] {
+        if self == Self::Unverified && state.is_unknown_name() { &[] } else { &state.addresses }
+    }
+}
+
 /// A blocking lookup of a name.
 pub(super) type LookupFunction = Arc<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
@@ -74,44 +80,54 @@ impl Host {
     /// pending lookup, because a failover depends on a quick refusal.
     pub async fn connect(&self, port: u16, remote: Remote) -> io::Result<TcpStream> {
         let lookup_began = self.begin_lookup();
-        let is_unverified = remote == Remote::Unverified;
         if let Some(began) = lookup_began {
-            let may_be_saved_address = is_unverified && !self.0.state.borrow().was_looked_up();
+            let may_be_saved_address = remote == Remote::Unverified && !self.0.state.borrow().was_looked_up();
             let head_start = if may_be_saved_address { SAVED_ADDRESS_HEAD_START } else { LOOKUP_HEAD_START };
             self.wait_for_lookup(began, head_start).await;
         }
+        self.dial_each_address(port, remote, lookup_began).await
+    }
 
-        // Each round dials one more address, then waits for an attempt to end, a lookup result or the attempt delay.
+    /// Each round dials one more address, then waits for an attempt to end, a lookup result or the attempt delay.
+    /// `lookup_began` identifies this connection's lookup, which may still add addresses.
+    async fn dial_each_address(
+        &self,
+        port: u16,
+        remote: Remote,
+        lookup_began: Option<Instant>,
+    ) -> io::Result<TcpStream> {
         let mut changes = self.0.state.subscribe();
         let mut dialed = Vec::new();
         let mut attempts = FuturesUnordered::new();
-        let mut last_error = None;
+        let mut dial_error = None;
         loop {
-            let (next, lookup_error) = {
+            let (next_address, lookup_error) = {
                 let state = changes.borrow_and_update();
-                let usable = if is_unverified && state.is_unknown_name() { &[][..] } else { &state.addresses };
-                let next = usable.iter().find(|address| !dialed.contains(*address)).copied();
+                let dialable = remote.dialable_addresses(&state);
+                let next_address = dialable.iter().find(|address| !dialed.contains(*address)).copied();
                 let has_lookup_ended = state.pending_since != lookup_began;
-                (next, if has_lookup_ended { state.error.clone() } else { None })
+                (next_address, if has_lookup_ended { state.error.clone() } else { None })
             };
-            if let Some(mut address) = next {
+            if let Some(mut address) = next_address {
                 dialed.push(address);
                 address.set_port(port);
                 attempts.push(TcpStream::connect(address));
             } else if attempts.is_empty() {
-                // Nothing is left to try. Without an error, the lookup is still pending and may bring an address.
-                let unresolved = |why| io::Error::other(format!("name resolution of {} fails ({why})", self.name()));
-                if let Some(error) = last_error.take().or_else(|| lookup_error.map(unresolved)) {
+                if let Some(error) = dial_error.take() {
                     return Err(error);
                 }
+                if let Some(why) = lookup_error {
+                    return Err(io::Error::other(format!("name resolution of {} fails ({why})", self.name())));
+                }
+                // There was no address to dial, but the pending lookup may still bring one.
             }
             tokio::select! {
                 Some(attempt) = attempts.next() => match attempt {
                     Ok(stream) => return Ok(stream),
-                    Err(error) => last_error = Some(error),
+                    Err(error) => dial_error = Some(error),
                 },
                 _ = changes.changed() => {}
-                () = sleep(CONNECTION_ATTEMPT_DELAY), if next.is_some() => {}
+                () = sleep(CONNECTION_ATTEMPT_DELAY), if next_address.is_some() => {}
             }
         }
     }
@@ -161,11 +177,11 @@ impl Host {
 
     pub(super) fn set_initial_addresses(&self, addresses: &[IpAddr]) {
         self.0.state.send_if_modified(|state| {
-            let is_first = state.addresses.is_empty();
-            if is_first {
+            let has_no_address = state.addresses.is_empty();
+            if has_no_address {
                 state.addresses = addresses.iter().map(|address| SocketAddr::new(*address, 0)).collect();
             }
-            is_first
+            has_no_address
         });
     }
 
@@ -202,15 +218,15 @@ impl Host {
     fn begin_lookup(&self) -> Option<Instant> {
         let lookup = self.0.lookup.clone()?;
         let now = Instant::now();
-        let mut already_pending = None;
+        let mut earlier_lookup_began = None;
         self.modify_without_notifying(|state| {
-            already_pending = state.pending_since;
-            if already_pending.is_none() {
+            earlier_lookup_began = state.pending_since;
+            if earlier_lookup_began.is_none() {
                 state.begin_lookup(now);
             }
         });
-        if already_pending.is_some() {
-            return already_pending;
+        if earlier_lookup_began.is_some() {
+            return earlier_lookup_began;
         }
         let name = self.name().to_owned();
         let state = self.0.state.clone();

@@ -345,6 +345,11 @@ mod tests {
                 assert!(sids.iter().all(|(sid, rooms)| rooms.contains(&name) == sids_in_room.contains(sid)));
             }
         }
+    }
+
+    #[test]
+    fn a_namespace_is_small_up_to_its_number_of_rows() {
+        let state = sample_state_with_sessions();
         // The namespace has 9 rows: 2 users with sessions, 3 rooms, 2 memberships and 2 entered rooms.
         assert!(state.is_namespace_small(&root_namespace(), 9) && !state.is_namespace_small(&root_namespace(), 8));
     }

@@ -37,8 +37,8 @@ pub const VOLATILE_BYTES_MAX: usize = 64 << 10;
 pub const BROADCAST_BYTES_MAX: usize = 24 << 20;
 /// Volatile frames are dropped while a peer's queue is larger than this.
 const VOLATILE_BACKLOG_BYTES_MAX: usize = 4 << 20;
-/// No frames are accepted while a peer's queue is larger than this.
-const BUS_BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// No frames are queued while a peer's queue is larger than this.
+const BROADCAST_BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Approximate memory that a frame takes in a queue, in addition to its bytes.
 const QUEUED_FRAME_OVERHEAD_BYTES: usize = 64;
 const BUS_REDIAL_DELAY: Duration = Duration::from_millis(250);
@@ -47,14 +47,14 @@ const BUS_SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Bus {
-    peers: Mutex<BTreeMap<NodeId, BusPeerQueue>>,
+    queues: Mutex<BTreeMap<NodeId, BusPeerQueue>>,
     dropped_frames: Arc<AtomicU64>,
 }
 
 struct BusPeerQueue {
     peer: Peer,
     /// Bounded by checking `backlog` first.
-    queue: mpsc::UnboundedSender<Bytes>,
+    frames: mpsc::UnboundedSender<Bytes>,
     backlog: Arc<BusBacklog>,
     _task: AbortOnDropHandle<()>,
 }
@@ -66,10 +66,24 @@ struct BusBacklog {
     is_unreachable: AtomicBool,
 }
 
+impl BusBacklog {
+    fn add(&self, frame: &Bytes) {
+        self.bytes.fetch_add(QUEUED_FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
+    }
+
+    fn remove(&self, frame: &Bytes) {
+        self.bytes.fetch_sub(QUEUED_FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
+    }
+
+    fn blocks_broadcasts(&self) -> bool {
+        self.bytes.load(Relaxed) > BROADCAST_BACKLOG_BYTES_MAX && !self.is_unreachable.load(Relaxed)
+    }
+}
+
 impl Bus {
     /// Sets the peers, ignoring this node. Unchanged peers keep their queue and connection.
     pub fn set_peers(&self, local: &Arc<LocalNode>, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
-        let mut queues = self.peers.lock();
+        let mut queues = self.queues.lock();
         let mut before = std::mem::take(&mut *queues);
         for (node, peer) in peers.into_iter().filter(|(node, _)| *node != local.node()) {
             let kept = before.remove(&node).filter(|old| old.peer == peer);
@@ -79,26 +93,23 @@ impl Bus {
 
     pub fn send_volatile(&self, to: Option<NodeId>, frame: &Bytes) -> Result<()> {
         check_frame_size(frame, VOLATILE_BYTES_MAX)?;
-        recipient_peers(&self.peers.lock(), to)
-            .for_each(|peer| self.queue_frame(peer, frame, VOLATILE_BACKLOG_BYTES_MAX));
+        recipient_queues(&self.queues.lock(), to)
+            .for_each(|queue| self.queue_or_drop(queue, frame, VOLATILE_BACKLOG_BYTES_MAX));
         Ok(())
     }
 
     pub fn broadcast(&self, to: Option<NodeId>, frame: &Bytes) -> Result<()> {
         check_frame_size(frame, BROADCAST_BYTES_MAX)?;
-        let peers = self.peers.lock();
-        let is_behind = |BusBacklog { bytes, is_unreachable }: &BusBacklog| {
-            bytes.load(Relaxed) > BUS_BACKLOG_BYTES_MAX && !is_unreachable.load(Relaxed)
-        };
-        if let Some(BusPeerQueue { peer, .. }) = recipient_peers(&peers, to).find(|peer| is_behind(&peer.backlog)) {
+        let queues = self.queues.lock();
+        if let Some(full) = recipient_queues(&queues, to).find(|queue| queue.backlog.blocks_broadcasts()) {
             let why = format!(
                 "{} MiB of earlier events are queued for node {}; send more slowly",
-                BUS_BACKLOG_BYTES_MAX >> 20,
-                peer.name
+                BROADCAST_BACKLOG_BYTES_MAX >> 20,
+                full.peer.name
             );
             return Err(Error::unavailable(why));
         }
-        recipient_peers(&peers, to).for_each(|peer| self.queue_frame(peer, frame, BUS_BACKLOG_BYTES_MAX));
+        recipient_queues(&queues, to).for_each(|queue| self.queue_or_drop(queue, frame, BROADCAST_BACKLOG_BYTES_MAX));
         Ok(())
     }
 
@@ -106,19 +117,18 @@ impl Bus {
         self.dropped_frames.load(Relaxed)
     }
 
-    /// Queues a frame, unless more than `max` bytes are already queued.
-    fn queue_frame(&self, peer: &BusPeerQueue, frame: &Bytes, max: usize) {
-        if peer.backlog.bytes.load(Relaxed) > max {
+    fn queue_or_drop(&self, queue: &BusPeerQueue, frame: &Bytes, backlog_bytes_max: usize) {
+        if queue.backlog.bytes.load(Relaxed) > backlog_bytes_max {
             self.dropped_frames.fetch_add(1, Relaxed);
             return;
         }
-        peer.backlog.bytes.fetch_add(QUEUED_FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
+        queue.backlog.add(frame);
         // This cannot fail, because the task lives as long as the queue.
-        _ = peer.queue.send(frame.clone());
+        _ = queue.frames.send(frame.clone());
     }
 
     fn spawn_sender(&self, local: Arc<LocalNode>, node: NodeId, peer: Peer) -> BusPeerQueue {
-        let (queue, frames) = mpsc::unbounded_channel();
+        let (sender, frames) = mpsc::unbounded_channel();
         let backlog = Arc::<BusBacklog>::default();
         let task = tokio::spawn(run_bus_sender(
             local,
@@ -128,13 +138,16 @@ impl Bus {
             backlog.clone(),
             self.dropped_frames.clone(),
         ));
-        BusPeerQueue { peer, queue, backlog, _task: AbortOnDropHandle::new(task) }
+        BusPeerQueue { peer, frames: sender, backlog, _task: AbortOnDropHandle::new(task) }
     }
 }
 
 /// The queue of `to`, or all queues if it is `None`.
-fn recipient_peers(peers: &BTreeMap<NodeId, BusPeerQueue>, to: Option<NodeId>) -> impl Iterator<Item = &BusPeerQueue> {
-    peers.iter().filter(move |(node, _)| to.is_none_or(|to| to == **node)).map(|(_, peer)| peer)
+fn recipient_queues(
+    queues: &BTreeMap<NodeId, BusPeerQueue>,
+    to: Option<NodeId>,
+) -> impl Iterator<Item = &BusPeerQueue> {
+    queues.iter().filter(move |(node, _)| to.is_none_or(|to| to == **node)).map(|(_, queue)| queue)
 }
 
 fn check_frame_size(frame: &Bytes, max: usize) -> Result<()> {
@@ -155,11 +168,9 @@ async fn run_bus_sender(
     backlog: Arc<BusBacklog>,
     dropped: Arc<AtomicU64>,
 ) {
-    let release_from_backlog =
-        |frame: &Bytes| _ = backlog.bytes.fetch_sub(QUEUED_FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
     let mut link: Option<Link> = None;
     while let Some(frame) = frames.recv().await {
-        release_from_backlog(&frame);
+        backlog.remove(&frame);
         let queued_before_attempt = frames.len();
         if link.as_ref().is_none_or(Link::is_closed) {
             let dialed = dial(&local, &addr, Lane::Bus, Some(node)).await;
@@ -175,7 +186,7 @@ async fn run_bus_sender(
             let mut lost = 1; // The frame that just failed.
             for _ in 0..queued_before_attempt {
                 let Ok(frame) = frames.try_recv() else { break };
-                release_from_backlog(&frame);
+                backlog.remove(&frame);
                 lost += 1;
             }
             dropped.fetch_add(lost, Relaxed);

@@ -51,7 +51,7 @@ const FRAMES_PER_FLUSH_MAX: usize = 64;
 #[derive(Clone)]
 pub(crate) struct FrameOutbox {
     queue: mpsc::Sender<QueuedFrame>,
-    capacity: Arc<Semaphore>,
+    free_bytes: Arc<Semaphore>,
 }
 
 pub(crate) struct QueuedFrame {
@@ -63,13 +63,13 @@ impl FrameOutbox {
     pub(crate) fn new() -> (Self, mpsc::Receiver<QueuedFrame>) {
         let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
         #[expect(clippy::disallowed_methods, reason = "only one authenticated peer can use up this semaphore")]
-        (Self { queue, capacity: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }, frames)
+        (Self { queue, free_bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }, frames)
     }
 
     /// Queues a frame, and waits for capacity if the queue is full (backpressure).
     pub(crate) async fn send(&self, frame: &Frame) -> Result<()> {
         let bytes = frame::encode(frame)?;
-        let permit = Arc::clone(&self.capacity).acquire_many_owned(outbox_permits_for_frame(&bytes)).await;
+        let permit = Arc::clone(&self.free_bytes).acquire_many_owned(outbox_permits_for_frame(&bytes)).await;
         let _permit = permit.expect("this semaphore is never closed");
         self.queue.send(QueuedFrame { bytes, _permit }).await.map_err(|_| link_closed_error())
     }
@@ -77,7 +77,7 @@ impl FrameOutbox {
     /// Queues a frame without waiting; false if the queue is full.
     pub(crate) fn try_send(&self, frame: &Frame) -> Result<bool> {
         let bytes = frame::encode(frame)?;
-        let Ok(_permit) = Arc::clone(&self.capacity).try_acquire_many_owned(outbox_permits_for_frame(&bytes)) else {
+        let Ok(_permit) = Arc::clone(&self.free_bytes).try_acquire_many_owned(outbox_permits_for_frame(&bytes)) else {
             return Ok(false);
         };
         Ok(self.queue.try_send(QueuedFrame { bytes, _permit }).is_ok())
@@ -123,8 +123,7 @@ pub struct Link {
     outbox: FrameOutbox,
     pending: Arc<Mutex<PendingRequests>>,
     closed: CancellationToken,
-    /// See [`Link::was_ended`].
-    ended: Arc<AtomicBool>,
+    has_reader_exited: Arc<AtomicBool>,
     _tasks: JoinSet<()>,
 }
 
@@ -142,24 +141,24 @@ impl Link {
             drop(close_on_exit);
         });
 
-        let ended = Arc::new(AtomicBool::new(false));
+        let has_reader_exited = Arc::new(AtomicBool::new(false));
         let close_on_exit = closed.clone().drop_guard();
         let reader_pending = Arc::clone(&pending);
-        let ended_flag = Arc::clone(&ended);
+        let reader_exit_flag = Arc::clone(&has_reader_exited);
         tasks.spawn(async move {
             if let Err(e) = dispatch_link_responses(read, &reader_pending).await {
                 tracing::debug!("a peer connection ended: {e}");
             }
-            ended_flag.store(true, Ordering::Release);
+            reader_exit_flag.store(true, Ordering::Release);
             drop(close_on_exit);
         });
-        Self { outbox, pending, closed, ended, _tasks: tasks }
+        Self { outbox, pending, closed, has_reader_exited, _tasks: tasks }
     }
 
     /// True if the other side, or the path to it, ended the connection. False if this side closed it because the other
     /// side was silent.
     pub fn was_ended(&self) -> bool {
-        self.ended.load(Ordering::Acquire)
+        self.has_reader_exited.load(Ordering::Acquire)
     }
 
     pub fn is_closed(&self) -> bool {
@@ -172,16 +171,16 @@ impl Link {
     /// `Unavailable` when the link is closed or full, or the request timed out; the outcome is then unknown. Otherwise
     /// the other side's error.
     pub async fn request(&self, body: Bytes, within: Duration) -> Result<Bytes> {
-        let pending = self.register_request()?;
-        let frame = Frame { id: pending.id, what: FrameBody::Request(body) };
-        pending.wait_after(self.outbox.send(&frame), within).await
+        let response = self.register_request()?;
+        let frame = Frame { id: response.id, what: FrameBody::Request(body) };
+        response.send_and_wait(self.outbox.send(&frame), within).await
     }
 
     /// Queues a request immediately, so that requests are sent in call order. `Unavailable` if the link is full.
     pub(crate) fn try_request(&self, body: Bytes) -> Result<PendingResponse> {
-        let pending = self.register_request()?;
-        if self.outbox.try_send(&Frame { id: pending.id, what: FrameBody::Request(body) })? {
-            Ok(pending)
+        let response = self.register_request()?;
+        if self.outbox.try_send(&Frame { id: response.id, what: FrameBody::Request(body) })? {
+            Ok(response)
         } else {
             Err(Error::unavailable("the connection is closed, or its queue is full"))
         }
@@ -222,10 +221,11 @@ pub(crate) struct PendingResponse {
 impl PendingResponse {
     /// Waits for at most `within`, with the errors of [`Link::request`].
     pub async fn wait(self, within: Duration) -> Result<Bytes> {
-        self.wait_after(async { Ok(()) }, within).await
+        let already_sent = async { Ok(()) };
+        self.send_and_wait(already_sent, within).await
     }
 
-    async fn wait_after(mut self, send: impl Future<Output = Result<()>>, within: Duration) -> Result<Bytes> {
+    async fn send_and_wait(mut self, send: impl Future<Output = Result<()>>, within: Duration) -> Result<Bytes> {
         let exchange = async {
             send.await?;
             (&mut self.response).await.map_err(|_| link_closed_error())
@@ -234,18 +234,17 @@ impl PendingResponse {
             outcome = timeout(within, exchange) => outcome,
             () = self.closed.cancelled() => return Err(link_closed_error()),
         };
-        match outcome {
-            Ok(Ok(FrameBody::Reply(body))) => Ok(body),
-            Ok(Ok(FrameBody::Failed(is_retryable, why))) => {
+        let Ok(response) = outcome else {
+            self.close_if_silent();
+            return Err(Error::unavailable(format!("no response within {within:?}")));
+        };
+        match response? {
+            FrameBody::Reply(body) => Ok(body),
+            FrameBody::Failed(is_retryable, why) => {
                 Err(if is_retryable { Error::Unavailable(why) } else { Error::Refused(why) })
             }
-            Ok(Ok(FrameBody::Request(_) | FrameBody::OneWay(_))) => {
+            FrameBody::Request(_) | FrameBody::OneWay(_) => {
                 Err(Error::refused("a request where a response was expected"))
-            }
-            Ok(Err(e)) => Err(e),
-            Err(_) => {
-                self.close_if_silent();
-                Err(Error::unavailable(format!("no response within {within:?}")))
             }
         }
     }

@@ -146,12 +146,12 @@ fn parse_secret_files(files: &[PathBuf], contents: &[FileReadResult]) -> Result<
 
 /// Reads the secret in a file. It is trimmed but not decoded, because released nodes compare it byte by byte.
 fn parse_secret_file(file: &Path, content: &FileReadResult) -> Result<Vec<u8>> {
-    let wrong =
+    let file_error =
         |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", redacted_path(file)));
-    let content = content.as_ref().map_err(|e| wrong(e))?;
+    let content = content.as_ref().map_err(|e| file_error(e))?;
     let secret = content.trim_ascii();
     match user_file::text(secret) {
-        Ok(text) if user_file::extract_bare_secret(&text).is_empty() => Err(wrong(&"it is empty")),
+        Ok(text) if user_file::extract_bare_secret(&text).is_empty() => Err(file_error(&"it is empty")),
         _ => Ok(secret.to_vec()),
     }
 }
@@ -215,6 +215,10 @@ mod tests {
     #[test]
     fn a_secret_is_never_printed() {
         assert!(!format!("{:?}", Secret::new("hunter2")).contains("hunter"));
+    }
+
+    #[test]
+    fn an_error_shows_a_real_path_but_not_a_secret_given_in_its_place() {
         for secret_instead_of_path in [
             "hunter2".repeat(5),
             format!("/{}/{0}", "hunter2".repeat(5)),
@@ -263,12 +267,14 @@ mod tests {
             format!("'{secret}'").into_bytes(),
             utf16(format!("{BYTE_ORDER_MARK}{secret}\r\n")),
         ] {
-            assert!(
-                secret_encodings(secret.as_bytes()).contains(&form)
-                    && secret_encodings(&form).contains(&secret.clone().into_bytes())
-            );
+            assert!(secret_encodings(secret.as_bytes()).contains(&form), "the bare secret accepts this form");
+            assert!(secret_encodings(&form).contains(&secret.clone().into_bytes()), "and vice versa");
             assert_eq!(secret_encodings(&form)[0], form, "the given encoding comes first");
         }
+    }
+
+    #[test]
+    fn a_guessable_part_of_a_secret_is_not_accepted() {
         let long_name_short_value = format!("{}: x", "n".repeat(40)).into_bytes();
         assert_eq!(secret_encodings(&long_name_short_value), [long_name_short_value.as_slice()], "x can be guessed");
         assert_eq!(secret_encodings(b""), [b""]);

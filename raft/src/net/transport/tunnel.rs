@@ -113,12 +113,14 @@ pub(in crate::net) async fn run_tunnel(
     let Ok((_registration, mut commands)) = tunnels.register(id, node, &here) else { return };
     loop {
         match copy_both_ways(there, &here, &mut commands).await {
-            Some(TunnelCommand::AwaitSuccessor) => {}
-            Some(TunnelCommand::Detach(for_successor)) => {
+            CopyOutcome::Drained(TunnelCommand::AwaitSuccessor) => {}
+            CopyOutcome::Drained(TunnelCommand::Detach(for_successor)) => {
                 _ = for_successor.send(here);
                 return;
             }
-            Some(TunnelCommand::Resume(_)) | None => return,
+            // Only a parked tunnel can be resumed, and this one was not.
+            CopyOutcome::Drained(TunnelCommand::Resume(_)) => return,
+            CopyOutcome::Closed => return,
         }
         // Parked: wait until the other node's successor reconnects, or the tunnel times out.
         let command = tokio::select! {
@@ -133,13 +135,17 @@ pub(in crate::net) async fn run_tunnel(
     }
 }
 
-/// Copies bytes in both directions over one connection. Returns the command that parked the tunnel, once both
-/// directions are drained, or `None` if the tunnel has closed.
+enum CopyOutcome {
+    Closed,
+    /// This command arrived, and both directions were then drained without losing a byte.
+    Drained(TunnelCommand),
+}
+
 async fn copy_both_ways(
     there: PeerStream,
     here: &ByteStream,
     commands: &mut mpsc::Receiver<TunnelCommand>,
-) -> Option<TunnelCommand> {
+) -> CopyOutcome {
     let (mut from_there, mut to_there) = there.into_split();
     let mut from_here = here;
     let mut to_here = here;
@@ -154,34 +160,38 @@ async fn copy_both_ways(
     // Copy until a command to park arrives, or one direction ends.
     let command = tokio::select! {
         biased;
-        Some(command) = commands.recv() => Some(command),
+        Some(command) = commands.recv() => command,
         _ = &mut outward => {
             _ = timeout(HALF_CLOSE_TIMEOUT, inward).await;
-            return None;
+            return CopyOutcome::Closed;
         }
-        // The other node may have closed in response to a command that arrived after the first branch was polled.
-        () = &mut inward => commands.try_recv().ok(),
-    };
-    let Some(command) = command else {
-        // An error means that the layers above have closed their end too.
-        _ = here.shutdown_write();
-        _ = timeout(HALF_CLOSE_TIMEOUT, outward).await;
-        return None;
+        () = &mut inward => {
+            // The other node also ends its stream when it parks. Our own command to park is queued before that, but
+            // possibly after the first branch was polled, so look again.
+            let Ok(command) = commands.try_recv() else {
+                _ = here.shutdown_write(); // Fails only if the layers above have closed too.
+                _ = timeout(HALF_CLOSE_TIMEOUT, outward).await;
+                return CopyOutcome::Closed;
+            };
+            command
+        }
     };
 
-    // The node that is not upgrading stops sending first. The other stops when it reads that end of stream.
-    if matches!(command, TunnelCommand::AwaitSuccessor) {
+    // The node that is not upgrading stops sending first. The upgrading node stops once it has read to the end.
+    let is_other_node_upgrading = matches!(command, TunnelCommand::AwaitSuccessor);
+    if is_other_node_upgrading {
         stop_outward.cancel();
     }
     // Drain without backpressure: the layers above may have stopped reading, and kernel buffers bound the rest.
     if let ByteStream::Pipe(pipe) = here {
         pipe.set_unlimited(true);
     }
-    let ((), sent) = join(inward.as_mut().inspect(|()| stop_outward.cancel()), outward).await;
+    let receive_rest_then_stop_sending = inward.as_mut().inspect(|()| stop_outward.cancel());
+    let ((), sent) = join(receive_rest_then_stop_sending, outward).await;
     if let ByteStream::Pipe(pipe) = here {
         pipe.set_unlimited(false);
     }
     let received_all = matches!(inward.take_output(), Some(Ok(_)));
     let stopped_cleanly = matches!(sent, Ok(StreamCopyEndReason::Stopped));
-    (received_all && stopped_cleanly).then_some(command)
+    if received_all && stopped_cleanly { CopyOutcome::Drained(command) } else { CopyOutcome::Closed }
 }

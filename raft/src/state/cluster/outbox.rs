@@ -70,9 +70,9 @@ impl State {
     /// nodes of level 14 apply the start differently.
     pub fn outbox_gap(&self) -> Option<EventId> {
         let gap = self.outbox.gap()?;
-        let is_restore = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == gap.position);
+        let is_from_restore = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == gap.position);
         let skipped_by_first_start = || self.skipped.iter().find(|range| range.start.0 == gap.position.0 + 1);
-        if is_restore && let Some(skipped) = skipped_by_first_start() {
+        if is_from_restore && let Some(skipped) = skipped_by_first_start() {
             return Some(EventId { position: skipped.end, index: 0 });
         }
         Some(gap)
@@ -121,16 +121,17 @@ impl State {
 
     /// Acknowledges events. It is idempotent, so a late command of an earlier sender does no harm.
     pub(in crate::state) fn ack_webhook(&mut self, last: EventId) -> Result<Reply, Refusal> {
-        self.delete_oldest_events(OUTBOX_DELETE_BATCH, |id, _| id <= last);
-        let acked_and_deleted = last.min(self.outbox.deleted);
-        self.outbox.acked = self.outbox.acked.max(acked_and_deleted);
+        self.remove_oldest_events_while(OUTBOX_DELETE_BATCH, |id, _| id <= last);
+        // Events beyond the batch limit are still stored, so they do not count as acknowledged yet.
+        let acked_and_removed = last.min(self.outbox.deleted);
+        self.outbox.acked = self.outbox.acked.max(acked_and_removed);
         self.store_outbox_record();
         Ok(Reply::Done)
     }
 
     /// Drops the oldest event, but only if it has this id, so that a late or repeated command drops nothing else.
     pub(in crate::state) fn skip_webhook_event(&mut self, id: EventId) -> Result<Reply, Refusal> {
-        if self.delete_oldest_events(1, |oldest, _| oldest == id) == 0 {
+        if self.remove_oldest_events_while(1, |oldest, _| oldest == id) == 0 {
             return Err(Refusal::NotFound);
         }
         self.store_outbox_record();
@@ -150,16 +151,16 @@ impl State {
         }
         let bytes_max = self.outbox.bytes_max();
         if self.outbox.bytes > bytes_max {
-            self.outbox.dropped +=
-                self.delete_oldest_events(OUTBOX_DELETE_BATCH + events.len(), |_, bytes| bytes > bytes_max);
+            let limit = OUTBOX_DELETE_BATCH + events.len();
+            self.outbox.dropped += self.remove_oldest_events_while(limit, |_, outbox_bytes| outbox_bytes > bytes_max);
         }
         if before != (self.outbox.events, self.outbox.dropped) {
             self.store_outbox_record();
         }
     }
 
-    /// Deletes up to `limit` events while `is_due` accepts the oldest id and the remaining bytes. Returns how many.
-    fn delete_oldest_events(&mut self, limit: usize, is_due: impl Fn(EventId, u64) -> bool) -> u64 {
+    /// Removes up to `limit` events while `is_due` accepts the oldest id and the outbox's size. Returns how many.
+    fn remove_oldest_events_while(&mut self, limit: usize, is_due: impl Fn(EventId, u64) -> bool) -> u64 {
         let mut due = Vec::new();
         let mut bytes = self.outbox.bytes;
         for (id, _, size) in self.outbox_rows().take(limit) {

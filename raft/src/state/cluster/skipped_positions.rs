@@ -32,7 +32,8 @@ fn position_at(now: Stamp) -> Position {
 /// time is counted too, because a clock that was once wrong leaves the positions ahead of the current clock.
 pub(super) fn position_after(last: Position, time: Stamp, now: Stamp) -> Position {
     let elapsed = now.saturating_sub(time).saturating_mul(POSITIONS_PER_MS);
-    Position(last.0.saturating_add(elapsed).min(SKIP_TARGET_MAX)).max(position_at(now)).max(last)
+    let by_elapsed_time = Position(last.0.saturating_add(elapsed).min(SKIP_TARGET_MAX));
+    by_elapsed_time.max(position_at(now)).max(last)
 }
 
 impl State {
@@ -40,9 +41,9 @@ impl State {
     pub(crate) fn cold_start_position(&self, now: Stamp) -> Position {
         // A restore has already counted the age of its data. Counting it again would put the positions ahead of the
         // clock, and thus above those of the next new cluster.
-        let is_restored = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == self.position);
-        let elapsed_since = if is_restored { now } else { self.time() };
-        position_after(self.position, elapsed_since, now)
+        let is_just_restored = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == self.position);
+        let count_age_from = if is_just_restored { now } else { self.time() };
+        position_after(self.position, count_age_from, now)
     }
 
     /// Moves a new cluster above all ids that an earlier cluster has given to the same backend.
@@ -85,9 +86,14 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Batch, Command};
+    use crate::{
+        command::{Batch, Command},
+        level::{self, Level},
+        state::{Outbox, Predecessor},
+    };
 
     const NOW: Stamp = POSITION_EPOCH + 1_000_000;
+    const NEXT_DAY: Stamp = NOW + 86_400_000;
 
     /// Applies a cold start and two more commands, and returns the positions of all three.
     fn cold_start(state: &mut State, stamp: Stamp) -> [Position; 3] {
@@ -117,33 +123,42 @@ mod tests {
         }
     }
 
+    fn new_cluster(level: Level, stamp: Stamp) -> State {
+        let mut state = State::default();
+        let commands = vec![Command::Started(Default::default()), Command::SetLevel(level)];
+        state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp, commands });
+        state
+    }
+
+    fn cluster_restored_on_next_day() -> State {
+        let mut state = new_cluster(level::KNOWN.max, NOW);
+        let is_over = false;
+        let predecessor = Predecessor::new("abc".to_owned(), state.position(), NOW, NEXT_DAY, is_over);
+        state.outbox = Outbox::with_gap_at(predecessor.skipped);
+        state.position = predecessor.skipped;
+        state.predecessors = vec![predecessor];
+        state
+    }
+
+    #[test]
+    fn a_new_cluster_skips_nothing_at_an_old_level() {
+        assert_eq!(new_cluster(level::PIPELINING, NOW).position(), Position(2), "it has applied two commands");
+    }
+
+    #[test]
+    fn the_webhook_gap_of_a_restore_reaches_up_to_the_first_start() {
+        let mut restored = cluster_restored_on_next_day();
+        let [start, ..] = cold_start(&mut restored, NEXT_DAY + 1);
+        assert_eq!(restored.outbox_gap().map(|gap| gap.position), Some(start));
+    }
+
     #[test]
     fn a_new_cluster_begins_above_an_earlier_one_that_was_restored() {
-        let new_cluster = |level, stamp| {
-            let mut state = State::default();
-            let commands = vec![Command::Started(Default::default()), Command::SetLevel(level)];
-            state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp, commands });
-            state
-        };
-        let newest_level = crate::level::KNOWN.max;
-        let at_old_level = new_cluster(crate::level::PIPELINING, NOW);
-        assert_eq!(at_old_level.position(), Position(2), "a new cluster skips nothing at this level");
+        let mut restored = cluster_restored_on_next_day();
+        cold_start(&mut restored, NEXT_DAY + 1);
+        let [.., last] = cold_start(&mut restored, NEXT_DAY + 2);
 
-        // Change a cluster as restoring its backup a day later would.
-        let mut restored = new_cluster(newest_level, NOW);
-        let next_day = NOW + 86_400_000;
-        let is_over = false;
-        let predecessor = crate::state::Predecessor::new("abc".to_owned(), restored.position(), NOW, next_day, is_over);
-        restored.outbox = crate::state::Outbox::with_gap_at(predecessor.skipped);
-        restored.position = predecessor.skipped;
-        restored.predecessors = vec![predecessor];
-
-        let [first, ..] = cold_start(&mut restored, next_day + 1);
-        let gap = restored.outbox_gap().map(|gap| gap.position);
-        assert_eq!(gap, Some(first), "the webhook's gap reaches up to the first start");
-        let [.., last] = cold_start(&mut restored, next_day + 2);
-
-        let new = new_cluster(newest_level, next_day + 3);
+        let new = new_cluster(level::KNOWN.max, NEXT_DAY + 3);
         assert!(new.position() > last && new.is_skipped_position(last));
     }
 

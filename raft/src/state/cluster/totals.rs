@@ -52,14 +52,14 @@ impl NameCount {
 
     /// Counts the names that appeared or disappeared. `changed` lists a key once per creation and once per deletion.
     fn update(&mut self, kv: &Kv, tables: &[u8], changed: &[KeyBytes]) {
-        let mut changes: BTreeMap<&[u8], Vec<u8>> = BTreeMap::new();
+        let mut changed_tables_by_name: BTreeMap<&[u8], Vec<u8>> = BTreeMap::new();
         for (table, name) in changed.iter().filter_map(|key| key.split_first()) {
             let is_backfilled = self.cursor.as_deref().is_none_or(|cursor| name <= cursor);
             if tables.contains(table) && is_backfilled {
-                changes.entry(name).or_default().push(*table);
+                changed_tables_by_name.entry(name).or_default().push(*table);
             }
         }
-        for (name, changed_tables) in changes {
+        for (name, changed_tables) in changed_tables_by_name {
             let exists = |table: &u8| kv.has(&row_key(*table, name));
             // Creations and deletions alternate, so an odd number of them has flipped the row's existence.
             let has_flipped = |table: &u8| changed_tables.iter().filter(|changed| *changed == table).count() % 2 == 1;

@@ -36,8 +36,8 @@ pub struct MidSummary {
 }
 
 struct DeletionBounds {
-    at_least: u64,
-    at_most: u64,
+    regardless_of_age: u64,
+    total_max: u64,
 }
 
 impl State {
@@ -57,16 +57,18 @@ impl State {
             self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)).filter(|record| self.is_in_mid_window(record.at))
         };
         let alias = if self.cluster_supports(level::SCOPED_MIDS) { alias } else { None };
-        let is_same = |record: &MidRecord| {
-            self.is_same_message_as_mid(record, ns, scope, message)
-                || alias.is_some_and(|alias| self.is_same_message_as_mid(record, ns, alias, message))
+        let is_retry_of = |record: &MidRecord| {
+            self.matches_recorded_hash(record, ns, scope, message)
+                || alias.is_some_and(|alias| self.matches_recorded_hash(record, ns, alias, message))
         };
         let stored_as = self.mid_in_namespace(ns, mid);
         match find(&stored_as) {
-            Some(record) if !is_same(&record) => Err(Refusal::MidReused),
-            // The first message may have been stored without its namespace, just before an upgrade.
-            None if stored_as != mid => Ok(find(mid).filter(is_same)),
-            record => Ok(record),
+            Some(record) if is_retry_of(&record) => Ok(Some(record)),
+            Some(_) => Err(Refusal::MidReused),
+            // The first message may have been stored without its namespace, just before an upgrade. Other content is
+            // not refused here, because the bare `mid` may belong to another namespace.
+            None if stored_as != mid => Ok(find(mid).filter(is_retry_of)),
+            None => Ok(None),
         }
     }
 
@@ -84,22 +86,15 @@ impl State {
         fnv1a_64_hash(ns, scope, message.text, self.cluster_supports(level::MESSAGE_FIELDS).then_some(message.fields))
     }
 
-    /// True if this is the message that was first sent with the `mid`. Fields are ignored if it was sent below level 3,
-    /// which dropped them, because the client may retry after the upgrade.
-    fn is_same_message_as_mid(
-        &self,
-        record: &MidRecord,
-        ns: &Namespace,
-        scope: &str,
-        message: &MessageContent,
-    ) -> bool {
+    /// A hash without fields matches too: they were dropped below level 3, and the client may retry after the upgrade.
+    fn matches_recorded_hash(&self, record: &MidRecord, ns: &Namespace, scope: &str, message: &MessageContent) -> bool {
         let hash_without_fields = || fnv1a_64_hash(ns, scope, message.text, None);
         record.content == self.message_hash(ns, scope, message) || record.content == hash_without_fields()
     }
 
     pub(super) fn store_mid(&mut self, user: &User, mid: &str, content: u64) {
         let mut summary = self.get_row::<MidSummary>(&keys::mid_summary_key(user)).unwrap_or_default();
-        self.evict_mids(user, &mut summary);
+        self.evict_mids_before_adding_one(user, &mut summary);
         // The same `mid` may still be stored although it has expired: if the time of day was set back, it can follow a
         // younger one in arrival order.
         if let Some(old) = self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)) {
@@ -120,10 +115,10 @@ impl State {
         self.put_new_row(keys::mid_order_key(user, self.position), &mid);
     }
 
-    fn evict_mids(&mut self, user: &User, summary: &mut MidSummary) {
-        let too_many = (summary.count + 1).saturating_sub(self.limits.mids_per_user);
-        if summary.count > 0 && (too_many > 0 || !self.is_in_mid_window(summary.oldest_at)) {
-            self.delete_oldest_mids(user, summary, DeletionBounds { at_least: too_many, at_most: u64::MAX });
+    fn evict_mids_before_adding_one(&mut self, user: &User, summary: &mut MidSummary) {
+        let excess = (summary.count + 1).saturating_sub(self.limits.mids_per_user);
+        if summary.count > 0 && (excess > 0 || !self.is_in_mid_window(summary.oldest_at)) {
+            self.delete_oldest_mids(user, summary, DeletionBounds { regardless_of_age: excess, total_max: u64::MAX });
         }
     }
 
@@ -138,7 +133,7 @@ impl State {
                 continue;
             }
             let before = summary.count;
-            self.delete_oldest_mids(user, &mut summary, DeletionBounds { at_least: 0, at_most: remaining });
+            self.delete_oldest_mids(user, &mut summary, DeletionBounds { regardless_of_age: 0, total_max: remaining });
             remaining -= before - summary.count;
             if summary.count == 0 {
                 self.kv.delete(&key);
@@ -151,20 +146,20 @@ impl State {
 
     /// Deletes the oldest `mid`s: `at_least` whatever their age, and then the expired ones, up to `at_most` in total.
     fn delete_oldest_mids(&mut self, user: &User, summary: &mut MidSummary, bounds: DeletionBounds) {
-        let mut forgotten = Vec::new();
+        let mut due = Vec::new();
         for (nth, (order_key, mid)) in (0..).zip(self.mids_in_arrival_order(user, summary.oldest)) {
             let record: MidRecord =
                 self.get_row(&keys::mid_row_key(user, &mid)).expect("each row of the order has its `mid`");
-            let is_due = nth < bounds.at_least || !self.is_in_mid_window(record.at);
-            if nth >= bounds.at_most || !is_due {
+            let is_due = nth < bounds.regardless_of_age || !self.is_in_mid_window(record.at);
+            if nth >= bounds.total_max || !is_due {
                 summary.oldest = record.position;
                 summary.oldest_at = record.at;
                 break;
             }
-            forgotten.push((order_key, mid));
+            due.push((order_key, mid));
         }
-        summary.count -= forgotten.len() as u64;
-        for (order_key, mid) in forgotten {
+        summary.count -= due.len() as u64;
+        for (order_key, mid) in due {
             self.kv.delete(&order_key);
             self.kv.delete(&keys::mid_row_key(user, &mid));
         }
@@ -173,7 +168,8 @@ impl State {
     pub(super) fn delete_all_mids(&mut self, user: &User) {
         let key = keys::mid_summary_key(user);
         if let Some(mut summary) = self.get_row::<MidSummary>(&key) {
-            self.delete_oldest_mids(user, &mut summary, DeletionBounds { at_least: u64::MAX, at_most: u64::MAX });
+            let all = DeletionBounds { regardless_of_age: u64::MAX, total_max: u64::MAX };
+            self.delete_oldest_mids(user, &mut summary, all);
             self.kv.delete(&key);
         }
     }

@@ -28,8 +28,9 @@ impl State {
         rooms: &[(Namespace, Room)],
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let mut remaining = ROOM_SWEEP_ENTRIES_MAX;
-        // Kept out of `effects` until the end, so that they do not advance the position of a deletion below.
+        let mut budget = ROOM_SWEEP_ENTRIES_MAX;
+        // Deleting a room takes a new position if `effects` is not empty. Expiries must not cause that, so they are
+        // appended only at the end.
         let mut expiries = Vec::new();
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
@@ -40,20 +41,20 @@ impl State {
                 state.is_past_history_ttl(entry.at) && Some(entry.position) != newest_to_keep
             };
 
-            let trimmed_history = self.sweep_history(ns, room, &mut record, &mut remaining, is_expired);
+            let trimmed_history = self.sweep_history(ns, room, &mut record, &mut budget, is_expired);
             if trimmed_history {
                 // Store the record now, because removing member events reads the new floor (the last trimmed position).
                 self.put_row(keys::room_row_key(ns, room), &record);
                 expiries.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });
             }
-            let trimmed_events = self.sweep_member_events(ns, room, &mut remaining, is_expired);
-            let trimmed_deletions = self.sweep_deletions(ns, room, &mut remaining, is_expired);
+            let trimmed_events = self.sweep_member_events(ns, room, &mut budget, is_expired);
+            let trimmed_deletions = self.sweep_deletions(ns, room, &mut budget, is_expired);
 
             if self.is_abandoned_conversation(ns, room, &record) {
                 self.advance_position_if_used_by(effects);
                 self.delete_room(ns, room, effects)?;
             } else if trimmed_history || trimmed_events || trimmed_deletions {
-                self.put_room(ns, room, &record);
+                self.put_room(ns, room, &record); // Deletes the room if it is empty.
             }
         }
         effects.append(&mut expiries);
@@ -66,17 +67,17 @@ impl State {
         ns: &Namespace,
         room: &Room,
         record: &mut RoomRecord,
-        remaining: &mut usize,
+        budget: &mut usize,
         is_expired: impl Fn(&Self, &EntryTrimInfo) -> bool,
     ) -> bool {
         let had_expired =
-            self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), remaining, is_expired);
-        if *remaining == 0 {
+            self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), budget, is_expired);
+        if *budget == 0 {
             return had_expired;
         }
         let Some(limits) = self.exceeded_size_limits(ns, room, record) else { return had_expired };
         self.move_member_events_out_of_history(ns, room, record);
-        self.trim_to_limits(ns, room, &mut record.trim_counters_mut(), limits, remaining);
+        self.trim_to_limits(ns, room, &mut record.trim_counters_mut(), limits, budget);
         true
     }
 
@@ -84,12 +85,12 @@ impl State {
         &mut self,
         ns: &Namespace,
         room: &Room,
-        remaining: &mut usize,
+        budget: &mut usize,
         is_expired: impl Fn(&Self, &EntryTrimInfo) -> bool,
     ) -> bool {
         let Some(mut counts) = self.member_event_counts(ns, room) else { return false };
         let had_expired =
-            self.remove_oldest_entries_while(ns, room, &mut counts.trim_counters_mut(), remaining, is_expired);
+            self.remove_oldest_entries_while(ns, room, &mut counts.trim_counters_mut(), budget, is_expired);
         if had_expired {
             self.put_row(keys::member_event_counts_key(ns, room), &counts);
         }
@@ -100,12 +101,12 @@ impl State {
         &mut self,
         ns: &Namespace,
         room: &Room,
-        remaining: &mut usize,
+        budget: &mut usize,
         is_expired: impl Fn(&Self, &EntryTrimInfo) -> bool,
     ) -> bool {
         let Some(mut counts) = self.room_change_counts(ns, room) else { return false };
         let had_expired =
-            self.remove_oldest_entries_while(ns, room, &mut counts.trim_counters_mut(), remaining, is_expired);
+            self.remove_oldest_entries_while(ns, room, &mut counts.trim_counters_mut(), budget, is_expired);
         if had_expired {
             self.put_room_change_counts(ns, room, &counts);
         }
@@ -120,8 +121,9 @@ impl State {
         room: &Room,
         record: &RoomRecord,
     ) -> Option<HistoryTrimLimits> {
-        let may_have_grown = record.bytes > self.limits.history_bytes && self.room_change_counts(ns, room).is_some();
-        let bytes_factor = if may_have_grown { 2 } else { 1 };
+        let may_have_grown_by_edits =
+            record.bytes > self.limits.history_bytes && self.room_change_counts(ns, room).is_some();
+        let bytes_factor = if may_have_grown_by_edits { 2 } else { 1 };
         let limits = self.history_trim_limits(Table::History).size_limits_only(bytes_factor);
         let is_exceeded = !limits.is_satisfied_by(&record.clone().trim_counters_mut());
         (is_exceeded && self.cluster_supports(level::BOUNDED_TRIM)).then_some(limits)
@@ -167,7 +169,7 @@ impl State {
             let Some((ns, room)) = keys::split_key_into_two_texts(&key[prefix.len()..]) else { continue };
             let (Some(ns), Some(room)) = (Namespace::new(ns), Room::new(room)) else { continue };
             let record: RoomRecord = decode_state_value_or_panic(&value);
-            if self.is_room_due_for_sweep(&ns, &room, &record, limits) {
+            if self.is_room_stale(&ns, &room, &record, limits) {
                 stale.push((ns.clone(), room.clone()));
             }
             last = Some((ns, room));
@@ -176,13 +178,7 @@ impl State {
         (stale, cursor)
     }
 
-    fn is_room_due_for_sweep(
-        &self,
-        ns: &Namespace,
-        room: &Room,
-        record: &RoomRecord,
-        limits: HistoryTrimLimits,
-    ) -> bool {
+    fn is_room_stale(&self, ns: &Namespace, room: &Room, record: &RoomRecord, limits: HistoryTrimLimits) -> bool {
         let has_expired = |entries: u64, oldest: Stamp| entries > 0 && limits.is_too_old(oldest);
         let has_expired_history =
             has_expired(record.entries, record.oldest) && !self.begins_with_kept_message(ns, room, record);

@@ -27,7 +27,7 @@ use crate::{
 /// Maximum number of member events that a room keeps, unless `history_size` is smaller.
 const MEMBER_EVENTS_PER_ROOM_MAX: u64 = 1000;
 /// Maximum number of deletions that a room keeps, unless `history_size` is larger.
-const TOMBSTONES_PER_ROOM_MAX: u64 = 1000;
+const DELETIONS_PER_ROOM_MAX: u64 = 1000;
 /// Maximum number of entries that one append trims, because a lowered limit may leave millions to trim.
 const APPEND_TRIM_ENTRIES_MAX: usize = 100;
 
@@ -116,9 +116,9 @@ impl State {
         budget: &mut usize,
     ) {
         while *budget > 0 && !limits.is_satisfied_by(list) {
-            let Some((oldest, next_at)) = self.pop_oldest_entry(ns, room, list) else { break };
+            let Some((oldest, next_oldest_at)) = self.pop_oldest_from_cache(ns, room, list) else { break };
             self.remove_oldest_entry(ns, room, list, &oldest);
-            *list.oldest = next_at;
+            *list.oldest = next_oldest_at;
             *budget -= 1;
         }
     }
@@ -141,7 +141,7 @@ impl State {
         for entry in &due {
             self.remove_oldest_entry(ns, room, list, entry);
         }
-        *list.oldest = untrimmed_room_entries(&self.kv, ns, room, list).next().map_or(0, |oldest| oldest.at);
+        *list.oldest = oldest_entry_time(&self.kv, ns, room, list);
         true
     }
 
@@ -149,7 +149,7 @@ impl State {
         let limits = &self.limits;
         let (entries, bytes) = match table {
             Table::MemberEvents => (limits.history_size.min(MEMBER_EVENTS_PER_ROOM_MAX), u64::MAX),
-            Table::Deletions => (limits.history_size.max(TOMBSTONES_PER_ROOM_MAX), u64::MAX),
+            Table::Deletions => (limits.history_size.max(DELETIONS_PER_ROOM_MAX), u64::MAX),
             _ => (limits.history_size, limits.history_bytes),
         };
         HistoryTrimLimits {
@@ -170,7 +170,7 @@ impl State {
         room: &Room,
         list: &mut HistoryTrimCounters,
         entry: &RoomEntry,
-        first: &mut Position,
+        scan_from: &mut Position,
     ) {
         self.kv.delete(&keys::room_entry_key(list.table, ns, room, entry.position));
         self.activity_cache.invalidate(ns, room);
@@ -180,10 +180,10 @@ impl State {
             self.delete_message_change_rows(ns, room, entry.position, RemovalCause::Deleted);
         }
         self.oldest_cache.invalidate(&keys::room_entries_key_prefix(list.table, ns, room));
-        let after = Position(first.0.saturating_sub(1)).max(*list.floor);
+        let after = Position(scan_from.0.saturating_sub(1)).max(*list.floor);
         let oldest = self.room_rows_after::<RoomEntry>(list.table, ns, room, after).next();
         if let Some(oldest) = oldest {
-            *first = oldest.position;
+            *scan_from = oldest.position;
             *list.oldest = oldest.at;
         } else {
             *list.oldest = 0;
@@ -217,7 +217,7 @@ impl State {
     ) {
         self.activity_cache.invalidate(ns, room);
         self.oldest_cache.invalidate(&keys::room_entries_key_prefix(list.table, ns, room));
-        *list.oldest = untrimmed_room_entries(&self.kv, ns, room, list).next().map_or(0, |oldest| oldest.at);
+        *list.oldest = oldest_entry_time(&self.kv, ns, room, list);
     }
 
     /// Removes the oldest entry; its position becomes the list's floor.
@@ -232,9 +232,9 @@ impl State {
         self.activity_cache.invalidate(ns, room);
         *list.entries -= 1;
         *list.bytes -= oldest.bytes;
-        let previous = std::mem::replace(list.floor, oldest.position);
+        let previous_floor = std::mem::replace(list.floor, oldest.position);
         if let Some(author) = &oldest.author {
-            self.record_trimmed_author(ns, room, previous, oldest.position, author);
+            self.record_trimmed_author(ns, room, previous_floor, oldest.position, author);
         }
         if oldest.is_changed {
             self.delete_message_change_rows(ns, room, oldest.position, RemovalCause::Trimmed);
@@ -245,8 +245,8 @@ impl State {
         }
     }
 
-    /// Takes the oldest entry from the cache, with the time of the next one; `None` if there are fewer than two.
-    fn pop_oldest_entry(
+    /// The oldest entry and the time of the next one; `None` if there are fewer than two. The entry's row stays.
+    fn pop_oldest_from_cache(
         &mut self,
         ns: &Namespace,
         room: &Room,
@@ -268,32 +268,38 @@ impl State {
         room: &Room,
         user: &User,
         from: Position,
-        last: Position,
+        last_leave: Position,
     ) {
-        self.kv.delete(&keys::leave_index_key(ns, room, last));
+        self.kv.delete(&keys::leave_index_key(ns, room, last_leave));
         let member_key = keys::room_member_key(ns, room, user);
-        let row = if self.kv.has(&member_key) { member_key } else { keys::former_member_key(ns, user, room) };
-        let Some(mut spans) = self.get_row::<MembershipSpans>(&row) else { return };
-        let is_dropped = |span: &MembershipSpan| span.left.is_some_and(|left| from <= left && left <= last);
-        // A span that is dropped by its own leave, at the current position, is no gap: the user's events record it.
+        let key = if self.kv.has(&member_key) { member_key } else { keys::former_member_key(ns, user, room) };
+        let Some(mut membership) = self.get_row::<MembershipSpans>(&key) else { return };
+        let should_drop = |span: &MembershipSpan| span.left.is_some_and(|left| from <= left && left <= last_leave);
+
+        // If the current command is the leave itself, the user's events record the span, and a replay stays possible.
         let is_in_user_events = from == self.position && self.cluster_supports(level::USER_EVENTS);
         if !is_in_user_events {
-            for span in spans.spans.iter().filter(|span| is_dropped(span)) {
-                spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, span));
+            for span in membership.spans.iter().filter(|span| should_drop(span)) {
+                membership.dropped = membership.dropped.max(self.span_replay_floor(ns, room, span));
             }
         }
-        spans.spans.retain(|span| !is_dropped(span));
-        if spans.spans.is_empty() {
-            self.kv.delete(&row);
-            // The user's sessions must still learn that a replay would be incomplete.
-            if self.has_sessions(ns, user) && spans.dropped > Position(0) {
-                let dropped = self.last_dropped_membership_end(ns, user).max(spans.dropped);
-                self.put_row(keys::dropped_spans_key(ns, user), &dropped);
-            }
-        } else {
-            self.put_row(row, &spans);
+        membership.spans.retain(|span| !should_drop(span));
+        if !membership.spans.is_empty() {
+            self.put_row(key, &membership);
+            return;
+        }
+
+        self.kv.delete(&key);
+        // `dropped` went with that row, but the user's sessions must still learn that a replay would be incomplete.
+        if self.has_sessions(ns, user) && membership.dropped > Position(0) {
+            let dropped = self.last_dropped_membership_end(ns, user).max(membership.dropped);
+            self.put_row(keys::dropped_spans_key(ns, user), &dropped);
         }
     }
+}
+
+fn oldest_entry_time(kv: &Kv, ns: &Namespace, room: &Room, list: &HistoryTrimCounters) -> Stamp {
+    untrimmed_room_entries(kv, ns, room, list).next().map_or(0, |oldest| oldest.at)
 }
 
 /// The entries of a list, oldest first. The scan starts at the floor, to avoid stepping over deleted rows.

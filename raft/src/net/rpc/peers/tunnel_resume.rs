@@ -24,7 +24,7 @@ use tokio::{
     sync::{AcquireError, Semaphore, SemaphorePermit},
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 use super::Peers;
 use crate::{
@@ -61,14 +61,32 @@ impl ResumeQueues {
         }
     }
 
-    /// Waits for a tunnel's turn. `request` and `response` complete when it qualifies for the respective queue.
-    async fn acquire(&self, request: impl Future, response: impl Future) -> Result<SemaphorePermit<'_>, AcquireError> {
+    /// Waits for a permit from any queue. Each future completes when the tunnel qualifies for the respective queue.
+    async fn acquire(
+        &self,
+        has_request: impl Future,
+        has_response: impl Future,
+    ) -> Result<SemaphorePermit<'_>, AcquireError> {
         tokio::select! {
             biased;
-            permit = async { request.await; self.requests.acquire().await } => permit,
-            permit = async { response.await; self.responses.acquire().await } => permit,
+            permit = async { has_request.await; self.requests.acquire().await } => permit,
+            permit = async { has_response.await; self.responses.acquire().await } => permit,
             permit = self.idle.acquire() => permit,
         }
+    }
+}
+
+/// A latch that is set once the other node reports that it has bytes to send through a tunnel.
+#[derive(Default)]
+struct RemoteTraffic(CancellationToken);
+
+impl RemoteTraffic {
+    fn set(&self) {
+        self.0.cancel();
+    }
+
+    fn wait(&self) -> WaitForCancellationFuture<'_> {
+        self.0.cancelled()
     }
 }
 
@@ -84,15 +102,15 @@ impl Peers {
     ) -> Vec<Error> {
         let queues = ResumeQueues::new();
         let remote_traffic: HashMap<_, _> =
-            tunnels.iter().map(|tunnel| (tunnel.id, CancellationToken::new())).collect();
+            tunnels.iter().map(|tunnel| (tunnel.id, RemoteTraffic::default())).collect();
         let waiting_nodes = addresses.iter().filter(|(node, _)| tunnels.iter().any(|tunnel| tunnel.node == **node));
-        let reports =
+        let read_reports =
             join_all(waiting_nodes.map(|(node, addr)| self.read_traffic_report(*node, addr, &remote_traffic)));
 
         let resume = async |tunnel: ParkedStream| {
             let addr = addresses.get(&tunnel.node).ok_or_else(|| Error::unavailable("its node is not a member"))?;
             let has_bytes_here = tunnel.end.readable();
-            let has_bytes_there = remote_traffic[&tunnel.id].cancelled();
+            let has_bytes_there = remote_traffic[&tunnel.id].wait();
             let _permit = if is_outbound(&tunnel.id) {
                 queues.acquire(has_bytes_here, has_bytes_there).await
             } else {
@@ -106,8 +124,8 @@ impl Peers {
         let open_idle_queue = idle_start.map(|()| queues.idle.add_permits(IDLE_RESUMES_MAX));
         tokio::select! {
             biased;
-            // Only drives the reports and the idle queue. Without a report, tunnels just lose priority.
-            never = join(reports, open_idle_queue).then(|_| pending()) => never,
+            // This branch never completes: it only drives both futures. If a report fails, tunnels just lose priority.
+            never = join(read_reports, open_idle_queue).then(|_| pending()) => never,
             errors = results.filter_map(|result| std::future::ready(result.err())).collect() => errors,
         }
     }
@@ -126,14 +144,14 @@ impl Peers {
         &self,
         node: NodeId,
         addr: &str,
-        traffic: &HashMap<TunnelId, CancellationToken>,
+        remote_traffic: &HashMap<TunnelId, RemoteTraffic>,
     ) -> Result<()> {
         let mut report = self.dial_resume(node, addr, &TRAFFIC_REPORT_ID).await?;
         let mut id = TunnelId::default();
         loop {
             report.read_exact(&mut id).await.map_err(Error::unavailable)?;
-            if let Some(token) = traffic.get(&id) {
-                token.cancel();
+            if let Some(traffic) = remote_traffic.get(&id) {
+                traffic.set();
             }
         }
     }

@@ -122,7 +122,7 @@ struct PeerUpgrade {
     /// When the successor last resumed a tunnel; initially `announced_at`.
     progress_at: Instant,
     /// Parked tunnels that have bytes to send, and are not reported yet.
-    unreported: Vec<TunnelId>,
+    unreported_traffic: Vec<TunnelId>,
 }
 
 struct OpenTlsTunnelEntry {
@@ -175,8 +175,8 @@ impl TunnelRegistry {
     pub(in crate::net) fn begin_parking(&self, keys: &HashSet<TunnelKey>) -> Vec<ParkingTunnel> {
         let open = self.open.lock();
         let detach = |(id, tunnel): (&TunnelId, &OpenTlsTunnelEntry)| {
-            let (successor, end) = oneshot::channel();
-            tunnel.commands.try_send(TunnelCommand::Detach(successor)).ok()?;
+            let (end_sender, end) = oneshot::channel();
+            tunnel.commands.try_send(TunnelCommand::Detach(end_sender)).ok()?;
             Some(ParkingTunnel { id: *id, node: tunnel.node, end })
         };
         open.iter().filter(|(_, tunnel)| keys.contains(&tunnel.key)).filter_map(detach).collect()
@@ -185,7 +185,8 @@ impl TunnelRegistry {
     /// Records that `node` is upgrading in place, and parks the given tunnels to it.
     pub(crate) fn park_for_upgrade(&self, node: NodeId, ids: &[TunnelId]) {
         let now = Instant::now();
-        self.upgrades.lock().insert(node, PeerUpgrade { announced_at: now, progress_at: now, unreported: Vec::new() });
+        let upgrade = PeerUpgrade { announced_at: now, progress_at: now, unreported_traffic: Vec::new() };
+        self.upgrades.lock().insert(node, upgrade);
         ids.iter().for_each(|id| self.send_command(node, id, TunnelCommand::AwaitSuccessor));
     }
 
@@ -197,31 +198,32 @@ impl TunnelRegistry {
     /// Records when a parked tunnel gets traffic on `here`. Returns when the tunnel has timed out.
     pub(super) async fn wait_while_parked(&self, node: NodeId, id: TunnelId, here: &ByteStream) {
         tokio::select! {
-            () = self.resume_timeout(node) => return,
+            () = self.wait_for_resume_timeout(node) => return,
             _ = here.readable() => {}
         }
-        self.with_upgrade(node, |upgrade| upgrade.unreported.push(id));
+        self.with_upgrade(node, |upgrade| upgrade.unreported_traffic.push(id));
         self.traffic.notify_waiters();
-        self.resume_timeout(node).await;
+        self.wait_for_resume_timeout(node).await;
     }
 
     /// Writes the id of each tunnel that waits for `node` and has traffic, until the successor closes the connection.
     pub(in crate::net) async fn report_traffic(&self, node: NodeId, mut successor: PeerStream) -> io::Result<()> {
         loop {
-            let traffic = self.traffic.notified();
-            let ids = self.with_upgrade(node, |upgrade| mem::take(&mut upgrade.unreported)).unwrap_or_default();
+            // Created before the ids are taken, so that no later id goes unnoticed.
+            let more_traffic = self.traffic.notified();
+            let ids = self.with_upgrade(node, |upgrade| mem::take(&mut upgrade.unreported_traffic)).unwrap_or_default();
             successor.write_all(ids.as_flattened()).await?;
             successor.flush().await?;
             tokio::select! {
-                () = traffic => {}
-                _ = successor.read_u8() => return Ok(()),
-                () = self.resume_timeout(node) => return Ok(()),
+                () = more_traffic => {}
+                _closed = successor.read_u8() => return Ok(()),
+                () = self.wait_for_resume_timeout(node) => return Ok(()),
             }
         }
     }
 
     /// Waits until the successor of `node` has made no progress for [`TUNNEL_RESUME_TIMEOUT`].
-    async fn resume_timeout(&self, node: NodeId) {
+    async fn wait_for_resume_timeout(&self, node: NodeId) {
         while let Some(deadline) = self.with_upgrade(node, |upgrade| upgrade.progress_at + TUNNEL_RESUME_TIMEOUT)
             && deadline > Instant::now()
         {
