@@ -1,4 +1,4 @@
-//! Proposals: how a command gets from any node into the log, in order and exactly once.
+//! Proposals: how a command gets from any node into the log, in order and exactly once, or is refused.
 //!
 //! ```text
 //! propose(command, ticket) ─▶ queue ─▶ batches in flight ─▶ leader ─▶ log ─▶ own apply ─▶ feed ─▶ ticket
@@ -56,7 +56,7 @@ struct InFlightBatch {
     is_committed: bool,
 }
 
-/// Progress of this node's own batches.
+/// The last of this node's batches that was applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OwnBatchProgress {
     pub incarnation: Incarnation,
@@ -72,6 +72,7 @@ pub struct Proposals {
     /// Oldest first.
     in_flight: Mutex<VecDeque<InFlightBatch>>,
     progress: watch::Sender<OwnBatchProgress>,
+    /// The incarnation that this process proposes in. It is ahead of `progress` until its start is applied.
     incarnation: AtomicU64,
     /// Level of the cluster. Commands of a higher level are refused.
     level: AtomicU16,
@@ -137,7 +138,6 @@ impl Proposals {
         receiver.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
     }
 
-    /// Number of commands waiting for the next batch.
     pub fn queued(&self) -> usize {
         self.queue.lock().len()
     }
@@ -197,7 +197,7 @@ impl Proposals {
         (!commands.is_empty()).then(|| self.start_batch(node, after.incarnation, after.sequence + 1, commands, tickets))
     }
 
-    /// Puts a batch in flight, behind the earlier ones of its incarnation. Any other batch is dropped.
+    /// Puts a batch in flight, behind the earlier ones of its incarnation. Any other batch in flight fails.
     pub fn start_batch(
         &self,
         node: u64,
@@ -249,7 +249,7 @@ impl Proposals {
         self.in_flight.lock().iter_mut().for_each(|flight| flight.is_committed = flight.sequence <= sequence);
     }
 
-    /// Age of the oldest uncommitted batch, if its proposals have already timed out.
+    /// Like `uncommitted_for`, but only once that batch's proposals have timed out.
     pub fn stuck_for(&self) -> Option<Duration> {
         self.uncommitted_for().filter(|time| *time >= PROPOSAL_TIMEOUT)
     }
@@ -259,7 +259,7 @@ impl Proposals {
         self.in_flight.lock().front().filter(|flight| !flight.is_committed).map(|flight| flight.started_at.elapsed())
     }
 
-    /// Records that apply has reached a batch of this node. Returns the tickets of its commands, in order.
+    /// Records that apply has reached a batch of this node. Returns its tickets in order, or none if it was skipped.
     pub fn complete_batch(&self, batch: &Batch, outcome: &BatchOutcome) -> Vec<Ticket> {
         match outcome {
             BatchOutcome::Applied(_) => {
@@ -271,8 +271,8 @@ impl Proposals {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
             }
-            // The batch in flight has not been applied yet, so another process must have used its sequence number: the
-            // data directory was restored from an older state.
+            // An applied batch is no longer in flight. This one still is, so another process must have used its
+            // sequence number: the data directory was restored from an older state.
             BatchOutcome::Skipped(BatchSkipReason::Repeated) if self.is_in_flight(batch) => {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
@@ -299,9 +299,10 @@ impl Proposals {
         progress.incarnation > 0 && progress.incarnation == self.incarnation() && !progress.over
     }
 
-    /// Continues from what an installed snapshot records about this node: its last batch, and whether it is `live`. The
-    /// snapshot lacks each command's outcome. A process that was live before it therefore ends its incarnation in any
-    /// case, because sessions that it does not know may be attached to it.
+    /// Continues from what an installed snapshot records about this node: its last batch, and whether it is `live`.
+    ///
+    /// A snapshot skips commands without reporting their outcomes. If this process was already live, they may have
+    /// attached sessions to it that it does not know, so it ends its incarnation even if the snapshot says it is live.
     pub fn resume_from_snapshot(&self, incarnation: Incarnation, sequence: u64, live: bool) {
         let was_live_before_snapshot = self.is_incarnation_live();
         let has_ended_in_log = !live;
@@ -312,7 +313,8 @@ impl Proposals {
         }
     }
 
-    /// Returns the tickets of the newest completed batch. Only a snapshot completes several, whose tickets all fail.
+    /// Takes the batches up to `progress` out of flight, and returns the tickets of the newest. Those of older ones
+    /// fail, but only a snapshot completes several batches at once.
     fn record_progress(&self, progress: OwnBatchProgress) -> Vec<Ticket> {
         let is_complete =
             |flight: &InFlightBatch| flight.incarnation == progress.incarnation && flight.sequence <= progress.sequence;

@@ -13,6 +13,7 @@ use crate::{
 
 const NODE: u64 = 9;
 
+/// Records each resolved ticket as "name: outcome", in the order of resolution.
 type TicketOutcomes = Arc<StdMutex<Vec<String>>>;
 
 fn recording_ticket(outcomes: &TicketOutcomes, name: &str) -> Ticket {
@@ -137,7 +138,6 @@ fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
     proposals.push(publish("early".into()), recording_ticket(&outcomes, "early"));
     assert!(outcomes.lock().unwrap()[0].starts_with("early: unavailable: the cluster is at level 0 until all"));
 
-    // A plain message needs only level 1.
     proposals.set_level(1);
     proposals.push(publish("in time".into()), recording_ticket(&outcomes, "in time"));
     assert_eq!(proposals.try_start_batch(NODE, last_batch).unwrap().commands, [publish("in time".into())]);

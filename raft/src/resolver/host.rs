@@ -20,8 +20,8 @@ use super::lookup_state::{LookupProblem, LookupState};
 /// How long a connection waits for a lookup even though the host has an address. A healthy name server responds within
 /// this time, so an address that now belongs to another machine is not dialed.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(20);
-/// The head start of the process's first lookup for a [`Remote::Unverified`]. It is long, because an address saved by
-/// an earlier process may be of any age.
+/// The longer wait for a [`Remote::Unverified`] before this process's first lookup ends, because an address saved by an
+/// earlier process may be of any age.
 const SAVED_ADDRESS_HEAD_START: Duration = Duration::from_secs(2);
 /// If an address does not respond within this time, the next is dialed in parallel, as in RFC 8305.
 const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);

@@ -136,7 +136,7 @@ impl State {
     }
 
     /// Counts the next `limit` rooms. Returns the number, and a cursor if there may be more. All counts here are
-    /// paginated like this, so that apply never waits for a whole count.
+    /// paginated like this.
     pub fn count_rooms(&self, ns: &Namespace, after: Option<&str>, limit: usize) -> (usize, Option<String>) {
         self.sum_over_row_page(&keys::rooms_key_prefix(ns), after, limit, |_, _| 1)
     }
@@ -248,7 +248,7 @@ impl State {
     }
 }
 
-/// Caches the number of sessions of some of a namespace's users, between counts. It takes a few megabytes when full.
+/// Caches each user's number of sessions between counts in one namespace. It takes a few megabytes when full.
 #[derive(Default)]
 pub struct SessionCounts(HashMap<String, usize>);
 
@@ -292,8 +292,7 @@ mod tests {
         count
     }
 
-    /// A state with two sessions of ann, one of bo, and one in another namespace. It includes joins, a leave, and a
-    /// room that only one session entered.
+    /// Sessions 1 and 2 are ann's, 3 is bo's, and 4 is in another namespace.
     fn sample_state_with_sessions() -> State {
         let other = Namespace::new("/other").expect("a name");
         let commands = vec![

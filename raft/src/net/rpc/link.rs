@@ -1,4 +1,4 @@
-//! A connection that multiplexes concurrent requests.
+//! A connection that multiplexes concurrent requests, and the bounded queue through which its frames are written.
 //!
 //! Each request has an id, its response carries the same id, and responses arrive in any order.
 //!
@@ -122,6 +122,7 @@ struct PendingRequests {
 pub struct Link {
     outbox: FrameOutbox,
     pending: Arc<Mutex<PendingRequests>>,
+    /// Cancelled when the reader or the writer exits, or the other side stays silent.
     closed: CancellationToken,
     has_reader_exited: Arc<AtomicBool>,
     _tasks: JoinSet<()>,

@@ -65,8 +65,8 @@ impl OnDemandLinkState {
             if !link.is_closed() {
                 return Ok(Arc::clone(link));
             }
-            // A recent close suggests that the node died. Raft's connections are always in use, so a close is noticed
-            // at once, but a call connection may have closed long ago.
+            // If the other side has just ended the link, its node may have died. Raft's links are always in use, so
+            // their end is noticed at once. A call link may have ended long ago, which proves nothing.
             if let Some(node) = target
                 && lane != Lane::Call
                 && link.was_ended()

@@ -144,7 +144,7 @@ fn parse_secret_files(files: &[PathBuf], contents: &[FileReadResult]) -> Result<
     files.iter().zip(contents).map(|(file, content)| parse_secret_file(file, content)).collect()
 }
 
-/// Reads the secret in a file. It is trimmed but not decoded, because released nodes compare it byte by byte.
+/// The secret is trimmed but not decoded, because released nodes compare it byte by byte.
 fn parse_secret_file(file: &Path, content: &FileReadResult) -> Result<Vec<u8>> {
     let file_error =
         |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", redacted_path(file)));
@@ -184,7 +184,8 @@ fn is_certificate_or_public_key(secret: &[u8]) -> bool {
 pub(in crate::net) fn secret_encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     let text = user_file::text(secret).unwrap_or_default();
     let value = user_file::extract_bare_secret(&text);
-    // Stripping quotes, a name or comments must not leave a guessable rest. A short secret may lose half its bytes.
+    // Stripping quotes, a name or comments must not leave a guessable value. If the secret is short to begin with, half
+    // of its bytes suffice.
     let length_min = SECRET_LENGTH_MIN.min(secret.len() / 2);
     if value.is_empty() || value.len() < length_min {
         return vec![secret.to_vec()];

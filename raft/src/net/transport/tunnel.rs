@@ -101,7 +101,7 @@ fn poll_read_chunk(from: Pin<&mut impl AsyncRead>, cx: &mut Context<'_>) -> Poll
     from.poll_read(cx, &mut buffer).map_ok(|()| buffer.filled().to_vec())
 }
 
-/// Copies bytes between `node` and the layers above until one of them closes.
+/// Copies bytes between `node` and the layers above until one of them closes, or this node upgrades in place.
 pub(in crate::net) async fn run_tunnel(
     tunnels: &TunnelRegistry,
     node: NodeId,
@@ -157,7 +157,6 @@ async fn copy_both_ways(
     });
     let mut inward = pin!(maybe_done(pump(&mut from_there, &mut to_here, &never_stop)));
 
-    // Copy until a command to park arrives, or one direction ends.
     let command = tokio::select! {
         biased;
         Some(command) = commands.recv() => command,

@@ -7,6 +7,9 @@
 //! - A restored or recovered cluster begins with a gap, because it lacks its predecessor's outbox.
 //! - An event is stored if any node subscribes to its type, so that rolling out new settings loses nothing.
 //! - One command deletes a bounded number of events. A cluster that never had a webhook or a predecessor has no row.
+//!
+//! An event may contain content that was deleted since. A compaction cannot erase that copy while the event is stored,
+//! so the outbox asks for another compaction when events leave.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -35,9 +38,9 @@ pub struct Outbox {
     pub deleted: EventId,
     /// Total number of dropped events.
     pub dropped: u64,
-    /// Position of the last deletion or edit while the outbox had events, which may contain the deleted content.
+    /// Position of the last deletion or edit of content while the outbox had events.
     pub last_deletion: Position,
-    /// True if such events were still here at the last compaction, which therefore could not erase it from disk.
+    /// True if an event from before `last_deletion` was still here at the last compaction.
     pub has_deferred_compaction: bool,
 }
 
@@ -65,9 +68,9 @@ impl State {
 
     /// The id that the webhook receives for the outbox's [gap](Outbox::gap).
     ///
-    /// A restore stores the gap at its own position, but the predecessor may have assigned ids until this cluster's
-    /// first start, which skipped further. The later position is substituted on reading, because storing it would make
-    /// nodes of level 14 apply the start differently.
+    /// A restore stores a gap that ends at its own position. The predecessor may have assigned ids after that, so this
+    /// cluster's first start skips further, and the gap is reported as ending there. That position is substituted on
+    /// reading, because storing it would make nodes of level 14 apply the start differently.
     pub fn outbox_gap(&self) -> Option<EventId> {
         let gap = self.outbox.gap()?;
         let is_from_restore = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == gap.position);
@@ -119,7 +122,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Acknowledges events. It is idempotent, so a late command of an earlier sender does no harm.
+    /// Acknowledges the events up to `last`. It is idempotent, so a late command of an earlier sender does no harm.
     pub(in crate::state) fn ack_webhook(&mut self, last: EventId) -> Result<Reply, Refusal> {
         self.remove_oldest_events_while(OUTBOX_DELETE_BATCH, |id, _| id <= last);
         // Events beyond the batch limit are still stored, so they do not count as acknowledged yet.
@@ -171,7 +174,6 @@ impl State {
             due.push(id);
         }
         if self.outbox.has_deferred_compaction && !due.is_empty() {
-            // The text that the last compaction had to keep may be leaving now, so another one is needed.
             self.record_uncompacted_deletion();
         }
         for id in &due {

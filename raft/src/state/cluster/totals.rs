@@ -80,6 +80,7 @@ impl NameCount {
             let rows = kv.scan_from(&[*table], Bound::Excluded(&row_key(*table, cursor)));
             names.extend(rows.take(BACKFILL_NAMES_PER_BATCH).map(|(key, _)| key[1..].to_vec()));
         }
+        // Only the smallest names count. Beyond them, one table's scan may have stopped short of another's.
         self.count += names.len().min(BACKFILL_NAMES_PER_BATCH) as u64;
         let last_of_full_step = names.into_iter().nth(BACKFILL_NAMES_PER_BATCH - 1);
         self.cursor = last_of_full_step;

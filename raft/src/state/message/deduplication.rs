@@ -2,8 +2,8 @@
 //! `mid` returns the position and time of the first message.
 //!
 //! Invariants: a user's `mid`s are deleted in arrival order, once they are older than the window or too many. The
-//! `Mids` and `MidOrder` tables always hold the same `mid`s. Old ones are deleted when the user's next `mid` arrives.
-//! Since level 2, the leader also scans for those of inactive users.
+//! `Mids` table (by `mid`) and the `MidOrder` table (by arrival) always hold the same `mid`s. Old ones are deleted when
+//! the user's next `mid` arrives. Since level 2, the leader also scans for those of inactive users.
 
 use std::{borrow::Cow, ops::Bound};
 
@@ -27,10 +27,10 @@ pub struct MidRecord {
     pub content: u64,
 }
 
+/// The number of one user's `mid`s, and the position and time of the oldest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MidSummary {
     pub count: u64,
-    /// Position and time of the oldest.
     pub oldest: Position,
     pub oldest_at: Stamp,
 }
@@ -41,9 +41,9 @@ struct DeletionBounds {
 }
 
 impl State {
-    /// Returns the first message with the same `mid`, if there was one within the window. `scope` names the
-    /// destination. A retry in a direct conversation may name either the room or the recipient, so `alias` is the other
-    /// scope.
+    /// Returns the first message with the same `mid` within the window, or `MidReused` if its content differs. `scope`
+    /// names the destination. A retry in a direct conversation may name either the room or the recipient, so `alias` is
+    /// the other scope.
     pub(in crate::state) fn find_message_by_mid(
         &self,
         ns: &Namespace,
@@ -144,7 +144,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Deletes the oldest `mid`s: `at_least` whatever their age, and then the expired ones, up to `at_most` in total.
+    /// Deletes the oldest `mid`s while they are expired or `bounds` demands it. The caller must store `summary`.
     fn delete_oldest_mids(&mut self, user: &User, summary: &mut MidSummary, bounds: DeletionBounds) {
         let mut due = Vec::new();
         for (nth, (order_key, mid)) in (0..).zip(self.mids_in_arrival_order(user, summary.oldest)) {

@@ -1,4 +1,5 @@
-//! The sweep, a command that trims idle rooms by age or to a lowered size limit. A room is deleted with its last entry.
+//! The sweep, a command that trims idle rooms by age or to a lowered size limit, and the scan that finds such rooms.
+//! A room is deleted with its last entry.
 //!
 //! Invariants since level 6:
 //! - A room keeps its newest message while it has a member, so that state stored in that message survives idle periods.
@@ -21,8 +22,7 @@ use crate::{
 const ROOM_SWEEP_ENTRIES_MAX: usize = 1000;
 
 impl State {
-    /// Trims rooms and deletes those left empty. After [`ROOM_SWEEP_ENTRIES_MAX`] entries, the rest is left to the next
-    /// sweep.
+    /// Trims rooms and deletes those left empty. Entries beyond [`ROOM_SWEEP_ENTRIES_MAX`] wait for the next sweep.
     pub(in crate::state) fn sweep_rooms(
         &mut self,
         rooms: &[(Namespace, Room)],

@@ -3,6 +3,9 @@
 //! Invariants: a list is complete above its *floor*, the position of its last trimmed entry. An append trims what
 //! exceeds the limits, but never the new entry, and since level 10 only a bounded number of entries. A sweep
 //! (`history_sweep`) trims the rest, and idle rooms.
+//!
+//! This module also inserts and removes entries in the middle of a list, and drops the membership span (from a join to
+//! a leave) that a removed leave event ended.
 
 use std::ops::Bound;
 
@@ -31,6 +34,7 @@ const DELETIONS_PER_ROOM_MAX: u64 = 1000;
 /// Maximum number of entries that one append trims, because a lowered limit may leave millions to trim.
 const APPEND_TRIM_ENTRIES_MAX: usize = 100;
 
+/// One list of a room: its table, and its counters, which are borrowed from a record that the caller must store.
 pub(in crate::state) struct HistoryTrimCounters<'a> {
     table: Table,
     entries: &'a mut u64,
@@ -162,8 +166,8 @@ impl State {
 
     /// Removes an entry from anywhere in a list. The floor stays, so a replay does not count the entry as missing.
     ///
-    /// The list has no entry below `first`, where the search for the new oldest entry starts. It is advanced, so that a
-    /// series of calls steps over each deleted row only once.
+    /// The search for the new oldest entry starts at `scan_from`, below which the list must have no entry. It is moved
+    /// to that entry, so that a series of calls steps over each deleted row only once.
     pub(super) fn remove_room_entry(
         &mut self,
         ns: &Namespace,
@@ -220,7 +224,7 @@ impl State {
         *list.oldest = oldest_entry_time(&self.kv, ns, room, list);
     }
 
-    /// Removes the oldest entry; its position becomes the list's floor.
+    /// The entry's position becomes the list's floor. The caller must update `list.oldest`.
     fn remove_oldest_entry(
         &mut self,
         ns: &Namespace,
@@ -239,7 +243,6 @@ impl State {
         if oldest.is_changed {
             self.delete_message_change_rows(ns, room, oldest.position, RemovalCause::Trimmed);
         }
-        // A membership span is dropped together with its leave event.
         if let Some(user) = &oldest.leaver {
             self.drop_ended_membership_spans(ns, room, user, Position(0), oldest.position);
         }
@@ -259,9 +262,9 @@ impl State {
         })
     }
 
-    /// Drops the user's membership spans (from a join to a leave) that ended in `from..=last`. One ended at `last`.
+    /// Drops the user's membership spans that ended in `from..=last_leave`.
     ///
-    /// A replay needs the spans, so this leaves a *gap*: `dropped` rises, and a replay from below it is refused.
+    /// A replay needs the spans, so their `dropped` position rises, and a replay from below it is refused.
     pub(in crate::state) fn drop_ended_membership_spans(
         &mut self,
         ns: &Namespace,

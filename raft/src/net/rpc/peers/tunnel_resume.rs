@@ -10,7 +10,7 @@
 //! | responses | the node that accepted the tunnel has bytes to send |
 //! | idle | all, once the caller has finished its own urgent work |
 //!
-//! The order affects only latency.
+//! Each other node reports which tunnels have bytes to send on its side. The order affects only latency.
 
 use std::{collections::HashMap, future::pending};
 
@@ -139,7 +139,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Cancels a tunnel's token, as a signal, when `node` reports bytes to send there. Returns only on error.
+    /// Sets the latch of each tunnel that `node` reports. Returns only on error.
     async fn read_traffic_report(
         &self,
         node: NodeId,

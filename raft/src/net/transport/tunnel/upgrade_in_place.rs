@@ -6,8 +6,8 @@
 //!
 //! ```text
 //! upgrading node                            waiting node
-//!   `ParkTunnels` with their ids     ──▶    stops reading its end, closes its direction
-//!   reads to the end, does the same  ◀─▶    reads to the end
+//!   `ParkTunnels` with their ids     ──▶    stops reading its local end, ends its TLS stream
+//!   reads to EOF, then does the same ◀─▶    reads to EOF
 //!   (the successor runs)
 //!   lane `Resume`, the id            ──▶    responds with one byte, and both copy bytes again
 //! ```
@@ -54,7 +54,7 @@ pub(in crate::net) const TRAFFIC_REPORT_ID: TunnelId = [0; 16];
 /// Id of a tunnel. Both nodes derive it from the keys of its first connection.
 pub type TunnelId = [u8; 16];
 
-/// Identifies a tunnel by the local and peer address of the connection that the layers above hold.
+/// The local and peer address of the socket that the layers above hold.
 pub type TunnelEnd = (SocketAddr, SocketAddr);
 
 /// A tunnel whose other node waits for this node's successor.
@@ -62,7 +62,7 @@ pub type TunnelEnd = (SocketAddr, SocketAddr);
 pub struct ParkedTunnel {
     pub id: TunnelId,
     pub node: NodeId,
-    /// The tunnel's end of the local connection. It has to stay open.
+    /// The copying task's end of the local connection, not the one that the layers above hold. It has to stay open.
     pub end: OwnedFd,
 }
 
@@ -81,7 +81,6 @@ pub(crate) enum TunnelKey {
 }
 
 impl TunnelKey {
-    /// The key for `stream`, which is the end that the layers above hold.
     pub fn of(stream: &ByteStream) -> io::Result<Self> {
         Ok(match stream {
             ByteStream::Tcp(tcp) => Self::Socket((tcp.local_addr()?, tcp.peer_addr()?)),
@@ -157,7 +156,7 @@ pub(in crate::net) fn tunnel_id(stream: &PeerStream) -> Result<TunnelId> {
 }
 
 impl TunnelRegistry {
-    /// Adds a tunnel whose bytes for the layers above are written to `here`.
+    /// Adds a tunnel. `here` is the copying task's end, so the tunnel's key is that of the opposite end.
     pub(super) fn register(
         &self,
         id: TunnelId,
@@ -171,7 +170,7 @@ impl TunnelRegistry {
         Ok((TunnelRegistration { registry: self, id }, received))
     }
 
-    /// Tells these tunnels to park, which each does once the other node has closed its direction.
+    /// On the upgrading node: tells these tunnels to park, which each does once the other node has ended its stream.
     pub(in crate::net) fn begin_parking(&self, keys: &HashSet<TunnelKey>) -> Vec<ParkingTunnel> {
         let open = self.open.lock();
         let detach = |(id, tunnel): (&TunnelId, &OpenTlsTunnelEntry)| {
@@ -182,7 +181,7 @@ impl TunnelRegistry {
         open.iter().filter(|(_, tunnel)| keys.contains(&tunnel.key)).filter_map(detach).collect()
     }
 
-    /// Records that `node` is upgrading in place, and parks the given tunnels to it.
+    /// On the waiting node: records that `node` is upgrading in place, and parks the given tunnels to it.
     pub(crate) fn park_for_upgrade(&self, node: NodeId, ids: &[TunnelId]) {
         let now = Instant::now();
         let upgrade = PeerUpgrade { announced_at: now, progress_at: now, unreported_traffic: Vec::new() };
@@ -195,7 +194,7 @@ impl TunnelRegistry {
         self.send_command(node, id, TunnelCommand::Resume(stream));
     }
 
-    /// Records when a parked tunnel gets traffic on `here`. Returns when the tunnel has timed out.
+    /// Returns when the parked tunnel times out. If `here` gets traffic before that, queues `id` for the next report.
     pub(super) async fn wait_while_parked(&self, node: NodeId, id: TunnelId, here: &ByteStream) {
         tokio::select! {
             () = self.wait_for_resume_timeout(node) => return,
