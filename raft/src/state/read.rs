@@ -213,31 +213,26 @@ impl State {
         kind: EntryKind,
     ) -> (Vec<RoomEntry>, bool) {
         // Read one entry beyond the limit from each table, to learn whether there are more.
-        let max = limit.saturating_add(1);
-        let page = |table| {
-            let rows = keys::room_entries_key_prefix(table, ns, room);
+        let read_limit = limit.saturating_add(1);
+        let is_wanted = |entry: &RoomEntry| kind == EntryKind::Any || entry.what.message().is_some();
+        let read_table = |table| -> Vec<RoomEntry> {
+            let prefix = keys::room_entries_key_prefix(table, ns, room);
             let end = keys::room_entry_key(table, ns, room, before.unwrap_or(Position(u64::MAX)));
-            let is_wanted = |entry: &RoomEntry| kind == EntryKind::Any || entry.what.message().is_some();
             if let Some(after) = after {
                 let start = keys::room_entry_key(table, ns, room, after);
-                let rows = self.kv.scan_from(&rows, Bound::Excluded(&start)).take_while(|(key, _)| **key < *end);
-                return rows
-                    .map(|(_, value)| decode_state_value_or_panic(&value))
-                    .filter(is_wanted)
-                    .take(max)
-                    .collect::<Vec<RoomEntry>>();
+                let rows = self.kv.scan_from(&prefix, Bound::Excluded(&start)).take_while(|(key, _)| **key < *end);
+                let oldest_first = rows.map(|(_, value)| decode_state_value_or_panic::<RoomEntry>(&value));
+                oldest_first.filter(is_wanted).take(read_limit).collect()
+            } else {
+                let rows = self.kv.scan_back(&prefix, &end);
+                let newest_first = rows.map(|(_, value)| decode_state_value_or_panic::<RoomEntry>(&value));
+                newest_first.filter(is_wanted).take(read_limit).collect()
             }
-            self.kv
-                .scan_back(&rows, &end)
-                .map(|(_, value)| decode_state_value_or_panic(&value))
-                .filter(is_wanted)
-                .take(max)
-                .collect()
         };
 
-        let mut entries = page(Table::History);
+        let mut entries = read_table(Table::History);
         if kind == EntryKind::Any {
-            entries.extend([Table::MemberEvents, Table::Deletions].into_iter().flat_map(page));
+            entries.extend([Table::MemberEvents, Table::Deletions].into_iter().flat_map(read_table));
         }
         entries.sort_unstable_by_key(|entry| entry.position);
         let more = entries.len() > limit;

@@ -27,11 +27,12 @@ impl State {
         let mut outcome = RecordImportOutcome::default();
         // A room's items follow it as `InRoom` records, and form one group with it.
         let mut groups = import.records.chunk_by(|_, next| matches!(next, ExportRecord::InRoom { .. })).peekable();
-        while outcome.refusal.is_none()
-            && let Some(group) = groups.next()
-        {
-            let is_whole = groups.peek().is_some() || !import.continues;
-            outcome.refusal = self.import_group(import, group, is_whole, &mut outcome, effects).err();
+        while let Some(group) = groups.next() {
+            let continues_in_next_command = groups.peek().is_none() && import.continues;
+            if let Err(refusal) = self.import_group(import, group, continues_in_next_command, &mut outcome, effects) {
+                outcome.refusal = Some(refusal);
+                break;
+            }
         }
         outcome
     }
@@ -42,7 +43,7 @@ impl State {
         &mut self,
         import: &RecordImport,
         group: &[ExportRecord],
-        is_whole: bool,
+        continues_in_next_command: bool,
         outcome: &mut RecordImportOutcome,
         effects: &mut Vec<Effect>,
     ) -> Result<(), RecordRefusal> {
@@ -56,7 +57,9 @@ impl State {
             }
             [ExportRecord::Room { ns, room, about }, items @ ..] => {
                 let is_new = self.room_origin(ns, room).is_none();
-                let began_in_previous_command = import.resumes && outcome.added.is_empty();
+                let is_first_group = outcome.added.is_empty();
+                let began_in_previous_command = is_first_group && import.resumes;
+                // The previous command gave the room an origin, so a room without one has been deleted since.
                 if is_new && began_in_previous_command {
                     return Err(RecordRefusal::Deleted);
                 }
@@ -66,11 +69,14 @@ impl State {
                     ExportRecord::InRoom { ns: item_ns, room: item_room, item }
                         if (item_ns, item_room) == (ns, room) =>
                     {
-                        writer.add(item).map(|is_added| outcome.added.push(is_added))
+                        let is_added = writer.add(item)?;
+                        outcome.added.push(is_added);
+                        Ok(())
                     }
                     _ => Err(RecordRefusal::NoRoom),
                 });
-                writer.finish(is_whole && result.is_ok());
+                let is_complete = result.is_ok() && !continues_in_next_command;
+                writer.finish(is_complete);
                 return result;
             }
             [ExportRecord::OfUser { ns, user, item }] => {
@@ -94,39 +100,51 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<bool, RecordRefusal> {
         match item {
-            UserItem::Grant(room)
-                if self.is_member_since_import(export, ns, user, room)
-                    && !self.operator_granted_rooms(ns, user).contains(room.as_str()) =>
-            {
-                return Ok(self.grant_membership(ns, user, room, effects).is_ok());
+            UserItem::Grant(room) => {
+                let needs_grant = self.is_member_since_import(export, ns, user, room)
+                    && !self.operator_granted_rooms(ns, user).contains(room.as_str());
+                Ok(needs_grant && self.grant_membership(ns, user, room, effects).is_ok())
             }
-            UserItem::ReadMark { room, message }
-                if self.is_member_since_import(export, ns, user, room)
-                    && self.read_mark(ns, user, room).is_none_or(|current| current < *message) =>
-            {
-                let mark = ReadMark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: *message };
-                self.move_read_mark(mark, effects);
-            }
-            UserItem::Block(other) if !self.blocked_users(ns, user).contains(other.as_str()) => {
-                let is_removal = false;
-                self.store_block(ns, user, other, is_removal, effects).map_err(|_| RecordRefusal::TooManyBlocks)?;
-                // The blocker leaves a conversation begun in this cluster. An imported one has the right members.
-                if let Some(room) = self.conversation_of(ns, user, other)
-                    && !self.is_member_since_import(export, ns, user, &room)
-                {
-                    self.advance_past_user_event();
-                    self.remove_member(ns, user, &room, effects);
+            UserItem::ReadMark { room, message } => {
+                let moves_mark = self.is_member_since_import(export, ns, user, room)
+                    && self.read_mark(ns, user, room).is_none_or(|current| current < *message);
+                if moves_mark {
+                    let mark = ReadMark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: *message };
+                    self.move_read_mark(mark, effects);
                 }
+                Ok(moves_mark)
             }
-            UserItem::Profile { info, seen }
-                if self.is_user_known_in_namespace(ns, user) && self.profile(ns, user).is_none() =>
-            {
-                self.put_row(
-                    keys::per_user_key(Table::Profiles, ns, user),
-                    &Profile { info: info.clone(), seen: *seen },
-                );
+            UserItem::Block(other) => self.import_block(export, ns, user, other, effects),
+            UserItem::Profile { info, seen } => {
+                let needs_profile = self.is_user_known_in_namespace(ns, user) && self.profile(ns, user).is_none();
+                if needs_profile {
+                    let profile = Profile { info: info.clone(), seen: *seen };
+                    self.put_row(keys::per_user_key(Table::Profiles, ns, user), &profile);
+                }
+                Ok(needs_profile)
             }
-            _ => return Ok(false),
+        }
+    }
+
+    fn import_block(
+        &mut self,
+        export: Position,
+        ns: &Namespace,
+        user: &User,
+        other: &User,
+        effects: &mut Vec<Effect>,
+    ) -> Result<bool, RecordRefusal> {
+        if self.blocked_users(ns, user).contains(other.as_str()) {
+            return Ok(false);
+        }
+        let is_removal = false;
+        self.store_block(ns, user, other, is_removal, effects).map_err(|_| RecordRefusal::TooManyBlocks)?;
+        // The blocker leaves a conversation begun in this cluster. An imported one has the right members.
+        if let Some(room) = self.conversation_of(ns, user, other)
+            && !self.is_member_since_import(export, ns, user, &room)
+        {
+            self.advance_past_user_event();
+            self.remove_member(ns, user, &room, effects);
         }
         Ok(true)
     }

@@ -27,7 +27,7 @@ use self::{
 };
 use super::{
     State,
-    message::read_marks::StoredReadMark,
+    message::{message_changes::RoomChanges, read_marks::StoredReadMark},
     room::{
         room_data::RoomData,
         room_membership::{MembershipSpan, MembershipSpans},
@@ -130,19 +130,23 @@ impl State {
         }
         let spans = self.membership_spans_since(session, offset).ok_or(ReplayRefusalReason::Trimmed)?;
         let mut user_events = self.user_events_after(session, offset, &spans).ok_or(ReplayRefusalReason::Trimmed)?;
-        let ends = access_ends(session, &spans, &user_events);
-        let received = self.session_receiving_ranges(session, spans, &user_events, offset, seam)?;
-        let replay = self.replay_ranges(session, &received, &ends, offset, seam, limit)?;
+        let access_ends = access_ends(session, &spans, &user_events);
+        let subscriptions = self.subscribed_ranges(session, spans, &user_events, offset, seam)?;
+        let budget = ReplayBudget { limit, entries: 0, bytes: 0 };
+        let builder = ReplayBuilder { state: self, session, offset, seam, budget, replay: Replay::default() };
+        let replay = builder.build(&subscriptions, &access_ends)?;
 
         user_events.retain(|event| event.position <= seam);
-        let accessible = received.iter().filter(|(room, _)| !ends.contains_key(room));
-        let still_received = accessible.filter_map(|(room, ranges)| Some((room, receives_since(ranges, seam)?)));
-        let room_data = still_received.clone().filter_map(|(room, since)| {
+        let still_subscribed = subscriptions
+            .iter()
+            .filter(|(room, _)| !access_ends.contains_key(room))
+            .filter_map(|(room, ranges)| Some((room, subscribed_since(ranges, seam)?)));
+        let changed_data = |(room, since): (&Room, Position)| {
             let data = self.room_data(&session.ns, room);
-            (since < data.changed && data.changed <= seam).then(|| (room.clone(), data))
-        });
-        let room_data = room_data.collect();
-        let members = self.member_notices(session, still_received, seam, with_receipts);
+            PositionRange { after: since, upto: seam }.contains(data.changed).then(|| (room.clone(), data))
+        };
+        let room_data = still_subscribed.clone().filter_map(changed_data).collect();
+        let members = self.member_notices(session, still_subscribed, seam, with_receipts);
         Ok((replay, ReplayNotices { user_events, members, room_data }))
     }
 
@@ -156,83 +160,17 @@ impl State {
         Some(self.room_change_counts(ns, room)?.trimmed_edit)
     }
 
-    fn replay_ranges(
-        &self,
-        session: &Session,
-        received: &BTreeMap<Room, Vec<PositionRange>>,
-        ends: &AccessEnds,
-        offset: Position,
-        seam: Position,
-        limit: ReplayLimit,
-    ) -> Result<Replay, ReplayRefusalReason> {
-        let mut budget = ReplayBudget { limit, entries: 0, bytes: 0 };
-        let mut replay = Replay::default();
-        let ns = &session.ns;
-        let mut changed_rooms = Vec::new();
-
-        // Messages, deletions and broadcasts must be complete, so they get the budget first.
-        for (room, ranges) in received {
-            let changes = self.room_change_counts(ns, room);
-            let access_end = ends.get(room);
-            let deletions_floor = changes.as_ref().map_or(Position(0), |changes| changes.floor);
-            let floor = self.last_trimmed_position(ns, room).max(deletions_floor);
-            for &PositionRange { after, upto } in ranges {
-                if floor > after {
-                    return Err(ReplayRefusalReason::Trimmed);
-                }
-                let not_imported = self.live_ranges(ns, room, after, upto).into_iter();
-                let messages = not_imported
-                    .flat_map(|(after, upto)| self.room_entries_in_range(Table::History, ns, room, after, upto));
-                let deletions =
-                    changes.is_some().then(|| self.room_entries_in_range(Table::Deletions, ns, room, after, upto));
-                for entry in messages.chain(deletions.into_iter().flatten()) {
-                    if access_end.is_some_and(|end| self.is_edited_after(ns, room, &entry, *end)) {
-                        continue;
-                    }
-                    budget.spend(1, entry.what.message().map_or(0, |content| content.bytes()))?;
-                    replay.entries.push((room.clone(), entry));
-                }
-            }
-            let still_receives = access_end.is_none() && receives_since(ranges, seam).is_some();
-            if still_receives && let Some(changes) = changes {
-                changed_rooms.push((room, ranges[0].after, changes));
-            }
-        }
-        self.replay_broadcasts(session, offset, seam, &mut budget, &mut replay)?;
-
-        // Edits, reactions and member events use what is left, and are omitted room by room.
-        for (room, after, record) in changed_rooms {
-            let range = PositionRange { after, upto: seam };
-            match self.replay_edits_and_reactions(ns, room, &record, range, &session.user, &mut budget) {
-                Some(changes) => {
-                    replay.changes.extend(changes.into_iter().map(|(at, change)| (room.clone(), at, change)))
-                }
-                None => replay.missed.push(room.clone()),
-            }
-        }
-        for (room, ranges) in received {
-            match self.member_events_in(session, room, offset, ranges, &mut budget) {
-                Some(events) => replay.entries.extend(events.into_iter().map(|entry| (room.clone(), entry))),
-                None => replay.untold.push(room.clone()),
-            }
-        }
-        replay.marks = self.read_marks_set_in_range(ns, &session.user, offset, seam);
-        replay.entries.sort_unstable_by_key(|(_, entry)| entry.position);
-        Ok(replay)
-    }
-
-    /// For each room, the position ranges where the session was subscribed.
-    fn session_receiving_ranges(
+    fn subscribed_ranges(
         &self,
         session: &Session,
         spans: Vec<(Room, MembershipSpans)>,
         user_events: &[UserEvent],
         offset: Position,
         seam: Position,
-    ) -> Result<BTreeMap<Room, Vec<PositionRange>>, ReplayRefusalReason> {
-        let mut received: BTreeMap<Room, Vec<PositionRange>> = BTreeMap::new();
-        for (room, spans) in spans {
-            if spans.dropped > offset {
+    ) -> Result<Subscriptions, ReplayRefusalReason> {
+        let mut subscriptions = Subscriptions::new();
+        for (room, membership) in spans {
+            if membership.dropped > offset {
                 return Err(ReplayRefusalReason::Trimmed);
             }
             // The join itself is included, because it tells the user's other sessions about the room.
@@ -240,66 +178,145 @@ impl State {
                 after: Position(span.joined.0.saturating_sub(1)),
                 upto: span.left.unwrap_or(seam),
             };
-            received.entry(room).or_default().extend(spans.spans.iter().map(range));
+            subscriptions.entry(room).or_default().extend(membership.spans.iter().map(range));
         }
         // Large rooms and conversations keep no ended spans, so those come from the user's leave events.
         for UserEvent { position: left, change } in user_events {
             let UserChange::Left { room, joined, last_message, is_room_deleted: false } = change else { continue };
             let room = room.name();
-            let from = Position(joined.0.saturating_sub(1)).max(offset);
-            let deletions = || self.room_entries_in_range(Table::Deletions, &session.ns, room, from, *left);
-            let has_missed_entries = *last_message > offset || deletions().next().is_some();
+            let after = Position(joined.0.saturating_sub(1)).max(offset);
+            let has_missed_entries = *last_message > offset
+                || self.room_entries_in_range(Table::Deletions, &session.ns, room, after, *left).next().is_some();
             if has_missed_entries {
-                received.entry(room.clone()).or_default().push(PositionRange { after: from, upto: *left });
+                subscriptions.entry(room.clone()).or_default().push(PositionRange { after, upto: *left });
             }
         }
         for silence in self.silenced_ranges(&session.sid) {
-            if let Some(ranges) = received.get_mut(&silence.room) {
+            if let Some(ranges) = subscriptions.get_mut(&silence.room) {
                 *ranges = ranges.iter().flat_map(|range| subtract_silenced_range(*range, &silence)).collect();
             }
         }
         for (room, entered) in &session.entered {
-            received.entry(room.clone()).or_default().push(PositionRange { after: *entered, upto: seam });
+            subscriptions.entry(room.clone()).or_default().push(PositionRange { after: *entered, upto: seam });
         }
         for (room, entered, exited) in &session.exited {
-            received.entry(room.clone()).or_default().push(PositionRange { after: *entered, upto: *exited });
+            subscriptions.entry(room.clone()).or_default().push(PositionRange { after: *entered, upto: *exited });
         }
-        for ranges in received.values_mut() {
+        for ranges in subscriptions.values_mut() {
             let clamped =
                 ranges.iter().map(|range| PositionRange { after: range.after.max(offset), upto: range.upto.min(seam) });
             *ranges = merge_ranges(clamped.collect());
         }
-        received.retain(|_, ranges| !ranges.is_empty());
-        Ok(received)
+        subscriptions.retain(|_, ranges| !ranges.is_empty());
+        Ok(subscriptions)
+    }
+}
+
+/// For each room, the ascending ranges between the offset and the seam where a session was subscribed to it.
+type Subscriptions = BTreeMap<Room, Vec<PositionRange>>;
+
+struct ReplayBuilder<'a> {
+    state: &'a State,
+    session: &'a Session,
+    offset: Position,
+    seam: Position,
+    budget: ReplayBudget,
+    replay: Replay,
+}
+
+impl ReplayBuilder<'_> {
+    fn build(mut self, subscriptions: &Subscriptions, access_ends: &AccessEnds) -> Result<Replay, ReplayRefusalReason> {
+        let Self { state, session, offset, seam, .. } = self;
+        let Session { ns, user, .. } = session;
+
+        // Messages, deletions and broadcasts must be complete, so they get the budget first.
+        let mut changed_rooms = Vec::new();
+        for (room, ranges) in subscriptions {
+            let changes = state.room_change_counts(ns, room);
+            let access_end = access_ends.get(room).copied();
+            self.add_messages_and_deletions(room, ranges, changes.as_ref(), access_end)?;
+            let is_still_subscribed = access_end.is_none() && subscribed_since(ranges, seam).is_some();
+            if is_still_subscribed && let Some(changes) = changes {
+                changed_rooms.push((room, changes, PositionRange { after: ranges[0].after, upto: seam }));
+            }
+        }
+        state.replay_broadcasts(session, offset, seam, &mut self.budget, &mut self.replay)?;
+
+        // Edits, reactions and member events use what is left, and are omitted room by room.
+        for (room, changes, range) in changed_rooms {
+            match state.replay_edits_and_reactions(ns, room, &changes, range, user, &mut self.budget) {
+                Some(edits_and_reactions) => {
+                    let with_room = edits_and_reactions.into_iter().map(|(at, change)| (room.clone(), at, change));
+                    self.replay.changes.extend(with_room);
+                }
+                None => self.replay.missed.push(room.clone()),
+            }
+        }
+        for (room, ranges) in subscriptions {
+            if let Some(events) = self.member_events(room, ranges)
+                && self.budget.try_spend(events.len())
+            {
+                self.replay.entries.extend(events.into_iter().map(|entry| (room.clone(), entry)));
+            } else {
+                self.replay.untold.push(room.clone());
+            }
+        }
+
+        self.replay.marks = state.read_marks_set_in_range(ns, user, offset, seam);
+        self.replay.entries.sort_unstable_by_key(|(_, entry)| entry.position);
+        Ok(self.replay)
     }
 
-    /// The member events of a room that the session should receive in these ranges; `None` if some may be missing or
-    /// there are too many to replay.
-    fn member_events_in(
-        &self,
-        session: &Session,
+    fn add_messages_and_deletions(
+        &mut self,
         room: &Room,
-        offset: Position,
         ranges: &[PositionRange],
-        budget: &mut ReplayBudget,
-    ) -> Option<Vec<RoomEntry>> {
-        let Some(floor) = self.member_events_floor(&session.ns, room) else { return Some(Vec::new()) };
+        changes: Option<&RoomChanges>,
+        access_end: Option<Position>,
+    ) -> Result<(), ReplayRefusalReason> {
+        let Self { state, session, .. } = *self;
+        let ns = &session.ns;
+        let may_have_deletions = changes.is_some();
+        let deletions_floor = changes.map_or(Position(0), |changes| changes.floor);
+        let floor = state.last_trimmed_position(ns, room).max(deletions_floor);
+        for &PositionRange { after, upto } in ranges {
+            if floor > after {
+                return Err(ReplayRefusalReason::Trimmed);
+            }
+            let not_imported = state.live_ranges(ns, room, after, upto).into_iter();
+            let messages = not_imported
+                .flat_map(|(after, upto)| state.room_entries_in_range(Table::History, ns, room, after, upto));
+            let deletions =
+                may_have_deletions.then(|| state.room_entries_in_range(Table::Deletions, ns, room, after, upto));
+            for entry in messages.chain(deletions.into_iter().flatten()) {
+                if access_end.is_some_and(|end| state.is_edited_after(ns, room, &entry, end)) {
+                    continue;
+                }
+                self.budget.spend(1, entry.what.message().map_or(0, |content| content.bytes()))?;
+                self.replay.entries.push((room.clone(), entry));
+            }
+        }
+        Ok(())
+    }
+
+    /// The member events of a room in these ranges; `None` if some may be missing.
+    fn member_events(&self, room: &Room, ranges: &[PositionRange]) -> Option<Vec<RoomEntry>> {
+        let Self { state, session, offset, .. } = *self;
+        let Session { ns, user, .. } = session;
+        let Some(floor) = state.member_events_floor(ns, room) else { return Some(Vec::new()) };
         if floor > offset {
             return None;
         }
         let end = ranges.last().map_or(offset, |range| range.upto);
-        let is_due = |at: Position| ranges.iter().any(|range| range.after < at && at <= range.upto);
-        let events = self.room_entries_in_range(Table::MemberEvents, &session.ns, room, offset, end);
-        let (due, others): (Vec<RoomEntry>, Vec<RoomEntry>) = events.partition(|entry| is_due(entry.position));
+        let (in_ranges, outside_ranges): (Vec<RoomEntry>, Vec<RoomEntry>) = state
+            .room_entries_in_range(Table::MemberEvents, ns, room, offset, end)
+            .partition(|entry| ranges.iter().any(|range| range.contains(entry.position)));
         // An event of this user outside its known membership spans shows that a span was dropped. The ranges alone
         // cannot show that, because they also exclude the periods when the session had silenced the room.
-        let is_known =
-            |at| self.membership_spans(&session.ns, &session.user, room).is_some_and(|spans| spans.contains(at));
-        let is_forgotten = others.iter().any(|entry| entry.user == session.user && !is_known(entry.position));
-        if is_forgotten {
-            return None;
-        }
-        budget.try_spend(due.len()).then_some(due)
+        let is_in_known_span = |at| state.membership_spans(ns, user, room).is_some_and(|spans| spans.contains(at));
+        let was_span_dropped =
+            outside_ranges.iter().any(|entry| entry.user == *user && !is_in_known_span(entry.position));
+        (!was_span_dropped).then_some(in_ranges)
     }
 }
 
@@ -310,8 +327,14 @@ struct PositionRange {
     upto: Position,
 }
 
-/// The start of the range that reaches the seam; `None` if the session no longer receives the room there.
-fn receives_since(ranges: &[PositionRange], seam: Position) -> Option<Position> {
+impl PositionRange {
+    fn contains(self, position: Position) -> bool {
+        self.after < position && position <= self.upto
+    }
+}
+
+/// The start of the range that reaches the seam; `None` if the session is no longer subscribed there.
+fn subscribed_since(ranges: &[PositionRange], seam: Position) -> Option<Position> {
     ranges.last().filter(|range| range.upto == seam).map(|range| range.after)
 }
 

@@ -213,12 +213,12 @@ impl State {
         self.put_session(&session);
         self.set_online(&session, effects);
 
-        let seated = self.push_seated_effect(&session, attachment, effects);
+        let reply = self.push_seated_effect(&session, attachment, effects);
         let rooms: Vec<String> = self.socket_rooms(&session.sid).into_keys().collect();
         if !rooms.is_empty() {
             effects.push(Effect::SocketRooms { sid: session.sid, rooms, joined: true });
         }
-        seated
+        reply
     }
 
     fn record_takeover(&mut self, sid: &Sid) -> Result<(), Refusal> {
@@ -313,7 +313,7 @@ impl State {
             self.kv.delete(&keys::per_user_key(Table::Blocks, &session.ns, &session.user));
             for room in self.rooms_of_user(&session.ns, &session.user) {
                 // Each leave needs a unique position, even if one command writes several.
-                self.position.0 += 1;
+                self.advance_to_unused_position();
                 self.remove_member(&session.ns, &session.user, &room, effects);
             }
         }

@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{
     command::{
-        ImportId, ImportOutcome, ImportRefusal, Namespace, Position, Reply, Room, RoomEntry, RoomImport,
-        RoomImportWithIds, Stamp,
+        ImportId, ImportOutcome, ImportRefusal, ImportedMessage, Namespace, Position, Reply, Room, RoomEntry,
+        RoomImport, RoomImportWithIds, Stamp,
     },
     keys::{self, Table},
     state::{
@@ -44,6 +44,15 @@ struct IdConflicts {
     changed: Vec<usize>,
     /// Number of messages with known content, but a new id.
     possible_duplicates: u64,
+}
+
+/// A room that the current command imports into. Its two records are stored once, after its last message.
+struct TargetRoom<'a> {
+    import: &'a RoomImport,
+    /// The state's position before the command added anything to this room.
+    start: Position,
+    record: RoomRecord,
+    imports: ImportRecord,
 }
 
 impl ImportRecord {
@@ -88,69 +97,85 @@ impl State {
         outcome: &mut ImportOutcome,
         conflicts: &mut IdConflicts,
     ) -> Result<(), ImportRefusal> {
-        let RoomImport { ns, room, total, messages } = import;
+        let RoomImport { ns, room, messages, .. } = import;
         if Conversation::is_generated_name(room) || self.conversation(ns, room).is_some() {
             return Err(ImportRefusal::Conversation);
         }
-        let mut record = self.room_record_or_new(ns, room);
-        let mut imports = self.import_record(ns, room);
-        let start = self.position;
-        let newest = self.entry_heads_newest_first(ns, room).next();
-        imports.latest = imports.latest.max(newest.as_ref().map_or(0, |newest| newest.at));
+        let mut target = TargetRoom {
+            import,
+            start: self.position,
+            record: self.room_record_or_new(ns, room),
+            imports: self.import_record(ns, room),
+        };
+        let newest_before_import = self.entry_heads_newest_first(ns, room).next();
+        if let Some(newest) = &newest_before_import {
+            target.imports.latest = target.imports.latest.max(newest.at);
+        }
         let mut known = KnownMessages::load(self, ns, room, ids.iter().flatten().copied());
         // If the room's first import has ids, no earlier message lacks one, so they need no backfill from the history.
-        let has_all_ids = imports.messages == 0 && !ids.is_empty();
+        let has_all_ids = target.imports.messages == 0 && !ids.is_empty();
 
         let result = messages.iter().enumerate().try_for_each(|(index, message)| {
             let id = ids.get(index).copied().flatten();
-            let recognition = known.recognize(self, message, id);
-            let Recognition::New { key, is_possible_duplicate } = recognition else {
-                if matches!(recognition, Recognition::Changed) {
+            match known.recognize(self, message, id) {
+                Recognition::Known => outcome.skipped += 1,
+                Recognition::Changed => {
                     let index_in_command = outcome.imported + outcome.skipped;
                     conflicts.changed.push(index_in_command as usize);
+                    outcome.skipped += 1;
                 }
-                outcome.skipped += 1;
-                return Ok(());
-            };
-
-            let position = Position(self.position.0 + 1);
-            let what = message.content().into();
-            let entry = RoomEntry { position, at: message.at, user: message.user.clone(), what };
-            let pending = total.saturating_sub(imports.messages).max(1);
-            self.check_retention(&record, &entry, pending)?;
-            let is_first_added = self.position == start;
-            if is_first_added {
-                // This scans the history. Left to the room's first join, it would scan all imported messages.
-                self.move_member_events_out_of_history(ns, room, &mut record);
+                Recognition::New { key, is_possible_duplicate } => {
+                    let is_out_of_order = message.at < target.imports.latest;
+                    self.append_imported_message(&mut target, message)?;
+                    known.insert(self, key, id);
+                    outcome.imported += 1;
+                    if is_out_of_order {
+                        outcome.out_of_order += 1;
+                    }
+                    if is_possible_duplicate {
+                        conflicts.possible_duplicates += 1;
+                    }
+                }
             }
-            self.position = position;
-            self.put_new_row(keys::room_entry_key(Table::History, ns, room, position), &entry);
-            record.trim_counters_mut().count_appended_entry(&entry);
-            known.insert(self, key, id);
-
-            outcome.imported += 1;
-            if is_possible_duplicate {
-                conflicts.possible_duplicates += 1;
-            }
-            if entry.at < imports.latest {
-                outcome.out_of_order += 1;
-            }
-            imports.messages += 1;
-            imports.latest = imports.latest.max(entry.at);
             Ok(())
         });
 
         // Messages that were added before a refusal stay, so their records are stored either way.
-        if self.position > start {
-            imports.add_range(start, self.position, newest.map(|head| head.position));
+        let has_added_messages = self.position > target.start;
+        if has_added_messages {
+            target.imports.add_range(target.start, self.position, newest_before_import.map(|head| head.position));
             if has_all_ids {
                 known.mark_ids_complete(self);
             }
-            self.put_row(keys::per_room_key(Table::Imports, ns, room), &imports);
-            self.put_room(ns, room, &record);
+            self.put_row(keys::per_room_key(Table::Imports, ns, room), &target.imports);
+            self.put_room(ns, room, &target.record);
         }
         known.flush(self);
         result
+    }
+
+    fn append_imported_message(
+        &mut self,
+        target: &mut TargetRoom,
+        message: &ImportedMessage,
+    ) -> Result<(), ImportRefusal> {
+        let RoomImport { ns, room, total, .. } = target.import;
+        let position = Position(self.position.0 + 1);
+        let entry = RoomEntry { position, at: message.at, user: message.user.clone(), what: message.content().into() };
+        let pending = total.saturating_sub(target.imports.messages).max(1);
+        self.check_retention(&target.record, &entry, pending)?;
+
+        let is_first_added = self.position == target.start;
+        if is_first_added {
+            // This scans the history. Left to the room's first join, it would scan all imported messages.
+            self.move_member_events_out_of_history(ns, room, &mut target.record);
+        }
+        self.position = position;
+        self.put_new_row(keys::room_entry_key(Table::History, ns, room, position), &entry);
+        target.record.trim_counters_mut().count_appended_entry(&entry);
+        target.imports.messages += 1;
+        target.imports.latest = target.imports.latest.max(entry.at);
+        Ok(())
     }
 
     /// Checks that the room can keep this entry without trimming anything. The import will add at least `pending`
@@ -182,21 +207,23 @@ impl State {
         upto: Position,
     ) -> Vec<(Position, Position)> {
         let mut live = Vec::new();
-        let empty_range_at_end = (upto, upto);
-        for (start, end) in self.import_record(ns, room).ranges.into_iter().chain([empty_range_at_end]) {
-            let live_end = start.min(upto);
-            if after < live_end {
-                live.push((after, live_end));
+        for (imported_after, imported_upto) in self.import_record(ns, room).ranges {
+            let live_upto = imported_after.min(upto);
+            if after < live_upto {
+                live.push((after, live_upto));
             }
-            after = after.max(end);
+            after = after.max(imported_upto);
+        }
+        if after < upto {
+            live.push((after, upto));
         }
         live
     }
 
     pub(in crate::state) fn delete_import_rows(&mut self, ns: &Namespace, room: &Room) {
-        let record = keys::per_room_key(Table::Imports, ns, room);
-        if self.kv.has(&record) {
-            self.kv.delete(&record);
+        let record_key = keys::per_room_key(Table::Imports, ns, room);
+        if self.kv.has(&record_key) {
+            self.kv.delete(&record_key);
             self.delete_import_keys(ns, room, usize::MAX);
         }
     }

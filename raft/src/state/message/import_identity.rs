@@ -56,13 +56,13 @@ pub(super) struct KnownMessages<'a> {
     keys: ImportKeys<'a>,
     /// The command's ids that the room has, including those just added. Ids are read at the start and written at the
     /// end, in sorted order, so that each page is written once.
-    ids: BTreeSet<SourceId>,
+    known_ids: BTreeSet<SourceId>,
 }
 
 impl<'a> KnownMessages<'a> {
     pub fn load(state: &mut State, ns: &'a Namespace, room: &'a Room, ids: impl Iterator<Item = ImportId>) -> Self {
         let mut keys = ImportKeys::new(ns, room);
-        let mut ids: BTreeSet<SourceId> = ids
+        let mut known_ids: BTreeSet<SourceId> = ids
             .flat_map(|id| match id {
                 ImportId::Given { id, alias, .. } => [Some(id), alias],
                 ImportId::InFields(id) => [Some(id), None],
@@ -70,31 +70,46 @@ impl<'a> KnownMessages<'a> {
             })
             .flatten()
             .collect();
-        ids.retain(|id| keys.contains(state, id_key(*id)));
-        Self { keys, ids }
+        known_ids.retain(|id| keys.contains(state, id_key(*id)));
+        Self { keys, known_ids }
     }
 
     /// Looks up a message. If the room has it, both its id and its content are recorded as known.
     pub fn recognize(&mut self, state: &mut State, message: &ImportedMessage, id: Option<ImportId>) -> Recognition {
         let key = ImportKey { at: message.at, digest: message.digest };
         let Some(ImportId::Given { id, repeat, alias }) = id else { return self.recognize_by_content(state, key) };
-        let key_of = |nth| if nth == repeat { key } else { content_key(message.at, &message.user, &message.text, nth) };
-        if !self.ids.contains(&id) {
-            // An unknown id may still belong to a message that was imported under its alias, or without this id.
-            let has_other_id = self.has_any(state, key, &[CLAIMED]);
-            let is_known_by_alias = has_other_id && alias.is_some_and(|alias| self.ids.contains(&alias));
-            if !is_known_by_alias {
-                let unclaimed = self.next_unclaimed(state, repeat, key_of);
-                let was_imported_without_id =
-                    self.claim(state, unclaimed) || self.keys.contains(state, candidate_key(message.at, id));
-                if !was_imported_without_id {
-                    return Recognition::New { key: unclaimed, is_possible_duplicate: has_other_id };
-                }
-            }
-            self.ids.insert(id);
+        let key_of_repeat =
+            |nth| if nth == repeat { key } else { content_key(message.at, &message.user, &message.text, nth) };
+        if self.known_ids.contains(&id) {
+            return self.compare_content_of_known_id(state, key, key_of_repeat);
         }
-        // The id is known, so compare the content. An earlier file may have given it another `repeat`, so try 0 too.
-        if self.has_any(state, key, &[CLAIMED, UNCLAIMED]) || self.has_any(state, key_of(0), &[CLAIMED, UNCLAIMED]) {
+
+        // An unknown id may still belong to a message that was imported under its alias, or without this id.
+        let is_claimed_by_other_id = self.has_any_kind(state, key, &[CLAIMED]);
+        let is_known_by_alias = is_claimed_by_other_id && alias.is_some_and(|alias| self.known_ids.contains(&alias));
+        if !is_known_by_alias {
+            let unclaimed = self.next_unclaimed(state, repeat, key_of_repeat);
+            let was_imported_without_id =
+                self.claim_if_present(state, unclaimed) || self.keys.contains(state, candidate_key(message.at, id));
+            if !was_imported_without_id {
+                return Recognition::New { key: unclaimed, is_possible_duplicate: is_claimed_by_other_id };
+            }
+        }
+        self.known_ids.insert(id);
+        self.compare_content_of_known_id(state, key, key_of_repeat)
+    }
+
+    /// Records the content as changed unless the room has it.
+    fn compare_content_of_known_id(
+        &mut self,
+        state: &mut State,
+        key: ImportKey,
+        key_of_repeat: impl Fn(u64) -> ImportKey,
+    ) -> Recognition {
+        // An earlier file may have given the message another `repeat`, so try 0 too.
+        let is_unchanged = self.has_any_kind(state, key, &[CLAIMED, UNCLAIMED])
+            || self.has_any_kind(state, key_of_repeat(0), &[CLAIMED, UNCLAIMED]);
+        if is_unchanged {
             return Recognition::Known;
         }
         self.keys.insert(state, masked(key, CHANGED));
@@ -104,7 +119,7 @@ impl<'a> KnownMessages<'a> {
     fn recognize_by_content(&mut self, state: &mut State, key: ImportKey) -> Recognition {
         let masks: &[u64] =
             if state.cluster_supports(level::IMPORT_IDS) { &[UNCLAIMED, CLAIMED, CHANGED] } else { &[UNCLAIMED] };
-        if self.has_any(state, key, masks) {
+        if self.has_any_kind(state, key, masks) {
             Recognition::Known
         } else {
             Recognition::New { key, is_possible_duplicate: false }
@@ -121,29 +136,32 @@ impl<'a> KnownMessages<'a> {
     }
 
     pub fn flush(mut self, state: &mut State) {
-        for id in self.ids {
+        for id in self.known_ids {
             self.keys.insert(state, id_key(id));
         }
         self.keys.flush(state);
     }
 
     fn backfill(&mut self, state: &mut State, entry: &RoomEntry, id: ImportId) {
-        // Skip a client's message that has the same field: only imported messages have a key with their time.
-        if let Some(content) = entry.what.message()
-            && self.keys.contains_time(state, entry.at)
-            && self.insert_id(state, entry.at, id)
-        {
-            let key_of = |nth| content_key(entry.at, &entry.user, content.text, nth);
+        let Some(content) = entry.what.message() else { return };
+        // A client's message may have the same id field, but only imported messages have a key with their time.
+        let is_imported = self.keys.contains_time(state, entry.at);
+        if !is_imported {
+            return;
+        }
+        let claims_content = self.insert_id(state, entry.at, id);
+        if claims_content {
+            let key_of_repeat = |nth| content_key(entry.at, &entry.user, content.text, nth);
             let first_repeat = 0;
-            let key = self.next_unclaimed(state, first_repeat, key_of);
-            self.claim(state, key);
+            let key = self.next_unclaimed(state, first_repeat, key_of_repeat);
+            self.claim_if_present(state, key);
         }
     }
 
     /// Records an id. Returns true if it claims its message, which a candidate or a repeated id does not.
     fn insert_id(&mut self, state: &mut State, at: Stamp, id: ImportId) -> bool {
         match id {
-            ImportId::Given { id, .. } | ImportId::InFields(id) => self.ids.insert(id),
+            ImportId::Given { id, .. } | ImportId::InFields(id) => self.known_ids.insert(id),
             ImportId::Candidate(id) => {
                 self.keys.insert(state, candidate_key(at, id));
                 false
@@ -151,11 +169,17 @@ impl<'a> KnownMessages<'a> {
         }
     }
 
-    /// The first unclaimed key among identical messages, starting at number `repeat`. Ids claim these keys in order, so
-    /// an exponential search finds it. Skipping a gap in the claims is possible, but loses no message.
-    fn next_unclaimed(&mut self, state: &mut State, repeat: u64, key_of: impl Fn(u64) -> ImportKey) -> ImportKey {
-        let key_at = |offset| key_of(repeat.wrapping_add(offset));
-        let mut is_claimed = |offset| self.has_any(state, key_at(offset), &[CLAIMED]);
+    /// The first unclaimed key among identical messages, from `first_repeat` on. Ids claim these keys in order, so an
+    /// exponential search finds it. The search may jump over a gap in the claims, but that loses no message.
+    fn next_unclaimed(
+        &mut self,
+        state: &mut State,
+        first_repeat: u64,
+        key_of_repeat: impl Fn(u64) -> ImportKey,
+    ) -> ImportKey {
+        let key_at = |offset| key_of_repeat(first_repeat.wrapping_add(offset));
+        let mut is_claimed = |offset| self.has_any_kind(state, key_at(offset), &[CLAIMED]);
+        // Double `high` until it is unclaimed, and then bisect `low..=high`.
         let mut low = 0;
         let mut high = 0;
         while high < u64::MAX && is_claimed(high) {
@@ -173,8 +197,8 @@ impl<'a> KnownMessages<'a> {
         key_at(high)
     }
 
-    /// Claims the message with this content key. Returns false if there is none.
-    fn claim(&mut self, state: &mut State, key: ImportKey) -> bool {
+    /// Returns false if no message without an id had this content.
+    fn claim_if_present(&mut self, state: &mut State, key: ImportKey) -> bool {
         let exists = self.keys.contains(state, key);
         if exists {
             self.keys.insert(state, masked(key, CLAIMED));
@@ -182,7 +206,7 @@ impl<'a> KnownMessages<'a> {
         exists
     }
 
-    fn has_any(&mut self, state: &mut State, key: ImportKey, masks: &[u64]) -> bool {
+    fn has_any_kind(&mut self, state: &mut State, key: ImportKey, masks: &[u64]) -> bool {
         masks.iter().any(|mask| self.keys.contains(state, masked(key, *mask)))
     }
 }

@@ -30,63 +30,81 @@ const LAST_BOUND: ImportKey = ImportKey { at: Stamp::MAX, digest: u64::MAX };
 pub(in crate::state) struct ImportKeys<'a> {
     ns: &'a Namespace,
     room: &'a Room,
-    /// The cached page is known to cover the keys from `lowest` to `bound`. `None` until a page is loaded.
-    lowest: Option<ImportKey>,
-    bound: ImportKey,
-    page: Vec<ImportKey>,
+    cached: Option<CachedPage>,
+}
+
+struct CachedPage {
+    /// The lowest key that is known to belong to this page. Pages do not store a lower bound.
+    lowest: ImportKey,
+    upper_bound: ImportKey,
+    keys: Vec<ImportKey>,
     is_dirty: bool,
+}
+
+impl CachedPage {
+    fn covers(&self, key: ImportKey) -> bool {
+        (self.lowest..=self.upper_bound).contains(&key)
+    }
 }
 
 impl<'a> ImportKeys<'a> {
     pub fn new(ns: &'a Namespace, room: &'a Room) -> Self {
-        Self { ns, room, lowest: None, bound: LAST_BOUND, page: Vec::new(), is_dirty: false }
+        Self { ns, room, cached: None }
     }
 
     pub fn contains(&mut self, state: &mut State, key: ImportKey) -> bool {
-        self.seek(state, key).is_ok()
+        self.load_page_of(state, key).keys.binary_search(&key).is_ok()
     }
 
     pub fn contains_time(&mut self, state: &mut State, at: Stamp) -> bool {
-        let (Ok(index) | Err(index)) = self.seek(state, ImportKey { at, digest: 0 });
-        self.page.get(index).is_some_and(|key| key.at == at)
+        let lowest_with_time = ImportKey { at, digest: 0 };
+        let page = self.load_page_of(state, lowest_with_time);
+        let (Ok(index) | Err(index)) = page.keys.binary_search(&lowest_with_time);
+        page.keys.get(index).is_some_and(|key| key.at == at)
     }
 
     pub fn insert(&mut self, state: &mut State, key: ImportKey) {
-        let Err(index) = self.seek(state, key) else { return };
-        self.page.insert(index, key);
-        self.is_dirty = true;
-        if self.page.len() == 2 * KEYS_PER_PAGE {
-            let lower: Vec<ImportKey> = self.page.drain(..KEYS_PER_PAGE).collect();
-            self.put_page(state, lower[KEYS_PER_PAGE - 1], &lower);
-            self.lowest = self.page.first().copied();
+        let page = self.load_page_of(state, key);
+        let Err(index) = page.keys.binary_search(&key) else { return };
+        page.keys.insert(index, key);
+        page.is_dirty = true;
+        if page.keys.len() == 2 * KEYS_PER_PAGE {
+            // The lower half becomes a new page, bounded by its last key. The upper half stays in the cache.
+            let lower_half: Vec<ImportKey> = page.keys.drain(..KEYS_PER_PAGE).collect();
+            page.lowest = page.keys[0];
+            state.put_import_key_page(self.ns, self.room, lower_half[KEYS_PER_PAGE - 1], &lower_half);
         }
     }
 
     /// Stores the cached page. Must be called after the last insert.
     pub fn flush(&mut self, state: &mut State) {
-        if self.is_dirty {
-            self.is_dirty = false;
-            self.put_page(state, self.bound, &self.page);
+        if let Some(page) = &mut self.cached
+            && page.is_dirty
+        {
+            page.is_dirty = false;
+            state.put_import_key_page(self.ns, self.room, page.upper_bound, &page.keys);
         }
     }
 
-    /// Loads the page that a key belongs to. Returns the key's index in it, or as `Err` where it would be inserted.
-    fn seek(&mut self, state: &mut State, key: ImportKey) -> Result<usize, usize> {
-        let is_in_cached_page = self.lowest.is_some_and(|lowest| lowest <= key && key <= self.bound);
-        if !is_in_cached_page {
+    /// Caches the page that a key belongs to. Any other cached page is flushed first.
+    fn load_page_of(&mut self, state: &mut State, key: ImportKey) -> &mut CachedPage {
+        if self.cached.as_ref().is_some_and(|page| !page.covers(key)) {
             self.flush(state);
-            (self.bound, self.page) = state.import_key_page(self.ns, self.room, key);
-            self.lowest = Some(self.page.first().map_or(key, |first| key.min(*first)));
+            self.cached = None;
         }
-        self.page.binary_search(&key)
-    }
-
-    fn put_page(&self, state: &mut State, bound: ImportKey, page: &[ImportKey]) {
-        state.put_row(keys::import_page_key(self.ns, self.room, bound.at, bound.digest), &(bound, page));
+        self.cached.get_or_insert_with(|| {
+            let (upper_bound, keys) = state.import_key_page(self.ns, self.room, key);
+            let lowest = keys.first().map_or(key, |first| key.min(*first));
+            CachedPage { lowest, upper_bound, keys, is_dirty: false }
+        })
     }
 }
 
 impl State {
+    fn put_import_key_page(&mut self, ns: &Namespace, room: &Room, upper_bound: ImportKey, page: &[ImportKey]) {
+        self.put_row(keys::import_page_key(ns, room, upper_bound.at, upper_bound.digest), &(upper_bound, page));
+    }
+
     pub(super) fn has_import_key(&self, ns: &Namespace, room: &Room, key: ImportKey) -> bool {
         let (_, page) = self.import_key_page(ns, room, key);
         page.contains(&key)

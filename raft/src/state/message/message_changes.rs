@@ -86,13 +86,13 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let old = self.message(ns, room, *message).ok_or(Refusal::NotFound)?;
-        let is_same = old.what.message().is_some_and(|old| old.text == text && old.fields == fields);
+        let is_same_content = old.what.message().is_some_and(|old| old.text == text && old.fields == fields);
         let revision_key = keys::room_entry_key(Table::EditRevisions, ns, room, *message);
-        let stored: Option<u64> = self.get_row(&revision_key);
-        if is_same && (revision.is_none() || *revision == stored) {
+        let stored_revision: Option<u64> = self.get_row(&revision_key);
+        if is_same_content && (revision.is_none() || *revision == stored_revision) {
             return Ok(reply_to_repeated_edit(&old));
         }
-        if let (Some(revision), Some(stored)) = (*revision, stored)
+        if let (Some(revision), Some(stored)) = (*revision, stored_revision)
             && revision <= stored
         {
             return Err(Refusal::StaleRevision(stored));
@@ -122,12 +122,13 @@ impl State {
         };
         let new = RoomEntry { what, ..old.clone() };
         let mut record = self.room_record_or_new(ns, room);
-        let bytes = record.bytes - history_entry_bytes(&old.what) + history_entry_bytes(&new.what);
+        let new_bytes = record.bytes - history_entry_bytes(&old.what) + history_entry_bytes(&new.what);
+        let grows_history = new_bytes > record.bytes;
         let bytes_max_with_edits = self.limits.history_bytes.saturating_mul(2);
-        if bytes > record.bytes && bytes > bytes_max_with_edits {
+        if grows_history && new_bytes > bytes_max_with_edits {
             return Err(Refusal::TooLarge);
         }
-        record.bytes = bytes;
+        record.bytes = new_bytes;
         self.put_row(keys::room_row_key(ns, room), &record);
         self.replace_history_entry(ns, room, &new);
 
@@ -150,18 +151,20 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_if_allowed(by, room, Action::Delete)?;
-        match self.message(&session.ns, room, message) {
-            Some(entry) if entry.user != session.user => Err(Refusal::NotAuthor),
-            Some(_) => self.delete_room_entries(&session.ns, room, &[message], effects),
-            None => match self.trimmed_message(&session.ns, room, message) {
-                Some(trimmed) if trimmed.is_written_by(&session.user) => {
-                    self.add_tombstone(&session.ns, room, message, effects);
-                    Ok(Reply::Done)
-                }
-                Some(_) => Err(Refusal::AuthorUnknown),
-                None => Ok(Reply::Done),
-            },
+        let ns = &session.ns;
+        if let Some(entry) = self.message(ns, room, message) {
+            if entry.user != session.user {
+                return Err(Refusal::NotAuthor);
+            }
+            return self.delete_room_entries(ns, room, &[message], effects);
         }
+        if let Some(trimmed) = self.trimmed_message(ns, room, message) {
+            if !trimmed.is_written_by(&session.user) {
+                return Err(Refusal::AuthorUnknown);
+            }
+            self.add_tombstone(ns, room, message, effects);
+        }
+        Ok(Reply::Done)
     }
 
     pub(super) fn add_tombstone(&mut self, ns: &Namespace, room: &Room, message: Position, effects: &mut Vec<Effect>) {

@@ -106,10 +106,11 @@ impl State {
     ) -> impl Iterator<Item = T> + use<'_, T> {
         let rows = keys::room_entries_key_prefix(table, ns, room);
         let start = keys::room_entry_key(table, ns, room, after);
-        // If sled was last merged at or before `after`, it has none of these rows. Leaving it out lets most replays
-        // read no leaf, however many rooms their sessions have.
-        let merged = self.kv.merged_position(&keys::meta_row_key("position"));
-        let scan = if merged.is_some_and(|merged| after >= decode_state_value_or_panic::<Position>(merged)) {
+        // If the last merge into sled was at or before `after`, none of these rows is in sled yet. Skipping sled lets
+        // most replays read no leaf, however many rooms their sessions have.
+        let last_merge = self.kv.merged_position(&keys::meta_row_key("position"));
+        let are_all_unmerged = last_merge.is_some_and(|row| after >= decode_state_value_or_panic::<Position>(row));
+        let scan = if are_all_unmerged {
             self.kv.scan_unmerged_from(&rows, Bound::Excluded(&start))
         } else {
             self.kv.scan_from(&rows, Bound::Excluded(&start))

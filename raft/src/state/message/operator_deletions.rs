@@ -7,7 +7,10 @@
 //! - A deletion does not count as a loss: it never makes a replay incomplete.
 //! - One command deletes only a bounded number of a room's or user's rows, because apply waits for it.
 
-use std::{collections::BTreeSet, ops::Bound};
+use std::{
+    collections::BTreeSet,
+    ops::{Bound, RangeInclusive},
+};
 
 use super::oldest_entry_cache::EntryTrimInfo;
 use crate::{
@@ -25,6 +28,7 @@ use crate::{
 
 /// Maximum number of rows that one command deletes from a room, or from a user's memberships or conversations.
 const DELETE_BATCH_ROWS: usize = 500;
+const LAST_ROOM_DELETION_ROW: &str = "room deleted";
 
 #[derive(Clone, Debug)]
 pub struct UserEntryScanCursor(KeyBytes);
@@ -43,16 +47,18 @@ impl State {
         self.put_row(keys::room_row_key(ns, room), &record);
         self.remember_who_has_written(ns, room);
 
-        let mut messages = 0;
-        let mut member_events = 0;
+        let mut deleted_messages = 0;
+        let mut deleted_member_events = 0;
+        // After each deletion, the list's oldest entry is looked up again. These cursors skip the rows deleted so far.
         let mut message_scan_from = Position(0);
         let mut event_scan_from = Position(0);
         for position in entries {
             if self.delete_message(ns, room, *position, &mut message_scan_from) {
-                if messages > 0 {
+                // The first tombstone takes the command's position, and each further one needs its own.
+                if deleted_messages > 0 {
                     self.advance_to_unused_position();
                 }
-                messages += 1;
+                deleted_messages += 1;
                 if self.cluster_supports(level::DELETIONS) {
                     self.add_tombstone(ns, room, *position, effects);
                 } else {
@@ -60,10 +66,10 @@ impl State {
                     self.append_room_entry(ns, room, &User::SERVER, tombstone, |_| {}, effects);
                 }
             } else if self.delete_member_event(ns, room, *position, &mut event_scan_from) {
-                member_events += 1;
+                deleted_member_events += 1;
             }
         }
-        if messages + member_events == 0 {
+        if deleted_messages + deleted_member_events == 0 {
             return Err(Refusal::NotFound);
         }
         // `put_room` deletes the room if nothing is left in it.
@@ -118,10 +124,11 @@ impl State {
         // A session's right to rejoin can outlive the room's record, and must be deleted even then.
         let rejoinable =
             self.sids_under_key_prefix(&keys::per_room_key(Table::RejoinRights, ns, room), DELETE_BATCH_ROWS);
-        let mut record = match self.room(ns, room) {
-            None if rejoinable.is_empty() => return Err(Refusal::NotFound),
-            record => record.unwrap_or_default(),
-        };
+        let record = self.room(ns, room);
+        if record.is_none() && rejoinable.is_empty() {
+            return Err(Refusal::NotFound);
+        }
+        let mut record = record.unwrap_or_default();
         self.move_member_events_out_of_history(ns, room, &mut record);
         let mut budget = DELETE_BATCH_ROWS - rejoinable.len();
         for sid in &rejoinable {
@@ -151,7 +158,7 @@ impl State {
         // Unlike `put_room`, this forgets how far the room was trimmed, because replays would see that as a loss.
         self.delete_room_records(ns, room);
         if self.cluster_supports(level::DELETIONS) {
-            self.put_row(keys::meta_row_key("room deleted"), &self.position.clone());
+            self.put_row(keys::meta_row_key(LAST_ROOM_DELETION_ROW), &self.position.clone());
         }
         Ok(Reply::Done)
     }
@@ -187,18 +194,20 @@ impl State {
     ) -> usize {
         let sids = self.sids_under_key_prefix(&keys::entered_sessions_key_prefix(ns, room), limit);
         let count = sids.len();
-        let mut notified = BTreeSet::new();
+        let mut notified_non_members = BTreeSet::new();
         for sid in sids {
             record.entered -= 1;
             self.kv.delete(&keys::entered_session_key(ns, room, &sid));
             let Some(mut session) = self.session(&sid) else { continue };
             session.entered.retain(|(entered, _)| entered != room);
             self.put_session(&session);
-            if !notified_members.contains(&session.user) {
-                self.store_user_event(ns, &session.user, UserChange::Removed { room: room.clone(), sid: Some(sid) });
-                if notified.insert(session.user.clone()) {
-                    effects.push(self.room_deleted_effect(ns, room, session.user));
-                }
+            if notified_members.contains(&session.user) {
+                continue;
+            }
+            // Each session gets a user event for its replay, but each user gets only one effect.
+            self.store_user_event(ns, &session.user, UserChange::Removed { room: room.clone(), sid: Some(sid) });
+            if notified_non_members.insert(session.user.clone()) {
+                effects.push(self.room_deleted_effect(ns, room, session.user));
             }
         }
         count
@@ -247,7 +256,7 @@ impl State {
     }
 
     pub(super) fn last_room_deletion_position(&self) -> Position {
-        self.get_row(&keys::meta_row_key("room deleted")).unwrap_or_default()
+        self.get_row(&keys::meta_row_key(LAST_ROOM_DELETION_ROW)).unwrap_or_default()
     }
 
     fn room_deleted_effect(&self, ns: &Namespace, room: &Room, user: User) -> Effect {
@@ -303,7 +312,7 @@ impl State {
         after: Option<&UserEntryScanCursor>,
         limit: usize,
     ) -> (Vec<(RoomName, RoomEntry)>, Option<UserEntryScanCursor>) {
-        self.scan_room_rows([Table::History, Table::MemberEvents], after, limit, |_, value| {
+        self.scan_room_rows(Table::History..=Table::MemberEvents, after, limit, |_, value| {
             Some(decode_state_value_or_panic::<RoomEntry>(value)).filter(|entry| entry.user == *user)
         })
     }
@@ -312,15 +321,18 @@ impl State {
     /// key must be the table's byte, followed by a namespace and a room.
     pub(super) fn scan_room_rows<T>(
         &self,
-        [first, last]: [Table; 2],
+        tables: RangeInclusive<Table>,
         after: Option<&UserEntryScanCursor>,
         limit: usize,
         find: impl Fn(&[u8], &[u8]) -> Option<T>,
     ) -> (Vec<(RoomName, T)>, Option<UserEntryScanCursor>) {
-        let first = [first as u8];
-        let from =
-            after.map_or(Bound::Included(&first[..]), |UserEntryScanCursor(key)| Bound::Excluded(key.as_slice()));
-        let rows = self.kv.scan_from(&[], from).take_while(|(key, _)| key[0] <= last as u8).take(limit);
+        let first_table = [*tables.start() as u8];
+        let last_table = *tables.end() as u8;
+        let from = match after {
+            Some(UserEntryScanCursor(key)) => Bound::Excluded(key.as_slice()),
+            None => Bound::Included(&first_table[..]),
+        };
+        let rows = self.kv.scan_from(&[], from).take_while(|(key, _)| key[0] <= last_table).take(limit);
         let mut items = Vec::new();
         let mut cursor = None;
         for (nth, (key, value)) in (1..).zip(rows) {
@@ -329,7 +341,9 @@ impl State {
             {
                 items.push((room, item));
             }
-            cursor = (nth == limit).then(|| UserEntryScanCursor(KeyBytes::from_slice(&key)));
+            if nth == limit {
+                cursor = Some(UserEntryScanCursor(KeyBytes::from_slice(&key)));
+            }
         }
         (items, cursor)
     }

@@ -317,8 +317,7 @@ impl State {
         after: Option<&UserEntryScanCursor>,
         limit: usize,
     ) -> (Vec<(RoomName, Position)>, Option<UserEntryScanCursor>) {
-        let first_and_last_table = [Table::MessageChanges; 2];
-        self.scan_room_rows(first_and_last_table, after, limit, |key, value| {
+        self.scan_room_rows(Table::MessageChanges..=Table::MessageChanges, after, limit, |key, value| {
             let message = keys::position_from_entry_key(key)?;
             let changes: MessageChanges = decode_state_value_or_panic(value);
             let has_reacted = !changes.emojis_of_user(user).is_empty();

@@ -26,19 +26,25 @@ impl State {
         let read_up_to: Vec<Position> = users.iter().map(|user| self.unread_floor(ns, user, room)).collect();
         let lowest = read_up_to.iter().copied().min().unwrap_or(upto);
         let mut counts = vec![Some(0); users.len()];
-        let mut unfinished: Vec<usize> = (0..users.len()).collect();
+        let mut unfinished_users: Vec<usize> = (0..users.len()).collect();
         for (scanned, head) in self.live_messages_newest_first(ns, room, lowest, upto).enumerate() {
             // A count is finished once the scan has reached the user's last read message, or the cap.
-            unfinished.retain(|&index| head.position > read_up_to[index] && counts[index] < Some(UNREAD_MAX));
-            if unfinished.is_empty() || scanned == UNREAD_SCAN_MESSAGES_MAX {
-                for &index in &unfinished {
+            unfinished_users.retain(|&index| {
+                head.position > read_up_to[index] && counts[index].is_some_and(|count| count < UNREAD_MAX)
+            });
+            if unfinished_users.is_empty() {
+                break;
+            }
+            if scanned == UNREAD_SCAN_MESSAGES_MAX {
+                for &index in &unfinished_users {
                     counts[index] = None;
                 }
                 break;
             }
-            for &index in &unfinished {
-                if *users[index] != head.user {
-                    counts[index] = counts[index].map(|count| count + 1);
+            for &index in &unfinished_users {
+                let is_own_message = *users[index] == head.user;
+                if !is_own_message && let Some(count) = &mut counts[index] {
+                    *count += 1;
                 }
             }
         }

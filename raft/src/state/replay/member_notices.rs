@@ -70,11 +70,12 @@ impl State {
         for room in &mut rooms {
             collector.add_visibility_change(room);
         }
-        let with_presence = rooms.iter().filter(|room| room.members <= self.limits.presence_limit);
-        collector.add_presence_changes(&with_presence.map(|room| (room.name.as_str(), *room)).collect());
+        let rooms_with_presence = rooms.iter().filter(|room| room.members <= self.limits.presence_limit);
+        let by_name: BTreeMap<&str, MissedRoom> = rooms_with_presence.map(|room| (room.name.as_str(), *room)).collect();
+        collector.add_presence_changes(&by_name);
         if with_receipts {
-            let small = rooms.into_iter().filter(|room| self.has_receipts(&session.ns, room.name));
-            collector.scan_members(small, NoticeCollector::add_receipt);
+            let rooms_with_receipts = rooms.into_iter().filter(|room| self.has_receipts(&session.ns, room.name));
+            collector.scan_members(rooms_with_receipts, NoticeCollector::add_receipt);
         }
         collector.notices
     }
@@ -95,17 +96,24 @@ impl NoticeCollector<'_> {
     /// Scans the shorter list: the namespace's presence changes (few after a short gap), or the rooms' members.
     fn add_presence_changes(&mut self, rooms: &BTreeMap<&str, MissedRoom>) {
         let state = self.state;
-        let Session { ns, user: own_user, .. } = self.session;
+        let ns = &self.session.ns;
         let Some(since) = rooms.values().map(|room| room.since).min() else { return };
         let member_rows = rooms.values().map(|room| room.members).sum::<u64>().min(MEMBER_SCAN_ROWS) as usize;
         let changes: Vec<(Position, User)> = state.presence_changes_after(ns, since).take(member_rows + 1).collect();
-        if changes.len() > member_rows {
-            return self.scan_members(rooms.values().copied(), |collector, room, user| {
+        if changes.len() <= member_rows {
+            self.add_presence_in_shared_rooms(&changes, rooms);
+        } else {
+            self.scan_members(rooms.values().copied(), |collector, room, user| {
                 if let Some(at) = state.last_presence_change(ns, user) {
                     collector.add_presence(room, user, at);
                 }
             });
         }
+    }
+
+    fn add_presence_in_shared_rooms(&mut self, changes: &[(Position, User)], rooms: &BTreeMap<&str, MissedRoom>) {
+        let state = self.state;
+        let Session { ns, user: own_user, .. } = self.session;
         for (at, user) in changes.iter().filter(|(_, user)| user != own_user) {
             let joined = state.joined_rooms(ns, user);
             let conversation = state.conversation_of(ns, own_user, user);

@@ -38,15 +38,15 @@ impl State {
         let whole_namespace = (None, offset);
         for (audience, since) in room_audiences.chain([whole_namespace]) {
             let Some(record) = self.audience_record(&session.ns, audience) else { continue };
-            let from = offset.max(since);
-            if record.floor > from {
+            let after = offset.max(since);
+            if record.floor > after {
                 return Err(ReplayRefusalReason::Trimmed);
             }
-            let list = keys::audience_index_key_prefix(&session.ns, audience);
-            let from = keys::audience_index_key(&session.ns, audience, from);
+            let prefix = keys::audience_index_key_prefix(&session.ns, audience);
+            let start = keys::audience_index_key(&session.ns, audience, after);
             let listed = self
                 .kv
-                .scan_from(&list, Bound::Excluded(&from))
+                .scan_from(&prefix, Bound::Excluded(&start))
                 .map(|(_, value)| decode_state_value_or_panic::<Position>(&value));
             for position in listed.take_while(|position| *position <= seam) {
                 if positions.insert(position) {

@@ -88,15 +88,11 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let DirectMessage { to, name, text, fields, mid } = message;
         let content = MessageContent { text, fields, mid: mid.as_deref() };
-        let (sender, scope) = if as_server {
-            (User::SERVER, [user.min(to), user.max(to)].map(recipient_scope).concat())
-        } else {
-            (user.clone(), recipient_scope(to))
-        };
+        let sender = if as_server { User::SERVER } else { user.clone() };
+        let scope = if as_server { pair_scope(user, to) } else { recipient_scope(to) };
         let existing = self.conversation_of(ns, user, to);
-        if let Some(first) =
-            self.find_message_by_mid(ns, &scope, existing.as_ref().map(Room::as_str), &sender, &content)?
-        {
+        let room_scope = existing.as_ref().map(Room::as_str);
+        if let Some(first) = self.find_message_by_mid(ns, &scope, room_scope, &sender, &content)? {
             return Ok(Reply::Direct { room: existing, position: first.position, at: first.at });
         }
         // The proposer names a new conversation only if the sender has the right to begin it.
@@ -193,12 +189,12 @@ impl State {
         &mut self,
         ns: &Namespace,
         user: &User,
-        remaining: &mut usize,
+        budget: &mut usize,
         effects: &mut Vec<Effect>,
     ) {
-        let pairs = self.kv.scan(&keys::per_user_key(Table::UserPairs, ns, user)).take(*remaining);
+        let pairs = self.kv.scan(&keys::per_user_key(Table::UserPairs, ns, user)).take(*budget);
         let rooms: Vec<Room> = pairs.map(|(_, room)| decode_state_value_or_panic(&room)).collect();
-        *remaining -= rooms.len();
+        *budget -= rooms.len();
         for room in rooms {
             let Some(mut conversation) = self.conversation(ns, &room) else { continue };
             if let Some(other) = conversation.other_user(user) {
@@ -239,6 +235,11 @@ impl State {
     pub fn conversation_of(&self, ns: &Namespace, one: &User, other: &User) -> Option<Room> {
         self.get_row(&keys::user_pair_key(ns, one, other))
     }
+}
+
+/// A deduplication scope that is the same for either order of the two users.
+fn pair_scope(one: &User, other: &User) -> String {
+    [one.min(other), one.max(other)].map(recipient_scope).concat()
 }
 
 /// The deduplication scope of a direct message. It names the recipient, because the room may differ on a retry. No room

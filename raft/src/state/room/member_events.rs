@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::room_membership::{MembershipSpan, RoomRecord};
 use crate::{
     command::{Effect, Namespace, Position, Room, RoomEntry, RoomEntryBody, Stamp, User},
+    disk::kv::KeyBytes,
     keys::{self, Table},
     level,
     state::{State, decode_state_value_or_panic},
@@ -71,7 +72,13 @@ impl State {
         }
 
         let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
-        self.put_new_row(keys::room_entry_key(Table::MemberEvents, ns, room, self.position), &entry);
+        self.append_member_event(ns, room, counts_key, &entry);
+        effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
+        record
+    }
+
+    fn append_member_event(&mut self, ns: &Namespace, room: &Room, counts_key: KeyBytes, entry: &RoomEntry) {
+        self.put_new_row(keys::room_entry_key(Table::MemberEvents, ns, room, entry.position), entry);
         let bounds = self.history_trim_limits(Table::MemberEvents);
         // `update_row` stores the counts only on `Ok`. If the list must be trimmed first, they come back as `Err`.
         let added = self.update_row(
@@ -79,7 +86,7 @@ impl State {
             |_| MemberEventCounts::default(),
             |events| {
                 let mut list = events.trim_counters_mut();
-                list.count_appended_entry(&entry);
+                list.count_appended_entry(entry);
                 if bounds.is_satisfied_by(&list) { Ok(()) } else { Err(events.clone()) }
             },
         );
@@ -87,8 +94,6 @@ impl State {
             self.trim_room_entries(ns, room, &mut events.trim_counters_mut());
             self.put_row(counts_key, &events);
         }
-        effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
-        record
     }
 
     /// True if the room is notified of a join or leave. `members` includes the user who joins or leaves.
@@ -158,10 +163,12 @@ impl State {
         let rows = keys::room_entries_key_prefix(Table::History, ns, room);
         let end = keys::room_entry_key(Table::History, ns, room, Position(until.0.saturating_add(1)));
         let entries = self.kv.scan_back(&rows, &end).map(|(_, value)| decode_state_value_or_panic::<RoomEntry>(&value));
-        let message = entries.take_while(|entry| entry.position > since).find(|entry| !entry.what.is_member_event());
-        let trimmed = self.last_trimmed_position(ns, room).min(until);
-        let last = message.map_or(Position(0), |entry| entry.position).max(trimmed);
-        if last > since { last } else { Position(0) }
+        let last_stored =
+            entries.take_while(|entry| entry.position > since).find(|entry| !entry.what.is_member_event());
+        // Trimmed messages cannot be inspected, so assume that the span had one at its last trimmed position.
+        let last_trimmed = self.last_trimmed_position(ns, room).min(until);
+        let last_message = last_stored.map_or(Position(0), |entry| entry.position).max(last_trimmed);
+        if last_message > since { last_message } else { Position(0) }
     }
 
     pub(in crate::state) fn span_replay_floor(&self, ns: &Namespace, room: &Room, span: &MembershipSpan) -> Position {

@@ -131,13 +131,13 @@ impl State {
         if !is_new {
             return Ok(false);
         }
-        let mut spans = self.take_former_membership_spans(ns, user, room);
-        if spans.spans.len() == KEPT_SPANS_MAX {
-            let oldest = spans.spans.remove(0);
-            spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, &oldest));
+        let mut membership = self.take_former_membership_spans(ns, user, room);
+        if membership.spans.len() == KEPT_SPANS_MAX {
+            let oldest = membership.spans.remove(0);
+            membership.dropped = membership.dropped.max(self.span_replay_floor(ns, room, &oldest));
         }
-        spans.spans.push(MembershipSpan { joined, left: None });
-        self.put_new_row(keys::room_member_key(ns, room, user), &spans);
+        membership.spans.push(MembershipSpan { joined, left: None });
+        self.put_new_row(keys::room_member_key(ns, room, user), &membership);
         self.count_membership_change(ns, user, room, 1);
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: true });
         Ok(true)
@@ -297,7 +297,8 @@ impl State {
             return self.put_row(keys::room_row_key(ns, room), record);
         }
         let changes = self.room_change_counts(ns, room).unwrap_or_default();
-        if changes.deletions > 0 || self.room_data(ns, room).json.is_some() {
+        let has_tombstones_or_data = changes.deletions > 0 || self.room_data(ns, room).json.is_some();
+        if has_tombstones_or_data {
             return self.put_row(keys::room_row_key(ns, room), record);
         }
         self.delete_room_records(ns, room);

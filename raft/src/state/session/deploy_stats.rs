@@ -35,8 +35,8 @@ const DEPLOY_IDLE_TIMEOUT_MS: Stamp = 3_600_000;
 const DEPLOY_ROW: &str = "deploy";
 /// Meta row that exists from when an operator ends a deploy until the next drain.
 const DEPLOY_ENDED_ROW: &str = "deploy_ended";
-/// A *gap* is a session's time without a transport. Short ones are counted exactly, longer ones to one part in this.
-const RESUME_GAP_PRECISION: u64 = 64;
+/// A *gap* is a session's time without a transport. Gaps below this are counted exactly, longer ones to within 1/32.
+const EXACT_GAP_LIMIT_MS: u64 = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deploy {
@@ -66,6 +66,12 @@ pub enum DeployMark {
     ProxyDrained(Stamp),
     /// Its user returned with a new session at this time. It was counted as recovered, and must not be counted again.
     Returned(Stamp),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Recovered { gap_ms: Option<u64> },
+    Lost,
 }
 
 impl Deploy {
@@ -101,17 +107,24 @@ impl Deploy {
         self.nodes.first().is_some_and(|first| first.since <= time)
     }
 
-    /// True if the session lost its transport while its node was draining.
-    fn was_session_drained(&self, session: &Session, lost_at: Stamp) -> bool {
+    /// True if the session was disconnected while its node was draining.
+    fn was_session_drained(&self, session: &Session, disconnected_at: Stamp) -> bool {
         self.nodes.iter().any(|drained| {
-            drained.node == session.node && drained.incarnation == session.incarnation && drained.since <= lost_at
+            drained.node == session.node
+                && drained.incarnation == session.incarnation
+                && drained.since <= disconnected_at
         })
     }
 
-    fn record_recovery(&mut self, gap_ms: Option<u64>) {
-        self.recovered += 1;
-        if let Some(ms) = gap_ms {
-            self.record_resume_gap(ms);
+    fn count_outcome(&mut self, outcome: Outcome) {
+        match outcome {
+            Outcome::Recovered { gap_ms } => {
+                self.recovered += 1;
+                if let Some(ms) = gap_ms {
+                    self.record_resume_gap(ms);
+                }
+            }
+            Outcome::Lost => self.lost += 1,
         }
     }
 
@@ -128,7 +141,7 @@ impl Deploy {
 
 /// Lower bound of the histogram bucket that contains this gap: its 6 highest bits, with the rest cleared.
 fn resume_gap_bucket(ms: u64) -> u64 {
-    let cleared_bits = (ms / RESUME_GAP_PRECISION).checked_ilog2().map_or(0, |log| log + 1);
+    let cleared_bits = (ms / EXACT_GAP_LIMIT_MS).checked_ilog2().map_or(0, |log| log + 1);
     (ms >> cleared_bits) << cleared_bits
 }
 
@@ -170,7 +183,7 @@ impl State {
     /// Counts those of these newly disconnected sessions that the deploy has moved.
     pub(super) fn record_drained_sessions(&mut self, sessions: &[Session]) {
         let Some(mut deploy) = self.last_deploy_stats() else { return };
-        let moved = sessions.iter().filter(|session| self.counts_in_deploy(&deploy, session)).count() as u64;
+        let moved = sessions.iter().filter(|session| self.is_awaiting_outcome(&deploy, session)).count() as u64;
         if moved > 0 {
             deploy.moved += moved;
             self.put_deploy_changed_now(deploy);
@@ -198,7 +211,7 @@ impl State {
             && let Some(deploy) = self.last_deploy_stats()
         {
             let gap_ms = self.gap_until(&session, at);
-            self.record_drained_outcome(deploy, &session, |deploy| deploy.record_recovery(gap_ms));
+            self.record_outcome(deploy, &session, Outcome::Recovered { gap_ms });
             self.put_row(keys::deploy_mark_key(&session.sid), &DeployMark::Returned(at));
         }
         Ok(Reply::Done)
@@ -213,26 +226,29 @@ impl State {
         }
         let is_draining = self.drain_token().is_some();
         let mut sessions = self.sessions_of(ns, user);
-        sessions
-            .retain(|session| (is_draining || !self.is_attached(session)) && self.counts_in_deploy(&deploy, session));
+        sessions.retain(|session| {
+            let may_be_disconnected = is_draining || !self.is_attached(session);
+            may_be_disconnected && self.is_awaiting_outcome(&deploy, session)
+        });
         sessions.into_iter().min_by_key(|session| (self.lost_since(session).unwrap_or(Stamp::MAX), session.first))
     }
 
     /// Records that a session was resumed, possibly before its loss was recorded. `before` is its previous record.
     pub(super) fn record_deploy_session_resume(&mut self, before: &Session, gap_ms: Option<u64>) {
         let Some(mut deploy) = self.last_deploy_stats() else { return };
-        let Some(DeployMark::Returned(at)) = self.deploy_mark(&deploy, &before.sid) else {
-            return self.record_drained_outcome(deploy, before, |deploy| deploy.record_recovery(gap_ms));
+        let Some(DeployMark::Returned(returned_at)) = self.deploy_mark(&deploy, &before.sid) else {
+            return self.record_outcome(deploy, before, Outcome::Recovered { gap_ms });
         };
-        // The counted return came from another device. Replace its gap, and credit it to the user's next moved session.
-        if let Some(ms) = self.gap_until(before, at) {
+        // This session was already counted as recovered when its user returned, but that must have been another device.
+        // Replace the gap from then with the real one, and credit the return to the user's next moved session.
+        if let Some(ms) = self.gap_until(before, returned_at) {
             deploy.remove_resume_gap(ms);
         }
         if let Some(ms) = gap_ms {
             deploy.record_resume_gap(ms);
         }
         self.put_deploy_changed_now(deploy);
-        _ = self.record_return(&before.ns, &before.user, at);
+        _ = self.record_return(&before.ns, &before.user, returned_at);
     }
 
     /// Time from the loss of a session's transport until `at`. `None` if it was attached then.
@@ -245,31 +261,31 @@ impl State {
         if !self.is_attached(session)
             && let Some(deploy) = self.last_deploy_stats()
         {
-            self.record_drained_outcome(deploy, session, |deploy| deploy.lost += 1);
+            self.record_outcome(deploy, session, Outcome::Lost);
         }
     }
 
-    /// Counts a session as recovered or lost through `record`, if the deploy has moved it.
-    fn record_drained_outcome(&mut self, mut deploy: Deploy, session: &Session, record: impl FnOnce(&mut Deploy)) {
-        if !self.counts_in_deploy(&deploy, session) {
+    /// Does nothing unless the deploy has moved the session.
+    fn record_outcome(&mut self, mut deploy: Deploy, session: &Session, outcome: Outcome) {
+        if !self.is_awaiting_outcome(&deploy, session) {
             return;
         }
-        let is_counted_as_moved = session.lost_at.is_some();
-        if !is_counted_as_moved {
+        // `record_drained_sessions` counts a move when the disconnect is recorded. Without that, it is counted here.
+        let was_disconnect_recorded = session.lost_at.is_some();
+        if !was_disconnect_recorded {
             deploy.moved += 1;
         }
-        let lost_before = deploy.lost;
-        record(&mut deploy);
+        deploy.count_outcome(outcome);
         // An expiry comes long after the last restart, so it leaves `changed` alone and does not prolong the deploy.
-        if deploy.lost > lost_before && self.cluster_supports(level::DEPLOY_MARKS) {
+        if outcome == Outcome::Lost && self.cluster_supports(level::DEPLOY_MARKS) {
             self.put_row(keys::meta_row_key(DEPLOY_ROW), &deploy);
         } else {
             self.put_deploy_changed_now(deploy);
         }
     }
 
-    /// True if the loss of this session's transport belongs to the deploy, and its outcome is not counted yet.
-    fn counts_in_deploy(&self, deploy: &Deploy, session: &Session) -> bool {
+    /// True if the deploy has moved this session, or would if it disconnected now, and its outcome is not counted yet.
+    fn is_awaiting_outcome(&self, deploy: &Deploy, session: &Session) -> bool {
         match self.deploy_mark(deploy, &session.sid) {
             Some(DeployMark::ProxyDrained(_)) => true,
             Some(DeployMark::Returned(_)) => false,
@@ -294,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gap_histogram_is_exact_to_one_part_in_64() {
+    fn gap_histogram_is_exact_for_short_gaps_and_rounds_longer_ones_down() {
         let mut deploy = Deploy::default();
         assert_eq!((deploy.gap_ms(50), deploy.longest_ms), (None, None));
         (1..=100).for_each(|ms| deploy.record_resume_gap(ms));
@@ -302,8 +318,8 @@ mod tests {
         assert_eq!(deploy.gap_ms(99), Some(98), "from 64 ms on, a bucket is 2 ms wide");
         assert_eq!(deploy.gap_ms(100), Some(100));
         for ms in [0, 63, 64, 129, 1_000, 120_001, u64::MAX] {
-            let shortest = resume_gap_bucket(ms);
-            assert!(shortest <= ms && ms - shortest <= ms / RESUME_GAP_PRECISION, "{ms}: {shortest}");
+            let lower_bound = resume_gap_bucket(ms);
+            assert!(lower_bound <= ms && ms - lower_bound <= ms / 64, "{ms}: {lower_bound}");
         }
         deploy.record_resume_gap(120_001);
         assert_eq!(deploy.longest_ms, Some(120_001));

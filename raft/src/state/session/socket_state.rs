@@ -61,7 +61,7 @@ impl State {
         self.put_row(key, &(room, self.position));
         let mut record = self.audience_record(&session.ns, Some(room)).unwrap_or_default();
         record.sockets += 1;
-        self.put_audience(&session.ns, Some(room), &record);
+        self.put_or_delete_audience(&session.ns, Some(room), &record);
     }
 
     /// Removes a session from a socket room. Returns the position of the last broadcast that it received there, if any.
@@ -71,7 +71,7 @@ impl State {
         self.kv.delete(&key);
         let mut record = self.audience_record(&session.ns, Some(room))?;
         record.sockets -= 1;
-        self.put_audience(&session.ns, Some(room), &record);
+        self.put_or_delete_audience(&session.ns, Some(room), &record);
         (record.last > joined).then_some(record.last)
     }
 

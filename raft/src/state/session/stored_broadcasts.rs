@@ -60,6 +60,14 @@ pub struct BroadcastTotals {
     pub due: Stamp,
 }
 
+impl BroadcastTotals {
+    fn needs_trim(&self, now: Stamp, removed_so_far: usize) -> bool {
+        let is_too_large = self.bytes > STORED_BROADCAST_BYTES_MAX;
+        let may_have_expired = self.due < now;
+        is_too_large || (may_have_expired && removed_so_far < BROADCAST_EXPIRY_BATCH)
+    }
+}
+
 fn broadcast_audiences(broadcast: &Broadcast) -> impl Iterator<Item = BroadcastAudience<'_>> {
     let whole_namespace: Option<BroadcastAudience> = broadcast.rooms.is_empty().then_some(WHOLE_NAMESPACE);
     broadcast.rooms.iter().map(|room| Some(room.as_str())).chain(whole_namespace)
@@ -81,11 +89,11 @@ impl State {
         let mut has_recipients = false;
         for audience in broadcast_audiences(broadcast) {
             let record = self.audience_record(ns, audience).unwrap_or_default();
-            // Skip an audience that this broadcast has already named.
-            if record.last == position {
+            let is_named_twice = record.last == position;
+            if is_named_twice {
                 continue;
             }
-            let has_sessions = self.put_audience(ns, audience, &AudienceRecord { last: position, ..record });
+            let has_sessions = self.put_or_delete_audience(ns, audience, &AudienceRecord { last: position, ..record });
             if has_sessions {
                 self.put_new_row(keys::audience_index_key(ns, audience, position), &position);
                 has_recipients = true;
@@ -106,22 +114,17 @@ impl State {
     /// Removes the oldest broadcasts while they are expired or exceed the size limit, and stores the totals.
     fn trim_broadcasts(&mut self, mut totals: BroadcastTotals) {
         let mut removed = 0;
-        let now = self.clock;
-        let must_trim = |totals: &BroadcastTotals, removed| {
-            let is_too_large = totals.bytes > STORED_BROADCAST_BYTES_MAX;
-            let has_expired = totals.due < now;
-            is_too_large || (has_expired && removed < BROADCAST_EXPIRY_BATCH)
-        };
-        while totals.bytes > 0 && must_trim(&totals, removed) {
+        while totals.bytes > 0 && totals.needs_trim(self.clock, removed) {
             let Some(oldest) = self.stored_broadcast_after(totals.floor) else { break };
             // `due` may have been too early, so check again with the actual expiry.
             totals.due = oldest.until;
-            if must_trim(&totals, removed) {
-                self.remove_broadcast(&oldest);
-                totals.bytes -= stored_broadcast_bytes(&oldest.broadcast);
-                totals.floor = oldest.position;
-                removed += 1;
+            if !totals.needs_trim(self.clock, removed) {
+                break;
             }
+            self.remove_broadcast(&oldest);
+            totals.bytes -= stored_broadcast_bytes(&oldest.broadcast);
+            totals.floor = oldest.position;
+            removed += 1;
         }
         self.put_row(keys::meta_row_key("broadcasts"), &totals);
     }
@@ -155,7 +158,7 @@ impl State {
 
     fn delete_audience_if_empty(&mut self, ns: &Namespace, audience: BroadcastAudience) {
         if let Some(record) = self.audience_record(ns, audience) {
-            let _is_kept = self.put_audience(ns, audience, &record);
+            self.put_or_delete_audience(ns, audience, &record);
         }
     }
 
@@ -172,7 +175,7 @@ impl State {
     }
 
     /// Stores the record of an audience, or deletes it if the audience has no session. Returns true if it was stored.
-    pub(super) fn put_audience(
+    pub(super) fn put_or_delete_audience(
         &mut self,
         ns: &Namespace,
         audience: BroadcastAudience,
