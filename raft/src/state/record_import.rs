@@ -37,8 +37,7 @@ impl State {
         outcome
     }
 
-    /// Imports a room with its items, or one other record. `is_whole` is false if the next command has more items. Each
-    /// record appends to `outcome.added` whether it was new.
+    /// Imports a room with its items, or one other record. Each record appends to `outcome.added` whether it was new.
     fn import_group(
         &mut self,
         import: &RecordImport,

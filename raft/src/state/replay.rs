@@ -191,6 +191,7 @@ impl State {
                 subscriptions.entry(room.clone()).or_default().push(PositionRange { after, upto: *left });
             }
         }
+        // A silence applies only to a membership, so it is subtracted before the entered rooms are added.
         for silence in self.silenced_ranges(&session.sid) {
             if let Some(ranges) = subscriptions.get_mut(&silence.room) {
                 *ranges = ranges.iter().flat_map(|range| subtract_silenced_range(*range, &silence)).collect();

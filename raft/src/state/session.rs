@@ -140,8 +140,7 @@ impl State {
         }
         match lost.into_iter().min_by_key(|session| (self.lost_since(session), session.first)) {
             Some(oldest) => {
-                // Not `end_session`: the user stays online even if this was its only session, as the new one replaces
-                // it.
+                // Unlike `end_session`, this leaves the user online, because the new session replaces the old one.
                 self.delete_session_rows(&oldest, UnseatReason::Evicted, effects);
                 Ok(())
             }

@@ -1,14 +1,15 @@
 //! Decides whether a message was already imported into a room: by its id in the source system, or else by its content
 //! (time, user and text). Identical messages are numbered from 0, and that number, `repeat`, is part of the content.
 //!
-//! An id is `Given` by the import file, and then identifies the message, or is only recorded for later imports: one
-//! found `InFields`, or a mere `Candidate` such as a `uuid` field. An *alias* is a second id that an earlier import may
-//! have used.
+//! Only an id that the import file has `Given` identifies its message. One that was found `InFields`, or a mere
+//! `Candidate` such as a `uuid` field, is only recorded for later imports. An *alias* is a second id that an earlier
+//! import may have used.
 //!
 //! Each fact is a key in the room's [`ImportKeys`]. No key contains a position, so the keys stay valid in another
 //! cluster. All but the first kind were added in level 18:
 //!
-//! - **Content:** a message without an id had this content. The first unknown id with this content *claims* it.
+//! - **Content:** a message without an id had this content. The first unknown id with this content is taken to be that
+//!   message's id, and *claims* it by adding the next kind of key.
 //! - **Claimed content:** a message with an id had this content, so a different id means a different message, unless
 //!   its alias is known.
 //! - **Changed content:** a known id came again with this content, so a file without ids does not add it either.
@@ -32,7 +33,7 @@ use crate::{
     state::State,
 };
 
-/// XOR masks for the three kinds of content key. They keep the digest's high bits, so all three share a page.
+/// XOR masks that turn a content key into each of its three kinds. They keep the high bits, so all three share a page.
 const UNCLAIMED: u64 = 0;
 const CLAIMED: u64 = 0x9e37_79b9;
 const CHANGED: u64 = 0x85eb_ca6b;

@@ -187,7 +187,7 @@ impl State {
         }
     }
 
-    /// Moves the index row of a message's last edit or reaction from `last` to the current position.
+    /// Moves the index row of a message's last edit or reaction from `last` to the current position, and sets `last`.
     pub(in crate::state) fn reindex_message_change(
         &mut self,
         ns: &Namespace,

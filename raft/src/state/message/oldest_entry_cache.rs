@@ -55,8 +55,8 @@ pub fn history_entry_bytes(what: &RoomEntryBody) -> u64 {
 pub struct OldestEntryCache(HashMap<KeyBytes, VecDeque<EntryTrimInfo>>);
 
 impl OldestEntryCache {
-    /// Removes and returns the oldest entry above the floor, with the time of the next one. Entries that are not
-    /// cached come from `read`.
+    /// Removes and returns the oldest entry above the floor, with the time of the next one. Returns `None` unless the
+    /// list has both. Entries that are not cached come from `read`.
     pub fn pop_oldest(
         &mut self,
         list_prefix: KeyBytes,

@@ -78,7 +78,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Returns false if there is no such message. `scan_from` is a cursor that successive calls share to skip old rows.
+    /// Returns false if there is no such message.
     fn delete_message(&mut self, ns: &Namespace, room: &Room, position: Position, scan_from: &mut Position) -> bool {
         let Some((message, mut record)) = self.message(ns, room, position).zip(self.room(ns, room)) else {
             return false;
@@ -182,7 +182,7 @@ impl State {
         members
     }
 
-    /// Removes sessions that have entered the room individually. Like the next two, returns how many.
+    /// Removes sessions that have entered the room individually, and returns how many.
     fn remove_entered_sessions(
         &mut self,
         ns: &Namespace,
@@ -317,8 +317,8 @@ impl State {
         })
     }
 
-    /// Passes the key and value of the next `limit` rows to `find`, from the table `first` through the table `last`. A
-    /// key must be the table's byte, followed by a namespace and a room.
+    /// Passes the key and value of the next `limit` rows of these tables to `find`. A key must be the table's byte,
+    /// followed by a namespace and a room.
     pub(super) fn scan_room_rows<T>(
         &self,
         tables: RangeInclusive<Table>,

@@ -120,7 +120,8 @@ impl State {
         Ok(room.clone())
     }
 
-    /// Stores a new conversation, with each user's lookup row: by the other user, or by the room if that was deleted.
+    /// Stores a new conversation, and a lookup row for each user. That row is keyed by the other user, or by the room
+    /// if the other user was deleted.
     pub(in crate::state) fn put_conversation(&mut self, ns: &Namespace, room: &Room, conversation: &Conversation) {
         self.put_row(keys::per_room_key(Table::Conversations, ns, room), conversation);
         for user in &conversation.users {
@@ -184,7 +185,7 @@ impl State {
         self.event_facts.conversations.push((room.clone(), conversation.users));
     }
 
-    /// Removes a deleted user from up to `remaining` conversations. Their rooms stay private to the other user.
+    /// Removes a deleted user from up to `budget` conversations. Their rooms stay private to the other user.
     pub(in crate::state) fn remove_from_conversations(
         &mut self,
         ns: &Namespace,

@@ -36,7 +36,7 @@ pub struct MemberEventCounts {
 }
 
 impl State {
-    /// Updates a room's member count for a join or a leave, and notifies the room.
+    /// Applies `change` to the room's record for a join or leave. If the room has member events, stores and sends one.
     pub(super) fn record_member_event(
         &mut self,
         ns: &Namespace,

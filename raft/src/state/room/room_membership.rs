@@ -1,4 +1,4 @@
-//! Rooms and their members: joining and leaving.
+//! Rooms and their members: joining, leaving, and the room's record, which exists while anything is left in the room.
 //!
 //! A membership is stored as a *span* of positions, which tells a replay what the user may see. A room's *member
 //! events* announce joins and leaves; large rooms and conversations have none, so only the user itself is notified.
@@ -90,7 +90,7 @@ impl State {
         })
     }
 
-    /// Like [`State::add_member`], for a caller that itself tells a conversation whose visibility has changed.
+    /// Like [`State::add_member`], for a caller that is already inside [`State::with_visibility_notices`].
     pub(super) fn begin_membership(
         &mut self,
         ns: &Namespace,
@@ -107,7 +107,6 @@ impl State {
         if !self.has_member_events(ns, room, record.members) {
             self.publish_user_event(ns, user, UserChange::Joined(self.member_room(ns, user, room)), effects);
         }
-        // Crossing the member limit for read receipts switches them off or on.
         let members_before = record.members - 1;
         effects.extend(self.receipts_switch(ns, room, user, members_before, record.members));
         Ok(Reply::Joined { count: record.members })
@@ -250,8 +249,7 @@ impl State {
     }
 
     /// Records a leave in the user's events. If the room announces it, the event is only stored for replays. Otherwise
-    /// it is sent too, and it keeps the position of the span's last message, because such a room drops the span at
-    /// once.
+    /// it is sent too. Such a room drops the span at once, so the event keeps the position of the span's last message.
     fn record_own_leave(
         &mut self,
         ns: &Namespace,
@@ -290,7 +288,7 @@ impl State {
         self.put_room(ns, room, &record);
     }
 
-    /// Stores the record, or deletes the room if nothing is left in it, and then raises the floor of all deleted rooms.
+    /// Stores the record. If nothing is left in the room, deletes it instead, and raises the floor of deleted rooms.
     pub(in crate::state) fn put_room(&mut self, ns: &Namespace, room: &Room, record: &RoomRecord) {
         let has_member_event_rows = || self.member_event_counts(ns, room).is_some_and(|events| events.entries > 0);
         if record.members > 0 || record.entered > 0 || record.entries > 0 || has_member_event_rows() {

@@ -11,11 +11,11 @@
 //! - A deploy continues from node to node. A new one replaces it when one of its nodes drains again in a later
 //!   incarnation, or at the first drain after it was [ended](crate::command::Command::EndDeploy) or idle for
 //!   [`DEPLOY_IDLE_TIMEOUT_MS`].
-//! - A session has *moved* if it lost its transport because its node, or the node that proxied it, drained. It is then
-//!   *away* until it is either *recovered* (its client is back) or *lost* (it ended first):
+//! - A session has *moved* if it was disconnected because its node, or the node that proxied it, drained. It is then
+//!   *away* until its *outcome* is known: it is either *recovered* (its client is back) or *lost* (it ended first). So
 //!   `moved = recovered + lost + away`. A session [inherited](crate::command::Command::Keep) in an upgrade in place has
 //!   not moved.
-//! - A client that returns without its session's secret does not say which session it had, so one of its user's moved
+//! - A client that *returns* without its session's secret does not say which session it had, so one of its user's moved
 //!   sessions is [marked](DeployMark) as recovered. That session is not ended, because it may belong to another device.
 //!   If that device resumes it, its gap is corrected, and the mark passes to the user's next moved session.
 
@@ -75,7 +75,7 @@ enum Outcome {
 }
 
 impl Deploy {
-    /// Percentile of the gaps of the recovered sessions, by nearest rank. It is exact to one part in 64.
+    /// Percentile of the gaps of the recovered sessions, by nearest rank. It is rounded down by less than 1/32.
     pub fn gap_ms(&self, percent: u64) -> Option<u64> {
         let rank = (self.gaps.values().sum::<u64>() * percent).div_ceil(100).max(1);
         let mut cumulative = 0;
@@ -218,7 +218,7 @@ impl State {
     }
 
     /// The session that [`Returned`](crate::command::Command::Returned) would count: the one that has been away
-    /// longest. During a drain, attached sessions count too, because a client may return before its loss is recorded.
+    /// longest. During a drain, attached sessions count too: a client may return before its disconnect is recorded.
     pub fn session_awaiting_return(&self, ns: &Namespace, user: &User) -> Option<Session> {
         let deploy = self.last_deploy_stats()?;
         if deploy.unresumed_session_count() == 0 && deploy.is_idle(self.clock) {
@@ -233,7 +233,7 @@ impl State {
         sessions.into_iter().min_by_key(|session| (self.lost_since(session).unwrap_or(Stamp::MAX), session.first))
     }
 
-    /// Records that a session was resumed, possibly before its loss was recorded. `before` is its previous record.
+    /// Records that a session was resumed, even if its disconnect was never recorded. `before` is its previous record.
     pub(super) fn record_deploy_session_resume(&mut self, before: &Session, gap_ms: Option<u64>) {
         let Some(mut deploy) = self.last_deploy_stats() else { return };
         let Some(DeployMark::Returned(returned_at)) = self.deploy_mark(&deploy, &before.sid) else {
@@ -251,7 +251,7 @@ impl State {
         _ = self.record_return(&before.ns, &before.user, returned_at);
     }
 
-    /// Time from the loss of a session's transport until `at`. `None` if it was attached then.
+    /// Time from a session's disconnect until `at`. `None` if it was attached then.
     fn gap_until(&self, session: &Session, at: Stamp) -> Option<u64> {
         at.checked_sub(self.lost_since(session)?)
     }
