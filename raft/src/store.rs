@@ -193,8 +193,9 @@ struct StoreInner {
     log: Log,
     snapshots: Snapshots,
     machine_dropped: Mutex<Option<oneshot::Receiver<()>>>,
-    checkpoints: SledHealth,
-    fatal: watch::Sender<Option<Error>>,
+    checkpoint_health: SledHealth,
+    /// Why [`Store::run_node`] has ended.
+    node_failure: watch::Sender<Option<Error>>,
     wait_reason: watch::Receiver<String>,
     foreign_cluster: watch::Receiver<ForeignClusterStatus>,
     address_claims: AddressClaimMonitor,
@@ -259,7 +260,7 @@ impl Store {
     pub fn linearizable(&self) -> BoxFuture<'_, Result<()>> {
         async move {
             let deadline = Instant::now() + LINEARIZABLE_READ_TIMEOUT;
-            let index = timeout_at(deadline, self.read_index()).await;
+            let index = timeout_at(deadline, self.read_index_with_retries()).await;
             let index = index.map_err(|_| Error::unavailable("no quorum responded in time"))?;
             let mut applied = self.0.replica.applied();
             match timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await {
@@ -273,7 +274,7 @@ impl Store {
         .boxed()
     }
 
-    async fn read_index(&self) -> u64 {
+    async fn read_index_with_retries(&self) -> u64 {
         let index_in_response = |response| match response {
             CallResponse::ReadIndex(index) => Some(index),
             _ => None,
@@ -283,10 +284,12 @@ impl Store {
             let asked_leader = leaders.current();
             let if_leading = async { self.0.consensus.read_index().await.map(FromLeader::Leader) };
             let request = || Ok(CallRequest::ReadIndex);
-            match self.0.leader.request(LINEARIZABLE_READ_TIMEOUT, if_leading, request, index_in_response).await {
-                Ok(index) => return index,
-                Err(_) => _ = timeout(READ_INDEX_RETRY_DELAY, leaders.wait_for(|now| *now != asked_leader)).await,
+            if let Ok(index) =
+                self.0.leader.request(LINEARIZABLE_READ_TIMEOUT, if_leading, request, index_in_response).await
+            {
+                return index;
             }
+            _ = timeout(READ_INDEX_RETRY_DELAY, leaders.wait_for(|leader| *leader != asked_leader)).await;
         }
     }
 
@@ -352,23 +355,23 @@ impl Store {
             if secret.is_same(&self.0.local.secret) && certificates.is_none() {
                 return Ok(());
             }
-            let has_other_certificates = certificates.is_some();
-            let current = &self.0.local;
-            let next = &self.0.local.with_credentials(secret, certificates);
+            let has_new_certificates = certificates.is_some();
+            let with_current = &self.0.local;
+            let with_new = &self.0.local.with_credentials(secret, certificates);
             let me = self.node();
             let others = self.status().peers.into_iter().filter(|(id, _)| *id != me);
-            let refusals = join_all(others.map(async |(id, peer)| {
-                let failure = dial(next, &peer.addr, Lane::Call, Some(id)).await.err();
+            let checks = join_all(others.map(async |(id, peer)| {
+                let failure = dial(with_new, &peer.addr, Lane::Call, Some(id)).await.err();
                 // A refusal counts only if the node accepts the current credentials; otherwise the cause lies
                 // elsewhere. With new certificates it always counts, because the current ones may have expired.
                 let blames_new_credentials =
-                    has_other_certificates || dial(current, &peer.addr, Lane::Call, Some(id)).await.is_ok();
+                    has_new_certificates || dial(with_current, &peer.addr, Lane::Call, Some(id)).await.is_ok();
                 match failure {
                     Some(refusal @ Error::Refused(_)) if blames_new_credentials => Err(refusal),
                     _ => Ok(()),
                 }
             }));
-            refusals.await.into_iter().collect::<Result<()>>()
+            checks.await.into_iter().collect::<Result<()>>()
         }
         .boxed()
     }
@@ -518,16 +521,13 @@ impl Store {
         async move {
             let deadline = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
             loop {
-                let left = deadline.saturating_duration_since(Instant::now());
-                let unavailable = match self.0.members.change_via_leader(change, left).await {
+                let time_left = deadline.saturating_duration_since(Instant::now());
+                match self.0.members.change_via_leader(change, time_left).await {
                     Ok(leader_decision) => return leader_decision.map_err(Error::refused),
-                    Err(Error::Unavailable(why)) => Error::Unavailable(why),
                     // The change removed this very node, which was expelled before it got the response.
                     Err(Error::Refused(_)) if change.removes(self.node()) && self.is_removed() => return Ok(()),
+                    Err(Error::Unavailable(_)) if Instant::now() < deadline => {}
                     Err(e) => return Err(e),
-                };
-                if Instant::now() >= deadline {
-                    return Err(unavailable);
                 }
                 tokio::time::sleep(MEMBERSHIP_RETRY_DELAY).await;
             }
@@ -568,18 +568,19 @@ impl Store {
     /// Waits until the node can no longer keep its guarantees, and returns the reason. The process must then exit.
     pub fn wait_for_fatal_error(&self) -> BoxFuture<'_, Error> {
         async move {
-            let mut raft_error = self.0.fatal.subscribe();
-            let mut apply = self.0.replica.failed();
+            let mut node_failure = self.0.node_failure.subscribe();
+            let mut apply_failure = self.0.replica.failed();
             let mut expelled = self.0.local.expelled();
             let mut superseded = self.0.local.superseded();
+            let reason = |failure: &Option<Error>| failure.clone().unwrap_or_else(|| Error::fatal("stopped"));
             tokio::select! {
                 biased;
                 // The order is the priority. Root causes come first, because Raft's own error then only says that the
                 // failed part is gone.
-                Ok(why) = apply.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
+                Ok(failure) = apply_failure.wait_for(Option::is_some) => reason(&failure),
                 e = self.0.log.wait_for_failure() => e,
-                why = self.0.checkpoints.failure() => Error::fatal(why),
-                Ok(why) = raft_error.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
+                why = self.0.checkpoint_health.failure() => Error::fatal(why),
+                Ok(failure) = node_failure.wait_for(Option::is_some) => reason(&failure),
                 Ok(_) = expelled.wait_for(|expelled| *expelled) => Error::refused(NODE_REMOVED_MESSAGE),
                 Ok(why) = superseded.wait_for(Option::is_some) => Error::refused(why.as_deref().unwrap_or_default()),
                 why = self.0.consensus.wait_until_stopped() => Error::fatal(why),

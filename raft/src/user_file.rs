@@ -192,6 +192,10 @@ mod tests {
     #[test]
     fn an_endless_file_is_refused() {
         assert!(read(Path::new("/dev/zero")).unwrap_err().contains("larger than 1 MB"));
+    }
+
+    #[test]
+    fn a_missing_file_gives_the_error_of_the_system() {
         assert!(read(Path::new("/no/such/file")).unwrap_err().contains("No such file"));
     }
 }

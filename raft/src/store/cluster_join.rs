@@ -40,7 +40,7 @@ impl Store {
         };
         // No task sends proposals any more, so waiting and later proposals fail at once.
         self.0.proposals.refuse(&why.to_string());
-        self.0.fatal.send_replace(Some(why));
+        self.0.node_failure.send_replace(Some(why));
     }
 
     async fn run_in_cluster(&self, outcome: &FormationOutcome, join: &[String], sender: &BatchSender) -> Error {
@@ -60,8 +60,8 @@ impl Store {
         loop {
             tokio::time::sleep(REJOIN_INTERVAL).await;
             if self.0.last_contact.borrow().is_some_and(|at| at.elapsed() >= delay) {
-                // Ask every other address, because a former leader that is cut off would simply admit itself.
-                join_all(self.other_addresses(join).iter().map(|addr| self.request_admission(addr))).await;
+                // Ask all addresses, and not this node, because a former leader that is cut off would admit itself.
+                join_all(self.other_addresses(join).iter().map(|addr| self.request_join(addr))).await;
             }
         }
     }
@@ -71,7 +71,7 @@ impl Store {
         others.map(|(_, other)| other.addr).chain(join.iter().cloned()).collect()
     }
 
-    async fn request_admission(&self, addr: &str) -> Vec<Result<CallResponse>> {
+    async fn request_join(&self, addr: &str) -> Vec<Result<CallResponse>> {
         let request = CallRequest::Join { id: self.node(), peer: self.0.local.peer.clone() };
         self.0.peers.call_each_address(addr, &request, LIST_MEMBERS_TIMEOUT).await
     }
@@ -104,15 +104,14 @@ impl Store {
     async fn wait_for_clone_refusal(&self) -> Error {
         loop {
             tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
-            let failed = self.probe_nodes(self.0.consensus.members()).await;
+            let failed = self.find_failing_nodes(self.0.consensus.members()).await;
             if let Some(why) = failed.iter().find_map(|(_, error)| clone_refusal(error)) {
                 return Error::refused(why);
             }
         }
     }
 
-    /// Probes these nodes, and returns those that fail.
-    async fn probe_nodes(&self, nodes: Vec<(NodeId, Peer)>) -> Vec<(Peer, Error)> {
+    async fn find_failing_nodes(&self, nodes: Vec<(NodeId, Peer)>) -> Vec<(Peer, Error)> {
         let probes = nodes.into_iter().map(async |(id, peer)| {
             let response = self.0.peers.call(id, &peer.addr, &CallRequest::Probe, VOTER_PROBE_TIMEOUT).await;
             response.err().map(|error| (peer, error))
@@ -124,19 +123,10 @@ impl Store {
         // Catching up ensures that a node serves no older state than before its restart. openraft's own check for that
         // needs a log without an uncommitted tail, which may never happen under load.
         while let Err(e) = self.catch_up(join).await {
-            // Prefer a specific reason: a snapshot in progress, the leader's note, or the missing voters.
-            let why = match (self.snapshot_receive_progress(), self.leader_remark_on_this_node().await) {
-                (Some(why), _) | (None, Some(why)) => why,
-                (None, None) => self.describe_missing_voters().await.unwrap_or_else(|| e.why().to_owned()),
-            };
-            // A reason that differs only in its numbers is not logged again.
-            let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-            let previous = self.0.startup_note.send_replace(why.clone());
-            if without_digits(&previous) != without_digits(&why) {
-                tracing::warn!("this node is still catching up with the log: {why}");
-            }
-            // `catch_up` announces only a changed address. Send an unchanged one too: the cluster may know another from
-            // an earlier start, whose entry never reached this node's log.
+            let why = self.explain_catch_up_delay().await.unwrap_or_else(|| e.why().to_owned());
+            self.report_catch_up_delay(&why);
+            // `catch_up` sends the address only if it differs from the one in this node's log. But an earlier start may
+            // have sent another address, in an entry that never reached this log. So send an unchanged address too.
             if self.outdated_own_peer().is_none() {
                 _ = self.send_address(join).await;
             }
@@ -146,8 +136,26 @@ impl Store {
     }
 
     async fn catch_up(&self, join: &[String]) -> Result<()> {
-        self.announce_address(join).await?;
+        self.send_address_if_changed(join).await?;
         self.linearizable().await
+    }
+
+    async fn explain_catch_up_delay(&self) -> Option<String> {
+        let snapshot_progress = self.snapshot_receive_progress();
+        let leader_note = self.leader_note_on_this_node().await;
+        match snapshot_progress.or(leader_note) {
+            Some(why) => Some(why),
+            None => self.describe_missing_voters().await,
+        }
+    }
+
+    /// Shows the reason in the node's status, and logs it unless it differs from the last one only in its numbers.
+    fn report_catch_up_delay(&self, why: &str) {
+        let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        let previous = self.0.startup_note.send_replace(why.to_owned());
+        if without_digits(&previous) != without_digits(why) {
+            tracing::warn!("this node is still catching up with the log: {why}");
+        }
     }
 
     /// This node's name and address according to its log, if they differ from its settings.
@@ -160,18 +168,16 @@ impl Store {
     ///
     /// # Errors
     /// `Refused` with the leader's reason; `Unavailable` when no leader was found.
-    async fn announce_address(&self, join: &[String]) -> Result<()> {
+    async fn send_address_if_changed(&self, join: &[String]) -> Result<()> {
         let peer = &self.0.local.peer;
         let Some(known) = self.outdated_own_peer() else { return Ok(()) };
         // The first node of a restored cluster has neither name nor address until it starts.
         let known = if known.name.is_empty() { "an unnamed node".to_owned() } else { known.to_string() };
-        match self.send_address(join).await {
-            Ok(()) => tracing::info!("this node has moved. The cluster now knows it as {peer} instead of {known}"),
-            Err(Error::Unavailable(why)) => {
-                return Err(Error::unavailable(format!("the cluster knows this node as {known}, and {why}")));
-            }
-            Err(e) => return Err(e),
-        }
+        self.send_address(join).await.map_err(|e| match e {
+            Error::Unavailable(why) => Error::unavailable(format!("the cluster knows this node as {known}, and {why}")),
+            other => other,
+        })?;
+        tracing::info!("this node has moved. The cluster now knows it as {peer} instead of {known}");
         Ok(())
     }
 
@@ -183,20 +189,20 @@ impl Store {
         if let FromLeader::Leader(admitted) = self.0.members.admit_learner(me, peer.clone()).await {
             return admitted.map_err(Error::refused);
         }
-        let mut refusals = BTreeSet::new();
+        let mut failures = BTreeSet::new();
         for addr in self.other_addresses(join) {
-            for response in self.request_admission(&addr).await {
+            for response in self.request_join(&addr).await {
                 match response {
                     Ok(CallResponse::Join(FromLeader::Leader(admitted))) => return admitted.map_err(Error::refused),
                     Ok(_) => {}
-                    Err(e) => _ = refusals.insert(format!("; {}", e.why())),
+                    Err(e) => _ = failures.insert(format!("; {}", e.why())),
                 }
             }
         }
-        let refusals: String = refusals.into_iter().collect();
+        let failures: String = failures.into_iter().collect();
         let advice = "If the other nodes are running, check that they can reach this address: --advertise-peer, \
             --peer, firewalls";
-        Err(Error::unavailable(format!("no leader could be notified that it is {peer} now{refusals}. {advice}")))
+        Err(Error::unavailable(format!("no leader could be notified that it is {peer} now{failures}. {advice}")))
     }
 
     fn snapshot_receive_progress(&self) -> Option<String> {
@@ -205,7 +211,7 @@ impl Store {
     }
 
     /// The leader's note on this node, if this node is a voter. A learner's note has its own status field.
-    async fn leader_remark_on_this_node(&self) -> Option<String> {
+    async fn leader_note_on_this_node(&self) -> Option<String> {
         let members = self.members().await.ok()?;
         members.into_iter().find(|member| member.node == self.node() && member.voter)?.note
     }
@@ -214,7 +220,8 @@ impl Store {
     async fn describe_missing_voters(&self) -> Option<String> {
         let me = self.node();
         let voters = self.0.consensus.voters();
-        let missing = self.probe_nodes(voters.iter().filter(|(id, _)| *id != me).cloned().collect()).await;
+        let other_voters = voters.iter().filter(|(id, _)| *id != me).cloned().collect();
+        let missing = self.find_failing_nodes(other_voters).await;
         let total = voters.len();
         let need = majority(total);
         if total == 0 || total - missing.len() >= need {

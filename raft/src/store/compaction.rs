@@ -109,8 +109,8 @@ impl Store {
         let compaction = &self.0.compaction;
         let space = &self.0.consensus.space;
         let mut requested_here = compaction.requested_here.subscribe();
-        // Largest size of the state since the last compaction began.
-        let mut peak = 0;
+        // Files do not shrink with the state, so what it has lost since its peak is space that a compaction frees.
+        let mut peak_state_bytes = 0;
         loop {
             tokio::select! {
                 () = next_tick(COMPACTION_CHECK_INTERVAL) => {}
@@ -122,19 +122,20 @@ impl Store {
             else {
                 continue;
             };
-            let last = compaction.status.borrow().clone();
-            let size = space.state_bytes();
-            peak = size.max(peak);
-            let is_requested = requested_by_cluster.max(*requested_here.borrow()) > last.position;
-            let freeable_bytes = self.0.log.entry_bytes() + (peak - size);
+            let previous = compaction.status.borrow().clone();
+            let state_bytes = space.state_bytes();
+            peak_state_bytes = state_bytes.max(peak_state_bytes);
+            let is_retry = previous.failure.is_some();
+            let is_requested = requested_by_cluster.max(*requested_here.borrow()) > previous.position;
+            let freeable_bytes = self.0.log.entry_bytes() + (peak_state_bytes - state_bytes);
             let is_due =
-                last.failure.is_some() || is_requested || is_compaction_worthwhile(space.level(), size, freeable_bytes);
-            // Just after the disk has filled up, the reserve must not be released yet.
+                is_retry || is_requested || is_compaction_worthwhile(space.level(), state_bytes, freeable_bytes);
+            // A compaction releases the reserve. Just after the disk has filled up, another program might take it.
             if !is_due || space.has_just_filled() {
                 continue;
             }
             let began = Instant::now();
-            peak = size;
+            peak_state_bytes = state_bytes;
             match self.compact(position, &retention).await {
                 Ok(()) => {
                     tracing::info!(
@@ -145,7 +146,7 @@ impl Store {
                     compaction.status.send_replace(CompactionStatus { position, failure: None });
                 }
                 Err(e) => {
-                    if last.failure.is_none() {
+                    if !is_retry {
                         tracing::warn!("a compaction failed and will be retried: {}", e.why());
                     }
                     compaction.status.send_modify(|status| status.failure = Some(e.why().to_owned()));
@@ -159,25 +160,30 @@ impl Store {
     async fn compact(&self, position: Position, retention: &LogRetention) -> Result<()> {
         let _running = self.0.compaction.running.lock().await;
         let released_reserve = self.make_space_for_snapshot().await?;
-        let Ok(replaced) = timeout(LOG_COMPACTION_TIMEOUT, self.replace_log_by_snapshot(retention)).await else {
-            return Err(Error::unavailable("no snapshot was written, or a node still needs the log"));
-        };
-        let purged = replaced?;
-
-        let snapshots = self.0.snapshots.clone();
-        let data = self.0.local.dir().to_path_buf();
-        let remove_snapshots = move || {
-            remove_outdated_partial_snapshot(&data, purged).map_err(|e| disk::fatal_io_error("tidy", &data, &e))?;
-            snapshots.remove_all_but_newest()
-        };
-        self.0.tasks.run_blocking(remove_snapshots).await?;
-
+        let last_purged = timeout(LOG_COMPACTION_TIMEOUT, self.replace_log_by_snapshot(retention))
+            .await
+            .map_err(|_| Error::unavailable("no snapshot was written, or a node still needs the log"))??;
+        self.remove_old_snapshots(last_purged).await?;
         self.0.consensus.run_machine_job(|machine| machine.rewrite_checkpoint()).await?;
         drop(released_reserve);
+        self.store_mark_and_measure_disk(position).await
+    }
 
+    async fn remove_old_snapshots(&self, last_purged: u64) -> Result<()> {
+        let snapshots = self.0.snapshots.clone();
+        let data = self.0.local.dir().to_path_buf();
+        let remove = move || {
+            remove_outdated_partial_snapshot(&data, last_purged)
+                .map_err(|e| disk::fatal_io_error("tidy", &data, &e))?;
+            snapshots.remove_all_but_newest()
+        };
+        self.0.tasks.run_blocking(remove).await
+    }
+
+    async fn store_mark_and_measure_disk(&self, mark: Position) -> Result<()> {
         let space = self.0.consensus.space.clone();
         let data = self.0.local.dir().to_path_buf();
-        self.0.tasks.run_blocking(move || write_compaction_mark(&data, position).map(|()| space.poll_usage())).await
+        self.0.tasks.run_blocking(move || write_compaction_mark(&data, mark).map(|()| space.poll_usage())).await
     }
 
     /// Removes all current log segments. Returns the last index that was purged.
@@ -190,7 +196,8 @@ impl Store {
         self.wait_until_applied(last).await?;
         self.write_snapshot_through(last).await?;
         while !log.is_purged(last) {
-            if retention.first_entries_that_peers_need().iter().all(|first| *first > last) {
+            let is_needed_by_peer = retention.first_entries_that_peers_need().iter().any(|first| *first <= last);
+            if !is_needed_by_peer {
                 self.0.consensus.raft.trigger().purge_log(last).await.map_err(Error::unavailable)?;
             }
             sleep(COMPACTION_STEP_POLL_INTERVAL).await;

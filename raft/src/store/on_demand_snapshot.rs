@@ -28,22 +28,23 @@ impl Store {
         let space = self.0.consensus.space.clone();
         let snapshots = self.0.snapshots.clone();
         let make_space = move || {
-            let reserve = space.release_reserve();
+            let released_reserve = space.release_reserve();
             let check = || check_free_space(snapshots.dir(), space.snapshot_bytes());
             if check().is_err() {
                 snapshots.remove_all_but_newest()?;
                 check()?;
             }
-            Ok(reserve)
+            Ok(released_reserve)
         };
         self.0.tasks.run_blocking(make_space).await
     }
 
     /// Writes a snapshot of everything that this node has applied. Returns two readers, as a backup reads it twice.
     pub(crate) async fn snapshot_for_backup(&self) -> Result<([SnapshotReader; 2], ReserveGuard)> {
-        let _exclusive = self.0.compaction.lock_if_low_on_space(&self.0.consensus.space).await;
-        let reserve = self.make_space_for_snapshot().await?;
-        Ok((self.0.consensus.run_machine_job(|machine| machine.export()).await?, reserve))
+        let _no_compaction = self.0.compaction.lock_if_low_on_space(&self.0.consensus.space).await;
+        let released_reserve = self.make_space_for_snapshot().await?;
+        let readers = self.0.consensus.run_machine_job(|machine| machine.export()).await?;
+        Ok((readers, released_reserve))
     }
 
     /// Makes Raft write a snapshot that includes this applied index, unless it has one.
@@ -69,30 +70,32 @@ impl Store {
     /// `Unavailable` if the disk lacks space for it, or on a timeout.
     pub fn snapshot(&self) -> BoxFuture<'_, Result<(u64, u64)>> {
         async move {
-            let (wanted, has_deleted) =
-                self.read_at(|state, applied| (applied, state.first_uncompacted_deletion().is_some()));
-            let written = async {
-                if self.0.consensus.space.would_snapshot_fill_disk() {
-                    self.compact_and_wait().await?;
-                } else {
-                    check_free_space(self.0.snapshots.dir(), self.0.consensus.space.snapshot_bytes())?;
-                    self.write_snapshot_through(wanted).await?;
-                    if has_deleted {
-                        _ = timeout(COMPACTION_WAIT_TIMEOUT, self.compact_and_wait()).await;
-                    }
-                }
-                let newest = self.0.snapshots.newest_header();
-                let index_and_bytes = newest.and_then(|(path, point)| {
-                    let index = point.index()?;
-                    let file = path.metadata().ok()?;
-                    Some((index, file.len()))
-                });
-                index_and_bytes.ok_or_else(|| Error::unavailable("its file is gone"))
-            };
-            timeout(SNAPSHOT_WAIT_TIMEOUT, written).await.unwrap_or_else(|_| {
-                Err(Error::unavailable("the snapshot is not written yet; see the node's log, or try again"))
-            })
+            timeout(SNAPSHOT_WAIT_TIMEOUT, self.write_snapshot_or_compact()).await.map_err(|_| {
+                Error::unavailable("the snapshot is not written yet; see the node's log, or try again")
+            })??;
+            self.newest_snapshot_index_and_bytes().ok_or_else(|| Error::unavailable("its file is gone"))
         }
         .boxed()
+    }
+
+    async fn write_snapshot_or_compact(&self) -> Result<()> {
+        let (applied, has_deleted_data) =
+            self.read_at(|state, applied| (applied, state.first_uncompacted_deletion().is_some()));
+        if self.0.consensus.space.would_snapshot_fill_disk() {
+            // A compaction writes a snapshot too, and may use the reserve for it.
+            return self.compact_and_wait().await;
+        }
+        check_free_space(self.0.snapshots.dir(), self.0.consensus.space.snapshot_bytes())?;
+        self.write_snapshot_through(applied).await?;
+        if has_deleted_data {
+            _ = timeout(COMPACTION_WAIT_TIMEOUT, self.compact_and_wait()).await;
+        }
+        Ok(())
+    }
+
+    fn newest_snapshot_index_and_bytes(&self) -> Option<(u64, u64)> {
+        let (path, point) = self.0.snapshots.newest_header()?;
+        let index = point.index()?;
+        Some((index, path.metadata().ok()?.len()))
     }
 }

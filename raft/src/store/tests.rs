@@ -62,8 +62,8 @@ fn thread_niceness(name: &str) -> Vec<String> {
 async fn a_checkpoint_failure_is_reported_before_the_raft_error_that_it_causes() {
     let cluster = InProcessCluster::with_voters(1, 1).await;
     let store = cluster.store(0);
-    store.0.checkpoints.report_failure("no space");
-    store.0.fatal.send_replace(Some(Error::fatal("somebody is gone")));
+    store.0.checkpoint_health.report_failure("no space");
+    store.0.node_failure.send_replace(Some(Error::fatal("somebody is gone")));
     assert_eq!(store.wait_for_fatal_error().await.why(), "no space");
 }
 

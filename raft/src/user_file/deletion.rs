@@ -18,7 +18,7 @@ use super::link_chain;
 #[derive(Clone, Default)]
 pub(super) struct DeletionDetector {
     /// The directories that held the file and its links at the last successful read, if any.
-    directories: Vec<DirectoryId>,
+    directories_at_last_read: Vec<DirectoryId>,
     /// True if the file is missing but its directory exists.
     pub is_deleted: bool,
     /// Number of consecutive polls that found a link count of 0.
@@ -33,13 +33,13 @@ struct DirectoryId {
 
 impl DeletionDetector {
     pub fn observe(&mut self, file: &Path, was_read: bool) {
-        let directories: Vec<PathBuf> = link_chain(file).map(|link| directory_of(&link)).collect();
+        let directories_now: Vec<PathBuf> = link_chain(file).map(|link| directory_of(&link)).collect();
         let is_missing = !was_read && matches!(file.try_exists(), Ok(false));
-        let target_directory = directories.last();
-        self.is_deleted =
-            is_missing && target_directory.is_some_and(|directory| is_directory_present(directory, &self.directories));
+        let target_directory = directories_now.last();
+        self.is_deleted = is_missing && target_directory.is_some_and(|directory| self.is_directory_present(directory));
         if was_read {
-            self.directories = directories.iter().filter_map(|directory| DirectoryId::of(directory)).collect();
+            self.directories_at_last_read =
+                directories_now.iter().filter_map(|directory| DirectoryId::of(directory)).collect();
         }
         let is_unlinked = was_read && fs::metadata(file).is_ok_and(|metadata| metadata.nlink() == 0);
         self.unlinked_polls = if is_unlinked { self.unlinked_polls.saturating_add(1) } else { 0 };
@@ -49,6 +49,13 @@ impl DeletionDetector {
     /// first can race with a rename.
     pub fn has_found_stale_mount(&self) -> bool {
         self.unlinked_polls == 2
+    }
+
+    fn is_directory_present(&self, directory: &Path) -> bool {
+        let Some(id) = DirectoryId::of(directory) else { return false };
+        let was_never_read = self.directories_at_last_read.is_empty();
+        let has_entries = || fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
+        was_never_read || self.directories_at_last_read.contains(&id) || has_entries()
     }
 }
 
@@ -61,13 +68,6 @@ impl DirectoryId {
 fn directory_of(file: &Path) -> PathBuf {
     // A bare file name has an empty parent, which is not a valid path.
     Path::new(".").join(file.parent().unwrap_or(file))
-}
-
-fn is_directory_present(directory: &Path, last_seen: &[DirectoryId]) -> bool {
-    let has_entries = || fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
-    let Some(id) = DirectoryId::of(directory) else { return false };
-    let was_never_read = last_seen.is_empty();
-    was_never_read || last_seen.contains(&id) || has_entries()
 }
 
 #[cfg(test)]
@@ -99,7 +99,9 @@ mod tests {
         fs::rename(&directory, &away).unwrap();
         assert!(!is_deleted() && !is_deleted_at_start(&key), "the directory is missing");
         fs::create_dir(&directory).unwrap();
-        assert!(!is_deleted() && !is_deleted(), "only its mount point is left");
+        for _ in 0..2 {
+            assert!(!is_deleted(), "only its mount point is left, however often that is seen");
+        }
         fs::write(directory.join("other"), "other").unwrap();
         assert!(is_deleted(), "a directory with other files has replaced it");
         fs::remove_dir_all(&directory).unwrap();

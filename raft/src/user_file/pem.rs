@@ -15,28 +15,32 @@ const BASE64_PEM_BEGIN_MARKER: &str = "LS0tLS1CRUdJTi";
 /// # Errors
 /// As for [`text`], except that text outside the blocks, such as certificate names, may have any encoding.
 pub fn pem(content: &[u8]) -> Result<String, String> {
-    let text = match text(content) {
+    let decoded = match text(content) {
         Err(_) if contains_bytes(content, PEM_BEGIN_MARKER.as_bytes()) => String::from_utf8_lossy(content).into_owned(),
-        text => text?,
+        result => result?,
     };
-    if text.trim_start_matches(['"', '\'']).trim_start().starts_with(BASE64_PEM_BEGIN_MARKER) {
+    if decoded.trim_start_matches(['"', '\'']).trim_start().starts_with(BASE64_PEM_BEGIN_MARKER) {
         return Err("it is base64-encoded PEM: \"base64 -d FILE > NEW\" decodes it".to_owned());
     }
-    let text = text.replace("\\r", "").replace("\\n", "\n").replace("\\/", "/");
+    let unescaped = decoded.replace("\\r", "").replace("\\n", "\n").replace("\\/", "/");
+    Ok(canonical_pem_blocks(&unescaped))
+}
+
+/// Keeps each BEGIN or END line, and the body after a BEGIN line. Unpaired lines are kept too.
+fn canonical_pem_blocks(mut rest: &str) -> String {
     let mut clean = String::new();
-    let mut rest = text.as_str();
     while let Some((marker, at)) = next_pem_marker(rest) {
         let after_marker = &rest[at + marker.len()..];
-        let (label, after) = after_marker.split_once(PEM_DASHES).unwrap_or((after_marker, ""));
+        let (label, after_line) = after_marker.split_once(PEM_DASHES).unwrap_or((after_marker, ""));
         clean.extend([marker, label, PEM_DASHES, "\n"]);
-        rest = after;
+        rest = after_line;
         if marker == PEM_BEGIN_MARKER {
-            let end = next_pem_marker(rest).map_or(rest.len(), |(_, at)| at);
-            append_pem_body(&rest[..end], &mut clean);
-            rest = &rest[end..];
+            let body_end = next_pem_marker(rest).map_or(rest.len(), |(_, at)| at);
+            append_pem_body(&rest[..body_end], &mut clean);
+            rest = &rest[body_end..];
         }
     }
-    Ok(clean)
+    clean
 }
 
 /// The first marker in a text, and its position.
@@ -101,6 +105,10 @@ mod tests {
         ] {
             assert_eq!(pem(text.as_bytes()).as_deref(), Ok(expected));
         }
+    }
+
+    #[test]
+    fn base64_encoded_pem_is_refused_with_the_command_that_decodes_it() {
         let why = pem(b"LS0tLS1CRUdJTiBQVUJMSUMgS0VZLS0tLS0K").unwrap_err();
         assert!(why.contains("base64 -d"), "{why}");
     }

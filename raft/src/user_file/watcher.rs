@@ -27,11 +27,18 @@ pub struct FileWatcher {
     /// What to call the files when logging a SIGHUP. `None` if the watcher ignores that signal.
     sighup_subject: Option<&'static str>,
     error: Option<String>,
-    /// The last error logged, so that a file that stays broken is reported once. Shared, so a clone can report it too.
-    logged: Arc<Mutex<Option<String>>>,
+    /// The value of `error` once it has been logged, so that a file that stays broken is reported once. It is shared
+    /// with clones, which return it from [`FileWatcher::reload_error`].
+    logged_error: Arc<Mutex<Option<String>>>,
 }
 
-// `logged` is only ever replaced whole, so a panic cannot leave it half updated.
+#[derive(Clone, Copy, PartialEq)]
+enum PollTrigger {
+    Timer,
+    Sighup,
+}
+
+// `logged_error` is only ever replaced whole, so a panic cannot leave it half updated.
 impl std::panic::UnwindSafe for FileWatcher {}
 impl std::panic::RefUnwindSafe for FileWatcher {}
 
@@ -58,7 +65,7 @@ impl FileWatcher {
 
     /// Why the files currently cannot be used. Call this on a clone that was kept before [`run`](Self::run).
     pub fn reload_error(&self) -> Option<String> {
-        self.logged.lock().clone()
+        self.logged_error.lock().clone()
     }
 
     /// True if the file at `index` is missing but its directory exists. A missing directory is a fault, not a deletion.
@@ -70,15 +77,15 @@ impl FileWatcher {
     ///
     /// Each error from `reload` is passed to `warn` once, so that it is logged under the caller's module.
     pub async fn run(self, mut reload: impl FnMut(&[FileReadResult]) -> Result<(), String>, warn: fn(&str)) {
-        self.poll_forever(|watcher, contents, is_signaled| {
-            let is_same = contents == watcher.contents && watcher.error.is_none();
-            if is_signaled
-                && is_same
+        self.poll_forever(|watcher, contents, trigger| {
+            let is_unchanged_and_valid = contents == watcher.contents && watcher.error.is_none();
+            if trigger == PollTrigger::Sighup
+                && is_unchanged_and_valid
                 && let Some(subject) = watcher.sighup_subject
             {
                 tracing::info!("SIGHUP: {subject} is the same as before");
             }
-            if let Some(error) = watcher.reload_if_changed(contents, is_signaled, &mut reload) {
+            if let Some(error) = watcher.reload_if_changed(contents, trigger, &mut reload) {
                 warn(&error);
             }
         })
@@ -87,23 +94,22 @@ impl FileWatcher {
 
     /// Calls `on_poll` after every poll, even if nothing changed, so that it can debounce a deletion. Never returns.
     pub async fn report_each_poll(self, mut on_poll: impl FnMut(&Self)) {
-        self.poll_forever(|watcher, contents, _| {
+        self.poll_forever(|watcher, contents, _trigger| {
             watcher.contents = contents;
             on_poll(watcher);
         })
         .await;
     }
 
-    /// Passes each poll's contents to `on_poll`, along with whether a SIGHUP triggered it.
-    async fn poll_forever(mut self, mut on_poll: impl FnMut(&mut Self, Vec<FileReadResult>, bool)) {
+    async fn poll_forever(mut self, mut on_poll: impl FnMut(&mut Self, Vec<FileReadResult>, PollTrigger)) {
         if self.files.is_empty() {
             return pending().await;
         }
         let mut sighup = self.sighup_subject.and_then(listen_for_sighup);
         loop {
-            let is_signaled = tokio::select! {
-                Some(()) = async { sighup.as_mut()?.recv().await } => true,
-                () = sleep(self.interval) => false,
+            let trigger = tokio::select! {
+                Some(()) = async { sighup.as_mut()?.recv().await } => PollTrigger::Sighup,
+                () = sleep(self.interval) => PollTrigger::Timer,
             };
             // Read on a blocking thread, because a file system may hang.
             let files = self.files.clone();
@@ -111,7 +117,7 @@ impl FileWatcher {
             let read = spawn_blocking(move || (read_all_files(&files, &mut deletions), deletions));
             let Ok((contents, deletions)) = read.await else { continue };
             self.deletions = deletions;
-            on_poll(&mut self, contents, is_signaled);
+            on_poll(&mut self, contents, trigger);
         }
     }
 
@@ -121,18 +127,21 @@ impl FileWatcher {
     fn reload_if_changed(
         &mut self,
         contents: Vec<FileReadResult>,
-        is_signaled: bool,
+        trigger: PollTrigger,
         reload: impl FnOnce(&[FileReadResult]) -> Result<(), String>,
     ) -> Option<String> {
         if contents != self.contents {
             self.error = reload(&contents).err();
             self.contents = contents;
-            if self.error.is_some() && self.files.len() > 1 && !is_signaled {
+            // The operator may have replaced a certificate, but not yet its key. Leave the error to the next poll,
+            // which logs it if the contents are still the same.
+            let may_be_half_replaced = self.files.len() > 1 && trigger == PollTrigger::Timer;
+            if self.error.is_some() && may_be_half_replaced {
                 return None;
             }
         }
-        let last_logged = std::mem::replace(&mut *self.logged.lock(), self.error.clone());
-        if self.error == last_logged { None } else { self.error.clone() }
+        let previously_logged = std::mem::replace(&mut *self.logged_error.lock(), self.error.clone());
+        if self.error == previously_logged { None } else { self.error.clone() }
     }
 }
 
@@ -171,10 +180,10 @@ mod tests {
 
     use tokio::sync::mpsc;
 
-    use super::*;
-
-    const BY_TIMER: bool = false;
-    const BY_SIGHUP: bool = true;
+    use super::{
+        PollTrigger::{Sighup, Timer},
+        *,
+    };
 
     #[derive(Debug, PartialEq)]
     struct PollOutcome {
@@ -184,14 +193,14 @@ mod tests {
 
     /// Simulates a poll that finds `texts`, which are valid if all are "a" or all are "b". An error is their
     /// concatenation.
-    fn poll(watcher: &mut FileWatcher, texts: &[&str], is_signaled: bool) -> PollOutcome {
+    fn poll(watcher: &mut FileWatcher, texts: &[&str], trigger: PollTrigger) -> PollOutcome {
         let mut is_reloaded = false;
-        let logged =
-            watcher.reload_if_changed(texts.iter().map(|text| Ok((*text).into())).collect(), is_signaled, |_| {
-                is_reloaded = true;
-                let is_valid = ["a", "b"].iter().any(|valid| texts.iter().all(|text| text == valid));
-                if is_valid { Ok(()) } else { Err(texts.concat()) }
-            });
+        let contents = texts.iter().map(|text| Ok((*text).into())).collect();
+        let logged = watcher.reload_if_changed(contents, trigger, |_| {
+            is_reloaded = true;
+            let is_valid = ["a", "b"].iter().any(|valid| texts.iter().all(|text| text == valid));
+            if is_valid { Ok(()) } else { Err(texts.concat()) }
+        });
         PollOutcome { is_reloaded, logged }
     }
 
@@ -202,7 +211,7 @@ mod tests {
     #[test]
     fn a_file_is_reloaded_when_it_changes_and_each_error_is_logged_once() {
         let mut watcher = watcher_with_files(1);
-        let mut find = |text: &str| poll(&mut watcher, &[text], BY_TIMER);
+        let mut find = |text: &str| poll(&mut watcher, &[text], Timer);
         let unchanged = PollOutcome { is_reloaded: false, logged: None };
         let broken = PollOutcome { is_reloaded: true, logged: Some("x".to_owned()) };
         assert_eq!(find("a"), unchanged);
@@ -216,12 +225,12 @@ mod tests {
     #[test]
     fn an_error_of_several_files_is_debounced_except_on_sighup() {
         let mut watcher = watcher_with_files(2);
-        assert_eq!(poll(&mut watcher, &["b", "a"], BY_TIMER).logged, None, "the second file may follow");
-        assert_eq!(poll(&mut watcher, &["b", "b"], BY_TIMER).logged, None, "it has followed");
-        assert_eq!(poll(&mut watcher, &["a", "b"], BY_TIMER).logged, None);
-        assert_eq!(poll(&mut watcher, &["a", "b"], BY_TIMER).logged.as_deref(), Some("ab"), "it has not followed");
-        assert_eq!(poll(&mut watcher, &["a", "b"], BY_TIMER).logged, None, "it is logged once");
-        assert_eq!(poll(&mut watcher, &["b", "a"], BY_SIGHUP).logged.as_deref(), Some("ba"));
+        assert_eq!(poll(&mut watcher, &["b", "a"], Timer).logged, None, "the second file may follow");
+        assert_eq!(poll(&mut watcher, &["b", "b"], Timer).logged, None, "it has followed");
+        assert_eq!(poll(&mut watcher, &["a", "b"], Timer).logged, None);
+        assert_eq!(poll(&mut watcher, &["a", "b"], Timer).logged.as_deref(), Some("ab"), "it has not followed");
+        assert_eq!(poll(&mut watcher, &["a", "b"], Timer).logged, None, "it is logged once");
+        assert_eq!(poll(&mut watcher, &["b", "a"], Sighup).logged.as_deref(), Some("ba"));
     }
 
     #[tokio::test]

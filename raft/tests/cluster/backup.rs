@@ -120,7 +120,12 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
         assert!(after_restore > after_backup);
     });
 
-    // The restored node restarts with a higher number of expected voters, so that the two new nodes are promoted.
+    grow_to_three_voters(&mut c).await;
+    c.assert_converged().await;
+}
+
+/// Adds two nodes, and restarts node 0 with the higher number of expected voters, so that they are promoted.
+async fn grow_to_three_voters(c: &mut InProcessCluster) {
     c.expected_voters = 3;
     for name in ["b", "c"] {
         c.add_node(name).await;
@@ -131,7 +136,6 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     c.reopen_node(0).await;
     c.wait_started().await;
     c.wait_for_voters(node_ids).await;
-    c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -184,7 +188,7 @@ async fn a_backup_has_edits_read_marks_and_conversations_except_those_of_guests(
         assert_eq!(room_count("ann"), 2, "the lobby and the conversation");
         assert_eq!(room_count("guest-1"), 0);
         assert_eq!(state.blocked_users(&test_ns(), &test_user("ann")).len(), 1);
-        assert_eq!(state.blocked_users(&test_ns(), &test_user("guest-1")).len(), 0);
+        assert_eq!(state.blocked_users(&test_ns(), &test_user("guest-1")).len(), 0, "a guest's block is dropped");
         assert_eq!(state.members(&test_ns(), &talk, None, MEMBER_PAGE_SIZE), [test_user("ann")]);
     });
 }
@@ -197,8 +201,8 @@ async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
     let intact = fs::read(golden_backup_path()).unwrap();
     let must_refuse = async || {
         let Err(Error::Refused(why)) = restore(&file, &data, &[]).await else { panic!("must be refused") };
-        let marker = temp.path().join("n1.cluster");
-        assert!(!data.exists() && !marker.exists());
+        let directory_marker = temp.path().join("n1.cluster");
+        assert!(!data.exists() && !directory_marker.exists(), "nothing may be written");
         why
     };
     // Flip a bit in each byte, then cut the file at each length. Do so in place, as some file systems sync a rewrite.
@@ -214,17 +218,17 @@ async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
         must_refuse().await;
     }
 
-    let refused = async |bytes: &[u8]| {
+    let refusal_of = async |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
         must_refuse().await
     };
-    assert!(refused(&intact[..intact.len() - 1]).await.contains("is truncated. Copy the backup again"));
-    assert!(refused(&[&intact[..], b"x"].concat()).await.contains("is damaged"));
+    assert!(refusal_of(&intact[..intact.len() - 1]).await.contains("is truncated. Copy the backup again"));
+    assert!(refusal_of(&[&intact[..], b"x"].concat()).await.contains("is damaged"));
     let newer = [b"moim backup 2\n", &intact["moim backup 1\n".len()..]].concat();
-    assert!(refused(&newer).await.contains("was written by a newer version of moim: its format is 2"));
+    assert!(refusal_of(&newer).await.contains("was written by a newer version of moim: its format is 2"));
     let gzip_header = b"\x1f\x8b\x08";
     for other in [&b""[..], gzip_header, b"{\"sids\":{}}", b"moim backup", &[0; 4096]] {
-        assert!(refused(other).await.contains("is not a moim backup"));
+        assert!(refusal_of(other).await.contains("is not a moim backup"));
     }
 }
 
@@ -318,7 +322,8 @@ async fn an_idle_cluster_indexes_the_users_of_a_backup() {
     let mut c = InProcessCluster::with_voters(1, 1).await;
     wait_until(|| c.store(0).cluster_supports(moim_raft::level::USER_INDEX)).await;
     let grant = |n: usize| Command::Grant { ns: test_ns(), user: test_user(&n.to_string()), room: lobby_room() };
-    futures_util::future::join_all((0..2000).map(|n| c.node(0).execute_with_retry(grant(n)))).await;
+    let users_for_many_backfill_steps = 0..2000;
+    futures_util::future::join_all(users_for_many_backfill_steps.map(|n| c.node(0).execute_with_retry(grant(n)))).await;
     let file = temp.path().join("backup");
     write_backup(c.node(0), &file).await;
     restart_from_backup(&mut c, 0, &file).await;

@@ -32,6 +32,11 @@ async fn cluster_with_learner() -> (InProcessCluster, usize, BTreeSet<NodeId>) {
     (c, leader, voters)
 }
 
+/// The voters' ids in the order in which leadership passes among equal logs: ascending from `first`, wrapping around.
+fn succession_from(first: NodeId, voters: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    voters.range(first..).chain(voters.range(..first)).copied().collect()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     let (mut c, leader, voters) = cluster_with_learner().await;
@@ -40,34 +45,34 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     let diverged_id = c.store(diverged).node();
     make_diverged(&mut c, diverged).await;
 
-    // Among voters with equal logs, leadership passes to the next higher id and wraps around. The normal order is
-    // `diverged`, `middle`, `last`, and `diverged` again. The checks below begin with `last` as the leader.
-    let ring: Vec<NodeId> = voters.range(diverged_id..).chain(voters.range(..diverged_id)).copied().collect();
-    let [_, middle_id, last_id] = ring[..] else { panic!("there are three voters") };
-    let [middle, last] = [middle_id, last_id].map(|id| (0..4).find(|i| c.store(*i).node() == id).unwrap());
-    if c.leader_index().await == middle {
-        c.store(middle).transfer_leadership_to(last_id).await;
+    // Make the diverged node's predecessor the leader, so that the diverged node would normally lead next.
+    let succession = succession_from(diverged_id, &voters);
+    let [_, successor_id, predecessor_id] = succession[..] else { panic!("there are three voters") };
+    let [successor, predecessor] =
+        [successor_id, predecessor_id].map(|id| (0..4).find(|i| c.store(*i).node() == id).unwrap());
+    if c.leader_index().await == successor {
+        c.store(successor).transfer_leadership_to(predecessor_id).await;
     }
 
-    let why = c.store(last).check_may_lead(diverged_id).unwrap_err().to_string();
+    let why = c.store(predecessor).check_may_lead(diverged_id).unwrap_err().to_string();
     assert!(why.contains("its state differs from that of the majority"), "{why}");
-    c.store(last).transfer_leadership_to(diverged_id).await;
-    assert_eq!(c.leader_index().await, last, "an explicit transfer to the diverged node is ignored");
-    c.store(last).transfer_leadership().await;
-    assert_eq!(c.leader_index().await, middle, "an automatic transfer skips the diverged node");
+    c.store(predecessor).transfer_leadership_to(diverged_id).await;
+    assert_eq!(c.leader_index().await, predecessor, "an explicit transfer to the diverged node is ignored");
+    c.store(predecessor).transfer_leadership().await;
+    assert_eq!(c.leader_index().await, successor, "an automatic transfer skips the diverged node");
 
-    c.store(middle).transfer_leadership_to(last_id).await;
-    assert_eq!(c.leader_index().await, last);
-    let replace = MembershipChange::Replace { old: last_id, new: c.store(learner).node() };
-    let leaders = leaders_seen_during_change(&c, &c.store(middle), &replace).await;
+    c.store(successor).transfer_leadership_to(predecessor_id).await;
+    assert_eq!(c.leader_index().await, predecessor);
+    let replace = MembershipChange::Replace { old: predecessor_id, new: c.store(learner).node() };
+    let leaders = leaders_seen_during_change(&c, &c.store(successor), &replace).await;
     assert_eq!(
         leaders,
-        BTreeSet::from([last_id, middle_id]),
+        BTreeSet::from([predecessor_id, successor_id]),
         "replacing the leader skips the diverged node {diverged_id}"
     );
 
     // Nodes that do not respond are left out of the comparison.
-    c.stop_node(last).await;
+    c.stop_node(predecessor).await;
     c.stop_node(diverged).await;
     wait_until(|| c.running_nodes().all(|node| node.store.status().diverged.is_none())).await;
 }
@@ -103,7 +108,7 @@ async fn a_leader_is_elected_again_if_its_only_fit_successor_is_lost_during_a_tr
     links.set_both(successor, diverged, LinkMode::Hold);
     c.store(leader).transfer_leadership_to(c.store(successor).node()).await;
     c.node(leader).open_lobby_session("later").await;
-    assert!(c.store(leader).status().term > term);
+    assert!(c.store(leader).status().term > term, "the write succeeded only after a new election");
 }
 
 /// Changes the message "true" in the node's log, and waits until all nodes report the divergence.
@@ -129,28 +134,29 @@ async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
 async fn leaders_seen_during_change(c: &InProcessCluster, by: &Store, change: &MembershipChange) -> BTreeSet<NodeId> {
     let mut leaders = BTreeSet::new();
     let last_error = Cell::new(None);
-    let changed = async {
+    let retries = async {
         while let Err(why) = by.change_members(change).await {
             last_error.set(Some(why));
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let mut changed = pin!(timeout(TEST_WAIT_TIMEOUT, changed));
+    let mut retries = pin!(timeout(TEST_WAIT_TIMEOUT, retries));
+    let sampling_interval = Duration::from_millis(5);
     loop {
         leaders.extend(c.running_nodes().filter_map(|node| node.store.status().leader));
-        if let Ok(done) = timeout(Duration::from_millis(5), &mut changed).await {
-            assert!(done.is_ok(), "{:?}", last_error.take());
+        if let Ok(outcome) = timeout(sampling_interval, &mut retries).await {
+            assert!(outcome.is_ok(), "the change never succeeded: {:?}", last_error.take());
             return leaders;
         }
     }
 }
 
-async fn tamper_with_logged_message(dir: &Path, text: &str, other: &str) {
+async fn tamper_with_logged_message(dir: &Path, original: &str, forged: &str) {
     let mut log = Log::open(dir, WalOptions::default()).unwrap();
     let entries = log.try_get_log_entries(..).await.unwrap();
     let at = entries
         .iter()
-        .position(|entry| texts_in_log_entry(entry).contains(&text.to_owned()))
+        .position(|entry| texts_in_log_entry(entry).contains(&original.to_owned()))
         .expect("it is in the log");
     // The log cannot be edited in place, so cut it off at that entry, and append the entries again.
     let mut rest = entries[at..].to_vec();
@@ -158,7 +164,7 @@ async fn tamper_with_logged_message(dir: &Path, text: &str, other: &str) {
     for command in &mut batch.commands {
         if let Command::Publish { room, text, .. } = command {
             assert_eq!(*room, lobby_room());
-            *text = other.to_owned();
+            *text = forged.to_owned();
         }
     }
     rest[0].payload = EntryPayload::Normal(EncodedBatch(Bytes::from(

@@ -3,12 +3,12 @@
 
 use std::{fs, path::Path};
 
-use moim_raft::{Error, backup::SurvivingNode};
+use moim_raft::{Error, Result, backup::SurvivingNode, command::SessionEpoch, state::AppliedCommand};
+use tokio::task::JoinHandle;
 
 use crate::harness::{InProcessCluster, publish_command, wait_until};
 
-/// Starts three nodes, and makes the first one the leader.
-async fn three_node_cluster() -> InProcessCluster {
+async fn three_nodes_led_by_node_0() -> InProcessCluster {
     let c = InProcessCluster::new(3).await;
     wait_until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
     let first = c.store(0).node();
@@ -30,43 +30,51 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
-    let mut c = three_node_cluster().await;
-    let ann = c.node(0).open_lobby_session("ann").await;
-    c.node(0).execute_with_retry(publish_command(&ann, "1")).await;
-    c.stop_node(2).await;
-    // Get a message into the leader's log only. Recovery must keep it, because the lost nodes could have acknowledged
-    // it. It is large, so that the log's size shows when it has arrived.
-    let uncommitted_text = "2".repeat(10_000);
-    let pending = loop {
+/// Stops node 1, the last follower, and gets a message into the leader's log only. Returns the pending proposal. The
+/// text must be large, so that the log's size shows when it has arrived.
+async fn publish_without_quorum(
+    c: &mut InProcessCluster,
+    by: &SessionEpoch,
+    text: &str,
+) -> JoinHandle<Result<AppliedCommand>> {
+    loop {
         c.stop_node(1).await;
         let leader = c.store(0);
-        let publish = publish_command(&ann, uncommitted_text.clone());
+        let publish = publish_command(by, text);
         let log_bytes = || c.store(0).status().log_bytes;
-        let log_bytes_with_message = log_bytes() + uncommitted_text.len() as u64;
+        let log_bytes_with_message = log_bytes() + text.len() as u64;
         let pending = tokio::spawn(async move { leader.propose_and_wait(publish).await });
         wait_until(|| log_bytes() >= log_bytes_with_message || pending.is_finished()).await;
         if !pending.is_finished() {
-            break pending;
+            return pending;
         }
         // On a busy machine the leader may notice first that it is alone, and refuse the message. Then try again.
         c.reopen_node(1).await;
         c.wait_started().await;
-    };
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
+    let mut c = three_nodes_led_by_node_0().await;
+    let ann = c.node(0).open_lobby_session("ann").await;
+    c.node(0).execute_with_retry(publish_command(&ann, "1")).await;
+    c.stop_node(2).await;
+    // Recovery must keep an uncommitted message, because the lost nodes could have acknowledged it.
+    let uncommitted_text = "2".repeat(10_000);
+    let pending = publish_without_quorum(&mut c, &ann, &uncommitted_text).await;
 
     // Node 1 has lost its disk, and is configured to join the remaining node.
     fs::remove_dir_all(c.data_dir(1)).unwrap();
     c.reopen_node(1).await;
-    let old = c.store(0).cluster();
+    let old_cluster = c.store(0).cluster();
     let wiped = c.store(1);
-    wait_until(|| wiped.cluster() == old).await;
+    wait_until(|| wiped.cluster() == old_cluster).await;
     c.stop_node(0).await;
-    assert!(pending.await.unwrap().is_err());
+    assert!(pending.await.unwrap().is_err(), "the message was never committed");
 
-    // Recover node 0, but first keep a copy for the last step.
-    let aside = c.data_dir(0).with_file_name("aside");
-    copy_dir(&c.data_dir(0), &aside);
+    let copy_before_recovery = c.data_dir(0).with_file_name("aside");
+    copy_dir(&c.data_dir(0), &copy_before_recovery);
     let node = SurvivingNode::open(&c.data_dir(0)).await.unwrap();
     assert_eq!(node.others.len(), 2);
     assert!(node.reachable_nodes().await.is_empty(), "the wiped node has a new id, so it is not the old node 1");
@@ -74,7 +82,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     c.reopen_node(0).await;
     c.wait_started().await;
     assert_eq!(c.node(0).lobby_texts(), ["1", &uncommitted_text]);
-    assert_ne!(c.store(0).cluster(), old);
+    assert_ne!(c.store(0).cluster(), old_cluster);
     wait_until(|| wiped.cluster() == c.store(0).cluster()).await;
 
     // Node 2 returns with its old disk.
@@ -92,7 +100,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     // A copy of node 0 from before the recovery cannot be recovered again.
     c.stop_node(0).await;
     fs::remove_dir_all(c.data_dir(0)).unwrap();
-    fs::rename(&aside, c.data_dir(0)).unwrap();
+    fs::rename(&copy_before_recovery, c.data_dir(0)).unwrap();
     let Err(Error::Refused(why)) = SurvivingNode::open(&c.data_dir(0)).await.map(|_| ()) else {
         panic!("it must be refused")
     };
@@ -101,7 +109,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_is_not_recovered_while_it_runs_or_another_voter_does() {
-    let mut c = three_node_cluster().await;
+    let mut c = three_nodes_led_by_node_0().await;
     let refused = async |data: &Path| match SurvivingNode::open(data).await {
         Ok(node) => node.recover().await.unwrap_err().to_string(),
         Err(e) => e.to_string(),
@@ -120,7 +128,7 @@ async fn a_node_is_not_recovered_while_it_runs_or_another_voter_does() {
 /// The majority was only down, not lost, and comes back. Only one of the two clusters may serve clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovered_node_yields_to_a_live_majority() {
-    let mut c = three_node_cluster().await;
+    let mut c = three_nodes_led_by_node_0().await;
     for i in 0..3 {
         c.stop_node(i).await;
     }

@@ -49,41 +49,48 @@ async fn throttle_snapshot_lane(
     unthrottled: watch::Receiver<bool>,
 ) {
     loop {
-        let (mut dialer, _) = listener.accept().await.unwrap();
-        let to = to.clone();
-        let snapshot_connections = snapshot_connections.clone();
-        let mut unthrottled = unthrottled.clone();
-        tokio::spawn(async move {
-            let Ok(mut node) = TcpStream::connect(to).await else { return };
-            // Read up to the byte of the handshake that says which lane the connection is for.
-            let mut preamble = [0; MAGIC_AND_VERSIONS_BYTES + FRAME_HEADER_BYTES + STEP_KIND_AND_LANE_BYTES];
-            let Ok(_) = dialer.read_exact(&mut preamble).await else { return };
-            if node.write_all(&preamble).await.is_err() {
-                return;
+        let (dialer, _) = listener.accept().await.unwrap();
+        tokio::spawn(proxy_connection(dialer, to.clone(), snapshot_connections.clone(), unthrottled.clone()));
+    }
+}
+
+async fn proxy_connection(
+    mut dialer: TcpStream,
+    to: String,
+    snapshot_connections: Arc<AtomicUsize>,
+    unthrottled: watch::Receiver<bool>,
+) {
+    let Ok(mut node) = TcpStream::connect(to).await else { return };
+    // Read up to the byte of the handshake that says which lane the connection is for.
+    let mut preamble = [0; MAGIC_AND_VERSIONS_BYTES + FRAME_HEADER_BYTES + STEP_KIND_AND_LANE_BYTES];
+    if dialer.read_exact(&mut preamble).await.is_err() || node.write_all(&preamble).await.is_err() {
+        return;
+    }
+    let [.., lane] = preamble;
+    if lane == BULK_LANE {
+        snapshot_connections.fetch_add(1, Ordering::SeqCst);
+        copy_throttled(dialer, node, unthrottled).await;
+    } else {
+        _ = tokio::io::copy_bidirectional(&mut dialer, &mut node).await;
+    }
+}
+
+async fn copy_throttled(dialer: TcpStream, node: TcpStream, mut unthrottled: watch::Receiver<bool>) {
+    let (mut from_dialer, mut to_dialer) = dialer.into_split();
+    let (mut from_node, mut to_node) = node.into_split();
+    let slowly = async {
+        let mut bytes = vec![0; 16 << 10];
+        while let Ok(n @ 1..) = from_dialer.read(&mut bytes).await {
+            // 16 KiB every 400 ms is fast enough that the link does not count as broken.
+            _ = timeout(Duration::from_millis(400), unthrottled.wait_for(|unthrottled| *unthrottled)).await;
+            if to_node.write_all(&bytes[..n]).await.is_err() {
+                break;
             }
-            let [.., lane] = preamble;
-            if lane != BULK_LANE {
-                _ = tokio::io::copy_bidirectional(&mut dialer, &mut node).await;
-                return;
-            }
-            snapshot_connections.fetch_add(1, Ordering::SeqCst);
-            let (mut from_dialer, mut to_dialer) = dialer.into_split();
-            let (mut from_node, mut to_node) = node.into_split();
-            let slowly = async {
-                let mut bytes = vec![0; 16 << 10];
-                while let Ok(n @ 1..) = from_dialer.read(&mut bytes).await {
-                    // 16 KiB every 400 ms is fast enough that the link does not count as broken.
-                    _ = timeout(Duration::from_millis(400), unthrottled.wait_for(|unthrottled| *unthrottled)).await;
-                    if to_node.write_all(&bytes[..n]).await.is_err() {
-                        break;
-                    }
-                }
-            };
-            tokio::select! {
-                () = slowly => {}
-                _ = tokio::io::copy(&mut from_node, &mut to_dialer) => {}
-            }
-        });
+        }
+    };
+    tokio::select! {
+        () = slowly => {}
+        _ = tokio::io::copy(&mut from_node, &mut to_dialer) => {}
     }
 }
 
@@ -111,10 +118,10 @@ async fn publish_until_stopped(
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_log() {
-    let snapshot_connections = Arc::new(AtomicUsize::new(0));
-    let (end_throttling, unthrottled) = watch::channel(false);
+async fn cluster_behind_throttling_proxies(
+    snapshot_connections: &Arc<AtomicUsize>,
+    unthrottled: watch::Receiver<bool>,
+) -> InProcessCluster {
     let mut listeners = Vec::new();
     let mut addrs = Vec::new();
     for _ in 0..3 {
@@ -130,7 +137,14 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
         ));
         listeners.push(node_listener);
     }
-    let mut c = InProcessCluster::with_listeners(listeners, addrs, 3).await;
+    InProcessCluster::with_listeners(listeners, addrs, 3).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_log() {
+    let snapshot_connections = Arc::new(AtomicUsize::new(0));
+    let (end_throttling, unthrottled) = watch::channel(false);
+    let mut c = cluster_behind_throttling_proxies(&snapshot_connections, unthrottled).await;
 
     // One node misses more than the log keeps, so that it needs a snapshot when it returns.
     let leader = c.leader_index().await;

@@ -64,8 +64,8 @@ async fn learners_are_promoted_automatically_only_up_to_the_expected_voters() {
 
     let leader = c.leader_index().await;
     let gone = voter_indexes(&c).into_iter().find(|i| *i != leader).unwrap();
-    let spare = learner_indexes(&c);
-    try_change_members(&c.store(spare[0]), MembershipChange::Remove { node: c.store(gone).node() }).await.unwrap();
+    let learner = c.store(learner_indexes(&c)[0]);
+    try_change_members(&learner, MembershipChange::Remove { node: c.store(gone).node() }).await.unwrap();
     wait_until_node_removed(&c.store(gone)).await;
     c.stop_node(gone).await;
     let promoted = async {
@@ -121,7 +121,7 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     let is_expected =
         |why: &String| ["not started", "catching up", "kept up"].iter().any(|reason| why.contains(reason));
     assert!(refusals.iter().any(is_expected), "{:?}", refusals.last());
-    assert!(restarted_at.elapsed() >= LEARNER_PROMOTION_DELAY, "after {:?}", restarted_at.elapsed());
+    assert!(restarted_at.elapsed() >= LEARNER_PROMOTION_DELAY, "promoted after only {:?}", restarted_at.elapsed());
     c.wait_for_voters(node_ids(&c, 0..4)).await;
 }
 
@@ -136,7 +136,7 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
     c.node(survivor).execute_with_retry(publish_command(&by, "before")).await;
     for round in 0..2 {
         let old = c.store(lost).node();
-        let down = Instant::now();
+        let wiped_at = Instant::now();
         c.wipe_and_restart(lost).await;
         let new = c.store(lost).node();
         assert_ne!(old, new);
@@ -148,7 +148,7 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
         let why = c.store(lost).status().learner;
         assert!(why.contains(&format!("n{lost}")) && why.contains(&old.to_string()), "{why}");
         c.wait_for_voters([c.store(lost).node(), c.store(survivor).node(), c.store((lost + 2) % 3).node()]).await;
-        assert!(down.elapsed() >= NODE_REPLACE_DELAY, "replaced after {:?}", down.elapsed());
+        assert!(wiped_at.elapsed() >= NODE_REPLACE_DELAY, "replaced after {:?}", wiped_at.elapsed());
         for node in c.running_nodes() {
             wait_until(|| node.store.read(|state| state.is_removed(old))).await;
         }
@@ -202,7 +202,7 @@ async fn removing_the_leader_transfers_leadership_first() {
         c.store(i).read(|state| state.session(&test_sid("client")).map(|session| state.is_attached(&session)))
     };
     assert_eq!(attached(leader), Some(true));
-    let before = c.store(leader).status().term;
+    let term_before = c.store(leader).status().term;
     try_change_members(&c.store(others[0]), MembershipChange::Remove { node: c.store(leader).node() }).await.unwrap();
     wait_until_node_removed(&c.store(leader)).await;
     let remaining = node_ids(&c, others);
@@ -211,7 +211,7 @@ async fn removing_the_leader_transfers_leadership_first() {
         // The sessions of the removed node expire like those of a node that is down.
         wait_until(|| attached(i) == Some(false)).await;
     }
-    assert!(c.store(others[0]).status().term > before);
+    assert!(c.store(others[0]).status().term > term_before);
 
     let unknown_id = 1;
     let why = try_change_members(&c.store(others[0]), MembershipChange::Remove { node: unknown_id }).await.unwrap_err();
@@ -257,16 +257,19 @@ async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_b
     let dead_id = c.store(dead).node();
     c.stop_node(dead).await;
     let store = c.store(alive);
-    // Once the leader sees that `dead` is silent, ask it to remove the other follower.
-    let why = loop {
+    loop {
+        // Unlike `members`, a change is retried until a leader responds, so this one also waits for a leader.
         let unknown_removal = try_change_members(&store, MembershipChange::Remove { node: 0 }).await;
         assert!(unknown_removal.is_err(), "no node has that id");
         let members = store.members().await.expect("there is a leader");
-        if members.iter().any(|member| member.node == dead_id && member.silent_ms > 1000) {
-            break try_change_members(&store, MembershipChange::Remove { node: store.node() }).await.unwrap_err();
+        let leader_sees_silence = members.iter().any(|member| member.node == dead_id && member.silent_ms > 1000);
+        if leader_sees_silence {
+            break;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
-    };
+    }
+    let alive_id = store.node();
+    let why = try_change_members(&store, MembershipChange::Remove { node: alive_id }).await.unwrap_err();
     assert!(why.contains("1 of 2 voters would be up, and 2 are needed"), "{why}");
     try_change_members(&store, MembershipChange::Remove { node: dead_id }).await.unwrap();
     c.wait_for_voters(node_ids(&c, [leader, alive])).await;
@@ -281,7 +284,7 @@ async fn the_old_directory_of_a_removed_node_is_refused_and_an_empty_one_is_a_ne
     let old = c.store(gone).node();
     c.stop_node(gone).await; // It misses its removal.
     change_members_with_retry(&c.store(leader), MembershipChange::Remove { node: old }).await;
-    let before = c.store(leader).status().term;
+    let term_before = c.store(leader).status().term;
     c.reopen_node(gone).await;
     wait_until_node_removed(&c.store(gone)).await;
     c.stop_node(gone).await;
@@ -294,7 +297,7 @@ async fn the_old_directory_of_a_removed_node_is_refused_and_an_empty_one_is_a_ne
     assert_ne!(c.store(gone).node(), old);
     // A voter slot is free, so the node is promoted automatically.
     c.wait_for_voters(node_ids(&c, 0..3)).await;
-    assert_eq!(c.store(leader).status().term, before, "nobody's election was disturbed");
+    assert_eq!(c.store(leader).status().term, term_before, "there was no election");
 }
 
 /// A removed node that was cut off keeps requesting votes. It learns of its removal without disturbing the others.
@@ -327,22 +330,19 @@ async fn concurrent_removals_are_serialized() {
     let c = InProcessCluster::with_voters(5, 5).await;
     let leader = c.leader_index().await;
     let gone = [(leader + 1) % 5, (leader + 2) % 5];
-    let one = c.store(gone[0]).node();
-    let two = c.store(gone[1]).node();
-    let a = c.store(leader);
-    let b = c.store((leader + 3) % 5);
-    let (first, second) = tokio::join!(
-        try_change_members(&a, MembershipChange::Remove { node: one }),
-        try_change_members(&b, MembershipChange::Remove { node: two })
-    );
+    let [first_removal, second_removal] = gone.map(|i| MembershipChange::Remove { node: c.store(i).node() });
+    let via_leader = c.store(leader);
+    let via_follower = c.store((leader + 3) % 5);
+    let (first, second) =
+        tokio::join!(try_change_members(&via_leader, first_removal), try_change_members(&via_follower, second_removal));
     assert_eq!((first, second), (Ok(()), Ok(())));
     for i in gone {
         wait_until_node_removed(&c.store(i)).await;
     }
-    let left: Vec<usize> = (0..5).filter(|i| !gone.contains(i)).collect();
-    let wanted = node_ids(&c, left.clone());
-    for i in left {
-        wait_until(|| c.store(i).status().voters.iter().all(|id| wanted.contains(id))).await;
+    let remaining: Vec<usize> = (0..5).filter(|i| !gone.contains(i)).collect();
+    let remaining_ids = node_ids(&c, remaining.clone());
+    for i in remaining {
+        wait_until(|| c.store(i).status().voters.iter().all(|id| remaining_ids.contains(id))).await;
         assert_eq!(c.store(i).read(|state| state.expected_voters()), Some(5), "removals do not lower it");
     }
 }
@@ -408,14 +408,14 @@ async fn a_restarted_node_serves_nothing_older_than_it_served_before() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_duplicate_name_reports_it_and_waits_until_the_first_is_gone() {
     let mut c = InProcessCluster::new(3).await;
-    let taken = (c.leader_index().await + 1) % 3;
-    let second = c.add_node(&format!("n{taken}")).await;
-    wait_until(|| c.store(second).status().waiting.contains(&format!("is already named n{taken}"))).await;
+    let first = (c.leader_index().await + 1) % 3;
+    let second = c.add_node(&format!("n{first}")).await;
+    wait_until(|| c.store(second).status().waiting.contains(&format!("is already named n{first}"))).await;
     let why = c.store(second).status().waiting;
-    assert!(why.contains(&c.store(taken).node().to_string()) && why.contains("--name"), "{why}");
-    assert_eq!(c.store(taken).status().peers.len(), 3);
-    // The old node is stopped, as the message recommends.
-    c.stop_node(taken).await;
+    assert!(why.contains(&c.store(first).node().to_string()) && why.contains("--name"), "{why}");
+    assert_eq!(c.store(first).status().peers.len(), 3, "the second node was not admitted");
+    // The first node is stopped, as the message recommends.
+    c.stop_node(first).await;
     c.wait_started().await;
     wait_until(|| c.store(second).status().learner.contains("moim node replace")).await;
 }
@@ -444,17 +444,20 @@ async fn a_restarted_nodes_new_name_or_address_is_recorded() {
         c.node((moved + 1) % 3).execute_with_retry(publish_command(&by, format!("after {round}"))).await;
         c.assert_converged().await;
     }
+}
 
-    // A node cannot take the name of another one that is up.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_node_cannot_take_the_name_of_a_running_one() {
+    let mut c = InProcessCluster::new(3).await;
     let renamed = (c.leader_index().await + 1) % 3;
     c.stop_node(renamed).await;
-    let before = c.names[renamed].clone();
+    let own_name = c.names[renamed].clone();
     let taken = c.names[(renamed + 1) % 3].clone();
     c.names[renamed] = taken;
     c.reopen_node(renamed).await;
     wait_until(|| c.store(renamed).status().entering.contains("a running node is already named")).await;
     c.stop_node(renamed).await;
-    c.names[renamed] = before;
+    c.names[renamed] = own_name;
     c.reopen_node(renamed).await;
     c.wait_started().await;
     c.assert_converged().await;

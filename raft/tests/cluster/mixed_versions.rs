@@ -53,6 +53,17 @@ async fn wait_for_cluster_level(c: &InProcessCluster, wanted: Level) {
     wait_until(|| c.running_nodes().all(|node| cluster_level(node) == Some(wanted))).await;
 }
 
+/// Opens one more node, of the current release. It is not yet in `c.nodes`, so the cluster's waits ignore it.
+async fn open_extra_node(c: &mut InProcessCluster) -> InProcessNode {
+    let i = c.addrs.len();
+    let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
+    c.listen_addrs.push(listener.local_addr().unwrap().to_string());
+    c.addrs.push(c.listen_addrs[i].clone());
+    c.levels.push(CURRENT_RELEASE_LEVELS);
+    c.names.push(format!("n{i}"));
+    c.try_open_node(i, listener).await.expect("it searches for its cluster")
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of_it() {
     let mut c = InProcessCluster::new(3).await;
@@ -82,14 +93,9 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     assert!(why.contains(&format!("{}: it needs a newer version", next_level_is_unknown_to("this node"))), "{why}");
 
     // The old version cannot join with an empty directory either.
-    let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
-    c.listen_addrs.push(listener.local_addr().unwrap().to_string());
-    c.addrs.push(c.listen_addrs[3].clone());
-    c.levels.push(CURRENT_RELEASE_LEVELS);
-    c.names.push("n3".to_owned());
-    let late = c.try_open_node(3, listener).await.expect("it searches for its cluster");
+    let late = open_extra_node(&mut c).await;
     wait_until(|| late.store.status().waiting.contains(&next_level_is_unknown_to("n3"))).await;
-    assert!(c.running_nodes().all(|node| node.store.status().peers.len() == 3));
+    assert!(c.running_nodes().all(|node| node.store.status().peers.len() == 3), "it was not admitted");
     late.store.close().await.unwrap();
     drop(late);
 
@@ -107,12 +113,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_of_an_older_version_holds_the_cluster_level_back() {
     let mut c = InProcessCluster::new(2).await;
-    let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
-    c.listen_addrs.push(listener.local_addr().unwrap().to_string());
-    c.addrs.push(c.listen_addrs[2].clone());
-    c.levels.push(CURRENT_RELEASE_LEVELS);
-    c.names.push("n2".to_owned());
-    let learner = c.try_open_node(2, listener).await.expect("it joins");
+    let learner = open_extra_node(&mut c).await;
     c.nodes.push(Some(learner));
     c.wait_started().await;
     for i in 0..2 {
@@ -131,7 +132,7 @@ async fn level_2_commands_are_proposed_only_from_level_2_on() {
     // Restarts apply the short window. Node 0 keeps the cluster at level 1.
     c.limits.mid_window_ms = 300;
     restart_with_levels(&mut c, 0, FIRST_RELEASE_LEVELS).await;
-    restart_with_levels(&mut c, 1, KNOWN).await;
+    restart_with_levels(&mut c, 1, CURRENT_RELEASE_LEVELS).await;
     let by = c.node(0).open_lobby_session("client").await;
     let mid = Some("mid".to_owned());
     c.node(0)
@@ -156,8 +157,8 @@ async fn level_2_commands_are_proposed_only_from_level_2_on() {
     let incarnation = 1;
     assert_eq!(c.store(1).end_drain_command(incarnation), Command::EndDrain { node });
 
-    restart_with_levels(&mut c, 0, KNOWN).await;
-    wait_for_cluster_level(&c, KNOWN.max).await;
+    restart_with_levels(&mut c, 0, CURRENT_RELEASE_LEVELS).await;
+    wait_for_cluster_level(&c, CURRENT_RELEASE_LEVELS.max).await;
     wait_until(|| users_with_old_mids(&c) == 0).await;
     wait_until(|| c.store(1).end_drain_command(incarnation) == Command::Undrain { node, incarnation }).await;
     c.assert_converged().await;

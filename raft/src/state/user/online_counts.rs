@@ -23,14 +23,23 @@ pub struct OnlineCounts(RefCell<HashMap<Namespace, HashMap<String, OnlineCount>>
 #[derive(Debug)]
 struct OnlineCount {
     online: usize,
-    /// The last user counted so far. `None` once the count is complete.
-    cursor: Option<String>,
+    coverage: Coverage,
+}
+
+/// How far a count has got. The variants are ordered from less to more.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Coverage {
+    UpToUser(String),
+    Complete,
 }
 
 impl OnlineCount {
     fn adjust(&mut self, user: &User, change: isize) {
-        let is_already_counted = self.cursor.as_deref().is_none_or(|cursor| user.as_str() <= cursor);
-        if is_already_counted {
+        let is_covered = match &self.coverage {
+            Coverage::UpToUser(last) => user.as_str() <= last.as_str(),
+            Coverage::Complete => true,
+        };
+        if is_covered {
             self.online = self.online.saturating_add_signed(change);
         }
     }
@@ -58,31 +67,29 @@ impl State {
 
     /// Counts one more batch of a large room. Returns true once the count is complete.
     pub(crate) fn advance_online_count(&self, ns: &Namespace, room: &Room) -> bool {
-        if self.room(ns, room).is_none_or(|record| record.members < BATCH_USERS as u64) {
+        let is_small = self.room(ns, room).is_none_or(|record| record.members < BATCH_USERS as u64);
+        if is_small {
             self.online_counts.forget(ns, room);
             return true;
         }
         let mut counts = self.online_counts.0.borrow_mut();
         let rooms = counts.entry(ns.clone()).or_default();
         let count = rooms.entry(room.as_str().to_owned()).or_insert_with(|| self.count_batch(ns, room, None));
-        if let Some(cursor) = &count.cursor {
-            let batch = self.count_batch(ns, room, Some(cursor));
-            *count = OnlineCount { online: count.online + batch.online, ..batch };
+        if let Coverage::UpToUser(last) = &count.coverage {
+            let batch = self.count_batch(ns, room, Some(last.as_str()));
+            count.online += batch.online;
+            count.coverage = batch.coverage;
         }
-        count.cursor.is_none()
+        count.coverage == Coverage::Complete
     }
 
     /// Counts the next batch in two ways: members that are online, and online users that are members. It takes the one
     /// that gets further, so the shorter list bounds the work.
     fn count_batch(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> OnlineCount {
-        let members = self.count_batch_of_members(ns, room, after);
-        let prefix = keys::namespace_key_prefix(Table::Presence, ns);
-        let online = self.count_matching_users(&prefix, after, |user| self.is_member(ns, user, room));
-        let progress = |batch: &OnlineCount| {
-            let is_complete = batch.cursor.is_none();
-            (is_complete, batch.cursor.clone())
-        };
-        std::cmp::max_by_key(members, online, progress)
+        let from_members = self.count_batch_of_members(ns, room, after);
+        let online_users = keys::namespace_key_prefix(Table::Presence, ns);
+        let from_online_users = self.count_matching_users(&online_users, after, |user| self.is_member(ns, user, room));
+        std::cmp::max_by_key(from_members, from_online_users, |batch| batch.coverage.clone())
     }
 
     fn count_batch_of_members(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> OnlineCount {
@@ -95,7 +102,7 @@ impl State {
             _ => 0,
         };
         let (online, cursor) = self.sum_over_row_page(prefix, after, BATCH_USERS, count_row);
-        OnlineCount { online, cursor }
+        OnlineCount { online, coverage: cursor.map_or(Coverage::Complete, Coverage::UpToUser) }
     }
 
     /// Records that a user has come online (1) or gone offline (-1).
@@ -111,8 +118,8 @@ impl State {
 
     /// Records that a membership has begun (1) or ended (-1).
     pub(in crate::state) fn count_membership_change(&self, ns: &Namespace, user: &User, room: &Room, change: isize) {
-        if let Some(count) =
-            self.online_counts.0.borrow_mut().get_mut(ns).and_then(|counts| counts.get_mut(room.as_str()))
+        let mut counts = self.online_counts.0.borrow_mut();
+        if let Some(count) = counts.get_mut(ns).and_then(|rooms| rooms.get_mut(room.as_str()))
             && self.is_online(ns, user)
         {
             count.adjust(user, change);

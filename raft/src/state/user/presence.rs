@@ -79,7 +79,7 @@ impl State {
     pub(in crate::state) fn set_online(&mut self, session: &Session, effects: &mut Vec<Effect>) {
         let Session { ns, user, .. } = session;
         if !self.is_online(ns, user) {
-            self.announce_presence(ns, user, Transition::Online, effects);
+            self.apply_presence_transition(ns, user, Transition::Online, effects);
             self.report_presence_to_backend(session, ClusterEventKind::Online { ns: ns.clone(), user: user.clone() });
         }
         self.put_row(keys::presence_row_key(ns, user), &self.position.clone());
@@ -88,14 +88,14 @@ impl State {
     /// Takes the user offline, unless it already is. `session` is the one that had the user's last connection.
     pub(in crate::state) fn set_offline(&mut self, session: &Session, effects: &mut Vec<Effect>) {
         let Session { ns, user, .. } = session;
-        if let Some(attached) = self.last_attach_position(ns, user) {
-            self.kv.delete(&keys::presence_row_key(ns, user));
-            let online_since = self.presence_since(ns, user).unwrap_or(attached);
-            let event = ClusterEventKind::Offline { ns: ns.clone(), user: user.clone(), since: online_since };
-            self.report_presence_to_backend(session, event);
-            let seen = self.record_last_seen(ns, user, self.lost_since(session).unwrap_or(self.clock));
-            self.announce_presence(ns, user, Transition::Offline { seen }, effects);
-        }
+        let Some(attached_at) = self.last_attach_position(ns, user) else { return };
+        self.kv.delete(&keys::presence_row_key(ns, user));
+        let online_since = self.presence_since(ns, user).unwrap_or(attached_at);
+        let event = ClusterEventKind::Offline { ns: ns.clone(), user: user.clone(), since: online_since };
+        self.report_presence_to_backend(session, event);
+        let lost_at = self.lost_since(session).unwrap_or(self.clock);
+        let seen = self.record_last_seen(ns, user, lost_at);
+        self.apply_presence_transition(ns, user, Transition::Offline { seen }, effects);
     }
 
     pub(in crate::state) fn expire_presence(
@@ -122,7 +122,14 @@ impl State {
         }
     }
 
-    fn announce_presence(&mut self, ns: &Namespace, user: &User, transition: Transition, effects: &mut Vec<Effect>) {
+    /// Adjusts the online counts, notifies the user's rooms, and stores the position of the transition.
+    fn apply_presence_transition(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        transition: Transition,
+        effects: &mut Vec<Effect>,
+    ) {
         let (online, seen) = match transition {
             Transition::Online => (true, None),
             Transition::Offline { seen } => (false, seen),
@@ -130,7 +137,8 @@ impl State {
         self.count_presence_change(ns, user, if online { 1 } else { -1 });
         let rooms = self.rooms_notified_of_presence(ns, user);
         if !rooms.is_empty() {
-            self.record_presence_change(ns, user, effects);
+            self.advance_past_room_entry(effects);
+            self.record_presence_change(ns, user);
             effects.push(Effect::Presence { ns: ns.clone(), user: user.clone(), rooms, online, seen });
         }
         if self.cluster_supports(level::PRESENCE_SINCE) {

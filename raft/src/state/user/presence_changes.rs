@@ -13,17 +13,24 @@ use crate::{
 };
 
 impl State {
-    /// Records a change of the user's presence. `effects` are the command's effects so far.
-    pub(super) fn record_presence_change(&mut self, ns: &Namespace, user: &User, effects: &[Effect]) {
+    /// Moves to the next position if the current command has written a room entry since its last presence change. If
+    /// the next change shared the entry's position, a client that had received only the entry would not recover it.
+    pub(super) fn advance_past_room_entry(&mut self, effects_so_far: &[Effect]) {
         if !self.cluster_supports(level::PRESENCE_REPLAY) {
             return;
         }
         // If this command has written a room entry since its last presence change, move to a new position. Otherwise a
         // client that has received only the entry would miss the change when it recovers.
         let mut since_last_change =
-            effects.iter().rev().take_while(|effect| !matches!(effect, Effect::Presence { .. }));
+            effects_so_far.iter().rev().take_while(|effect| !matches!(effect, Effect::Presence { .. }));
         if since_last_change.any(|effect| matches!(effect, Effect::Entry { .. })) {
             self.position.0 += 1;
+        }
+    }
+
+    pub(super) fn record_presence_change(&mut self, ns: &Namespace, user: &User) {
+        if !self.cluster_supports(level::PRESENCE_REPLAY) {
+            return;
         }
         let position = self.position;
         self.delete_presence_change(ns, user);

@@ -21,10 +21,10 @@ impl State {
         limit: usize,
     ) -> (Vec<User>, Option<User>) {
         let mut recipients = Vec::new();
-        let mut next = None;
+        let mut cursor = None;
         for (nth, (user, value)) in (1..=limit).zip(self.member_rows(ns, room, after)) {
             if nth == limit {
-                next = Some(user.clone());
+                cursor = Some(user.clone());
             }
             let MembershipSpans { spans, .. } = decode_state_value_or_panic(&value);
             let was_member = spans.last().is_some_and(|span| span.joined <= message);
@@ -34,7 +34,7 @@ impl State {
                 recipients.push(user);
             }
         }
-        (recipients, next)
+        (recipients, cursor)
     }
 
     /// The messages in `(after, upto]` above a member's read mark, oldest first, including those that it wrote.
