@@ -1,5 +1,8 @@
-//! A node's startup sequence: it finds its cluster, catches up, and then sends its proposals to the leader. It joins
-//! again if the cluster may have forgotten it.
+//! A node's startup sequence: it finds its cluster, catches up, and then sends its proposals to the leader. While it
+//! cannot catch up, it reports why.
+//!
+//! A `Join` request carries the node's name and address. A member also sends it to update these, and to be readmitted
+//! if the cluster may have forgotten it. The `join` parameters are the addresses in `--join`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -119,9 +122,9 @@ impl Store {
         join_all(probes).await.into_iter().flatten().collect()
     }
 
+    /// Catching up ensures that a node serves no older state than before its restart. openraft's own check for that
+    /// needs a log without an uncommitted tail, which may never happen under load.
     async fn catch_up_with_retries(&self, join: &[String]) {
-        // Catching up ensures that a node serves no older state than before its restart. openraft's own check for that
-        // needs a log without an uncommitted tail, which may never happen under load.
         while let Err(e) = self.catch_up(join).await {
             let why = self.explain_catch_up_delay().await.unwrap_or_else(|| e.why().to_owned());
             self.report_catch_up_delay(&why);

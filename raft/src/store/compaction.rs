@@ -72,7 +72,7 @@ impl CompactionState {
     }
 }
 
-/// True if at least 1/4 (low disk) or 1/64 (full disk) as much can be freed as must be copied, and not too little.
+/// True if the freeable bytes justify copying the state. The fuller the disk, the fewer are enough.
 fn is_compaction_worthwhile(level: DiskSpaceLevel, state_bytes: u64, freeable_bytes: u64) -> bool {
     match level {
         DiskSpaceLevel::Enough => false,
@@ -189,7 +189,7 @@ impl Store {
     /// Removes all current log segments. Returns the last index that was purged.
     async fn replace_log_by_snapshot(&self, retention: &LogRetention) -> Result<u64> {
         let log = &self.0.log;
-        // Wait before starting a segment too, or a node without a quorum would start a new one on every retry.
+        // Without a quorum, fail before starting a segment. Otherwise every retry would leave another one behind.
         self.wait_until_applied(log.last_index().unwrap_or_default()).await?;
         let end_of_old_segments = log.start_segment().await?;
         let last = end_of_old_segments.max(self.read_at(|_, applied| applied));

@@ -8,7 +8,6 @@ use crate::disk::DiskCapacity;
 pub struct StoreGauges {
     /// This node's commands that are waiting for a batch.
     pub queued_commands: usize,
-    /// Size of the newest snapshot file.
     pub snapshot_bytes: u64,
     /// Size of the file system that holds the data directory.
     pub disk_bytes: u64,

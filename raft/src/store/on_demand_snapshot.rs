@@ -52,6 +52,7 @@ impl Store {
         let raft = &self.0.consensus.raft;
         let failures = self.0.snapshots.write_failures();
         while self.0.consensus.metrics().snapshot.is_none_or(|id| id.index < index) {
+            // A failure from before this call does not count.
             let has_new_result = failures.has_changed().unwrap_or_default();
             if has_new_result && let Some(failure) = failures.borrow().clone() {
                 return Err(failure);

@@ -225,7 +225,7 @@ impl ClusterView for PeerClusterView {
         self.replica.read(|state| state.is_removed(node)) && self.consensus.is_outside_committed_config(node)
     }
 
-    /// `Some` if this cluster started from that one's data, and then whether an operator has abandoned that one.
+    /// `None` unless this cluster started from the data of `cluster`. Then, whether an operator has abandoned that one.
     fn succeeds(&self, cluster: &str) -> Option<bool> {
         self.replica.read(|state| {
             let predecessor = state.predecessors().iter().find(|predecessor| predecessor.cluster == cluster)?;

@@ -5,7 +5,6 @@
 pub fn extract_bare_secret(text: &str) -> &str {
     let mut value = trim_invisible(text);
     loop {
-        // Strip one layer at a time, until nothing changes.
         let inner = unquoted(strip_variable_name(strip_leading_comment_line(value)));
         if inner.len() == value.len() {
             return value;

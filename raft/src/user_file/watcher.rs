@@ -26,6 +26,7 @@ pub struct FileWatcher {
     interval: Duration,
     /// What to call the files when logging a SIGHUP. `None` if the watcher ignores that signal.
     sighup_subject: Option<&'static str>,
+    /// Why the last reload failed.
     error: Option<String>,
     /// The value of `error` once it has been logged, so that a file that stays broken is reported once. It is shared
     /// with clones, which return it from [`FileWatcher::reload_error`].
@@ -122,8 +123,6 @@ impl FileWatcher {
     }
 
     /// Reloads the contents if they have changed. Returns an error if it should be logged now.
-    ///
-    /// With several files, an error is held back for one poll, in case a key is replaced just after its certificate.
     fn reload_if_changed(
         &mut self,
         contents: Vec<FileReadResult>,

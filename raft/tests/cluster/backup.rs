@@ -32,7 +32,7 @@ fn nth_message_text(n: usize) -> String {
     format!("\"message {n}\"")
 }
 
-/// Creates two members and a guest in the lobby, a room with only a session in it, a ban, and messages.
+/// Creates the members ann and bob and a guest in the lobby, a room with only a session in it, a ban, and messages.
 async fn populate_backup_state(node: &InProcessNode) {
     let ann = node.open_lobby_session("ann").await;
     node.open_lobby_session("bob").await;
@@ -102,7 +102,7 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     assert_restored_state(c.node(0));
     assert_ne!(c.store(0).cluster(), old_cluster);
 
-    // A retry of a message from before the backup is deduplicated, and new ids are above all ids of the old cluster.
+    // A retry of a message from before the backup is deduplicated.
     let ann = c.node(0).open_session("ann2", "ann").await;
     let retry = Command::Publish {
         by: ann.clone(),
@@ -112,6 +112,8 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     };
     let reply = c.node(0).execute_with_retry(retry).await.reply;
     assert!(matches!(reply, Reply::Published { position, .. } if position < about.position));
+
+    // New positions are above all positions of the old cluster.
     let after_restore = c.node(0).execute_with_retry(publish_command(&ann, "\"new\"")).await.position;
     c.store(0).read(|state| {
         assert!(state.is_skipped_position(after_backup), "the old cluster may have used it, so the new one skips it");

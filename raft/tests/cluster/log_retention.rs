@@ -158,6 +158,7 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
     c.reopen_node(away).await;
     wait_until(|| snapshot_connections.load(Ordering::SeqCst) > 0).await;
 
+    // While the snapshot is on its way, write more entries than the log would normally keep.
     let keep_running = Arc::new(AtomicBool::new(true));
     let published = Arc::new(AtomicUsize::new(0));
     let loading = tokio::spawn(publish_until_stopped(c.store(leader), by, keep_running.clone(), published.clone()));

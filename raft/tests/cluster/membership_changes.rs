@@ -468,7 +468,8 @@ async fn a_restarted_node_cannot_take_the_name_of_a_running_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_that_changes_addresses_at_once_reconnects() {
     let mut c = InProcessCluster::new(3).await;
-    // As (moved, down), counting from the leader: all three move; two move; one moves while another is down.
+    // Each round stops `moved + down` nodes, starting with the leader. The first `moved` return at new addresses, and
+    // must accept a write before the rest return.
     for (moved, down) in [(3, 0), (2, 0), (1, 1)] {
         let leader = c.leader_index().await;
         let stopped: Vec<usize> = (0..moved + down).map(|i| (leader + i) % 3).collect();

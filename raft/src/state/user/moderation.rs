@@ -149,7 +149,8 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let is_member = self.is_member(ns, user, room);
-        // A leave sends `left` to all sessions, except in a conversation. Otherwise each needs its own `Removed`.
+        // Leaving an ordinary room sends `left` to all of the user's sessions. In a conversation, or if the user is not
+        // a member, each session that had entered the room needs its own `Removed` event instead.
         let is_notified_by_leave = is_member && self.conversation(ns, room).is_none();
         let mut had_access = is_member;
         for mut session in self.sessions_of(ns, user) {

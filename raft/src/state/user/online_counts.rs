@@ -3,7 +3,7 @@
 //! A small room is counted on each request. A large room is counted once, in batches, and each later change of presence
 //! or membership adjusts the result. These counts are local to a node and never stored.
 //!
-//! Invariant: users are counted in name order, and a count is exact for those up to its cursor.
+//! Invariant: users are counted in name order, and a count is exact for the users that it covers.
 
 use std::{cell::RefCell, collections::HashMap};
 
@@ -34,6 +34,7 @@ enum Coverage {
 }
 
 impl OnlineCount {
+    /// Ignores a user that is not covered yet, because a later batch will see the change.
     fn adjust(&mut self, user: &User, change: isize) {
         let is_covered = match &self.coverage {
             Coverage::UpToUser(last) => user.as_str() <= last.as_str(),
@@ -65,7 +66,7 @@ impl State {
         }
     }
 
-    /// Counts one more batch of a large room. Returns true once the count is complete.
+    /// Continues the count of a large room, or starts it. Returns true once it is complete, or if the room is small.
     pub(crate) fn advance_online_count(&self, ns: &Namespace, room: &Room) -> bool {
         let is_small = self.room(ns, room).is_none_or(|record| record.members < BATCH_USERS as u64);
         if is_small {
@@ -158,6 +159,7 @@ mod tests {
                 _ => Command::Join { by, room: room.clone() },
             };
             state.apply(&Batch { node: 1, incarnation: 1, sequence, stamp: 1000, commands: vec![command] });
+            // Discard the count now and then, or it would stay complete for most of the test.
             if rng.below(40) == 0 {
                 state.online_counts.forget(&ns, &room);
             }

@@ -6,10 +6,12 @@
 //!         `online`                                         finds it away for too long: `offline`
 //! ```
 //!
+//! A session is *attached* while it has a transport. A user is *away* while it is present but has no attached session.
+//!
 //! Invariants:
-//! - A present user has a session, with or without a transport. An absent user has no session with a transport.
-//! - The row holds the position of the user's last session attach. A user is *away* when it is present but has no
-//!   transport. The command that takes an away user offline repeats that position, so it cannot end a later presence.
+//! - A present user has a session. An absent user has no attached session.
+//! - The row holds the position at which one of the user's sessions was last attached. The command that takes an away
+//!   user offline repeats that position, so it has no effect if the user has come back in the meantime.
 //! - Starting or stopping a node changes nobody's presence.
 
 use std::collections::BTreeSet;

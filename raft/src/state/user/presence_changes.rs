@@ -19,8 +19,6 @@ impl State {
         if !self.cluster_supports(level::PRESENCE_REPLAY) {
             return;
         }
-        // If this command has written a room entry since its last presence change, move to a new position. Otherwise a
-        // client that has received only the entry would miss the change when it recovers.
         let mut since_last_change =
             effects_so_far.iter().rev().take_while(|effect| !matches!(effect, Effect::Presence { .. }));
         if since_last_change.any(|effect| matches!(effect, Effect::Entry { .. })) {

@@ -53,7 +53,6 @@ impl State {
         }
     }
 
-    /// Indexes the next rows of the indexed tables, unless the backfill is done.
     pub(in crate::state) fn backfill_user_index(&mut self) {
         if !self.cluster_supports(level::USER_INDEX) {
             return;

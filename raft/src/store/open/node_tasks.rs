@@ -41,7 +41,6 @@ use crate::{
 /// Incoming bus frames that may wait for the layers above. Beyond that, the senders get backpressure.
 const QUEUED_BUS_FRAMES_MAX: usize = 64;
 
-/// The parts above Raft that several tasks share.
 struct ClusterParts {
     peers: Arc<Peers>,
     leader: LeaderClient,
