@@ -24,72 +24,73 @@ fn session_status(store: &Store, name: &str) -> SessionStatus {
     store.read(|state| SessionStatus::of(state, &test_sid(name)))
 }
 
-enum Isolated {
+enum Role {
     Leader,
     Follower,
 }
 
-/// Isolates a node with two sessions: "moves" resumes on another node, and "stays" expires.
-async fn run_partition_scenario(isolated: Isolated) {
+/// Isolates a node with two sessions: "resuming" moves to a connected node, and "abandoned" expires.
+async fn run_partition_scenario(isolated_role: Role) {
     let (c, links) = cluster_with_fault_links(3).await;
     let leader = c.leader_index().await;
     let follower = (leader + 1) % 3;
-    let (away, connected) = match isolated {
-        Isolated::Leader => (leader, follower),
-        Isolated::Follower => (follower, leader),
+    let (isolated, connected) = match isolated_role {
+        Role::Leader => (leader, follower),
+        Role::Follower => (follower, leader),
     };
-    let moves = c.node(away).open_lobby_session("moves").await;
-    c.node(away).open_session("stays", "stays").await;
-    c.node(connected).open_session("other", "other").await;
-    let old_incarnation = c.store(away).incarnation();
+    let old_epoch = c.node(isolated).open_lobby_session("resuming").await;
+    c.node(isolated).open_session("abandoned", "abandoned").await;
+    c.node(connected).open_session("bystander", "bystander").await;
+    let old_incarnation = c.store(isolated).incarnation();
     let cut_at = Instant::now();
-    links.set_all_of(away, LinkMode::Hold);
+    links.set_all_of(isolated, LinkMode::Hold);
 
-    // The isolated node queues a message. The others declare the node down, so its sessions are lost.
-    let (sender, receiver) = oneshot::channel();
-    let ticket = Ticket::new(move |outcome| _ = sender.send(outcome.map(|applied| applied.position)));
-    c.store(away).propose(publish_command(&moves, "late"), ticket);
-    wait_until(|| session_status(&c.store(connected), "stays") == SessionStatus::Lost).await;
+    let (outcome_sender, queued_outcome) = oneshot::channel();
+    let ticket = Ticket::new(move |outcome| _ = outcome_sender.send(outcome.map(|applied| applied.position)));
+    c.store(isolated).propose(publish_command(&old_epoch, "queued"), ticket);
+
+    // The others declare the isolated node down, so its sessions are lost.
+    wait_until(|| session_status(&c.store(connected), "abandoned") == SessionStatus::Lost).await;
     let down_at = Instant::now();
     assert!(
         cut_at.elapsed() >= NODE_TIMEOUT_LOWER_BOUND - TIME_TOLERANCE,
         "declared down after {:?}",
         cut_at.elapsed()
     );
-    assert_eq!(session_status(&c.store(connected), "other"), SessionStatus::Attached);
+    assert_eq!(session_status(&c.store(connected), "bystander"), SessionStatus::Attached);
 
-    let resume = c.node(connected).resume_session_command(&moves, "moves");
+    let resume = c.node(connected).resume_session_command(&old_epoch, "resuming");
     let resumed = c.node(connected).execute_with_retry(resume).await;
     assert!(matches!(resumed.reply, Reply::Seated { generation: 2, .. }), "{resumed:?}");
-    let moved = SessionEpoch { generation: 2, ..moves };
-    c.node(connected).execute_with_retry(publish_command(&moved, "from here")).await;
-    assert!(c.store(away).linearizable().await.is_err());
+    let new_epoch = SessionEpoch { generation: 2, ..old_epoch };
+    c.node(connected).execute_with_retry(publish_command(&new_epoch, "resumed")).await;
+    assert!(c.store(isolated).linearizable().await.is_err(), "the isolated node must not confirm its stale state");
 
-    wait_until(|| session_status(&c.store(connected), "stays") == SessionStatus::Absent).await;
+    wait_until(|| session_status(&c.store(connected), "abandoned") == SessionStatus::Absent).await;
     assert!(down_at.elapsed() >= SESSION_TTL - TIME_TOLERANCE, "expired after {:?}", down_at.elapsed());
-    assert_eq!(session_status(&c.store(connected), "moves"), SessionStatus::Attached);
+    assert_eq!(session_status(&c.store(connected), "resuming"), SessionStatus::Attached);
 
     // Once it is back, the node fails the queued message and starts a new incarnation.
     links.heal();
-    let result = timeout(TEST_WAIT_TIMEOUT, receiver).await.expect("the ticket completes").unwrap();
+    let result = timeout(TEST_WAIT_TIMEOUT, queued_outcome).await.expect("the ticket completes").unwrap();
     assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
-    wait_until(|| c.store(away).incarnation() > old_incarnation).await;
+    wait_until(|| c.store(isolated).incarnation() > old_incarnation).await;
     c.wait_started().await;
-    c.node(away).open_lobby_session("again").await;
-    c.node(connected).execute_with_retry(publish_command(&moved, "end")).await;
+    c.node(isolated).open_lobby_session("new").await;
+    c.node(connected).execute_with_retry(publish_command(&new_epoch, "healed")).await;
     c.assert_converged().await;
-    assert_eq!(c.node(away).lobby_texts(), ["from here", "end"], "its queued command has no effect");
-    assert_eq!(session_status(&c.store(away), "moves"), SessionStatus::Attached);
+    assert_eq!(c.node(isolated).lobby_texts(), ["resumed", "healed"], "its queued command has no effect");
+    assert_eq!(session_status(&c.store(isolated), "resuming"), SessionStatus::Attached);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_follower_gets_a_new_incarnation_and_its_queued_commands_have_no_effect() {
-    run_partition_scenario(Isolated::Follower).await;
+    run_partition_scenario(Role::Follower).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_leader_gets_a_new_incarnation_and_its_queued_commands_have_no_effect() {
-    run_partition_scenario(Isolated::Leader).await;
+    run_partition_scenario(Role::Leader).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -97,19 +98,19 @@ async fn a_leader_change_extends_the_lifetime_of_a_lost_session() {
     let mut c = InProcessCluster::new(3).await;
     let leader = c.leader_index().await;
     let follower = (leader + 1) % 3;
-    let other = c.store(follower);
-    let by = c.node(follower).open_session("lost", "lost").await;
-    c.node(follower).execute_with_retry(Command::Lost(vec![by])).await;
+    let follower_store = c.store(follower);
+    let session = c.node(follower).open_session("lost", "lost").await;
+    c.node(follower).execute_with_retry(Command::Lost(vec![session])).await;
     // Part of the session's lifetime passes under the first leader.
     tokio::time::sleep(TIME_TOLERANCE * 3).await;
     let stopped = Instant::now();
     c.stop_node(leader).await;
-    wait_until(|| session_status(&other, "lost") == SessionStatus::Absent).await;
+    wait_until(|| session_status(&follower_store, "lost") == SessionStatus::Absent).await;
     assert!(
         stopped.elapsed() >= SESSION_TTL - TIME_TOLERANCE,
         "expired {:?} after the first leader stopped",
         stopped.elapsed()
     );
     c.assert_converged().await;
-    assert!(other.read(|state| state.sids_in_room(&test_ns(), &lobby_room())).is_empty());
+    assert!(follower_store.read(|state| state.sids_in_room(&test_ns(), &lobby_room())).is_empty());
 }

@@ -29,19 +29,19 @@ async fn batches_and_appends_do_not_wait_for_the_responses_to_earlier_ones() {
     // Move leadership to a node with an endless election timeout, which never considers a response overdue.
     c.replace_leader(first_leader).await;
     let leader = c.leader_index().await;
-    let [proposer, other] = [1, 2].map(|nth| (leader + nth) % 3);
+    let [proposer, receiver] = [1, 2].map(|nth| (leader + nth) % 3);
     let by = c.node(proposer).open_lobby_session("a").await;
     c.assert_converged().await;
     // Nothing can commit: one follower receives no entries, and the other's acks are held back.
     links.set(leader, proposer, LinkMode::Hold);
-    links.set(other, leader, LinkMode::Hold);
+    links.set(receiver, leader, LinkMode::Hold);
     let texts = ["1", "2", "3"].map(|digit| digit.repeat(MESSAGE_BYTES));
     for text in &texts {
-        let before = c.store(other).status().log_bytes;
+        let before = c.store(receiver).status().log_bytes;
         c.store(proposer).propose(publish_command(&by, text), Ticket::fire_and_forget());
-        wait_until(|| c.store(other).status().log_bytes >= before + MESSAGE_BYTES as u64).await;
+        wait_until(|| c.store(receiver).status().log_bytes >= before + MESSAGE_BYTES as u64).await;
     }
-    assert!(c.node(leader).lobby_texts().is_empty());
+    assert!(c.node(leader).lobby_texts().is_empty(), "nothing is committed yet");
     links.heal();
     wait_until(|| c.running_nodes().all(|node| node.lobby_texts() == texts)).await;
 }
@@ -75,7 +75,7 @@ async fn overlapping_batches_take_effect_once_and_in_order_through_resets_and_a_
     let by = c.node(proposer).open_lobby_session("a").await;
     let store = c.store(proposer);
     let outcomes = Arc::new(Mutex::new(Vec::new()));
-    let propose = async |numbers: std::ops::Range<usize>| {
+    let propose_in_separate_batches = async |numbers: std::ops::Range<usize>| {
         for n in numbers {
             let outcomes = outcomes.clone();
             let ticket = Ticket::new(move |outcome| outcomes.lock().unwrap().push(outcome.is_ok().then_some(n)));
@@ -88,14 +88,14 @@ async fn overlapping_batches_take_effect_once_and_in_order_through_resets_and_a_
         let start = round * PER_ROUND;
         let end = start + PER_ROUND;
         let first_dropped = end - DROPPED_PER_ROUND;
-        propose(start..first_dropped).await;
+        propose_in_separate_batches(start..first_dropped).await;
         links.set(from, to, LinkMode::Drop);
-        propose(first_dropped..end).await;
+        propose_in_separate_batches(first_dropped..end).await;
         links.heal();
         wait_until(|| outcomes.lock().unwrap().len() == end).await;
     }
 
-    tokio::join!(propose(2 * PER_ROUND..COMMANDS), c.replace_leader(leader));
+    tokio::join!(propose_in_separate_batches(2 * PER_ROUND..COMMANDS), c.replace_leader(leader));
     wait_until(|| outcomes.lock().unwrap().len() == COMMANDS).await;
     c.assert_converged().await;
     assert_eq!(*outcomes.lock().unwrap(), Vec::from_iter((0..COMMANDS).map(Some)));

@@ -84,9 +84,9 @@ async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_o
     let mut c = InProcessCluster::new(1).await;
     let session = c.node(0).open_lobby_session("client").await;
     let data = c.data_dir(0);
-    let first = write_until_next_snapshot(c.node(0), &session, &data).await;
+    let first_snapshot = write_until_next_snapshot(c.node(0), &session, &data).await;
     let first_copy = data.join("kept");
-    fs::copy(&first, &first_copy).unwrap();
+    fs::copy(&first_snapshot, &first_copy).unwrap();
 
     // Write until there is a gap between the first snapshot and the log, which is purged in the background.
     loop {
@@ -100,7 +100,7 @@ async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_o
         c.wait_started().await;
     }
     snapshot_files(&data).iter().for_each(|newer| fs::remove_file(newer).unwrap());
-    fs::rename(&first_copy, &first).unwrap();
+    fs::rename(&first_copy, &first_snapshot).unwrap();
 
     c.reopen_node(0).await;
     c.wait_started().await;
@@ -116,10 +116,10 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     c.node(0).write_filler_entries(&session, 10).await;
     c.stop_node(0).await;
 
-    let synced_log = data.join("before");
-    fs::create_dir(&synced_log).unwrap();
+    let shorter_log = data.join("before");
+    fs::create_dir(&shorter_log).unwrap();
     for file in fs::read_dir(data.join("log")).unwrap().map(|file| file.unwrap()) {
-        fs::copy(file.path(), synced_log.join(file.file_name())).unwrap();
+        fs::copy(file.path(), shorter_log.join(file.file_name())).unwrap();
     }
     c.reopen_node(0).await;
     c.wait_started().await;
@@ -128,9 +128,10 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
 
     // Simulate a power cut that lost the last ten entries from the log, but not from the checkpoint.
     fs::remove_dir_all(data.join("log")).unwrap();
-    fs::rename(&synced_log, data.join("log")).unwrap();
+    fs::rename(&shorter_log, data.join("log")).unwrap();
     assert_eq!(snapshot_files(&data).first(), Some(&snapshot), "ten more entries are not enough for a newer one");
-    assert!(snapshot_file_log_index(&snapshot) < *log_index_range(&data).await.end());
+    let log_end = *log_index_range(&data).await.end();
+    assert!(snapshot_file_log_index(&snapshot) < log_end, "the snapshot does not cover the lost entries either");
 
     c.reopen_node(0).await;
     c.wait_started().await;
@@ -171,6 +172,15 @@ async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
     assert!(snapshot_files(&data).iter().all(|file| fs::read(file).unwrap() != damaged), "the damaged file is gone");
 }
 
+/// Restarts node 0 and returns the first index in its log, which can be inspected only while the node is stopped.
+async fn restart_and_read_log_start(c: &mut InProcessCluster) -> u64 {
+    c.stop_node(0).await;
+    let log_start = *log_index_range(&c.data_dir(0)).await.start();
+    c.reopen_node(0).await;
+    c.wait_started().await;
+    log_start
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previous_one() {
     // With only one snapshot, the fallback is the start of the log.
@@ -182,14 +192,11 @@ async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previo
             write_until_next_snapshot(c.node(0), &session, &data).await;
         }
 
-        // Wait for the purge that follows a second snapshot. Only a stopped node's log can be inspected.
+        let expects_purge = snapshot_count > 1;
         let purged = async {
             loop {
-                c.stop_node(0).await;
-                let is_purged = *log_index_range(&data).await.start() > 0;
-                c.reopen_node(0).await;
-                c.wait_started().await;
-                if snapshot_count == 1 || is_purged {
+                let is_purged = restart_and_read_log_start(&mut c).await > 0;
+                if is_purged || !expects_purge {
                     break;
                 }
             }

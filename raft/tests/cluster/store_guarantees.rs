@@ -40,6 +40,10 @@ fn resume_player(node: &InProcessNode) {
     node.playing.send_replace(true);
 }
 
+async fn wait_until_played(node: &InProcessNode, position: Position) {
+    wait_until(|| node.played.lock().unwrap().last().is_some_and(|last| last.position >= position)).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_form_a_cluster_and_play_commands_in_the_same_order() {
     let c = InProcessCluster::new(3).await;
@@ -73,14 +77,15 @@ async fn three_nodes_form_a_cluster_and_play_commands_in_the_same_order() {
     c.assert_converged().await;
 
     let end = c.store(0).read(|state| state.position());
-    let played = |i: usize| {
+    for node in c.running_nodes() {
+        wait_until_played(node, end).await;
+    }
+    let played_since_start = |i: usize| {
         let played = c.node(i).played.lock().unwrap();
         played.iter().filter(|a| a.position >= start).map(|a| format!("{a:?}")).collect::<Vec<_>>()
     };
-    wait_until(|| (0..3).all(|i| c.node(i).played.lock().unwrap().last().is_some_and(|last| last.position >= end)))
-        .await;
-    assert!(played(0).len() > 3 * 20);
-    assert!(played(0) == played(1) && played(1) == played(2));
+    assert!(played_since_start(0).len() > 3 * 20, "each of the three nodes has proposed 20 messages");
+    assert!(played_since_start(0) == played_since_start(1) && played_since_start(1) == played_since_start(2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -172,7 +177,7 @@ async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
     wait_until(|| c.node(slow).lobby_texts().len() == 400).await;
     c.assert_converged().await;
     let end = c.store(slow).read(|state| state.position());
-    wait_until(|| c.node(slow).played.lock().unwrap().last().unwrap().position >= end).await;
+    wait_until_played(c.node(slow), end).await;
     let played: Vec<u64> = c.node(slow).played.lock().unwrap().iter().map(|a| a.position.0).collect();
     let since_start: Vec<u64> = played.into_iter().filter(|p| *p >= start.0).collect();
     assert_eq!(since_start, (start.0..=end.0).collect::<Vec<_>>(), "every position is played once, in order");
@@ -264,8 +269,8 @@ async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command(
         played.iter().map(count_expired).filter(|count| *count > 0).collect::<Vec<_>>()
     };
     wait_until(|| expired_per_command().iter().sum::<usize>() == sessions).await;
-    let expiry_batch = 1000;
-    assert_eq!(expired_per_command(), vec![expiry_batch; sessions / expiry_batch]);
+    let sessions_per_command = 1000; // The store's `SESSION_EXPIRY_BATCH`.
+    assert_eq!(expired_per_command(), vec![sessions_per_command; sessions / sessions_per_command]);
 }
 
 /// Node 1's feed is full, and one of its own proposals is still pending.
@@ -279,18 +284,17 @@ async fn a_node_closes_although_nobody_reads_its_feed() {
         c.node(0).execute_with_retry(publish_command(&session, n.to_string())).await;
     }
 
-    let waiting = tokio::spawn({
+    let pending_proposal = tokio::spawn({
         let store = c.store(1);
         let session = session.clone();
         async move { store.propose_and_wait(publish_command(&session, "mine")).await.map(|_| ()) }
     });
     let store = c.store(1);
 
-    let is_playing = c.node(1).playing.clone();
     timeout(TEST_WAIT_TIMEOUT, store.close()).await.expect("closes in time").unwrap();
     drop(store);
-    is_playing.send_replace(true);
-    assert!(timeout(TEST_WAIT_TIMEOUT, waiting).await.expect("the ticket completes").unwrap().is_err());
+    resume_player(c.node(1));
+    assert!(timeout(TEST_WAIT_TIMEOUT, pending_proposal).await.expect("the ticket completes").unwrap().is_err());
 
     c.nodes[1] = None; // Its store is closed already.
     c.reopen_node(1).await;
@@ -301,7 +305,9 @@ async fn a_node_closes_although_nobody_reads_its_feed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_continue_without_one_node_and_it_catches_up() {
     let mut c = InProcessCluster::new(3).await;
-    for stopped in [c.leader_index().await, (c.leader_index().await + 1) % 3] {
+    let leader = c.leader_index().await;
+    let follower = (c.leader_index().await + 1) % 3;
+    for stopped in [leader, follower] {
         let other = (stopped + 1) % 3;
         let session = c.node(other).open_lobby_session(&format!("client{stopped}")).await;
         c.node(stopped).execute_with_retry(noop_command()).await;
@@ -356,7 +362,7 @@ async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
     node.open_lobby_session("another").await;
     wait_until(|| *store.started().borrow()).await;
     let read_succeeds = async { while store.linearizable().await.is_err() {} };
-    assert!(timeout(TEST_WAIT_TIMEOUT, read_succeeds).await.is_ok());
+    assert!(timeout(TEST_WAIT_TIMEOUT, read_succeeds).await.is_ok(), "two nodes are a quorum again");
     c.node(alone).execute_with_retry(noop_command()).await;
     c.assert_converged().await;
 }
@@ -369,8 +375,8 @@ async fn the_state_survives_a_full_restart_and_nothing_is_played_again() {
         c.node(0).execute_with_retry(publish_command(&session, n.to_string())).await;
     }
     c.assert_converged().await;
-    let incarnations = c.running_nodes().map(|n| n.store.incarnation()).collect::<Vec<_>>();
-    let before = c.node(0).lobby_texts();
+    let old_incarnations = c.running_nodes().map(|n| n.store.incarnation()).collect::<Vec<_>>();
+    let texts = c.node(0).lobby_texts();
     for damage in
         [CheckpointDamage::None, CheckpointDamage::Removed, CheckpointDamage::CurrentFile, CheckpointDamage::DataFiles]
     {
@@ -385,16 +391,16 @@ async fn the_state_survives_a_full_restart_and_nothing_is_played_again() {
         c.wait_started().await;
         c.assert_converged().await;
         for node in c.running_nodes() {
-            assert_eq!(node.lobby_texts(), before);
+            assert_eq!(node.lobby_texts(), texts);
             let attached = node.store.read(|state| state.session(&test_sid("client")).map(|s| state.is_attached(&s)));
-            assert!(!attached.unwrap_or(false), "its node's incarnation is over");
+            assert_ne!(attached, Some(true), "the restart of its node has detached the session");
             let played = node.played.lock().unwrap();
-            assert!(played.iter().all(|applied| applied.position > end), "{damage:?}");
+            assert!(played.iter().all(|applied| applied.position > end), "an old command is played again: {damage:?}");
         }
     }
 
-    let after = c.running_nodes().map(|n| n.store.incarnation());
-    assert!(after.zip(incarnations).all(|(after, before)| after >= before + 4), "each node restarted four times");
+    let new_incarnations = c.running_nodes().map(|n| n.store.incarnation());
+    assert!(new_incarnations.zip(old_incarnations).all(|(new, old)| new >= old + 4), "each node restarted four times");
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -433,9 +439,9 @@ fn list_files_recursively(dir: &Path) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_changes() {
-    const PROPOSALS_PER_NODE: usize = 667;
+    const PROPOSALS_PER_NODE: usize = 2000_usize.div_ceil(3);
     let c = InProcessCluster::new(3).await;
-    let outcomes: ProposalOutcomes = Arc::default();
+    let outcomes: Arc<Mutex<ProposalOutcomes>> = Arc::default();
     let mut proposers = Vec::new();
     for i in 0..3 {
         let session = c.node(i).open_lobby_session(&format!("client{i}")).await;
@@ -462,25 +468,16 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
     // The history keeps only the last 1,000 messages, so check what the players have recorded.
     for i in 0..3 {
         let end = c.store(i).read(|state| state.position());
-        wait_until(|| c.node(i).played.lock().unwrap().last().unwrap().position >= end).await;
+        wait_until_played(c.node(i), end).await;
     }
     let played = c.node(0).played.lock().unwrap();
     let messages: Vec<(Position, String)> =
         played.iter().flat_map(|a| &a.effects).filter_map(lobby_message_of_effect).collect();
 
     let outcomes = outcomes.lock().unwrap();
-    for why in outcomes.values().filter_map(|result| result.as_ref().err()) {
-        // A leadership transfer must not cause refusals, but a busy machine may lose its quorum.
-        let signs_of_lost_quorum = ["quorum", "declared down", "outcome is not known"];
-        assert!(signs_of_lost_quorum.iter().any(|sign| why.contains(sign)), "{why}");
-    }
-
-    // A proposal that was refused may still have taken effect.
-    let has_effect = |text: &String| outcomes[text].is_ok() || messages.iter().any(|(_, published)| published == text);
-    for i in 0..3 {
-        let from_node = messages.iter().map(|(_, text)| text).filter(|text| text.starts_with(&format!("{i}:")));
-        let expected = (0..PROPOSALS_PER_NODE).map(|n| format!("{i}:{n}")).filter(has_effect);
-        assert_eq!(from_node.cloned().collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+    assert_only_a_lost_quorum_caused_refusals(&outcomes);
+    for node in 0..3 {
+        assert_published_once_and_in_order(node, PROPOSALS_PER_NODE, &outcomes, &messages);
     }
     for (position, text) in &messages {
         if let Ok(acknowledged) = &outcomes[text] {
@@ -490,7 +487,30 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
 }
 
 /// Maps each proposal's text to its position, or to the reason it was refused.
-type ProposalOutcomes = Arc<Mutex<HashMap<String, Result<Position, String>>>>;
+type ProposalOutcomes = HashMap<String, Result<Position, String>>;
+
+/// A leadership transfer must not cause refusals, but a busy machine may lose its quorum.
+fn assert_only_a_lost_quorum_caused_refusals(outcomes: &ProposalOutcomes) {
+    let symptoms = ["quorum", "declared down", "outcome is not known"];
+    for why in outcomes.values().filter_map(|result| result.as_ref().err()) {
+        assert!(symptoms.iter().any(|symptom| why.contains(symptom)), "{why}");
+    }
+}
+
+/// Every acknowledged proposal of `node` must be among `messages`. A refused one may or may not have taken effect.
+fn assert_published_once_and_in_order(
+    node: usize,
+    count: usize,
+    outcomes: &ProposalOutcomes,
+    messages: &[(Position, String)],
+) {
+    let prefix = format!("{node}:");
+    let published: Vec<String> =
+        messages.iter().map(|(_, text)| text).filter(|text| text.starts_with(&prefix)).cloned().collect();
+    let proposed = (0..count).map(|n| format!("{prefix}{n}"));
+    let expected: Vec<String> = proposed.filter(|text| outcomes[text].is_ok() || published.contains(text)).collect();
+    assert_eq!(published, expected);
+}
 
 fn lobby_message_of_effect(effect: &Effect) -> Option<(Position, String)> {
     match effect {
@@ -507,7 +527,7 @@ async fn propose_numbered_messages(
     session: SessionEpoch,
     node: usize,
     count: usize,
-    outcomes: ProposalOutcomes,
+    outcomes: Arc<Mutex<ProposalOutcomes>>,
 ) {
     const IN_FLIGHT_MAX: u32 = 32;
     #[expect(clippy::disallowed_methods, reason = "a test")]
@@ -624,7 +644,7 @@ async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     cluster.wait_started().await;
     assert_eq!(cluster.store(0).incarnation(), 3, "this is its third start");
     let entries = cluster.store(1).status().applied - before;
-    assert!(entries < 100, "{entries} entries for one start");
+    assert!(entries < 100, "one start should take only a few entries, but took {entries}");
     cluster.assert_converged().await;
 }
 

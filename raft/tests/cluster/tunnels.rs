@@ -59,7 +59,7 @@ async fn tunnels_with_traffic_on_either_node_are_resumed_before_idle_ones() {
     let mut resumed = store.resume_streams(parked, outbound_tunnels, resume_idle.cancelled());
     let arrived = async { [far_receiver.read_u8().await.unwrap(), near_receiver.read_u8().await.unwrap()] };
     tokio::select! {
-        _ = &mut resumed => panic!("the idle tunnel has not waited"),
+        _ = &mut resumed => panic!("the idle tunnel was resumed without waiting for `resume_idle`"),
         bytes = timeout(WAIT_TIMEOUT, arrived) => assert_eq!(bytes, Ok([1, 2])),
     }
 

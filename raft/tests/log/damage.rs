@@ -39,6 +39,19 @@ async fn write_sample_log(dir: &Path) -> (LogTestRig, LogContents) {
     (rig, written)
 }
 
+#[derive(Clone, Copy)]
+enum FileChange<'a> {
+    Overwrite(&'a [u8]),
+    Delete,
+}
+
+use FileChange::{Delete, Overwrite};
+
+async fn open_and_read(dir: &Path) -> LogContents {
+    let log = Log::open(dir, options(SEGMENT_BYTES)).unwrap();
+    LogContents::read_from(&log).await
+}
+
 struct LogDamageFixture {
     dir: TempDir,
     backup: TempDir,
@@ -68,10 +81,14 @@ impl LogDamageFixture {
 
     fn new(dir: TempDir, written: LogContents) -> Self {
         let segments = segments(&dir.path().join("log"));
-        assert!(segments.len() >= 3, "the history must fill some segments, not {}", segments.len());
+        assert!(segments.len() >= 3, "the sample log must fill some segments, not {}", segments.len());
         let backup = temp_directory::temp_dir();
         copy_directory(&dir.path().join("log"), &backup.path().join("log")).unwrap();
         Self { dir, backup, segments, expected: written }
+    }
+
+    fn log_dir(&self) -> PathBuf {
+        self.dir.path().join("log")
     }
 
     fn last_segment(&self) -> &Path {
@@ -82,12 +99,12 @@ impl LogDamageFixture {
         fs::read(self.last_segment()).unwrap()
     }
 
-    /// Replaces the file at `path` with `bytes` (or deletes it), opens the log, and restores the file.
-    async fn open_with_replaced_file(&self, path: &Path, bytes: Option<&[u8]>) -> Result<LogContents, String> {
-        let dir = self.dir.path().join("log");
-        match bytes {
-            Some(bytes) => fs::write(path, bytes).unwrap(),
-            None => fs::remove_file(path).unwrap(),
+    /// Changes the file at `path`, opens and reads the log, and then undoes the change.
+    async fn open_with_change(&self, path: &Path, change: FileChange<'_>) -> Result<LogContents, String> {
+        let dir = self.log_dir();
+        match change {
+            Overwrite(bytes) => fs::write(path, bytes).unwrap(),
+            Delete => fs::remove_file(path).unwrap(),
         }
         let contents = match Log::open(&dir, options(SEGMENT_BYTES)) {
             Ok(log) => Ok(LogContents::read_from(&log).await),
@@ -104,8 +121,12 @@ impl LogDamageFixture {
         contents
     }
 
-    async fn assert_open_refused(&self, path: &Path, bytes: Option<&[u8]>, case: &str) {
-        let contents = self.open_with_replaced_file(path, bytes).await;
+    async fn open_with_last_segment(&self, bytes: &[u8]) -> Result<LogContents, String> {
+        self.open_with_change(self.last_segment(), Overwrite(bytes)).await
+    }
+
+    async fn assert_open_refused(&self, path: &Path, change: FileChange<'_>, case: &str) {
+        let contents = self.open_with_change(path, change).await;
         assert!(contents.as_ref().is_err_and(|why| why.starts_with("refused")), "{case}: {contents:?}");
     }
 }
@@ -135,10 +156,7 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
 async fn the_log_is_complete_after_a_close_and_after_a_kill() {
     for fixture in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
         let whole = fixture.last_segment_bytes();
-        assert_eq!(
-            fixture.open_with_replaced_file(fixture.last_segment(), Some(&whole)).await.unwrap(),
-            fixture.expected
-        );
+        assert_eq!(fixture.open_with_last_segment(&whole).await.unwrap(), fixture.expected);
     }
 }
 
@@ -147,7 +165,7 @@ async fn closed_log_truncated_anywhere_is_refused() {
     let fixture = LogDamageFixture::after_close().await;
     let whole = fixture.last_segment_bytes();
     for cut in 0..whole.len() {
-        fixture.assert_open_refused(fixture.last_segment(), Some(&whole[..cut]), &format!("cut at {cut}")).await;
+        fixture.assert_open_refused(fixture.last_segment(), Overwrite(&whole[..cut]), &format!("cut at {cut}")).await;
     }
 }
 
@@ -171,7 +189,7 @@ async fn assert_bit_flips_refused_in_segment(n: usize) {
     let from = bytes.len().saturating_sub(flipped_bytes_max);
     for bit in from * 8..bytes.len() * 8 {
         flip_bit(&mut bytes, bit);
-        fixture.assert_open_refused(path, Some(&bytes), &format!("segment {n}, bit {bit}")).await;
+        fixture.assert_open_refused(path, Overwrite(&bytes), &format!("segment {n}, bit {bit}")).await;
         flip_bit(&mut bytes, bit);
     }
 }
@@ -182,22 +200,22 @@ async fn assert_bit_flips_refused_in_segment(n: usize) {
 async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
     let fixture = LogDamageFixture::after_kill().await;
     let mut bytes = fixture.last_segment_bytes();
-    let mut without_last = fixture.expected.clone();
-    without_last.entries.pop_last();
+    let mut without_last_group = fixture.expected.clone();
+    without_last_group.entries.pop_last(); // The sample log's last group holds one entry.
     let mut first_tolerated_bit = None;
     for bit in 0..bytes.len() * 8 {
         flip_bit(&mut bytes, bit);
-        if let Ok(contents) = fixture.open_with_replaced_file(fixture.last_segment(), Some(&bytes)).await {
+        if let Ok(contents) = fixture.open_with_last_segment(&bytes).await {
             first_tolerated_bit.get_or_insert(bit);
-            assert!(contents == without_last || contents == fixture.expected, "bit {bit}: {contents:?}");
+            assert!(contents == without_last_group || contents == fixture.expected, "bit {bit}: {contents:?}");
         }
         flip_bit(&mut bytes, bit);
     }
 
     // The first flip that was tolerated shows where the last group begins. A cut there must lose only that group.
     let cut = first_tolerated_bit.expect("the last group may look torn") / 8;
-    let contents = fixture.open_with_replaced_file(fixture.last_segment(), Some(&bytes[..cut])).await;
-    assert_eq!(contents.as_ref(), Ok(&without_last), "cut at {cut} of {}", bytes.len());
+    let contents = fixture.open_with_last_segment(&bytes[..cut]).await;
+    assert_eq!(contents.as_ref(), Ok(&without_last_group), "cut at {cut} of {}", bytes.len());
 }
 
 /// A truncated file looks like a shorter log. Only the mark, here at the segment's start, can reveal the loss.
@@ -207,7 +225,7 @@ async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
     let whole = fixture.last_segment_bytes();
     let mut recovered = 0;
     for cut in 0..whole.len() {
-        match fixture.open_with_replaced_file(fixture.last_segment(), Some(&whole[..cut])).await {
+        match fixture.open_with_last_segment(&whole[..cut]).await {
             Ok(contents) => {
                 assert!(contents.is_prefix_of(&fixture.expected), "cut at {cut}: {contents:?}");
                 assert!(contents.entries.len() >= recovered, "cut at {cut} keeps less than an earlier cut");
@@ -220,18 +238,18 @@ async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
         }
     }
     let written = fixture.expected.entries.len();
-    assert!(recovered == written || recovered == written - 1, "a torn last group is an ordinary crash");
+    assert!(recovered == written || recovered == written - 1, "losing the last byte costs at most the last entry");
 }
 
 #[tokio::test]
 async fn log_with_a_missing_file_is_refused() {
     for fixture in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
         for path in &fixture.segments {
-            fixture.assert_open_refused(path, None, &format!("without {}", path.display())).await;
+            fixture.assert_open_refused(path, Delete, &format!("without {}", path.display())).await;
         }
-        let mark = fixture.dir.path().join("log/mark");
-        fixture.assert_open_refused(&mark, None, "without the mark").await;
-        fixture.assert_open_refused(&mark, Some(&[0; 8192]), "with a zeroed mark").await;
+        let mark = fixture.log_dir().join("mark");
+        fixture.assert_open_refused(&mark, Delete, "without the mark").await;
+        fixture.assert_open_refused(&mark, Overwrite(&[0; 8192]), "with a zeroed mark").await;
     }
 }
 
@@ -251,20 +269,16 @@ async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
             ("a torn group", &torn_group),
         ] {
             let bytes = [&whole[..], tail].concat();
-            assert_eq!(
-                fixture.open_with_replaced_file(fixture.last_segment(), Some(&bytes)).await.unwrap(),
-                fixture.expected,
-                "{case}"
-            );
+            assert_eq!(fixture.open_with_last_segment(&bytes).await.unwrap(), fixture.expected, "{case}");
         }
     }
 }
 
 /// The zeros preallocated after a killed log's end are not damage.
 #[tokio::test]
-async fn preallocated_zeros_are_overwritten() {
+async fn zeros_preallocated_after_a_killed_logs_end_are_overwritten() {
     let fixture = LogDamageFixture::after_kill().await;
-    let dir = fixture.dir.path().join("log");
+    let dir = fixture.log_dir();
     fs::write(fixture.last_segment(), [&fixture.last_segment_bytes()[..], &[0; 300]].concat()).unwrap();
     let mut rig = LogTestRig::new(Log::open(&dir, options(100 * SEGMENT_BYTES)).unwrap());
     rig.expected = fixture.expected.clone();
@@ -274,7 +288,7 @@ async fn preallocated_zeros_are_overwritten() {
     rig.log.close().await.unwrap();
     drop(rig);
     assert!(!fixture.last_segment_bytes().ends_with(&[0; 8]), "closing trims the zeros");
-    assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, written);
+    assert_eq!(open_and_read(&dir).await, written);
 }
 
 /// If the same disk blocks held an earlier log, a power cut can expose its groups after the end of this one.
@@ -305,13 +319,13 @@ async fn torn_log_accepts_appends_and_reopens() {
     let fixture = LogDamageFixture::after_kill().await;
     let whole = fixture.last_segment_bytes();
     fs::write(fixture.last_segment(), [&whole[..], &[0xff; 100]].concat()).unwrap();
-    let dir = fixture.dir.path().join("log");
+    let dir = fixture.log_dir();
     let mut rig = LogTestRig::new(Log::open(&dir, options(SEGMENT_BYTES)).unwrap());
     rig.expected = fixture.expected.clone();
     rig.append(3, 45..50).await;
     let written = rig.expected.clone();
     drop(rig);
-    assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, written);
+    assert_eq!(open_and_read(&dir).await, written);
 }
 
 /// Simulates a crash after a new segment's file was created, but before the mark moved into it.
@@ -319,30 +333,29 @@ async fn torn_log_accepts_appends_and_reopens() {
 async fn unfinished_segment_is_recreated() {
     for partial_header in [&b""[..], b"moim-wal\0\0", &[0; 100]] {
         let fixture = LogDamageFixture::after_close().await;
-        let dir = fixture.dir.path().join("log");
+        let dir = fixture.log_dir();
         let next_number = segment_number(fixture.last_segment()) + 1;
         fs::write(segment_path(&dir, next_number), partial_header).unwrap();
-        assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, fixture.expected);
+        assert_eq!(open_and_read(&dir).await, fixture.expected);
     }
+}
 
-    // A crash while the log is first created leaves only an empty mark.
+#[tokio::test]
+async fn log_that_crashed_while_creating_its_mark_opens_empty() {
     let dir = temp_directory::temp_dir();
     fs::write(dir.path().join("mark"), b"").unwrap();
-    assert_eq!(
-        LogContents::read_from(&Log::open(dir.path(), options(SEGMENT_BYTES)).unwrap()).await,
-        LogContents::default()
-    );
+    assert_eq!(open_and_read(dir.path()).await, LogContents::default());
 }
 
 /// A power cut can bring back some of the purged files and not others.
 #[tokio::test]
 async fn purged_segments_that_come_back_are_removed_again() {
     let fixture = LogDamageFixture::after_close().await;
-    let dir = fixture.dir.path().join("log");
+    let dir = fixture.log_dir();
     let first = segment_number(&fixture.segments[0]);
-    assert!(first > 2, "the history must have purged two segments");
+    assert!(first > 2, "the sample log must have purged two segments");
     fs::write(segment_path(&dir, first - 2), b"of another time").unwrap();
-    assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, fixture.expected);
+    assert_eq!(open_and_read(&dir).await, fixture.expected);
     assert_eq!(segments(&dir), fixture.segments);
 }
 

@@ -63,37 +63,45 @@ fn run_under_strace(args: &[&str], dir: &Path) -> Output {
 #[tokio::test]
 #[ignore = "needs strace"]
 async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledged() {
-    let mut hits_per_fault = HashMap::new();
+    let mut stopped_runs_per_fault = HashMap::new();
     for fault in ["pwrite64:error=EIO", "pwrite64:error=ENOSPC", "fdatasync:error=EIO", "fsync:error=EIO"] {
         for n in (1..6).chain([9, 14, 23]) {
             let dir = temp_directory::temp_dir();
-            let log = dir.path().join("log");
+            let log_dir = dir.path().join("log");
             let inject = format!("inject={fault}:when={n}");
-            let child = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync", "-e", &inject], &log);
-            let stdout = String::from_utf8_lossy(&child.stdout).into_owned();
-            assert!(child.status.success(), "{inject}: {stdout}{}", String::from_utf8_lossy(&child.stderr));
-            // An error's text may contain the word "acknowledged" too.
-            let is_ack = |line: &&str| line.contains("acknowledged ") && !line.contains("final: ");
-            let acknowledged = stdout.lines().filter(is_ack).count() as u64;
-            let hits = hits_per_fault.entry(fault).or_insert(0);
+            let acknowledged = count_acks_under_fault(&inject, &log_dir);
+            let stopped_runs = stopped_runs_per_fault.entry(fault).or_insert(0);
             if acknowledged < ENTRY_COUNT {
-                *hits += 1;
+                *stopped_runs += 1;
             }
-
-            let mut rig = LogTestRig::new(Log::open(&log, options(SEGMENT_BYTES)).expect(&inject));
-            let contents = LogContents::read_from(&rig.log).await;
-            let state = rig.log.get_log_state().await.unwrap();
-            let next = state.last_log_id.map_or(0, |id| id.index + 1);
-            assert!(next >= acknowledged, "{inject}: {next} of {acknowledged}");
-            let first = state.last_purged_log_id.map_or(0, |id| id.index + 1);
-            assert_eq!(contents.entries.len() as u64, next - first, "{inject}");
-            rig.append(2, next..next + 3).await;
+            assert_log_is_complete_and_writable(&log_dir, acknowledged, &inject).await;
         }
     }
-    assert!(hits_per_fault.values().all(|times| *times >= 4), "the faults must hit: {hits_per_fault:?}");
+    assert!(stopped_runs_per_fault.values().all(|runs| *runs >= 4), "the faults must hit: {stopped_runs_per_fault:?}");
 }
 
-/// A write is recorded when it begins, and a sync when it returns.
+fn count_acks_under_fault(inject: &str, log_dir: &Path) -> u64 {
+    let child = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync", "-e", inject], log_dir);
+    let stdout = String::from_utf8_lossy(&child.stdout).into_owned();
+    assert!(child.status.success(), "{inject}: {stdout}{}", String::from_utf8_lossy(&child.stderr));
+    // An error's text may contain the word "acknowledged" too.
+    let is_ack = |line: &&str| line.contains("acknowledged ") && !line.contains("final: ");
+    stdout.lines().filter(is_ack).count() as u64
+}
+
+async fn assert_log_is_complete_and_writable(log_dir: &Path, acknowledged: u64, case: &str) {
+    let mut rig = LogTestRig::new(Log::open(log_dir, options(SEGMENT_BYTES)).expect(case));
+    let contents = LogContents::read_from(&rig.log).await;
+    let state = rig.log.get_log_state().await.unwrap();
+    let next = state.last_log_id.map_or(0, |id| id.index + 1);
+    assert!(next >= acknowledged, "{case}: {next} of {acknowledged}");
+    let first = state.last_purged_log_id.map_or(0, |id| id.index + 1);
+    assert_eq!(contents.entries.len() as u64, next - first, "{case}: the log has a gap");
+    rig.append(2, next..next + 3).await;
+}
+
+/// Each string is a segment's number. A write is recorded when it begins and a sync when it returns, so that a write
+/// during a sync counts as coming before it.
 #[derive(Debug)]
 enum TracedSyscall {
     Created(String),
@@ -150,7 +158,7 @@ async fn files_and_directory_are_synced_in_order_and_nothing_is_acknowledged_bef
     let child = run_under_strace(&["-e", calls], &dir.path().join("log"));
     assert!(child.status.success());
     let trace = String::from_utf8_lossy(&child.stderr).into_owned();
-    let mut unsynced = HashSet::new();
+    let mut unsynced_segments = HashSet::new();
     let mut is_directory_synced = true;
     let mut awaiting_header = None;
     let mut created = 0;
@@ -159,7 +167,7 @@ async fn files_and_directory_are_synced_in_order_and_nothing_is_acknowledged_bef
     for (at, syscall) in parse_strace_output(&trace).into_iter().enumerate() {
         match syscall {
             TracedSyscall::Created(file) => {
-                assert!(unsynced.is_empty(), "{at}: {file} is made while {unsynced:?} is not synced");
+                assert!(unsynced_segments.is_empty(), "{at}: {file} is created before {unsynced_segments:?} is synced");
                 is_directory_synced = false;
                 awaiting_header = Some(file);
                 created += 1;
@@ -173,17 +181,18 @@ async fn files_and_directory_are_synced_in_order_and_nothing_is_acknowledged_bef
                         "{at}: records are written before the directory's sync"
                     );
                 }
-                assert!(unsynced.iter().all(|other| *other == file), "{at}: {file} before {unsynced:?} is synced");
-                unsynced.insert(file);
+                let are_others_synced = unsynced_segments.iter().all(|other| *other == file);
+                assert!(are_others_synced, "{at}: {file} is written before {unsynced_segments:?} is synced");
+                unsynced_segments.insert(file);
             }
-            TracedSyscall::Synced(file) => _ = unsynced.remove(&file),
+            TracedSyscall::Synced(file) => _ = unsynced_segments.remove(&file),
             TracedSyscall::DirectorySynced => is_directory_synced = true,
             TracedSyscall::Removed => {
                 is_directory_synced = false;
                 removed += 1;
             }
             TracedSyscall::Acknowledged => {
-                assert!(unsynced.is_empty(), "{at}: acknowledged before {unsynced:?} is synced");
+                assert!(unsynced_segments.is_empty(), "{at}: acknowledged before {unsynced_segments:?} is synced");
                 acknowledged += 1;
             }
         }

@@ -315,6 +315,27 @@ impl LinearCongruentialRng {
     }
 }
 
+#[derive(Clone, Copy)]
+enum Operation {
+    Vote,
+    Truncate,
+    Purge,
+    Reopen,
+    Append,
+}
+
+impl Operation {
+    fn draw(rng: &mut LinearCongruentialRng, entry_count: u64) -> Self {
+        match rng.next_below(10) {
+            0 => Self::Vote,
+            1 if entry_count > 0 => Self::Truncate,
+            2 if entry_count > 0 => Self::Purge,
+            3 => Self::Reopen,
+            _ => Self::Append,
+        }
+    }
+}
+
 #[tokio::test]
 async fn random_log_operations_agree_with_the_model() {
     for seed in 0..20 {
@@ -329,23 +350,23 @@ async fn random_log_operations_agree_with_the_model() {
         let mut first = 0;
         let mut next = 0;
         for step in 0..120 {
-            match rng.next_below(10) {
-                0 => {
+            match Operation::draw(&mut rng, next - first) {
+                Operation::Vote => {
                     term += 1;
                     rig.vote(term).await;
                 }
-                1 if next > first => {
+                Operation::Truncate => {
                     next = first + rng.next_below(next - first);
                     if first == 0 {
                         next += 1; // Never truncate entry 0.
                     }
                     rig.truncate(next).await;
                 }
-                2 if next > first => {
+                Operation::Purge => {
                     first += 1 + rng.next_below(next - first);
                     rig.purge(first - 1).await;
                 }
-                3 => {
+                Operation::Reopen => {
                     let closes_cleanly = rng.next_below(2) == 0;
                     if closes_cleanly {
                         rig.log.close().await.unwrap();
@@ -354,7 +375,7 @@ async fn random_log_operations_agree_with_the_model() {
                     drop(log);
                     rig = LogTestRig { log: Log::open(dir.path(), options()).unwrap(), expected: written };
                 }
-                _ => {
+                Operation::Append => {
                     let count = 1 + rng.next_below(4);
                     rig.append(term, next..next + count).await;
                     next += count;

@@ -171,7 +171,8 @@ async fn a_restart_during_formation_continues_with_the_same_cluster() {
             let is_third = i == 2;
             nodes[i].node.app.rejects_form.store(is_third, Ordering::SeqCst);
         }
-        nodes[1].wait_for_status("to form cluster").await; // It has agreed; the third has not.
+        // The second node has accepted, and the third keeps rejecting the proposal.
+        nodes[1].wait_for_status("to form cluster").await;
         let ClusterBinding::Proposed { cluster: proposed, founder, .. } = nodes[1].cluster_binding() else { panic!() };
         assert_eq!(founder, setups[0].id);
 
@@ -331,16 +332,21 @@ async fn wait_until(done: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn a_short_secret_forms_no_cluster_but_joins_one() {
+async fn a_short_secret_forms_no_cluster() {
     let temp = temp_directory::temp_dir();
-    let setups = make_node_setups(&temp, 2);
-    let alone = NetworkTestNode::start(&setups[0].dir, &setups[0].addr, "short", 1).await;
+    let setup = make_node_setups(&temp, 1).remove(0);
+    let alone = NetworkTestNode::start(&setup.dir, &setup.addr, "short", 1).await;
     let refused = timeout(WAIT_TIMEOUT, spawn_formation(&alone, &[])).await.unwrap().unwrap().unwrap_err();
     assert!(refused.why().contains("has 5 characters"), "{refused}");
+}
 
+#[tokio::test]
+async fn a_short_secret_may_join_an_existing_cluster() {
+    let temp = temp_directory::temp_dir();
+    let setup = make_node_setups(&temp, 1).remove(0);
     let formed = NetworkTestNode::start_in_cluster(&temp.path().join("formed"), "formed", "short").await;
     formed.app.leads.store(true, Ordering::SeqCst);
-    let joiner = NetworkTestNode::start(&setups[1].dir, &setups[1].addr, "short", 1).await;
+    let joiner = NetworkTestNode::start(&setup.dir, &setup.addr, "short", 1).await;
     let outcome =
         timeout(WAIT_TIMEOUT, spawn_formation(&joiner, std::slice::from_ref(&formed.addr))).await.unwrap().unwrap();
     assert_eq!(outcome.unwrap(), FormationOutcome::Member { cluster: "formed".to_owned() });

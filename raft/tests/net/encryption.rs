@@ -7,7 +7,7 @@ use std::{
     path::Path,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+        atomic::{AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -109,6 +109,29 @@ where
     (addr, task)
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Direction {
+    FromDialer,
+    FromNode,
+}
+
+/// Forwards bytes both ways until either side closes. `intercept` sees each chunk first, and may alter it.
+async fn forward_chunks(mut dialer: TcpStream, mut node: TcpStream, intercept: impl Fn(Direction, &mut [u8])) {
+    let mut from_dialer = vec![0; 4096];
+    let mut from_node = vec![0; 4096];
+    loop {
+        let (read, buffer, destination, direction) = tokio::select! {
+            read = dialer.read(&mut from_dialer) => (read, &mut from_dialer, &mut node, Direction::FromDialer),
+            read = node.read(&mut from_node) => (read, &mut from_node, &mut dialer, Direction::FromNode),
+        };
+        let Ok(len @ 1..) = read else { return };
+        intercept(direction, &mut buffer[..len]);
+        if destination.write_all(&buffer[..len]).await.is_err() {
+            return;
+        }
+    }
+}
+
 #[tokio::test]
 async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
     let temp = temp_directory::temp_dir();
@@ -129,21 +152,9 @@ async fn an_eavesdropper_sees_no_plaintext() {
     let b = start_node_with_secret(&temp.path().join("bob"), CLUSTER_SECRET).await;
     let seen = Arc::new(Mutex::new(Vec::new()));
     let recorded = seen.clone();
-    let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
+    let (addr, _task) = start_intercepting_proxy(&b, move |dialer, node| {
         let recorded = recorded.clone();
-        async move {
-            let mut from_dialer = vec![0; 4096];
-            let mut from_node = vec![0; 4096];
-            loop {
-                let (read, bytes, other) = tokio::select! {
-                    read = dialer.read(&mut from_dialer) => (read, &from_dialer, &mut node),
-                    read = node.read(&mut from_node) => (read, &from_node, &mut dialer),
-                };
-                let Ok(read @ 1..) = read else { return };
-                recorded.lock().unwrap().extend_from_slice(&bytes[..read]);
-                other.write_all(&bytes[..read]).await.unwrap();
-            }
-        }
+        forward_chunks(dialer, node, move |_, chunk| recorded.lock().unwrap().extend_from_slice(chunk))
     })
     .await;
 
@@ -162,32 +173,20 @@ async fn an_eavesdropper_sees_no_plaintext() {
 /// Flips one bit in transit, in each direction. That connection fails, and the next one works.
 #[tokio::test]
 async fn an_altered_byte_ends_the_connection() {
-    const FROM_DIALER: usize = 0;
-    const FROM_NODE: usize = 1;
     let temp = temp_directory::temp_dir();
     let a = start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await;
     let b = start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await;
-    let alter_next_read = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
-    let switches = alter_next_read.clone();
-    let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
-        let alter_next_read = switches.clone();
-        async move {
-            let mut from_dialer = vec![0; 4096];
-            let mut from_node = vec![0; 4096];
-            loop {
-                let (read, bytes, other, direction) = tokio::select! {
-                    read = dialer.read(&mut from_dialer) => (read, &mut from_dialer, &mut node, FROM_DIALER),
-                    read = node.read(&mut from_node) => (read, &mut from_node, &mut dialer, FROM_NODE),
-                };
-                let Ok(read @ 1..) = read else { return };
-                if alter_next_read[direction].swap(false, SeqCst) {
-                    bytes[read - 1] ^= 1;
-                }
-                if other.write_all(&bytes[..read]).await.is_err() {
-                    return;
-                }
+    let pending_flip = Arc::new(Mutex::new(None::<Direction>));
+    let shared_flip = pending_flip.clone();
+    let (addr, _task) = start_intercepting_proxy(&b, move |dialer, node| {
+        let pending_flip = shared_flip.clone();
+        forward_chunks(dialer, node, move |direction, chunk| {
+            let mut pending_flip = pending_flip.lock().unwrap();
+            if *pending_flip == Some(direction) {
+                *pending_flip = None;
+                *chunk.last_mut().unwrap() ^= 1;
             }
-        }
+        })
     })
     .await;
     let call = async |text: &str| {
@@ -195,12 +194,12 @@ async fn an_altered_byte_ends_the_connection() {
         a.peers.call(b.id, &addr, &request, WAIT_TIMEOUT).await
     };
 
-    for direction in [FROM_DIALER, FROM_NODE] {
+    for direction in [Direction::FromDialer, Direction::FromNode] {
         call("0 before").await.unwrap();
-        alter_next_read[direction].store(true, SeqCst);
+        *pending_flip.lock().unwrap() = Some(direction);
         let altered = call("0 altered").await;
         assert!(matches!(altered, Err(Error::Unavailable(_))), "{altered:?}");
-        assert!(!alter_next_read[direction].load(SeqCst), "the proxy has altered a read");
+        assert_eq!(*pending_flip.lock().unwrap(), None, "the proxy has flipped a bit");
     }
     call("0 after").await.unwrap();
 }
@@ -294,8 +293,8 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
     let temp = temp_directory::temp_dir();
     let a = start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await;
     let b = start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await;
-    let passed = Arc::new(AtomicUsize::new(0));
-    let counted = passed.clone();
+    let tls_handshakes = Arc::new(AtomicUsize::new(0));
+    let counted = tls_handshakes.clone();
     let (acceptor, connector) = impostor_tls_endpoints();
     let (addr, _task) = start_intercepting_proxy(&b, move |dialer, node| {
         let counted = counted.clone();
@@ -312,7 +311,7 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
     for lane in ALL_LANES {
         assert!(refusal_reason(dial(&a.local, &addr, lane, Some(b.id)).await).contains("secrets differ"), "{lane:?}");
     }
-    assert_eq!(passed.load(SeqCst), ALL_LANES.len(), "the TLS handshakes themselves succeed");
+    assert_eq!(tls_handshakes.load(SeqCst), ALL_LANES.len(), "the TLS handshakes themselves succeed");
 
     // A proxy that only forwards the bytes does no harm.
     let (addr, _task) = start_intercepting_proxy(&b, |mut dialer, mut node| async move {
@@ -346,9 +345,10 @@ async fn a_downgrade_to_plaintext_is_refused() {
     assert!(why.contains("something between them blocks"), "{why}");
     assert_eq!(plain.load(SeqCst), 1, "the dialer has tried plaintext, and noticed that the node supports TLS");
 
-    // The listener refuses as well, in case a dialer does continue in plaintext.
-    let mut old = TcpStream::connect(&b.addr).await.unwrap();
-    let why = pre_tls_dial_handshake(&mut old, CLUSTER_SECRET, &pre_tls_hello(Lane::Raft, KNOWN)).await.unwrap_err();
+    // The listener refuses as well, if a dialer announces levels that support TLS and yet continues in plaintext.
+    let mut stream = TcpStream::connect(&b.addr).await.unwrap();
+    let hello = pre_tls_hello(Lane::Raft, KNOWN);
+    let why = pre_tls_dial_handshake(&mut stream, CLUSTER_SECRET, &hello).await.unwrap_err();
     assert!(why.contains("accepts encrypted connections only"), "{why}");
 }
 
@@ -463,24 +463,24 @@ async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
     let in_new_cluster = start_node_with_secret(&temp.path().join("after"), CLUSTER_SECRET).await;
     in_old_cluster.local.set_cluster_view(PRE_TLS_CLUSTER);
     in_new_cluster.local.set_cluster_view(TLS_CLUSTER);
-    let reach = async |node: &NetworkTestNode, secret: &str, lane: Lane| {
+    let dial_as_old_node = async |node: &NetworkTestNode, secret: &str, lane: Lane| {
         let mut stream = TcpStream::connect(&node.addr).await.unwrap();
         pre_tls_dial_handshake(&mut stream, secret, &pre_tls_hello(lane, PRE_TLS_LEVELS))
             .await
             .map(|theirs| theirs.node)
     };
     for lane in ALL_LANES {
-        assert_eq!(reach(&in_old_cluster, CLUSTER_SECRET, lane).await, Ok(in_old_cluster.id));
-        let why = reach(&in_new_cluster, CLUSTER_SECRET, lane).await.unwrap_err();
+        assert_eq!(dial_as_old_node(&in_old_cluster, CLUSTER_SECRET, lane).await, Ok(in_old_cluster.id));
+        let why = dial_as_old_node(&in_new_cluster, CLUSTER_SECRET, lane).await.unwrap_err();
         assert!(why.contains("needs a newer version"), "{why}");
         for node in [&in_old_cluster, &in_new_cluster] {
-            assert!(reach(node, "wrong", lane).await.unwrap_err().contains("secrets differ"));
+            assert!(dial_as_old_node(node, "wrong", lane).await.unwrap_err().contains("secrets differ"));
         }
     }
 }
 
 #[tokio::test]
-async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
+async fn an_old_node_is_dialed_with_or_without_tls_according_to_the_dialers_cluster_view() {
     let temp = temp_directory::temp_dir();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();

@@ -133,28 +133,33 @@ async fn a_foreign_cluster_is_refused_in_both_directions_with_both_names() {
 async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
-    let nobody = "127.0.0.1:1";
-    assert!(matches!(dial(&a.local, nobody, Lane::Raft, Some(b.id)).await, Err(Error::Unavailable(_))));
+    let dead_addr = "127.0.0.1:1";
+    assert!(matches!(dial(&a.local, dead_addr, Lane::Raft, Some(b.id)).await, Err(Error::Unavailable(_))));
     a.peers.set_address_hint(b.id, &b.addr);
     for lane in ALL_LANES {
-        assert_eq!(reached_node(&a, nobody, lane, b.id).await, b.id);
+        assert_eq!(reached_node(&a, dead_addr, lane, b.id).await, b.id, "the hint leads to the node");
     }
-    for wrong in [nobody, &a.addr] {
-        a.peers.set_address_hint(b.id, wrong);
-        assert_eq!(reached_node(&a, &b.addr, Lane::Raft, b.id).await, b.id, "{wrong}");
+    for wrong_hint in [dead_addr, &a.addr] {
+        a.peers.set_address_hint(b.id, wrong_hint);
+        assert_eq!(reached_node(&a, &b.addr, Lane::Raft, b.id).await, b.id, "{wrong_hint}");
     }
+}
 
-    // A hint that failed stays forgotten until the node announces the address again.
+#[tokio::test]
+async fn an_address_hint_that_failed_is_forgotten_until_it_is_set_again() {
+    let temp = temp_directory::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let dead_addr = "127.0.0.1:1";
     a.peers.set_address_hint(b.id, &b.addr);
     let id = b.id;
     let addr = b.addr.clone();
     let directory = temp.path().join("b");
     b.stop().await;
-    assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err(), "the hint fails while the node is down");
+    assert!(dial(&a.local, dead_addr, Lane::Raft, Some(id)).await.is_err(), "the hint fails while the node is down");
     let b = NetworkTestNode::start_in_cluster_at(&directory, &addr, "one", "secret").await;
-    assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err(), "the hint is forgotten");
+    assert!(dial(&a.local, dead_addr, Lane::Raft, Some(id)).await.is_err(), "the hint is forgotten");
     a.peers.set_address_hint(b.id, &b.addr);
-    assert_eq!(reached_node(&a, nobody, Lane::Raft, id).await, b.id);
+    assert_eq!(reached_node(&a, dead_addr, Lane::Raft, id).await, b.id);
 }
 
 #[tokio::test]
@@ -249,7 +254,7 @@ async fn a_dialer_detects_another_node_at_the_expected_address() {
 }
 
 #[tokio::test]
-async fn another_protocol_version_is_refused_and_named_at_both_ends() {
+async fn a_dialer_of_a_later_protocol_version_is_told_ours_and_disconnected() {
     let temp = temp_directory::temp_dir();
     let (a, _b) = start_node_pair(&temp).await;
     // A later version connects to us.
@@ -258,8 +263,12 @@ async fn another_protocol_version_is_refused_and_named_at_both_ends() {
     let mut response = Vec::new();
     timeout(WAIT_TIMEOUT, stream.read_to_end(&mut response)).await.unwrap().unwrap();
     assert_eq!(response, CURRENT_PREAMBLE);
+}
 
-    // We connect to a later version.
+#[tokio::test]
+async fn a_listener_of_a_later_protocol_version_is_refused_with_both_versions_named() {
+    let temp = temp_directory::temp_dir();
+    let (a, _b) = start_node_pair(&temp).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let later_version = tokio::spawn(async move {
@@ -356,7 +365,7 @@ async fn a_call_times_out_at_its_deadline_and_a_broken_link_reconnects() {
     b.stop().await;
 
     // After a restart at the same address, the first call may still find the broken connection.
-    let b = restart_node(&dir, &addr).await;
+    let b = NetworkTestNode::start(&dir, &addr, "secret", 3).await;
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while a.call_peer(&b, "0", ONE_SECOND).await.is_err() {
         assert!(Instant::now() < deadline);
@@ -379,10 +388,6 @@ async fn a_handshake_that_outlasts_its_call_is_reused_by_the_next_call() {
     let forwarding = tokio::spawn(async move { tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
     assert!(matches!(call(WAIT_TIMEOUT).await, Ok(CallResponse::Probe(_))));
     forwarding.abort();
-}
-
-async fn restart_node(dir: &std::path::Path, addr: &str) -> NetworkTestNode {
-    NetworkTestNode::start(dir, addr, "secret", 3).await
 }
 
 #[tokio::test]
@@ -427,12 +432,13 @@ async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
     };
 
     // Of two commit indexes, only the first awaits a response, because it probes which entries the peer has.
-    assert_eq!(responses(vec![commit_only.clone(), commit_only.clone()]).await, [Some(log_id(4))]);
+    let acks = responses(vec![commit_only.clone(), commit_only.clone()]).await;
+    assert_eq!(acks, [Some(log_id(4))], "the mock acknowledges an empty append with the preceding index");
 
     b.raft.stalls_empty_appends.store(true, Ordering::SeqCst);
     let requests = vec![entry.clone(), commit_only.clone(), commit_only, entry];
     assert_eq!(responses(requests).await, [Some(log_id(5)); 2], "both entries are acknowledged");
-    assert_eq!(b.raft.appended.lock().unwrap().len(), 2 + 4, "the peer has received every request");
+    assert_eq!(b.raft.appended.lock().unwrap().len(), 2 + 4, "the peer has received every request of both streams");
 }
 
 /// openraft limits only the number of entries in an append, not their size.
@@ -443,7 +449,7 @@ async fn entries_over_the_byte_limit_are_sent_in_several_requests() {
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
     let entries = vec![Bytes::from(vec![1; 6 << 20]); 7];
     let reply = client.append_entries(append_entries_request(&entries), RPCOption::new(30 * ONE_SECOND)).await.unwrap();
-    assert_eq!(reply, Ok(Some(log_id(6))));
+    assert_eq!(reply, Ok(Some(log_id(6))), "only entries 5 and 6 are acknowledged, which leaves the rest for later");
     assert_eq!(b.raft.appended.lock().unwrap()[0].entries.len(), 2, "two entries of 6 MiB fit the limit of 16 MiB");
 }
 

@@ -44,13 +44,13 @@ async fn start_node_pair(temp: &TempDir) -> (NetworkTestNode, NetworkTestNode) {
     (a, b)
 }
 
-/// Creates the sparse file `snapshot-<mark>`. Each MiB starts with `mark` and its own number, so that mix-ups show.
-fn make_sparse_snapshot(temp: &TempDir, mark: u8, bytes: u64) -> TestSnapshot {
-    let path = temp.path().join(format!("snapshot-{mark}"));
+/// Creates the sparse file `snapshot-<id>`. Each MiB starts with `id` and its own number, so that mix-ups show.
+fn make_sparse_snapshot(temp: &TempDir, id: u8, bytes: u64) -> TestSnapshot {
+    let path = temp.path().join(format!("snapshot-{id}"));
     let file = File::create(&path).unwrap();
     file.set_len(bytes).unwrap();
     for at in (0..bytes).step_by(MIB as usize) {
-        file.write_all_at(&[mark, (at / MIB) as u8], at).unwrap();
+        file.write_all_at(&[id, (at / MIB) as u8], at).unwrap();
     }
     let meta =
         SnapshotMeta { last_log_id: Some(WireLogId { term: 1, node: 7, index: 812 }.into()), ..Default::default() };
@@ -219,7 +219,7 @@ async fn send_snapshot_and_heartbeats() {
             peak_memory = peak_memory.max(resident_memory_bytes());
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert!(take_installed_snapshots(&b).is_empty(), "the heartbeats came after the snapshot");
+        assert!(take_installed_snapshots(&b).is_empty(), "all heartbeats must be answered before the snapshot arrives");
         peak_memory
     };
 

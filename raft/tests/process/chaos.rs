@@ -80,7 +80,7 @@ enum ChaosFault {
 use ChaosFault::{CutBothWays, CutOneWay, Isolate, Kill, KillAll, LoseDisk, Pause, TransferLeadership};
 
 /// The faults to draw from. Duplicates make a fault more frequent.
-const ALL_FAULTS: [ChaosFault; 14] = [
+const WEIGHTED_FAULTS: [ChaosFault; 14] = [
     Kill,
     Kill,
     Kill,
@@ -145,10 +145,10 @@ impl ChaosRun {
         for fault in [TransferLeadership, Kill, Pause, CutOneWay, CutBothWays, Isolate, LoseDisk, KillAll] {
             let leader = self.fleet.leader().await;
             let acked = self.fleet.ack_count();
-            let id = self.fleet.ids[leader];
+            let leader_id = self.fleet.ids[leader];
             self.inject_fault(fault, leader).await;
             if fault != KillAll {
-                self.wait_until_a_follower_loses_leader(leader, id).await;
+                self.wait_until_a_follower_loses_leader(leader, leader_id).await;
                 self.fleet.wait_for_acks(20).await;
             }
             self.repair_all().await;
@@ -160,10 +160,10 @@ impl ChaosRun {
         self.fleet.close().await;
     }
 
-    async fn wait_until_a_follower_loses_leader(&self, leader: usize, id: u64) {
+    async fn wait_until_a_follower_loses_leader(&self, leader: usize, leader_id: u64) {
         let has_lost_leader = |status: &str| {
             let followed: u64 = parse_key_value(status, "leader");
-            let follows_another = followed != NO_LEADER && followed != id;
+            let follows_another = followed != NO_LEADER && followed != leader_id;
             let silence = Duration::from_millis(parse_key_value(status, "silent"));
             follows_another || silence > LEADER_LOSS_TIMEOUT
         };
@@ -180,7 +180,7 @@ impl ChaosRun {
     async fn run_episode(mut self) {
         let has_covered_enough = |chaos: &Self| {
             let terms = chaos.fleet.ledger.lock().unwrap().term_count();
-            terms >= CHAOS_RAFT_TERMS_MIN && ALL_FAULTS.iter().all(|fault| chaos.fault_counts.contains_key(fault))
+            terms >= CHAOS_RAFT_TERMS_MIN && WEIGHTED_FAULTS.iter().all(|fault| chaos.fault_counts.contains_key(fault))
         };
         while self.began.elapsed() < CHAOS_EPISODE_DURATION || !has_covered_enough(&self) {
             self.run_round().await;
@@ -200,35 +200,42 @@ impl ChaosRun {
     }
 
     async fn run_round(&mut self) {
-        let acked = self.fleet.ack_count();
+        let acked_before = self.fleet.ack_count();
         self.set_random_delays();
         self.fleet.start_all_loads().await;
         let end = Instant::now() + CHAOS_ROUND_DURATION;
         let mut first_fault = self.uncovered_fault();
-        while Instant::now() < end || self.fleet.ack_count() - acked < CHAOS_ROUND_ACKS_MIN {
-            // Faults at this rate can prevent a quorum for minutes, so an overdue round heals before each new one.
+        while Instant::now() < end || self.fleet.ack_count() - acked_before < CHAOS_ROUND_ACKS_MIN {
+            // Faults at this rate can prevent a quorum for minutes. A round that is past its end and still lacks acks
+            // therefore lets the cluster recover before each further fault.
             if Instant::now() >= end {
                 self.repair_all().await;
                 self.fleet.wait_for_acks(CHAOS_ROUND_ACKS_MIN / 5).await;
             }
-            let pause = self.random.between(100, 1500);
-            sleep(Duration::from_millis(pause)).await;
+            let delay_ms = self.random.between(100, 1500);
+            sleep(Duration::from_millis(delay_ms)).await;
             self.repair_due_faults(Instant::now()).await;
-            let fault = first_fault.take().unwrap_or_else(|| self.next_fault());
-            let active = self.active_nodes();
-            if !active.is_empty() {
-                let victim = self.random.pick(&active);
-                if self.inject_fault(fault, victim).await {
-                    *self.fault_counts.entry(fault).or_default() += 1;
-                }
-            }
+            let fault = first_fault.take().unwrap_or_else(|| self.draw_fault());
+            self.inject_at_random_node(fault).await;
         }
         self.repair_all().await;
         self.fleet.stop_all_loads().await;
         self.fleet.assert_converged().await;
         self.fleet.wait_all_voters().await;
         self.disk_lost_this_round = false;
-        self.log(&format!("recovered, {} acknowledged", self.fleet.ack_count() - acked));
+        self.log(&format!("recovered, {} acknowledged", self.fleet.ack_count() - acked_before));
+    }
+
+    async fn inject_at_random_node(&mut self, fault: ChaosFault) {
+        let active = self.active_nodes();
+        if active.is_empty() {
+            return;
+        }
+        let victim = self.random.pick(&active);
+        let was_injected = self.inject_fault(fault, victim).await;
+        if was_injected {
+            *self.fault_counts.entry(fault).or_default() += 1;
+        }
     }
 
     /// Returns a fault that earlier rounds could not inject. A round starts with it, while all nodes are healthy.
@@ -237,13 +244,13 @@ impl ChaosRun {
         if is_first_round {
             return None;
         }
-        ALL_FAULTS.into_iter().find(|fault| !self.fault_counts.contains_key(fault))
+        WEIGHTED_FAULTS.into_iter().find(|fault| !self.fault_counts.contains_key(fault))
     }
 
     /// Draws a fault without replacement, so that each one occurs.
-    fn next_fault(&mut self) -> ChaosFault {
+    fn draw_fault(&mut self) -> ChaosFault {
         if self.undrawn_faults.is_empty() {
-            self.undrawn_faults = ALL_FAULTS.to_vec();
+            self.undrawn_faults = WEIGHTED_FAULTS.to_vec();
         }
         let at = self.random.below(self.undrawn_faults.len() as u64) as usize;
         self.undrawn_faults.swap_remove(at)

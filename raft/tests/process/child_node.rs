@@ -267,10 +267,10 @@ impl ChildNode {
                 Ok(running.stop().await.to_string())
             }
             "fill" => {
-                let (bytes, each) = words.split_once(' ').ok_or("fill BYTES EACH")?;
-                let bytes = bytes.parse().map_err(|_| "no bytes")?;
-                let each = each.parse().map_err(|_| "no bytes")?;
-                bulk_writer::write_filler_messages(&self.store, self.unique_name(), bytes, each)
+                let (total_bytes, message_bytes) = words.split_once(' ').ok_or("fill BYTES EACH")?;
+                let total_bytes = total_bytes.parse().map_err(|_| "no bytes")?;
+                let message_bytes = message_bytes.parse().map_err(|_| "no bytes")?;
+                bulk_writer::write_filler_messages(&self.store, self.unique_name(), total_bytes, message_bytes)
                     .await
                     .map(|()| String::new())
                     .map_err(|e| e.to_string())

@@ -114,8 +114,14 @@ async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
         assert!(refusal_reason(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains(why));
         assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains(why));
     }
+}
 
-    // A binary without TLS support has no certificate to present.
+#[tokio::test]
+async fn a_node_that_requires_certificates_refuses_a_binary_without_tls() {
+    let temp = temp_directory::temp_dir();
+    let authority = TestCertAuthority::new();
+    let [a]: [NetworkTestNode; 1] = start_nodes_with_secret(&temp).await;
+    require_certificates(&a, authority.issue_certificate(FUTURE_YEAR), &authority.root_store).unwrap();
     a.local.set_cluster_view(PRE_TLS_CLUSTER);
     let mut old = TcpStream::connect(&a.addr).await.unwrap();
     let why =
