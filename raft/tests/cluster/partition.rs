@@ -14,8 +14,9 @@ use crate::fault_proxy::LinkMode;
 use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, lobby_room, publish_command, test_ns, test_sid, wait_until};
 use crate::session_status::SessionStatus;
 
-/// As in the harness.
+/// The `session_ttl` that the harness configures.
 const SESSION_TTL: Duration = Duration::from_secs(3);
+/// Well below the `node_timeout` that the harness configures.
 const NODE_TIMEOUT_LOWER_BOUND: Duration = Duration::from_secs(1);
 /// Tolerance for times that are measured on another node or at the next tick.
 const TIME_TOLERANCE: Duration = Duration::from_millis(200);
@@ -70,7 +71,7 @@ async fn run_partition_scenario(isolated_role: Role) {
     assert!(down_at.elapsed() >= SESSION_TTL - TIME_TOLERANCE, "expired after {:?}", down_at.elapsed());
     assert_eq!(session_status(&c.store(connected), "resuming"), SessionStatus::Attached);
 
-    // Once it is back, the node fails the queued message and starts a new incarnation.
+    // Once it is back, the node fails the queued message and starts a new incarnation, which accepts new sessions.
     links.heal();
     let result = timeout(TEST_WAIT_TIMEOUT, queued_outcome).await.expect("the ticket completes").unwrap();
     assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");

@@ -32,7 +32,8 @@ async fn batches_and_appends_do_not_wait_for_the_responses_to_earlier_ones() {
     let [proposer, receiver] = [1, 2].map(|nth| (leader + nth) % 3);
     let by = c.node(proposer).open_lobby_session("a").await;
     c.assert_converged().await;
-    // Nothing can commit: one follower receives no entries, and the other's acks are held back.
+    // Nothing can commit, because `proposer` gets no entries and the acks of `receiver` are held back. Even so, each
+    // message must reach the log of `receiver`.
     links.set(leader, proposer, LinkMode::Hold);
     links.set(receiver, leader, LinkMode::Hold);
     let texts = ["1", "2", "3"].map(|digit| digit.repeat(MESSAGE_BYTES));

@@ -1,7 +1,7 @@
 //! Lists known pitfalls of replicated stores, each with moim's solution and the tests that prove it.
 //!
-//! Most come from the issue trackers and guides of openraft, sled and etcd. Only pitfalls with a test are listed, and a
-//! test below checks that every named test exists.
+//! Most come from the issue trackers and guides of openraft, sled and etcd. Only pitfalls with a test are listed. The
+//! tests below the list check that every named test exists, and cover the few pitfalls that no other file does.
 
 use std::{
     collections::BTreeSet,

@@ -31,7 +31,7 @@ fn snapshot_file_log_index(snapshot: &Path) -> u64 {
     SnapshotReader::open(snapshot).unwrap().point().index().unwrap()
 }
 
-/// Writes until there is a new snapshot, and far enough that the log no longer reaches back to the previous one.
+/// Writes more than one snapshot interval of entries, waits for all snapshots that become due, and returns the newest.
 async fn write_until_next_snapshot(node: &InProcessNode, session: &SessionEpoch, data: &Path) -> PathBuf {
     let previous = snapshot_files(data).first().cloned();
     node.write_filler_entries(session, ENTRIES_PER_SNAPSHOT + 50).await;
@@ -51,7 +51,7 @@ async fn log_index_range(data: &Path) -> RangeInclusive<u64> {
     (last + 1 - entries as u64)..=last
 }
 
-/// Replaces all of a stopped node's entries with entries from an earlier term, and appends five more.
+/// Replaces all of a stopped node's entries with a slightly longer run of entries from an earlier term.
 async fn rewrite_log_with_old_term(data: &Path) {
     let mut log = Log::open(&data.join("log"), WalOptions::default()).unwrap();
     let id = |index| WireLogId { term: 0, node: 1, index };
@@ -99,6 +99,8 @@ async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_o
         c.reopen_node(0).await;
         c.wait_started().await;
     }
+
+    // Leave only the first snapshot, from which a new node could not continue with the log.
     snapshot_files(&data).iter().for_each(|newer| fs::remove_file(newer).unwrap());
     fs::rename(&first_copy, &first_snapshot).unwrap();
 

@@ -1,4 +1,5 @@
-//! Tests the store's guarantees in clusters whose nodes stop, restart, change leaders and lag behind.
+//! Tests the store's guarantees in clusters whose nodes stop, restart, change leaders, lag behind or return with old
+//! data. A node's *feed* is the bounded queue that carries applied commands to its player.
 
 use std::{
     collections::HashMap,
@@ -354,7 +355,6 @@ async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
     };
     timeout(TEST_WAIT_TIMEOUT, refused).await.expect("refused at once");
 
-    // With a second node back, there is a quorum again.
     let back = (0..3).find(|i| c.nodes[*i].is_none()).unwrap();
     c.reopen_node(back).await;
     c.wait_started().await;
@@ -450,7 +450,6 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
         proposers.push(tokio::spawn(propose_numbered_messages(store, session, i, PROPOSALS_PER_NODE, outcomes)));
     }
 
-    // Transfer leadership twice while the proposers are at work.
     for _ in 0..2 {
         let leader = c.leader_index().await;
         wait_until(|| outcomes.lock().unwrap().len() > 300).await;
@@ -638,7 +637,7 @@ async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
 
     let before = cluster.store(1).status().applied;
     std::fs::write(&identity, old).unwrap();
-    // With its marker file, the node would notice the rollback and refuse to start.
+    // The marker beside the data directory records the node's progress. With it, the node would refuse to start.
     std::fs::remove_file(folder_marker::path(&cluster.data_dir(0))).unwrap();
     cluster.reopen_node(0).await;
     cluster.wait_started().await;
@@ -648,7 +647,7 @@ async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     cluster.assert_converged().await;
 }
 
-/// Copies a directory, replacing the target if it exists.
+/// Replaces `to` if it exists.
 fn copy_dir(from: &Path, to: &Path) {
     _ = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();

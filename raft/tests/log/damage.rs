@@ -223,6 +223,7 @@ async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
 async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
     let fixture = LogDamageFixture::after_kill().await;
     let whole = fixture.last_segment_bytes();
+    // As the cut moves towards the end, the log is first refused, and then opens with more and more entries.
     let mut recovered = 0;
     for cut in 0..whole.len() {
         match fixture.open_with_last_segment(&whole[..cut]).await {
@@ -274,7 +275,6 @@ async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
     }
 }
 
-/// The zeros preallocated after a killed log's end are not damage.
 #[tokio::test]
 async fn zeros_preallocated_after_a_killed_logs_end_are_overwritten() {
     let fixture = LogDamageFixture::after_kill().await;
@@ -305,6 +305,7 @@ async fn records_of_an_earlier_log_at_the_same_offset_are_ignored() {
         }
     }
 
+    // Build a log from the current segment, followed by what the earlier segment holds beyond that length.
     let [earlier_file, current_file] = dirs.each_ref().map(|dir| segments(dir.path()).remove(0));
     let current_bytes = fs::read(&current_file).unwrap();
     let earlier_tail = fs::read(earlier_file).unwrap().split_off(current_bytes.len());
@@ -395,7 +396,8 @@ async fn sync_mark_catches_up_when_the_log_is_idle() {
     };
     let len_before_commit = wait_for_mark_beyond(0).await;
 
-    // A commit point is written only when the mark moves, so with no further writes it must wake the idle thread.
+    // A commit point is written with the next group or when the mark moves. No group follows here, so saving the commit
+    // point must wake the idle log and make it move the mark.
     rig.log.save_committed(Some(log_test_rig::log_id(1, 2))).await.unwrap();
     wait_for_mark_beyond(len_before_commit).await;
 

@@ -118,7 +118,7 @@ async fn entries_that_replace_queued_entries_are_read_from_the_file() {
     let options = WalOptions { cache_bytes: 0, sync: std::sync::Arc::new(sync), ..options(300) };
     log = Log::open(dir.path(), options).unwrap();
 
-    // Nothing is synced until `open_gate` is dropped. Entries 9 to 11 are replaced twice, and 6 to 8 once.
+    // Nothing is synced until `open_gate` is dropped, so both truncations remove entries that are still queued.
     drop(queue_append(&mut log, 1, 0..4).await.unwrap());
     drop(queue_append(&mut log, 3, 4..20).await.unwrap());
     log.truncate_after(Some(log_test_rig::log_id(3, 8))).await.unwrap();

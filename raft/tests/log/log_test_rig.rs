@@ -105,6 +105,7 @@ impl LogTestRig {
         self.expected.vote = Some(vote);
     }
 
+    /// Appends the entries, waits for their sync, and saves the first of them as the commit point.
     pub async fn append(&mut self, term: u64, indexes: Range<u64>) {
         let synced = queue_append(&mut self.log, term, indexes.clone()).await.unwrap();
         synced.await.unwrap().unwrap();

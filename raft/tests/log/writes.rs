@@ -201,7 +201,7 @@ async fn a_killed_process_loses_nothing_acknowledged() {
     assert!(recovered.entries.len() >= acknowledged, "{}", recovered.entries.len());
 }
 
-/// Entries of an older term replace newer ones across a segment boundary. They are read before and after reopening.
+/// Entries of an older term replace newer ones across a segment boundary.
 #[tokio::test]
 async fn entries_that_replace_a_longer_conflicting_tail_are_readable() {
     for segment_bytes in [1, 300, 1 << 20] {
@@ -346,7 +346,7 @@ async fn random_log_operations_agree_with_the_model() {
         let options = || WalOptions { cache_bytes, ..options(segment_bytes) };
         let mut rig = LogTestRig::new(Log::open(dir.path(), options()).unwrap());
         let mut term = 1;
-        // The log holds the indexes `first..next`. Each step votes, truncates, purges, reopens or appends.
+        // The log holds the indexes `first..next`.
         let mut first = 0;
         let mut next = 0;
         for step in 0..120 {

@@ -2,6 +2,7 @@
 //!
 //! The node with the lowest id, the *founder*, proposes a cluster in a `Form` request. A member that accepts is *bound*
 //! to that founder, and the cluster is *settled* once all have. Raft is mocked, so tests set its state by hand.
+//! `setups` are always sorted by node id, and the last argument of `start` is the number of voters that a node expects.
 
 use std::{
     collections::BTreeSet,
@@ -41,7 +42,6 @@ struct FormingNode {
     formation: JoinHandle<Result<FormationOutcome>>,
 }
 
-/// Creates `n` setups, sorted by node id.
 fn make_node_setups(temp: &TempDir, n: usize) -> Vec<NodeSetup> {
     let mut setups: Vec<NodeSetup> = (0..n)
         .map(|i| {
@@ -260,7 +260,7 @@ async fn a_bound_node_accepts_no_other_founder() {
     let text = shared.wait_for_status("waiting for the founder").await;
     assert!(text.contains("empty this node's data directory"), "{text}");
 
-    // The first founder comes back, and completes its cluster. The others join it.
+    // The first founder returns and completes its cluster, which the others join.
     rejecting.node.app.rejects_form.store(false, Ordering::SeqCst);
     let first_founder = FormingNode::start(&setups[0], &first_join, 3).await;
     let (_, members) =
@@ -298,6 +298,8 @@ async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
             && matches!(second.cluster_binding(), ClusterBinding::Proposed { .. })
     })
     .await;
+
+    // Both members have accepted, but the response of `third` is still delayed.
     bind_to_absent_founder(&founder, "other").await;
     founder.wait_for_status("waiting for the founder").await;
     assert!(matches!(founder.cluster_binding(), ClusterBinding::Proposed { founder: ABSENT_FOUNDER_ID, .. }));
@@ -432,7 +434,7 @@ async fn nodes_that_lost_their_data_directories_form_no_cluster_but_may_join_one
         forming.stop().await;
     }
 
-    // None of the three disks is mounted after a restart.
+    // None of the three disks is mounted after a restart. Only the markers beside the data directories remain.
     let kept = temp.path().join("kept");
     fs::rename(&setups[0].dir, &kept).unwrap();
     for setup in &setups[1..] {

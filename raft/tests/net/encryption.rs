@@ -1,5 +1,7 @@
 //! Tests the encryption of connections between nodes, including man-in-the-middle attacks, all on loopback. Nodes have
 //! a connection for each *lane*, or kind of traffic. Test nodes echo an `Ask("<ms> …")` after that many milliseconds.
+//!
+//! Released versions without TLS, the *old* nodes, are imitated by the `pre_tls_` functions.
 
 mod certificates;
 

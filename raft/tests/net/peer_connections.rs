@@ -162,6 +162,7 @@ async fn an_address_hint_that_failed_is_forgotten_until_it_is_set_again() {
     assert_eq!(reached_node(&a, dead_addr, Lane::Raft, id).await, b.id);
 }
 
+/// `b` belongs to another cluster, so it refuses every dial. A proxy in front of it counts the dials.
 #[tokio::test]
 async fn a_refused_dialer_backs_off_and_keeps_retrying() {
     let temp = temp_directory::temp_dir();
@@ -201,7 +202,8 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
         a.local.last_refusal_by_peer()
     );
 
-    // A node of the right cluster takes over the address. Dials for `b` reach it too, once their backoff has passed.
+    // A node of the right cluster takes over the address. Once the backoff for `b` has passed, a dial for `b` connects
+    // again. It still fails, but now because it has reached `c`.
     forwarding.abort();
     _ = forwarding.await;
     let c = NetworkTestNode::start_in_cluster_at(&temp.path().join("c"), &addr, "one", "secret").await;
@@ -257,7 +259,6 @@ async fn a_dialer_detects_another_node_at_the_expected_address() {
 async fn a_dialer_of_a_later_protocol_version_is_told_ours_and_disconnected() {
     let temp = temp_directory::temp_dir();
     let (a, _b) = start_node_pair(&temp).await;
-    // A later version connects to us.
     let mut stream = TcpStream::connect(&a.addr).await.unwrap();
     stream.write_all(FUTURE_PREAMBLE).await.unwrap();
     let mut response = Vec::new();

@@ -211,7 +211,6 @@ async fn send_snapshot_and_heartbeats() {
         network.clone().new_heartbeat_client(b.id, &Peer { name: "peer".into(), addr: addr.clone() }).await;
     let beats = async {
         let mut peak_memory = 0;
-        // All heartbeats must be answered before the snapshot has arrived.
         for _ in 0..20 {
             let vote = Vote::new_committed(4, 7);
             let beat = AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
