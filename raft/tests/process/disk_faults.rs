@@ -5,6 +5,8 @@
 
 use std::time::{Duration, Instant};
 
+use tempfile::TempDir;
+
 use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT},
     load_generator::WriteLoadOptions,
@@ -64,7 +66,8 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
         let leader = fleet.leader().await;
         // Pick the leader or a follower at random. A vote needs a follower, which saves one when it takes over.
         let is_vote = point.starts_with("vote");
-        let victim = if random.below(2) == 0 && !is_vote { leader } else { (leader + 1) % 3 };
+        let fails_leader = random.below(2) == 0 && !is_vote;
+        let victim = if fails_leader { leader } else { (leader + 1) % 3 };
         let nth = 1 + random.below(max_nth);
 
         fleet.node(victim).request(&format!("arm {point} {nth} {error}")).await.unwrap();
@@ -135,55 +138,73 @@ async fn three_concurrent_checkpoints_block_no_commit() {
     fleet.close().await;
 }
 
-/// A disk fills up slowly. Nothing is lost, no node exits, and the operator only has to free some space.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs mount"]
-async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_there_is_space() {
-    for nodes in [3, 1] {
+/// A fleet under load, whose node 0 has a small disk that a ballast file fills to over 90 %, but not completely.
+struct NearlyFullFleet {
+    fleet: ProcessFleet,
+    disk: Mount,
+    _dir: TempDir,
+}
+
+impl NearlyFullFleet {
+    /// Node 0 is the leader when its disk fills up.
+    async fn new(nodes: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let disk = Mount::tmpfs(dir.path().join("full"), "256m").unwrap();
-        let data = (0..nodes).map(|i| if i == 0 { disk.path.join("data") } else { dir.path().join(format!("n{i}")) });
-        let mut fleet =
-            ProcessFleet::new(FleetOptions { nodes, data_dirs: Some(data.collect()), ..disk_fault_fleet_options() })
-                .await;
+        let mut data_dirs = vec![disk.path.join("data")];
+        data_dirs.extend((1..nodes).map(|i| dir.path().join(format!("n{i}"))));
+        let options = FleetOptions { nodes, data_dirs: Some(data_dirs), ..disk_fault_fleet_options() };
+        let mut fleet = ProcessFleet::new(options).await;
         fleet.make_leader(0).await;
         fleet.start_all_loads().await;
         fleet.wait_for_acks(50).await;
-
-        let ballast = disk.path.join("ballast");
-        std::fs::write(&ballast, vec![1; 242 << 20]).unwrap(); // This fills over 90 % of the disk, but not all of it.
-        let began = Instant::now();
-        if nodes > 1 {
-            while fleet.is_leader(0).await {
-                assert!(began.elapsed() < WAIT_TIMEOUT, "it still leads");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            fleet.wait_for_acks(50).await;
-            // The full node still serves its clients, since their messages enter the log whichever node they use.
-            fleet.poll_until_ok(0, "write", Instant::now()).await;
-        } else {
-            // A single node has nobody to transfer leadership to, so it refuses writes.
-            let refusal = loop {
-                match fleet.node(0).request("write").await {
-                    Err(why) if why.contains("full") => break why,
-                    other => assert!(began.elapsed() < WAIT_TIMEOUT, "{other:?}"),
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            };
-            for part in ["unavailable", "more than 90 % full", "free up space"] {
-                assert!(refusal.contains(part), "{refusal}");
-            }
-        }
-        std::fs::remove_file(&ballast).unwrap();
-        fleet.poll_until_ok(0, "write", Instant::now()).await;
-        fleet.make_leader(0).await;
-        fleet.wait_for_acks(50).await;
-        fleet.stop_all_loads().await;
-        fleet.assert_converged().await;
-        assert!(fleet.ledger.lock().unwrap().fatal.is_empty());
-        fleet.close().await;
-        drop(disk);
+        std::fs::write(disk.path.join("ballast"), vec![1; 242 << 20]).unwrap();
+        Self { fleet, disk, _dir: dir }
     }
+
+    async fn free_space_and_assert_recovery(mut self) {
+        std::fs::remove_file(self.disk.path.join("ballast")).unwrap();
+        self.fleet.poll_until_ok(0, "write", Instant::now()).await;
+        self.fleet.make_leader(0).await;
+        self.fleet.wait_for_acks(50).await;
+        self.fleet.stop_all_loads().await;
+        self.fleet.assert_converged().await;
+        assert!(self.fleet.ledger.lock().unwrap().fatal.is_empty(), "no node may exit");
+        self.fleet.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount"]
+async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_there_is_space() {
+    let nearly_full = NearlyFullFleet::new(3).await;
+    let fleet = &nearly_full.fleet;
+    let began = Instant::now();
+    while fleet.is_leader(0).await {
+        assert!(began.elapsed() < WAIT_TIMEOUT, "it still leads");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    fleet.wait_for_acks(50).await;
+    // The full node still serves its clients, since their messages enter the log whichever node they use.
+    fleet.poll_until_ok(0, "write", Instant::now()).await;
+    nearly_full.free_space_and_assert_recovery().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount"]
+async fn a_single_node_whose_disk_fills_up_refuses_writes_until_there_is_space() {
+    let nearly_full = NearlyFullFleet::new(1).await;
+    let began = Instant::now();
+    let refusal = loop {
+        match nearly_full.fleet.node(0).request("write").await {
+            Err(why) if why.contains("full") => break why,
+            other => assert!(began.elapsed() < WAIT_TIMEOUT, "{other:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    };
+    for part in ["unavailable", "more than 90 % full", "free up space"] {
+        assert!(refusal.contains(part), "{refusal}");
+    }
+    nearly_full.free_space_and_assert_recovery().await;
 }
 
 /// Another process suddenly fills a 64 MiB disk, leaving no space for the log.

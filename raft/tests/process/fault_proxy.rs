@@ -156,90 +156,127 @@ struct Connection {
     to: usize,
     hello: Mutex<Hello>,
     table: watch::Receiver<LinkTable>,
-    /// For each direction, whether any bytes have been dropped.
-    dropped: watch::Sender<[bool; 2]>,
+    losses: watch::Sender<Losses>,
 }
 
 #[derive(Default)]
 struct Hello {
     first_bytes: Vec<u8>,
-    from: Option<usize>,
+    dialer: Option<usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    FromDialer,
+    ToDialer,
+}
+
+/// The directions in which a connection has dropped bytes.
+#[derive(Clone, Copy, Default)]
+struct Losses {
+    from_dialer: bool,
+    to_dialer: bool,
+}
+
+impl Losses {
+    fn contains(self, direction: Direction) -> bool {
+        match direction {
+            Direction::FromDialer => self.from_dialer,
+            Direction::ToDialer => self.to_dialer,
+        }
+    }
+
+    fn insert(&mut self, direction: Direction) {
+        match direction {
+            Direction::FromDialer => self.from_dialer = true,
+            Direction::ToDialer => self.to_dialer = true,
+        }
+    }
+}
+
+/// The result of one read. EOF is an empty chunk, which is forwarded or held like any other.
+struct Chunk {
+    sent_at: Instant,
+    bytes: Vec<u8>,
 }
 
 const CHUNKS_PER_DIRECTION_MAX: usize = 16;
 const HELLO_BYTES_MAX: usize = 256;
 
-const FROM_DIALER: usize = 0;
-const TO_DIALER: usize = 1;
-
 async fn forward_connection(dialer: TcpStream, to: usize, table: watch::Receiver<LinkTable>) {
     let target = table.borrow().targets[to].clone();
     let Ok(node) = TcpStream::connect(target).await else { return };
     _ = (dialer.set_nodelay(true), node.set_nodelay(true));
-    let connection =
-        Arc::new(Connection { to, hello: Mutex::default(), table, dropped: watch::Sender::new([false; 2]) });
+    let losses = watch::Sender::new(Losses::default());
+    let connection = Arc::new(Connection { to, hello: Mutex::default(), table, losses });
     let (from_dialer, to_dialer) = dialer.into_split();
     let (from_node, to_node) = node.into_split();
     let both = async {
         tokio::join!(
-            connection.pump(FROM_DIALER, from_dialer, to_node),
-            connection.pump(TO_DIALER, from_node, to_dialer)
+            connection.pump(Direction::FromDialer, from_dialer, to_node),
+            connection.pump(Direction::ToDialer, from_node, to_dialer)
         )
     };
     tokio::select! {
         _ = both => {}
-        () = connection.wait_for_reset() => {}
+        () = connection.wait_until_must_close() => {}
     }
 }
 
 impl Connection {
     /// Returns the sender and receiver for a direction, once the dialer is known.
-    fn endpoints(&self, direction: usize) -> Option<(usize, usize)> {
-        let from = self.hello.lock().unwrap().from?;
-        Some(if direction == FROM_DIALER { (from, self.to) } else { (self.to, from) })
+    fn endpoints(&self, direction: Direction) -> Option<(usize, usize)> {
+        let dialer = self.hello.lock().unwrap().dialer?;
+        Some(match direction {
+            Direction::FromDialer => (dialer, self.to),
+            Direction::ToDialer => (self.to, dialer),
+        })
     }
 
-    fn mode(&self, table: &LinkTable, direction: usize) -> LinkMode {
+    fn mode(&self, table: &LinkTable, direction: Direction) -> LinkMode {
         self.endpoints(direction).map_or(LinkMode::Pass, |(from, to)| table.modes[from][to])
     }
 
-    /// Waits until bytes that were sent at `at` may arrive, given the link's bandwidth and delay.
-    async fn wait_for_transit(&self, direction: usize, bytes: usize, at: Instant) {
+    /// Waits until the chunk may arrive, given the link's bandwidth and delay.
+    async fn wait_for_transit(&self, direction: Direction, chunk: &Chunk) {
         let Some((from, to)) = self.endpoints(direction) else { return };
         let (bandwidth, delay) = {
             let table = self.table.borrow();
             (table.bandwidths[from][to].clone(), table.delays[from][to])
         };
         if let Some(bandwidth) = bandwidth {
-            bandwidth.throttle(bytes).await;
+            bandwidth.throttle(chunk.bytes.len()).await;
         }
-        sleep_until(at + delay).await;
+        sleep_until(chunk.sent_at + delay).await;
     }
 
-    /// Waits until the connection must close, because its link is reset or passes again after dropping bytes.
-    async fn wait_for_reset(&self) {
-        let mut table = self.table.clone();
-        let mut dropped = self.dropped.subscribe();
-        let must_close = |direction: usize, has_dropped: bool| match self.mode(&self.table.borrow(), direction) {
+    fn must_close(&self, direction: Direction, losses: Losses) -> bool {
+        match self.mode(&self.table.borrow(), direction) {
             LinkMode::Reset => true,
-            LinkMode::Refuse => direction == FROM_DIALER,
+            LinkMode::Refuse => direction == Direction::FromDialer,
             LinkMode::Drop => false,
-            LinkMode::Pass | LinkMode::Hold => has_dropped,
-        };
+            // A TCP stream cannot continue after a gap.
+            LinkMode::Pass | LinkMode::Hold => losses.contains(direction),
+        }
+    }
+
+    async fn wait_until_must_close(&self) {
+        let mut table = self.table.clone();
+        let mut loss_updates = self.losses.subscribe();
         loop {
-            let has_dropped = *dropped.borrow_and_update();
-            if must_close(FROM_DIALER, has_dropped[FROM_DIALER]) || must_close(TO_DIALER, has_dropped[TO_DIALER]) {
+            let losses = *loss_updates.borrow_and_update();
+            if self.must_close(Direction::FromDialer, losses) || self.must_close(Direction::ToDialer, losses) {
                 return;
             }
             tokio::select! {
                 changed = table.changed() => if changed.is_err() { return },
-                _ = dropped.changed() => {}
+                _ = loss_updates.changed() => {}
             }
         }
     }
 
     /// Forwards one direction of the connection.
-    async fn pump(&self, direction: usize, from: OwnedReadHalf, to: OwnedWriteHalf) {
+    async fn pump(&self, direction: Direction, from: OwnedReadHalf, to: OwnedWriteHalf) {
         let (sender, receiver) = mpsc::channel(CHUNKS_PER_DIRECTION_MAX);
         let reading = async {
             self.read_chunks(direction, from, sender).await;
@@ -252,38 +289,34 @@ impl Connection {
         }
     }
 
-    async fn read_chunks(&self, direction: usize, mut from: OwnedReadHalf, sender: mpsc::Sender<(Instant, Vec<u8>)>) {
-        let mut bytes = vec![0; 64 << 10];
+    async fn read_chunks(&self, direction: Direction, mut from: OwnedReadHalf, sender: mpsc::Sender<Chunk>) {
+        let mut buffer = vec![0; 64 << 10];
         loop {
-            // EOF is an empty chunk, which is forwarded or held like any other.
-            let read = from.read(&mut bytes).await.unwrap_or(0);
-            if direction == FROM_DIALER && self.identify_dialer(&bytes[..read]) {
-                // Wake `wait_for_reset`, since the connection now belongs to a link.
-                self.dropped.send_modify(|_| {});
+            let len = from.read(&mut buffer).await.unwrap_or(0);
+            if direction == Direction::FromDialer && self.identify_dialer(&buffer[..len]) {
+                // The connection now belongs to a link. This empty update makes `wait_until_must_close` check its mode.
+                self.losses.send_modify(|_| {});
             }
-            if sender.send((Instant::now(), bytes[..read].to_vec())).await.is_err() || read == 0 {
+            let is_eof = len == 0;
+            let chunk = Chunk { sent_at: Instant::now(), bytes: buffer[..len].to_vec() };
+            if sender.send(chunk).await.is_err() || is_eof {
                 return;
             }
         }
     }
 
-    async fn deliver_chunks(
-        &self,
-        direction: usize,
-        mut receiver: mpsc::Receiver<(Instant, Vec<u8>)>,
-        mut to: OwnedWriteHalf,
-    ) {
+    async fn deliver_chunks(&self, direction: Direction, mut receiver: mpsc::Receiver<Chunk>, mut to: OwnedWriteHalf) {
         let mut table = self.table.clone();
-        while let Some((at, bytes)) = receiver.recv().await {
-            self.wait_for_transit(direction, bytes.len(), at).await;
+        while let Some(chunk) = receiver.recv().await {
+            self.wait_for_transit(direction, &chunk).await;
             let is_not_held = |table: &LinkTable| self.mode(table, direction) != LinkMode::Hold;
-            let drops = match table.wait_for(is_not_held).await {
-                Ok(table) => self.mode(&table, direction) == LinkMode::Drop,
+            let mode = match table.wait_for(is_not_held).await {
+                Ok(table) => self.mode(&table, direction),
                 Err(_) => return,
             };
-            let is_eof = bytes.is_empty();
-            if drops {
-                self.dropped.send_modify(|dropped| dropped[direction] = true);
+            let is_eof = chunk.bytes.is_empty();
+            if mode == LinkMode::Drop {
+                self.losses.send_modify(|losses| losses.insert(direction));
                 if is_eof {
                     // Returning would close the socket, and so deliver the EOF after all.
                     std::future::pending::<()>().await;
@@ -291,8 +324,8 @@ impl Connection {
                 continue;
             }
 
-            let has_lost_bytes = self.dropped.borrow()[direction];
-            if has_lost_bytes || to.write_all(&bytes).await.is_err() {
+            let has_lost_bytes = self.losses.borrow().contains(direction);
+            if has_lost_bytes || to.write_all(&chunk.bytes).await.is_err() {
                 return;
             }
             if is_eof {
@@ -306,16 +339,16 @@ impl Connection {
         // Always lock the table before the hello, to avoid a deadlock.
         let table = self.table.borrow();
         let mut hello = self.hello.lock().unwrap();
-        if hello.from.is_some() {
+        if hello.dialer.is_some() {
             return false;
         }
         let take_len = HELLO_BYTES_MAX.saturating_sub(hello.first_bytes.len()).min(bytes.len());
         hello.first_bytes.extend(&bytes[..take_len]);
         let is_in_hello = |id: &Option<[u8; 8]>| id.is_some_and(|id| hello_contains_id(&hello.first_bytes, &id));
         // A hello names its sender, and often its receiver as well, so skip the latter.
-        let from = (0..table.ids.len()).find(|i| *i != self.to && is_in_hello(&table.ids[*i]));
-        hello.from = from;
-        from.is_some()
+        let dialer = (0..table.ids.len()).find(|i| *i != self.to && is_in_hello(&table.ids[*i]));
+        hello.dialer = dialer;
+        dialer.is_some()
     }
 }
 

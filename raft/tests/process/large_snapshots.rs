@@ -26,7 +26,7 @@ struct FleetWithLaggingNode {
     fleet: ProcessFleet,
     lagging: usize,
     leader: usize,
-    other: usize,
+    healthy_follower: usize,
     applied_when_killed: u64,
 }
 
@@ -36,7 +36,7 @@ impl FleetWithLaggingNode {
         let mut fleet = ProcessFleet::new(FleetOptions { load, snapshot_every, ..FleetOptions::default() }).await;
         let old_leader = fleet.leader().await;
         let lagging = (old_leader + 1) % 3;
-        let leader = (old_leader + 2) % 3;
+        let next_leader = (old_leader + 2) % 3;
         let applied_when_killed: u64 =
             parse_key_value(&fleet.node(lagging).request("status").await.unwrap(), "applied");
         fleet.kill(lagging).await;
@@ -44,36 +44,34 @@ impl FleetWithLaggingNode {
         // The log is purged only after a second snapshot, so the writes must not outrun the first few snapshots.
         let may_write_more = |status: &str| {
             let snapshot: u64 = parse_key_value(status, "snapshot");
-            let is_snapshot_overdue = parse_key_value::<u64>(status, "applied") >= snapshot + snapshot_every * 3 / 2;
+            let applied: u64 = parse_key_value(status, "applied");
+            let is_snapshot_overdue = applied >= snapshot + snapshot_every * 3 / 2;
             let has_enough_snapshots = snapshot > applied_when_killed + 4 * snapshot_every;
             !is_snapshot_overdue || has_enough_snapshots
         };
         let step_bytes = 2 * MIB;
         for _ in 0..state_bytes / step_bytes {
-            fleet
-                .node(old_leader)
-                .request(&format!("fill {step_bytes} {FILLER_MESSAGE_BYTES}"))
-                .await
-                .expect("it is taken");
-            fleet.poll_until(leader, "status", may_write_more, Instant::now()).await;
+            let fill = format!("fill {step_bytes} {FILLER_MESSAGE_BYTES}");
+            fleet.node(old_leader).request(&fill).await.expect("it is taken");
+            fleet.poll_until(next_leader, "status", may_write_more, Instant::now()).await;
         }
 
         // Let a follower lead, whose log is already purged. The old leader keeps the entries that an absent node needs.
-        fleet.make_leader(leader).await;
-        Self { fleet, lagging, leader, other: old_leader, applied_when_killed }
+        fleet.make_leader(next_leader).await;
+        Self { fleet, lagging, leader: next_leader, healthy_follower: old_leader, applied_when_killed }
     }
 
-    /// Restarts the healthy follower with a lease that outlasts the test, so that a busy machine causes no election.
-    async fn give_follower_endless_lease(&mut self) {
-        self.fleet.kill(self.other).await;
+    /// Keeps a busy machine from causing an election.
+    async fn restart_follower_with_endless_election_timeout(&mut self) {
+        self.fleet.kill(self.healthy_follower).await;
         let usual = std::mem::replace(&mut self.fleet.options.election_timeout, WAIT_TIMEOUT * 2);
-        self.fleet.start_node(self.other).await.unwrap();
+        self.fleet.start_node(self.healthy_follower).await.unwrap();
         self.fleet.options.election_timeout = usual;
         self.fleet.wait_started().await;
     }
 
     fn limit_bandwidth_to_lagging(&self, bytes_per_second: Option<u64>) {
-        for from in [self.leader, self.other] {
+        for from in [self.leader, self.healthy_follower] {
             self.fleet.links().set_bandwidth(from, self.lagging, bytes_per_second);
         }
     }
@@ -119,16 +117,16 @@ impl FleetWithLaggingNode {
     /// Waits until the leader and the lagging node have each heard from the other again. Both report their `silent`
     /// time in milliseconds, the leader as a list of `ID:MS`.
     async fn wait_for_heartbeats(&self) {
-        let now = Instant::now();
+        let began = Instant::now();
         let id = self.fleet.ids[self.lagging].to_string();
-        let is_recent = |silent: &str| silent.parse().is_ok_and(|ms| Duration::from_millis(ms) < now.elapsed());
+        let is_recent = |silent: &str| silent.parse().is_ok_and(|ms| Duration::from_millis(ms) < began.elapsed());
         let leader_has_heard = |members: &str| {
             let silences = find_key_value(members, "silent").unwrap_or_default().split(',');
             silences.filter_map(|pair| pair.split_once(':')).any(|(node, silent)| node == id && is_recent(silent))
         };
-        self.fleet.poll_until(self.leader, "members", leader_has_heard, now).await;
+        self.fleet.poll_until(self.leader, "members", leader_has_heard, began).await;
         let lagging_has_heard = |status: &str| find_key_value(status, "silent").is_some_and(is_recent);
-        self.fleet.poll_until(self.lagging, "status", lagging_has_heard, now).await;
+        self.fleet.poll_until(self.lagging, "status", lagging_has_heard, began).await;
     }
 
     /// Checks that the lagging node reaches the state of the others, and that no partial file is left.
@@ -183,10 +181,10 @@ fn reset_peak_memory(pid: u32) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
-    let state = test_size(48, 176) * MIB;
+    let state_bytes = test_size(48, 176) * MIB;
     let snapshot_every = 40;
-    let mut cluster = FleetWithLaggingNode::new(state, snapshot_every).await;
-    cluster.give_follower_endless_lease().await;
+    let mut cluster = FleetWithLaggingNode::new(state_bytes, snapshot_every).await;
+    cluster.restart_follower_with_endless_election_timeout().await;
     cluster.limit_bandwidth_to_lagging(Some(2 * MIB));
 
     // Take a snapshot to flush any pending checkpoint, which would use memory during the transfer.
@@ -223,13 +221,13 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     let sender_growth = process_memory_bytes(sender, "VmHWM").saturating_sub(sender_baseline);
     eprintln!(
         "{} MiB, sent with {} MiB more and received with {}",
-        state / MIB,
+        state_bytes / MIB,
         sender_growth / MIB,
         receiver_growth / MIB
     );
     // This covers the transfer only. `state/snapshot_memory_use.rs` measures the installation.
-    assert!(sender_growth < state / 2, "the sender grew by {} MiB", sender_growth / MIB);
-    assert!(receiver_growth < state / 2, "the receiver grew by {} MiB", receiver_growth / MIB);
+    assert!(sender_growth < state_bytes / 2, "the sender grew by {} MiB", sender_growth / MIB);
+    assert!(receiver_growth < state_bytes / 2, "the receiver grew by {} MiB", receiver_growth / MIB);
     cluster.limit_bandwidth_to_lagging(None);
     cluster.wait_for_install().await;
     cluster.fleet.assert_converged().await;
@@ -249,13 +247,13 @@ async fn small_lagging_fleet() -> FleetWithLaggingNode {
 async fn a_receiver_killed_mid_transfer_installs_no_partial_snapshot() {
     let mut cluster = small_lagging_fleet().await;
     cluster.fleet.start_node(cluster.lagging).await.unwrap();
-    for round in 1..3 {
-        cluster.wait_for_snapshot_bytes(round * 2 * MIB).await;
+    for kill_at_bytes in [2 * MIB, 4 * MIB] {
+        cluster.wait_for_snapshot_bytes(kill_at_bytes).await;
         cluster.fleet.kill(cluster.lagging).await;
         let (part, bytes) = cluster.partial_snapshot().expect("the partial file stays while the node is down");
-        let whole =
-            cluster.snapshot_files(cluster.leader).iter().map(|path| path.metadata().unwrap().len()).max().unwrap();
-        assert!((round * 2 * MIB..whole).contains(&bytes), "{bytes} of {whole}");
+        let leader_files = cluster.snapshot_files(cluster.leader);
+        let whole = leader_files.iter().map(|path| path.metadata().unwrap().len()).max().unwrap();
+        assert!((kill_at_bytes..whole).contains(&bytes), "{bytes} of {whole}");
         let before = cluster.snapshot_files(cluster.lagging);
 
         // Restart the node in isolation, to see that it still has its old state.
@@ -280,7 +278,7 @@ async fn a_sender_killed_mid_transfer_is_replaced_by_another() {
     assert!(!cluster.has_lagging_node_advanced().await, "a partial snapshot is not installed");
 
     // Whichever leader sends the next snapshot, the partial file must go.
-    cluster.fleet.start_load(cluster.other).await;
+    cluster.fleet.start_load(cluster.healthy_follower).await;
     cluster.limit_bandwidth_to_lagging(None);
     cluster.fleet.wait_for_acks(20).await;
     assert!(!part.exists(), "a partial file is left");

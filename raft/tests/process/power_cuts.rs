@@ -48,11 +48,11 @@ async fn cut_power_repeatedly(fs_type: &'static str, cuts: usize) {
         eprintln!("{fs_type}: MOIM_TEST_POWER_SEED={seed}, {left} cuts to come");
         // Start a new cluster now and then, because histories are never trimmed.
         let batch = left.min(30);
-        let mut power = PowerCutRun::new(fs_type, seed).await;
+        let mut run = PowerCutRun::new(fs_type, seed).await;
         for n in 0..batch {
-            power.cut_power([PowerCutScope::One, PowerCutScope::Two, PowerCutScope::All][n % 3]).await;
+            run.cut_power_and_recover([PowerCutScope::One, PowerCutScope::Two, PowerCutScope::All][n % 3]).await;
         }
-        power.fleet.close().await;
+        run.fleet.close().await;
         left -= batch;
         seed += 1;
     }
@@ -86,7 +86,7 @@ impl PowerCutRun {
     }
 
     /// Cuts the power of some nodes in such a way that the last acknowledged writes exist only on their disks.
-    async fn cut_power(&mut self, cut: PowerCutScope) {
+    async fn cut_power_and_recover(&mut self, cut: PowerCutScope) {
         self.fleet.start_all_loads().await;
         let leader = self.fleet.leader().await;
         let first = self.random.below(3) as usize;
@@ -110,16 +110,7 @@ impl PowerCutRun {
         self.fleet.wait_for_acks(acks).await;
         sleep(Duration::from_millis(self.random.below(200))).await;
 
-        // Freeze all victims at once, and then replace each disk with what had reached it.
-        victims.iter().for_each(|i| self.fleet.node(*i).signal(Signal::STOP));
-        let images: Vec<test_file_systems::PowerCutImage> =
-            victims.iter().map(|i| self.disks[*i].as_ref().unwrap().cut_power()).collect();
-        for (i, image) in victims.iter().zip(images) {
-            self.fleet.kill(*i).await;
-            let disk = self.disks[*i].take().unwrap().remount_from(image);
-            self.fleet.data_dirs[*i] = disk.mount.path.join("data");
-            self.disks[*i] = Some(disk);
-        }
+        self.cut_power(&victims).await;
 
         // The quorum's other node stays down, so that only the victim has the last writes.
         if let PowerCutScope::One = cut {
@@ -138,6 +129,19 @@ impl PowerCutRun {
         if let PowerCutScope::One = cut {
             self.fleet.start_node(second).await.expect("its disk is intact");
             self.fleet.wait_started().await;
+        }
+    }
+
+    /// Freezes all victims at once, then kills them and replaces each disk with what had reached it.
+    async fn cut_power(&mut self, victims: &[usize]) {
+        victims.iter().for_each(|i| self.fleet.node(*i).signal(Signal::STOP));
+        let images: Vec<test_file_systems::PowerCutImage> =
+            victims.iter().map(|i| self.disks[*i].as_ref().unwrap().cut_power()).collect();
+        for (i, image) in victims.iter().zip(images) {
+            self.fleet.kill(*i).await;
+            let disk = self.disks[*i].take().unwrap().remount_from(image);
+            self.fleet.data_dirs[*i] = disk.mount.path.join("data");
+            self.disks[*i] = Some(disk);
         }
     }
 }

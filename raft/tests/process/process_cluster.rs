@@ -233,8 +233,11 @@ impl ProcessFleet {
             let status = self.poll_until(i, "status", started, began).await;
             let incarnation = parse_key_value(&status, "incarnation");
             let seen = &mut self.incarnations[i];
-            let is_current = incarnation > seen.of_previous_process && incarnation >= seen.latest;
-            assert!(is_current, "node {i} reports an old incarnation: {status}");
+            let is_newer_than_previous_process = incarnation > seen.of_previous_process;
+            assert!(
+                is_newer_than_previous_process && incarnation >= seen.latest,
+                "node {i} reports an old incarnation: {status}"
+            );
             seen.latest = incarnation;
             self.poll_until_ok(i, "write", began).await;
         }

@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn a_state_that_matches_the_reports_has_no_violations() {
         let ledger = ledger_from_lines(&["term 3 77", "ack a 0 10", "unknown a 1", "refused a 2", "ack a 3 12"]);
-        assert_eq!(ledger.violations("a 10 0\na 12 3\n"), [""; 0]);
-        assert_eq!(ledger.violations("a 10 0\na 11 1\na 12 3\nb 13 0\n"), [""; 0]);
+        assert!(ledger.violations("a 10 0\na 12 3\n").is_empty());
+        assert!(ledger.violations("a 10 0\na 11 1\na 12 3\nb 13 0\n").is_empty(), "unknown writes may be stored");
         assert_eq!((ledger.ack_count(), ledger.unknown, ledger.term_count()), (2, 1, 1));
     }
 

@@ -163,9 +163,9 @@ impl StateTestDriver {
         }
     }
 
-    fn resume_session(&mut self, read: &SessionEpoch, name: &str, user: &str) -> Reply {
+    fn resume_session(&mut self, epoch: &SessionEpoch, name: &str, user: &str) -> Reply {
         self.apply_for_reply(Command::Resume {
-            read: read.clone(),
+            read: epoch.clone(),
             ns: test_ns(),
             user: test_user(user),
             pid: test_pid(name),
@@ -173,8 +173,8 @@ impl StateTestDriver {
     }
 
     /// Resumes alice's session "a", claiming to have read it at `generation`.
-    fn take_over_session(&mut self, read: &SessionEpoch, generation: Generation) -> Reply {
-        self.resume_session(&epoch_at_generation(read, generation), "a", "alice")
+    fn take_over_session(&mut self, epoch: &SessionEpoch, generation: Generation) -> Reply {
+        self.resume_session(&epoch_at_generation(epoch, generation), "a", "alice")
     }
 
     fn join(&mut self, by: &SessionEpoch, room: &str) -> AppliedCommand {

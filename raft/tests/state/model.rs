@@ -79,12 +79,22 @@ struct ModelComparisonRun {
     state: State,
     /// The same log, applied to a state on disk.
     disk: DiskStateFixture,
-    /// Incarnation and last sequence number of each node.
-    incarnations: BTreeMap<u64, (u64, u64)>,
+    counters_by_node: BTreeMap<u64, BatchCounters>,
     last_sid: u64,
     /// Joins and leaves are frequent, so that a room reaches its limit for these *member events*.
     high_churn: bool,
     coverage: Coverage,
+}
+
+#[derive(Clone, Copy, Default)]
+struct BatchCounters {
+    incarnation: u64,
+    last_sequence: u64,
+}
+
+struct ExpectedResult {
+    is_accepted: bool,
+    position: u64,
 }
 
 /// How often the histories reached each interesting case.
@@ -185,7 +195,8 @@ impl ModelComparisonRun {
             }
             ModelCommand::ForgetMids(users) => Command::ForgetMids(users.iter().map(|n| nth_user(*n)).collect()),
             ModelCommand::Down(node) => {
-                Command::Down { node: *node, incarnation: self.incarnations.get(node).map_or(0, |(inc, _)| *inc) }
+                let incarnation = self.counters_by_node.get(node).map_or(0, |counters| counters.incarnation);
+                Command::Down { node: *node, incarnation }
             }
             ModelCommand::Level(level) => Command::SetLevel(*level),
             ModelCommand::Shift { seen, ms } => Command::Shift { seen: *seen, ms: *ms },
@@ -220,12 +231,13 @@ impl ModelComparisonRun {
     }
 
     fn start_node(&mut self, node: u64) {
-        let (incarnation, sequence) = self.incarnations.entry(node).or_default();
-        *incarnation += 1;
-        *sequence = 1;
+        let counters = self.counters_by_node.entry(node).or_default();
+        counters.incarnation += 1;
+        counters.last_sequence = 1;
+        let incarnation = counters.incarnation;
         let commands = vec![Command::Started(NodeInfo::default())];
-        let batch = Batch { node, incarnation: *incarnation, sequence: 1, stamp: 0, commands };
-        self.model.live_incarnations.insert(node, *incarnation);
+        let batch = Batch { node, incarnation, sequence: 1, stamp: 0, commands };
+        self.model.live_incarnations.insert(node, incarnation);
         self.model.position += 1;
         assert!(matches!(self.apply(&batch), BatchOutcome::Applied(_)));
     }
@@ -236,10 +248,11 @@ impl ModelComparisonRun {
         if self.rng.below(60) == 0 {
             self.start_node(node);
         }
-        let (incarnation, sequence) = self.incarnations[&node];
+        let BatchCounters { incarnation, last_sequence } = self.counters_by_node[&node];
+        let sequence = last_sequence + 1;
         let is_declared_down = !self.model.live_incarnations.contains_key(&node);
         if is_declared_down {
-            let batch = Batch { node, incarnation, sequence: sequence + 1, stamp: 0, commands: vec![] };
+            let batch = Batch { node, incarnation, sequence, stamp: 0, commands: vec![] };
             assert!(matches!(self.apply(&batch), BatchOutcome::Skipped(_)));
             return self.start_node(node);
         }
@@ -250,22 +263,21 @@ impl ModelComparisonRun {
         };
         self.model.advance_clock(stamp);
         let mut commands = Vec::new();
-        let mut took_effect = Vec::new();
-        let mut positions = Vec::new();
+        let mut expected = Vec::new();
         for _ in 0..=self.rng.below(4) {
             let model_command = self.random_command();
             commands.push(self.to_real_command(&model_command));
-            took_effect.push(self.model.apply(node, incarnation, model_command));
-            positions.push(self.model.position);
+            let is_accepted = self.model.apply(node, incarnation, model_command);
+            expected.push(ExpectedResult { is_accepted, position: self.model.position });
         }
-        self.incarnations.insert(node, (incarnation, sequence + 1));
-        let batch = Batch { node, incarnation, sequence: sequence + 1, stamp, commands };
+        self.counters_by_node.insert(node, BatchCounters { incarnation, last_sequence: sequence });
+        let batch = Batch { node, incarnation, sequence, stamp, commands };
         let BatchOutcome::Applied(applied) = self.apply(&batch) else { panic!("a live node's next batch was skipped") };
         for (i, result) in applied.iter().enumerate() {
             let command = &batch.commands[i];
-            let is_refused = matches!(result.reply, Reply::Refused(_));
-            assert_eq!(!is_refused, took_effect[i], "{command:?}: {:?}", result.reply);
-            assert_eq!(result.position.0, positions[i], "{command:?}");
+            let is_accepted = !matches!(result.reply, Reply::Refused(_));
+            assert_eq!(is_accepted, expected[i].is_accepted, "{command:?}: {:?}", result.reply);
+            assert_eq!(result.position.0, expected[i].position, "{command:?}");
         }
     }
 
@@ -413,18 +425,18 @@ impl ModelComparisonRun {
         let leaves = |room| model.leaves_since(session.user, room, since);
 
         // Once joins and leaves are kept apart, only a missing message refuses a replay.
-        let only_messages_matter = model.keeps_member_events_apart() && since >= model.split_since;
+        let only_messages_matter = model.keeps_member_events_apart() && since >= model.member_events_apart_since;
         let mut required = model.entries_to_replay(session, offset, model.position);
         required.retain(|entry| entry.is_message || !only_messages_matter);
         let kept: BTreeSet<u64> =
             (0..ROOM_COUNT).flat_map(|room| model.kept_entries(room)).map(|(position, _)| position).collect();
-        let is_trimmed = required.iter().any(|entry| !kept.contains(&entry.position));
+        let is_entry_trimmed = required.iter().any(|entry| !kept.contains(&entry.position));
 
         // The state keeps only a user's last *spans* from join to leave, and a session's last exits.
         let leaves_to_drop_a_span = if only_messages_matter { 1 } else { 2 };
         let may_have_dropped_span = (0..ROOM_COUNT).any(|room| leaves(room) >= leaves_to_drop_a_span);
         let has_dropped_exit = session.exited.iter().filter(|exit| exit.upto > since).count() > ROOM_EXITS_MAX;
-        let is_dropped = (may_have_dropped_span || has_dropped_exit) && !required.is_empty();
+        let is_subscription_forgotten = (may_have_dropped_span || has_dropped_exit) && !required.is_empty();
 
         // Once the history is trimmed, it is unknown whether a message was sent before an exit or a leave.
         let is_exit_uncertain = session
@@ -435,7 +447,7 @@ impl ModelComparisonRun {
             && (0..ROOM_COUNT).any(|room| leaves(room) > 0 && model.history_floor(room) > since);
 
         assert!(
-            is_trimmed || is_dropped || is_exit_uncertain || is_leave_uncertain,
+            is_entry_trimmed || is_subscription_forgotten || is_exit_uncertain || is_leave_uncertain,
             "{sid} from {offset} was refused without a reason"
         );
     }
@@ -460,7 +472,7 @@ fn start_model_comparison(seed: u64) -> ModelComparisonRun {
         model: NaiveModel::default(),
         state: State::default(),
         disk: DiskStateFixture::new(),
-        incarnations: BTreeMap::new(),
+        counters_by_node: BTreeMap::new(),
         last_sid: 0,
         high_churn: seed.is_multiple_of(2),
         coverage: Coverage::default(),
@@ -482,7 +494,7 @@ fn start_model_comparison(seed: u64) -> ModelComparisonRun {
     let first = vec![Command::SetLimits(limits), Command::SetLevel(level)];
     let command_count = first.len() as u64;
     run.apply(&Batch { node, incarnation: 1, sequence, stamp: 0, commands: first });
-    run.incarnations.insert(node, (1, sequence));
+    run.counters_by_node.insert(node, BatchCounters { incarnation: 1, last_sequence: sequence });
     run.model.position += command_count;
     run.model.set_level(level);
     run

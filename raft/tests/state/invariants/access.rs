@@ -61,16 +61,16 @@ fn eviction_is_the_same_with_a_warm_cache_and_after_a_restart() {
     let read_mark = ReadMark { ns: test_ns(), user: test_user("desk"), room: room(50), message: newest(50) };
     let leave_and_join =
         vec![Command::Leave { by: desk.clone(), room: room(80) }, Command::Join { by: desk.clone(), room: room(80) }];
-    // Each row changes which conversation the next newcomer evicts: the first by making conversation 1 recent, the
-    // others by leaving nothing unread in theirs.
-    let changes = [
+    // Each row has the conversation that the next newcomer evicts, and the commands that cause this. The first row
+    // makes conversation 1 recent, so that 2 is the idlest. The others leave nothing unread in theirs.
+    let evictions = [
         (2, vec![publish(&customers[1], 1)]),
         (50, vec![Command::Read(vec![read_mark])]),
         (60, vec![Command::Delete { by: customers[60].clone(), room: room(60), message: newest(60) }]),
         (70, vec![publish(&desk, 70)]),
         (80, leave_and_join),
     ];
-    for ((evicted, commands), newcomer) in changes.into_iter().zip(newcomers) {
+    for ((evicted, commands), newcomer) in evictions.into_iter().zip(newcomers) {
         s.apply_all(commands);
         let mut restarted = StateTestDriver { state: reloaded(&s.state), ..s };
         for driver in [&mut s, &mut restarted] {
@@ -217,9 +217,11 @@ fn room_proves_the_authors_of_its_last_4000_trimmed_messages() {
     let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
     s.join(&ann, "r");
     s.join(&bob, "r");
-    // The authors are kept in rows of 32. All messages but the last are trimmed: two rows more than fit.
-    let forgotten = 2 * 32;
-    let ids: Vec<Position> = (0..forgotten + 4000 + 1).map(|_| s.publish(&ann, "r", "x").position).collect();
+    // All messages but the last are trimmed, which is two rows of authors more than are kept.
+    let authors_per_row = 32;
+    let authors_max = 4000;
+    let forgotten = 2 * authors_per_row;
+    let ids: Vec<Position> = (0..forgotten + authors_max + 1).map(|_| s.publish(&ann, "r", "x").position).collect();
     let mut delete_and_count_effects = |by: &SessionEpoch, nth: usize| {
         let applied = s.apply(Command::Delete { by: by.clone(), room: test_room("r"), message: ids[nth] });
         (applied.reply, applied.effects.len())
@@ -230,7 +232,8 @@ fn room_proves_the_authors_of_its_last_4000_trimmed_messages() {
     assert_eq!(delete_and_count_effects(&bob, oldest_known), refused, "bob is not the author");
     assert_eq!(delete_and_count_effects(&ann, oldest_known), (Reply::Done, 1), "the deletion is announced");
     assert_eq!(delete_and_count_effects(&ann, oldest_known), (Reply::Done, 0), "a retry has no effect");
-    assert_eq!(s.rows_in_tables(&[table::TRIMMED_AUTHORS]), 4000 / 32 + 1, "the full rows, and the one being filled");
+    let full_rows = authors_max / authors_per_row;
+    assert_eq!(s.rows_in_tables(&[table::TRIMMED_AUTHORS]), full_rows + 1, "one more row is being filled");
     s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
     assert_eq!(s.rows_in_tables(&[table::TRIMMED_AUTHORS]), 0);
 }
@@ -260,8 +263,8 @@ fn replay_finds_a_change_of_presence_among_any_number_of_others() {
     let offline =
         [(gone, test_room("r"), MemberNotice::Presence { user: test_user("bob"), online: false, seen: None })];
     for other in ["c", "d", "e", "f"] {
-        assert_eq!(s.missed_notices(&ann, offset).unwrap().members, offline);
-        assert_eq!(s.missed_notices(&ann, gone).unwrap().members, []);
+        assert_eq!(s.missed_notices(&ann, offset).unwrap().members, offline, "unrelated changes do not hide bob's");
+        assert_eq!(s.missed_notices(&ann, gone).unwrap().members, [], "and are not replayed to ann");
         let by = s.open_session(other, other);
         s.join(&by, "elsewhere");
         s.apply(Command::Close(by));

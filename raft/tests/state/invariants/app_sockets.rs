@@ -7,6 +7,7 @@ use super::*;
 /// A key's first byte is its table.
 const FIRST_SOCKET_OR_BROADCAST_TABLE: u8 = 0x70;
 const ZERO_OFFSET: Position = Position(0);
+const BROADCAST_KEEP_MS: u64 = HOUR_MS;
 
 fn to_strings(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
@@ -31,7 +32,8 @@ impl StateTestDriver {
             json: json.into(),
             attachments: Vec::new(),
         };
-        self.apply(Command::Broadcast { ns: test_ns(), broadcast: Box::new(broadcast), keep_ms: HOUR_MS }).position
+        let command = Command::Broadcast { ns: test_ns(), broadcast: Box::new(broadcast), keep_ms: BROADCAST_KEEP_MS };
+        self.apply(command).position
     }
 
     fn replayed_broadcasts(&self, by: &SessionEpoch, offset: Position) -> Result<Vec<String>, ReplayRefusalReason> {
@@ -84,42 +86,54 @@ fn a_replay_has_exactly_the_events_that_were_due() {
 }
 
 #[test]
-fn a_replay_that_would_lack_an_event_is_refused() {
+fn a_replay_that_would_lack_a_broadcast_to_a_former_room_is_refused() {
     let mut s = StateTestDriver::new();
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|name| s.open_socket_in_rooms(name, &[name]));
-    let last = s.store_broadcast(&["ada"], &[], "game over");
-    s.change_socket(&ada, SocketChange::Leave(to_strings(&["ada"])));
-    assert_eq!(s.replayed_broadcasts(&ada, ZERO_OFFSET), Err(ReplayRefusalReason::Trimmed), "the room was left");
-    assert_eq!(s.replayed_broadcasts(&ada, last), Ok(Vec::new()));
+    let ada = s.open_socket_in_rooms("ada", &["oak"]);
+    let last = s.store_broadcast(&["oak"], &[], "game over");
+    s.change_socket(&ada, SocketChange::Leave(to_strings(&["oak"])));
+    assert_eq!(s.replayed_broadcasts(&ada, ZERO_OFFSET), Err(ReplayRefusalReason::Trimmed));
+    assert_eq!(s.replayed_broadcasts(&ada, last), Ok(Vec::new()), "a client that has the broadcast lacks nothing");
+}
 
-    let old = s.store_broadcast(&["bob"], &[], "old");
-    s.stamp += HOUR_MS + 1;
-    let new = s.store_broadcast(&["bob"], &[], "new");
-    assert_eq!(
-        s.replayed_broadcasts(&bob, ZERO_OFFSET),
-        Err(ReplayRefusalReason::Trimmed),
-        "the old broadcast has expired"
-    );
+#[test]
+fn a_replay_that_would_lack_an_expired_broadcast_is_refused() {
+    let mut s = StateTestDriver::new();
+    let bob = s.open_socket_in_rooms("bob", &["oak"]);
+    let eve = s.open_socket_in_rooms("eve", &["elm"]);
+    let old = s.store_broadcast(&["oak"], &[], "old");
+    s.stamp += BROADCAST_KEEP_MS + 1;
+    s.store_broadcast(&["oak"], &[], "new");
+    assert_eq!(s.replayed_broadcasts(&bob, ZERO_OFFSET), Err(ReplayRefusalReason::Trimmed));
     assert_eq!(s.replayed_broadcasts(&bob, old).unwrap(), ["new"]);
+    assert_eq!(s.replayed_broadcasts(&eve, ZERO_OFFSET), Ok(Vec::new()), "her room has lost nothing");
+}
+
+#[test]
+fn a_replay_of_more_broadcasts_than_can_be_sent_or_stored_is_refused() {
+    let mut s = StateTestDriver::new();
+    let bob = s.open_socket_in_rooms("bob", &["oak"]);
+    let eve = s.open_socket_in_rooms("eve", &["elm"]);
+    let offset = s.store_broadcast(&["oak"], &[], "received");
     let mebibyte = "x".repeat(1 << 20);
     let mebibytes_above_replay_limit = 9;
     let mebibytes_stored_max = 64;
     for _ in 0..mebibytes_above_replay_limit {
-        s.store_broadcast(&["bob"], &[], &mebibyte);
+        s.store_broadcast(&["oak"], &[], &mebibyte);
     }
-    assert_eq!(s.replayed_broadcasts(&bob, new), Err(ReplayRefusalReason::TooLong));
+    assert_eq!(s.replayed_broadcasts(&bob, offset), Err(ReplayRefusalReason::TooLong));
     for _ in mebibytes_above_replay_limit..mebibytes_stored_max {
-        s.store_broadcast(&["bob"], &[], &mebibyte);
+        s.store_broadcast(&["oak"], &[], &mebibyte);
     }
-    assert_eq!(s.replayed_broadcasts(&bob, new), Err(ReplayRefusalReason::Trimmed), "the oldest one was dropped");
-
+    assert_eq!(s.replayed_broadcasts(&bob, offset), Err(ReplayRefusalReason::Trimmed), "the oldest one was dropped");
     assert_eq!(s.replayed_broadcasts(&eve, ZERO_OFFSET), Ok(Vec::new()), "her room has lost nothing");
+}
+
+#[test]
+fn a_replay_is_refused_if_the_sockets_state_was_too_large_to_store() {
+    let mut s = StateTestDriver::new();
+    let eve = s.open_socket_in_rooms("eve", &["elm"]);
     s.change_socket(&eve, SocketChange::Overflow);
-    assert_eq!(
-        s.replayed_broadcasts(&eve, s.state.position()),
-        Err(ReplayRefusalReason::Trimmed),
-        "her socket's state was too large to store"
-    );
+    assert_eq!(s.replayed_broadcasts(&eve, s.state.position()), Err(ReplayRefusalReason::Trimmed));
 }
 
 #[test]
@@ -131,7 +145,7 @@ fn no_socket_or_broadcast_row_outlives_the_sessions() {
         s.store_broadcast(rooms, &[], "1");
     }
     s.apply(Command::Close(bob));
-    s.stamp += HOUR_MS + 1;
+    s.stamp += BROADCAST_KEEP_MS + 1;
     s.apply(Command::Close(ada));
     assert_eq!(s.state.pairs().filter(|(key, _)| key[0] >= FIRST_SOCKET_OR_BROADCAST_TABLE).count(), 0);
 }

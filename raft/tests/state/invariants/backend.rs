@@ -25,7 +25,7 @@ fn outbox(s: &StateTestDriver) -> Vec<EventId> {
     ids
 }
 
-fn publish(s: &mut StateTestDriver, by: &SessionEpoch, count: usize) -> Vec<EventId> {
+fn publish_and_get_event_ids(s: &mut StateTestDriver, by: &SessionEpoch, count: usize) -> Vec<EventId> {
     (0..count).map(|_| EventId { position: s.publish(by, "lobby", "1").position, index: 0 }).collect()
 }
 
@@ -33,9 +33,9 @@ fn publish(s: &mut StateTestDriver, by: &SessionEpoch, count: usize) -> Vec<Even
 #[test]
 fn the_outbox_keeps_deleted_messages_until_their_ack_and_then_asks_for_a_compaction() {
     let (mut s, alice) = lobby_with_alice(|limits| limits.history_size = 2);
-    publish(&mut s, &alice, 1);
+    s.publish(&alice, "lobby", "1");
     subscribe(&mut s, "message", 1 << 20);
-    let sent = publish(&mut s, &alice, 5);
+    let sent = publish_and_get_event_ids(&mut s, &alice, 5);
     s.apply(Command::Compact);
     assert!(!s.state.outbox().has_deferred_compaction, "nothing was deleted yet");
 
@@ -54,7 +54,7 @@ fn the_outbox_keeps_deleted_messages_until_their_ack_and_then_asks_for_a_compact
 fn a_full_outbox_drops_the_oldest_events_and_has_a_gap_until_that_is_acked() {
     let (mut s, alice) = lobby_with_alice(|_| {});
     subscribe(&mut s, "message", 1000);
-    let sent = publish(&mut s, &alice, 30);
+    let sent = publish_and_get_event_ids(&mut s, &alice, 30);
     let (dropped, kept) = sent.split_at(s.state.outbox().dropped as usize);
     assert!((800..=1000).contains(&s.state.outbox().bytes));
     s.apply(Command::AckWebhook(sent[0]));
@@ -67,13 +67,13 @@ fn a_full_outbox_drops_the_oldest_events_and_has_a_gap_until_that_is_acked() {
 fn only_the_oldest_event_is_skipped_and_leaves_a_gap() {
     let (mut s, alice) = lobby_with_alice(|_| {});
     subscribe(&mut s, "message", 1000);
-    let sent = publish(&mut s, &alice, 3);
+    let sent = publish_and_get_event_ids(&mut s, &alice, 3);
     let mut skip = |nth: usize| s.apply_for_reply(Command::SkipWebhookEvent(sent[nth]));
     assert_eq!(skip(1), Reply::Refused(Refusal::NotFound), "it is not the oldest");
     assert_eq!(skip(0), Reply::Done);
     assert_eq!(skip(0), Reply::Refused(Refusal::NotFound), "it is gone");
     assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (&sent[1..], Some(sent[0])));
-    assert_eq!(sent[0].to_string().parse(), Ok(sent[0]));
+    assert_eq!(sent[0].to_string().parse(), Ok(sent[0]), "an id survives a round trip through text");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn the_outbox_lasts_as_long_as_any_node_has_a_webhook() {
     subscribe(&mut s, "message", 1000);
     s.start_node(2);
     s.proposer = 1;
-    publish(&mut s, &alice, 1);
+    s.publish(&alice, "lobby", "1");
     s.leave(&alice, "lobby");
     s.apply(Command::DeclareWebhook(None));
     assert_eq!(outbox(&s).len(), 2, "the message and the leave stay for node 2, whose webhook outlives its restart");
@@ -96,21 +96,22 @@ fn the_outbox_lasts_as_long_as_any_node_has_a_webhook() {
 #[test]
 fn a_retry_is_recognised_by_its_original_however_it_was_changed() {
     let (mut s, alice) = lobby_with_alice(|_| {});
-    let mut send = |mid: &str, original: &str, changed: &str| {
-        let message = |text: &str| Command::Publish {
-            by: alice.clone(),
-            room: test_room("lobby"),
-            text: text.into(),
-            mid: Some(mid.into()),
-        };
-        let rewritten =
-            Command::Rewritten { message: message(changed).into(), original: s.state.mid_hashes(&message(original)) };
-        s.apply_for_reply(if original == changed { message(original) } else { rewritten })
+    let message = |mid: &str, text: &str| Command::Publish {
+        by: alice.clone(),
+        room: test_room("lobby"),
+        text: text.into(),
+        mid: Some(mid.into()),
     };
-    for (mid, stored) in [("1", "changed"), ("2", "original")] {
-        let first = send(mid, "original", stored);
-        assert_eq!([send(mid, "original", "changed anew"), send(mid, "original", "original")], [first.clone(), first]);
-        assert_eq!(send(mid, "another", "changed"), Reply::Refused(Refusal::MidReused));
+    let mut send = |mid: &str, sent: &str, stored: &str| {
+        let original = s.state.mid_hashes(&message(mid, sent));
+        let rewritten = Command::Rewritten { message: message(mid, stored).into(), original };
+        s.apply_for_reply(if sent == stored { message(mid, sent) } else { rewritten })
+    };
+    for (mid, stored_first) in [("1", "changed"), ("2", "original")] {
+        let first_reply = send(mid, "original", stored_first);
+        assert_eq!(send(mid, "original", "changed anew"), first_reply, "a retry that is rewritten");
+        assert_eq!(send(mid, "original", "original"), first_reply, "a retry that is not rewritten");
+        assert_eq!(send(mid, "another", "changed"), Reply::Refused(Refusal::MidReused), "the client sent another text");
     }
     assert_eq!(s.history_texts("lobby"), ["+alice", "changed", "original"]);
 }

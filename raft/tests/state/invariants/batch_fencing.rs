@@ -77,7 +77,7 @@ fn a_node_id_removed_before_its_first_start_is_never_used() {
     assert_eq!(s.state.apply(&first), BatchOutcome::Skipped(BatchSkipReason::NotLive));
     let hash = s.state.hash();
     let ended = s.state.node(77).map(|node| node.ended);
-    s.proposer += 1;
+    s.proposer = 2;
     s.apply(Command::Removed { node: 77 });
     assert_ne!(s.state.hash(), hash, "the command took a position");
     assert_eq!(s.state.node(77).map(|node| node.ended), ended, "a second time changes nothing");

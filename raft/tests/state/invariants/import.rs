@@ -81,7 +81,8 @@ fn room_that_is_deleted_or_expires_leaves_no_rows() {
         let mut s = StateTestDriver::at_newest_level(|_| {});
         import(&mut s, NO_TOTAL, YESTERDAY..YESTERDAY + 990);
         s.stamp += 8 * DAY_MS;
-        assert_eq!(import(&mut s, NO_TOTAL, [YESTERDAY]), ImportOutcome { skipped: 1, ..ImportOutcome::default() });
+        let outcome = import(&mut s, NO_TOTAL, [YESTERDAY]);
+        assert_eq!(outcome, ImportOutcome { skipped: 1, ..ImportOutcome::default() }, "it is expired, but still known");
         while s.apply_for_reply(end.clone()) == Reply::Unfinished {}
         let ns_and_room = b"/\0r\0";
         assert!(!s.state.pairs().any(|(key, _)| key[1..].starts_with(ns_and_room)), "no table has a key of the room");

@@ -18,15 +18,27 @@ fn room_import<'a>(texts: impl IntoIterator<Item = &'a str>) -> RoomImport {
     RoomImport { ns: test_ns(), room: test_room("r"), total: 0, messages }
 }
 
+struct Line<'a> {
+    id: Option<&'a str>,
+    text: &'a str,
+}
+
+fn parse_line(line: &str) -> Line<'_> {
+    match line.split_once(':') {
+        Some((id, text)) => Line { id: Some(id), text },
+        None => Line { id: None, text: line },
+    }
+}
+
 /// Imports a file whose lines are words of the form `id:text` or `text`, all with the same time. Returns the number of
 /// new messages, and the indexes of known ids whose text has changed.
 fn import(driver: &mut StateTestDriver, file: &str) -> (u64, Vec<usize>) {
-    let lines: Vec<_> = file.split_whitespace().map(|line| line.split_once(':').unwrap_or(("", line))).collect();
-    let ids = lines.iter().enumerate().map(|(nth, (id, text))| {
-        let repeat = lines[..nth].iter().filter(|(_, earlier)| earlier == text).count() as u64;
-        (!id.is_empty()).then(|| ImportId::Given { id: SourceId::new(id), repeat, alias: None })
+    let lines: Vec<_> = file.split_whitespace().map(parse_line).collect();
+    let ids = lines.iter().enumerate().map(|(nth, line)| {
+        let repeat = lines[..nth].iter().filter(|earlier| earlier.text == line.text).count() as u64;
+        line.id.map(|id| ImportId::Given { id: SourceId::new(id), repeat, alias: None })
     });
-    let room = RoomImportWithIds { import: room_import(lines.iter().map(|(_, text)| *text)), ids: ids.collect() };
+    let room = RoomImportWithIds { import: room_import(lines.iter().map(|line| line.text)), ids: ids.collect() };
     match driver.apply_for_reply(Command::ImportWithIds(vec![room])) {
         Reply::ImportedWithIds { outcome, changed, .. } => (outcome.imported, changed),
         other => panic!("{other:?}"),
@@ -80,8 +92,8 @@ fn changed_message_is_reported_each_time() {
 #[test]
 fn any_number_of_equal_messages_with_different_ids_is_imported() {
     let mut driver = StateTestDriver::at_newest_level(|_| {});
-    for is_repeated in [false, true] {
-        let imported = if is_repeated { 0 } else { 1 };
+    let new_messages_in_first_and_second_pass = [1, 0];
+    for imported in new_messages_in_first_and_second_pass {
         for nth in 0..200 {
             let shuffled_id = nth * 37 % 200;
             assert_eq!(import(&mut driver, &format!("{shuffled_id}:a")), (imported, vec![]));
@@ -110,7 +122,8 @@ fn backfill_records_the_ids_of_imported_messages_only() {
     let [one, two, three, four] = ["1", "2", "3", "4"].map(SourceId::new);
     let ids = [ImportId::InFields(one), ImportId::InFields(two), ImportId::Candidate(three), ImportId::InFields(four)];
     for is_last in [false, true] {
-        driver.apply(backfill(positions_to_backfill(&driver).unwrap().into_iter().zip(ids).collect(), is_last));
+        let positions = positions_to_backfill(&driver).expect("the backfill is pending until its last command");
+        driver.apply(backfill(positions.into_iter().zip(ids).collect(), is_last));
     }
     assert_eq!(positions_to_backfill(&driver), None);
     assert_eq!(

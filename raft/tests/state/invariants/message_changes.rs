@@ -110,22 +110,26 @@ fn replay_keeps_the_readers_reaction_despite_another_after_the_seam() {
     assert_eq!((*at, reactions.mine.clone()), (seam, Some(vec!["+1".to_owned()])));
 }
 
+const EMOJIS_PER_MESSAGE_MAX: usize = 20;
+
+/// A message may hold 64 KiB of the names of those who reacted, and a room the names of 16 such messages.
 #[test]
 fn reactions_are_bounded_for_a_message_and_for_a_room() {
     let too_many = Reply::Refused(Refusal::TooManyReactions);
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let long_name = |n: usize| format!("{n:0>127}");
+    let stored_name_bytes = 128;
+    let names_per_message = 64 * 1024 / stored_name_bytes;
     let users: Vec<SessionEpoch> = (0..26).map(|n| s.open_session_and_join(&n.to_string(), &long_name(n))).collect();
-    let messages: Vec<Position> = (0..18).map(|_| s.publish(&users[0], "r", "m").position).collect();
-    let (filled, unused) = messages.split_at(17);
-    for message in filled {
-        // A message may hold 64 KiB of names (512 of 128 bytes) and 20 emojis. A room may hold the names of 16 such
-        // messages.
-        for (by, emoji) in users.iter().flat_map(|by| (0..20).map(move |emoji| (by, emoji))).take(512) {
+    let messages: Vec<Position> = (0..17).map(|_| s.publish(&users[0], "r", "m").position).collect();
+    for message in &messages {
+        let all_reactions = users.iter().flat_map(|by| (0..EMOJIS_PER_MESSAGE_MAX).map(move |emoji| (by, emoji)));
+        for (by, emoji) in all_reactions.take(names_per_message) {
             assert_ne!(s.react(by, "r", *message, &emoji.to_string()), too_many);
         }
         assert_eq!(s.react(&users[25], "r", *message, "19"), too_many, "one name more does not fit");
     }
+
     let reactions = |s: &StateTestDriver, nth: usize| {
         let message = s.state.message(&test_ns(), &test_room("r"), messages[nth]).unwrap();
         s.state.reactions(&test_ns(), &test_room("r"), &message, Some(&test_user(&long_name(0))))
@@ -135,10 +139,11 @@ fn reactions_are_bounded_for_a_message_and_for_a_room() {
     assert!(reactions(&s, 1).mine.is_some());
     assert_eq!(s.react(&users[0], "r", messages[0], "0"), too_many, "a message without names accepts no reaction");
 
-    for emoji in 0..20 {
-        assert_ne!(s.react(&users[0], "r", unused[0], &emoji.to_string()), too_many);
+    let newest = s.publish(&users[0], "r", "m").position;
+    for emoji in 0..EMOJIS_PER_MESSAGE_MAX {
+        assert_ne!(s.react(&users[0], "r", newest, &emoji.to_string()), too_many, "a full room accepts new reactions");
     }
-    assert_eq!(s.react(&users[0], "r", unused[0], "one more"), too_many);
+    assert_eq!(s.react(&users[0], "r", newest, "one more"), too_many, "the number of emojis is limited too");
 }
 
 #[test]
@@ -205,13 +210,13 @@ fn a_cache_learns_of_an_older_deletion_and_of_a_deleted_room() {
     cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE);
     s.apply(Command::DeleteEntries { ns: test_ns(), room: test_room("r"), entries: vec![first] });
     s.apply(Command::SetLevel(level::DELETIONS));
-    assert!(!cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE));
+    assert!(!cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE), "a deletion from an older level keeps the cache");
     assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&second]);
 
     s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
     s.join(&ann, "r");
     let new = s.publish(&ann, "r", "c").position;
-    assert!(cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE));
+    assert!(cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE), "the cache of a deleted room is replaced");
     assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&new]);
     cache.since = Position(u64::MAX);
     assert!(cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE), "an id of another cluster");

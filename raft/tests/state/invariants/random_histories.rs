@@ -140,13 +140,13 @@ impl RandomHistoryRun {
     /// it must fetch them again. A message has the form `text [reactions]`.
     fn messages_after_replay(
         &self,
-        session: &SessionEpoch,
+        anns_epoch: &SessionEpoch,
         offset: Position,
         before: &BTreeMap<Position, String>,
     ) -> Option<BTreeMap<Position, String>> {
         let state = &self.driver.state;
         let mut messages = before.clone();
-        let session = state.session(&session.sid)?;
+        let session = state.session(&anns_epoch.sid)?;
         let joined = state.joined_at(&test_ns(), &test_user("ann"), &test_room("r"))?;
         if joined >= offset {
             return None;

@@ -84,7 +84,7 @@ fn import(s: &mut StateTestDriver, export: RecordImport) -> RecordImportOutcome 
 }
 
 /// A cluster whose positions are above the export's, and where alice has joined the room `r`.
-fn later_cluster(history_size: u64) -> (StateTestDriver, SessionEpoch) {
+fn cluster_past_the_export(history_size: u64) -> (StateTestDriver, SessionEpoch) {
     let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = history_size);
     // Even an empty import makes the cluster skip past the export's position.
     import(&mut s, RecordImport { records: Vec::new(), ..export(&[]) });
@@ -109,7 +109,7 @@ fn repeating_an_import_adds_nothing_and_restores_nothing_deleted() {
 
 #[test]
 fn messages_that_clients_send_during_an_import_come_last_and_are_not_evicted() {
-    let (mut s, alice) = later_cluster(3);
+    let (mut s, alice) = cluster_past_the_export(3);
     import(&mut s, with_more_parts_to_come(export(&[message(101)])));
     let cursor = s.publish(&alice, "r", "own").position;
     let outcome = import(&mut s, export(&[message(102), message(103)]));
@@ -140,7 +140,7 @@ fn room_with_a_history_of_its_own_is_refused_or_skipped() {
         },
     ];
     for use_room in uses {
-        let (mut s, alice) = later_cluster(9);
+        let (mut s, alice) = cluster_past_the_export(9);
         let records = with_grant(export(&[message(101), member("alice", 100)]));
         use_room(&mut s, &alice);
         assert_eq!(import(&mut s, records.clone()).refusal, Some(RecordRefusal::Conflict));
@@ -162,7 +162,7 @@ fn room_accepts_only_records_of_the_export_that_created_it() {
 
 #[test]
 fn user_stays_out_of_a_conversation_with_somebody_it_has_blocked() {
-    let (mut s, alice) = later_cluster(9);
+    let (mut s, alice) = cluster_past_the_export(9);
     s.apply(Command::Block { by: alice, user: test_user("eve"), remove: false });
     let items = [message(103), member("alice", 101), member("eve", 102)];
     let records = export_of("moim:a", conversation(&["alice", "eve"]), &items);
@@ -181,7 +181,7 @@ fn with_grant(mut export: RecordImport) -> RecordImport {
 
 #[test]
 fn withdrawn_grant_does_not_return() {
-    let (mut s, alice) = later_cluster(9);
+    let (mut s, alice) = cluster_past_the_export(9);
     let records = with_grant(export(&[member("alice", 100)]));
     assert_eq!(import_and_list_added(&mut s, records.clone()), ["room", "alice", "grant"]);
     s.apply(Command::Revoke { ns: test_ns(), user: test_user("alice"), room: test_room("r") });

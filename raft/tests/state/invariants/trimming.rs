@@ -5,58 +5,76 @@ use moim_raft::level;
 use super::*;
 
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
+const SHORT_TTL_MS: u64 = 10_000;
+
+/// Three rooms before a sweep: "abandoned" has no members, "quiet" has one, and only "live" has an unexpired entry.
+struct AgedRooms {
+    s: StateTestDriver,
+    alice: SessionEpoch,
+    /// The position before the only message in "abandoned". Alice's other session, "tab", had entered that room.
+    before_last_words: Position,
+}
+
+fn aged_rooms() -> AgedRooms {
+    let mut s = StateTestDriver::with_limits(|limits| limits.history_ttl_ms = SHORT_TTL_MS);
+    let alice = s.open_session("alice", "alice");
+    let tab = s.open_session("tab", "alice");
+    s.enter(&tab, "abandoned");
+    let before_last_words = s.join(&alice, "abandoned").position;
+    s.publish(&alice, "abandoned", "last words");
+    s.exit(&tab, "abandoned");
+    s.leave(&alice, "abandoned");
+    s.join(&alice, "quiet");
+    s.stamp += SHORT_TTL_MS + 1;
+    s.join(&alice, "live");
+    AgedRooms { s, alice, before_last_words }
+}
 
 #[test]
 fn an_idle_room_is_swept_when_its_history_expires() {
-    let mut s = StateTestDriver::with_limits(|limits| limits.history_ttl_ms = 10_000);
-    let me = s.open_session("m", "me");
-    let tab = s.open_session("t", "me");
-    // The room "left" is abandoned, "quiet" keeps a member, and only "live" has a recent entry.
-    s.enter(&tab, "left");
-    let before_last_words = s.join(&me, "left").position;
-    s.publish(&me, "left", "last words");
-    s.exit(&tab, "left");
-    s.leave(&me, "left");
-    s.join(&me, "quiet");
-    s.stamp += 10_001;
-    s.join(&me, "live");
+    let mut s = aged_rooms().s;
     let (stale, cursor) = s.state.stale_rooms(None, 100);
-    assert_eq!(stale, [(test_ns(), test_room("left")), (test_ns(), test_room("quiet"))]);
+    assert_eq!(stale, [(test_ns(), test_room("abandoned")), (test_ns(), test_room("quiet"))]);
     assert_eq!(cursor, None);
     let (_, cursor) = s.state.stale_rooms(None, 1);
-    assert_eq!(cursor, Some((test_ns(), test_room("left"))), "a scan of one room continues there");
+    assert_eq!(cursor, Some((test_ns(), test_room("abandoned"))), "a scan of one room continues there");
+
     assert!(matches!(s.apply_for_reply(Command::Sweep(stale)), Reply::Done));
-    assert_eq!(s.state.room(&test_ns(), &test_room("left")), None, "an empty room without history is deleted");
-    assert_eq!(s.state.membership_spans(&test_ns(), &test_user("me"), &test_room("left")), None);
+    assert_eq!(s.state.room(&test_ns(), &test_room("abandoned")), None, "an empty room without history is deleted");
+    assert_eq!(s.state.membership_spans(&test_ns(), &test_user("alice"), &test_room("abandoned")), None);
     let quiet = s.state.room(&test_ns(), &test_room("quiet")).expect("it has a member");
     assert_eq!((quiet.members, quiet.entries, quiet.bytes), (1, 0, 0));
     assert_eq!(s.state.stale_rooms(None, 100), (vec![], None));
+}
 
-    // The room "entered" never has a member, only this session.
-    s.enter(&tab, "entered");
-    let received = s.publish(&tab, "entered", "hello?").position;
-    s.stamp += 10_001;
-    // The state's clock advances only with a command.
-    s.enter(&tab, "clock");
+#[test]
+fn a_replay_that_lacks_a_swept_message_is_refused_even_once_its_room_exists_again() {
+    let AgedRooms { mut s, alice, before_last_words } = aged_rooms();
     s.apply(Command::Sweep(s.stale_rooms()));
-    s.exit(&tab, "entered");
-    assert_eq!(
-        s.state.room(&test_ns(), &test_room("entered")),
-        None,
-        "a swept room is deleted when its last session exits"
-    );
-    assert_eq!(s.replay_session("t", Position(received.0 - 1)), Err(ReplayRefusalReason::Trimmed));
-    assert_eq!(s.replay_session("t", received).unwrap(), [""; 0]);
-    assert_eq!(s.replay_session("t", before_last_words), Err(ReplayRefusalReason::Trimmed));
-    let again = s.join(&me, "left").position;
-    assert_eq!(
-        s.replay_session("t", before_last_words),
-        Err(ReplayRefusalReason::Trimmed),
-        "even once the room exists again"
-    );
-    s.publish(&me, "left", "new");
-    assert_eq!(s.replay_session("m", again).unwrap(), ["left:new"]);
-    assert_eq!(s.history_texts("left"), ["+me", "new"]);
+    assert_eq!(s.replay_session("tab", before_last_words), Err(ReplayRefusalReason::Trimmed));
+
+    let rejoined = s.join(&alice, "abandoned").position;
+    assert_eq!(s.replay_session("tab", before_last_words), Err(ReplayRefusalReason::Trimmed));
+    s.publish(&alice, "abandoned", "new");
+    assert_eq!(s.replay_session("alice", rejoined).unwrap(), ["abandoned:new"], "a later offset lacks nothing");
+    assert_eq!(s.history_texts("abandoned"), ["+alice", "new"]);
+}
+
+#[test]
+fn a_swept_room_without_members_is_deleted_when_its_last_session_exits() {
+    let mut s = StateTestDriver::with_limits(|limits| limits.history_ttl_ms = SHORT_TTL_MS);
+    let tab = s.open_session("tab", "alice");
+    let before_message = s.enter(&tab, "r").position;
+    let message = s.publish(&tab, "r", "hello?").position;
+    s.stamp += SHORT_TTL_MS + 1;
+    // The state's clock advances only with a batch.
+    s.apply_all(Vec::new());
+    s.apply(Command::Sweep(s.stale_rooms()));
+    s.exit(&tab, "r");
+
+    assert_eq!(s.state.room(&test_ns(), &test_room("r")), None);
+    assert_eq!(s.replay_session("tab", before_message), Err(ReplayRefusalReason::Trimmed));
+    assert!(s.replay_session("tab", message).unwrap().is_empty(), "a client that has the message lacks nothing");
 }
 
 #[test]
@@ -64,7 +82,7 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
     let mut s = StateTestDriver::with_limits(|limits| {
         limits.history_size = 4;
         limits.history_bytes = 4 * ENTRY_OVERHEAD_BYTES + 100;
-        limits.history_ttl_ms = 10_000;
+        limits.history_ttl_ms = SHORT_TTL_MS;
     });
     let me = s.open_session("m", "me");
     s.join(&me, "r");
@@ -76,11 +94,11 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
     s.publish(&me, "r", &"y".repeat(90));
     assert_eq!(s.history_texts("r").len(), 2, "trimmed by bytes");
     s.publish(&me, "r", &"z".repeat(1000));
-    assert_eq!(s.history_texts("r"), ["z".repeat(1000)], "the sender was just notified that it is stored");
+    assert_eq!(s.history_texts("r"), ["z".repeat(1000)], "too large, but its sender was just told that it is stored");
     s.publish(&me, "r", "6");
-    s.stamp += 10_000;
+    s.stamp += SHORT_TTL_MS;
     s.publish(&me, "r", "7");
-    assert_eq!(s.history_texts("r"), ["6", "7"]);
+    assert_eq!(s.history_texts("r"), ["6", "7"], "a message stays until it is older than the TTL");
     s.stamp += 1;
     s.publish(&me, "r", "8");
     assert_eq!(s.history_texts("r"), ["7", "8"], "trimmed by age");
@@ -91,8 +109,27 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
     assert!(newer.len() == 2 && !has_more, "everything after the last trimmed entry is there");
 }
 
-/// The wall clocks are wrong for a while, then correct again. A *shift* is the time of day's offset from the state's
-/// clock.
+impl StateTestDriver {
+    /// Sets the *shift*: the time of day's offset from the state's clock.
+    fn set_clock_shift(&mut self, ms: i64) {
+        self.apply(Command::Shift { seen: self.state.shifts().last().since, ms });
+        self.stamp += 1;
+    }
+
+    /// Returns the shift with which the message was stamped.
+    fn publish_an_hour_later(&mut self, by: &SessionEpoch, text: &str) -> i64 {
+        self.stamp += HOUR_MS;
+        self.publish(by, "lobby", text).at as i64 - self.stamp as i64
+    }
+
+    fn sweep_and_list_messages(&mut self, stamp: u64) -> Vec<String> {
+        self.stamp = stamp;
+        self.apply(Command::Sweep(vec![(test_ns(), test_room("lobby"))]));
+        self.history_texts("lobby").into_iter().filter(|text| text != "+alice").collect()
+    }
+}
+
+/// The wall clocks are wrong by 30 days for a while, then correct again.
 #[test]
 fn a_shift_of_the_time_of_day_deletes_nothing_early() {
     const HISTORY_TTL_MS: u64 = 7 * DAY_MS;
@@ -101,35 +138,20 @@ fn a_shift_of_the_time_of_day_deletes_nothing_early() {
         s.apply(Command::SetLevel(level::CLOCK_SHIFTS));
         let alice = s.open_session("a", "alice");
         s.join(&alice, "lobby");
-        let shift = |s: &mut StateTestDriver, ms| {
-            s.apply(Command::Shift { seen: s.state.shifts().last().since, ms });
-            s.stamp += 1;
-        };
-        let publish_and_get_shift = |s: &mut StateTestDriver, text: &str| {
-            s.stamp += HOUR_MS;
-            s.publish(&alice, "lobby", text).at as i64 - s.stamp as i64
-        };
-        assert_eq!(publish_and_get_shift(&mut s, "before"), 0);
-        shift(&mut s, wrong_by_ms);
-        assert_eq!(publish_and_get_shift(&mut s, "meanwhile"), wrong_by_ms);
-        let meanwhile_stamp = s.stamp;
-        shift(&mut s, 0);
-        assert_eq!(publish_and_get_shift(&mut s, "after"), 0);
-        let after_stamp = s.stamp;
-        let sweep = |s: &mut StateTestDriver, stamp| {
-            s.stamp = stamp;
-            s.apply(Command::Sweep(vec![(test_ns(), test_room("lobby"))]));
-            s.history_texts("lobby").into_iter().filter(|text| text != "+alice").collect::<Vec<_>>()
-        };
-        assert_eq!(
-            sweep(&mut s, meanwhile_stamp + HISTORY_TTL_MS - 2 * HOUR_MS),
-            ["before", "meanwhile", "after"],
-            "{wrong_by_ms}"
-        );
+        assert_eq!(s.publish_an_hour_later(&alice, "before"), 0);
+        let first_expiry = s.stamp + HISTORY_TTL_MS;
+        s.set_clock_shift(wrong_by_ms);
+        assert_eq!(s.publish_an_hour_later(&alice, "meanwhile"), wrong_by_ms);
+        s.set_clock_shift(0);
+        assert_eq!(s.publish_an_hour_later(&alice, "after"), 0);
+        let last_expiry = s.stamp + HISTORY_TTL_MS;
+
+        let kept = s.sweep_and_list_messages(first_expiry - HOUR_MS);
+        assert_eq!(kept, ["before", "meanwhile", "after"], "{wrong_by_ms}");
         // A message stamped with a future time stays longer, as do those after it, but not forever.
-        let left: &[&str] = if wrong_by_ms > 0 { &["meanwhile", "after"] } else { &[] };
-        assert_eq!(sweep(&mut s, after_stamp + HISTORY_TTL_MS + HOUR_MS), left, "{wrong_by_ms}");
-        assert!(sweep(&mut s, after_stamp + HISTORY_TTL_MS + 31 * DAY_MS).is_empty(), "{wrong_by_ms}");
+        let overdue: &[&str] = if wrong_by_ms > 0 { &["meanwhile", "after"] } else { &[] };
+        assert_eq!(s.sweep_and_list_messages(last_expiry + HOUR_MS), overdue, "{wrong_by_ms}");
+        assert!(s.sweep_and_list_messages(last_expiry + 31 * DAY_MS).is_empty(), "{wrong_by_ms}");
     }
 }
 

@@ -73,12 +73,13 @@ fn every_interleaving_of_two_proposing_nodes_stores_each_broadcast_once() {
     for interleaving in (0..64_u64).filter(|bits| bits.count_ones() == 3) {
         let mut s = StateTestDriver::at_newest_level(|_| {});
         s.apply_operation(1, open_on_node(3));
-        let mut sequences = [1, 1];
-        for node in (0..6).map(|step| (interleaving >> step) & 1) {
-            s.proposer = node + 1;
-            sequences[node as usize] += 1;
+        let mut last_sequence_by_node = [1, 1];
+        for node_index in (0..6).map(|step| (interleaving >> step) & 1) {
+            s.proposer = node_index + 1;
+            let sequence = &mut last_sequence_by_node[node_index as usize];
+            *sequence += 1;
             let confirmed = 1;
-            s.worker_broadcast(WORKER, sequences[node as usize], confirmed);
+            s.worker_broadcast(WORKER, *sequence, confirmed);
         }
         let session = s.state.session(&test_sid("ada")).unwrap();
         let replay = s.state.replay(&session, Position(0), s.state.position(), LARGE_REPLAY_LIMIT).unwrap();

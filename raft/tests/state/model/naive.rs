@@ -58,8 +58,8 @@ impl ModelRange {
 }
 
 pub struct ModelLeave {
-    user: u64,
-    room: u64,
+    user: UserNumber,
+    room: RoomNumber,
     position: u64,
 }
 
@@ -156,8 +156,7 @@ pub struct NaiveModel {
     pub present: BTreeMap<UserNumber, u64>,
     pub log: Vec<ModelRoomEntry>,
     lists: BTreeMap<RoomNumber, ModelRoomEntryLists>,
-    /// Position where `MEMBER_EVENTS` was reached.
-    pub split_since: u64,
+    pub member_events_apart_since: u64,
     pub leaves: Vec<ModelLeave>,
     /// Remembered `mid`s, in arrival order.
     pub mids: Vec<ModelSentMid>,
@@ -187,13 +186,13 @@ impl NaiveModel {
     /// Raises the level. Reaching `MEMBER_EVENTS` moves each room's joins and leaves out of its history.
     pub fn set_level(&mut self, level: u16) {
         if level >= level::MEMBER_EVENTS && !self.keeps_member_events_apart() {
-            self.split_since = self.position;
-            let events: BTreeSet<u64> =
+            self.member_events_apart_since = self.position;
+            let event_positions: BTreeSet<u64> =
                 self.log.iter().filter(|entry| !entry.is_message).map(|entry| entry.position).collect();
-            for ModelRoomEntryLists { history, events: apart } in self.lists.values_mut() {
-                let is_event = |position: &u64| events.contains(position);
-                apart.kept = history.kept.iter().copied().filter(is_event).collect();
-                apart.floor = history.floor;
+            let is_event = |position: &u64| event_positions.contains(position);
+            for ModelRoomEntryLists { history, events } in self.lists.values_mut() {
+                events.kept = history.kept.iter().copied().filter(is_event).collect();
+                events.floor = history.floor;
                 history.kept.retain(|position| !is_event(position));
             }
         }
@@ -221,22 +220,19 @@ impl NaiveModel {
         self.sessions.get_mut(&by.sid).filter(|session| session.generation == by.generation)
     }
 
-    /// A *takeover* resumes an attached session. Returns true if there were too many, and otherwise records this one.
-    pub fn refuse_takeover(&mut self, by: &ModelEpoch) -> bool {
-        let Some(session) = self.session_mut(by).cloned() else { return false };
-        if !self.is_attached(&session) {
-            return false;
-        }
+    /// Records a *takeover*, a resume of an attached session. Returns false instead if there were too many recently.
+    fn try_record_takeover(&mut self, by: &ModelEpoch) -> bool {
         let now = self.clock;
         let (max, window_ms) = if self.level >= level::MORE_TAKEOVERS { (10, 20_000) } else { (3, 10_000) };
-        let mut takeovers = session.takeover_times;
+        let session = self.session_mut(by).unwrap();
+        let mut takeovers = session.takeover_times.clone();
         takeovers.retain(|at| now.saturating_sub(*at) < window_ms);
         if takeovers.len() >= max {
-            return true;
+            return false;
         }
         takeovers.push(now);
-        self.session_mut(by).unwrap().takeover_times = takeovers;
-        false
+        session.takeover_times = takeovers;
+        true
     }
 
     pub fn is_mid_expired(&self, mid: &ModelSentMid) -> bool {
@@ -412,7 +408,8 @@ impl NaiveModel {
                 self.present.insert(user, position);
             }
             ModelCommand::Resume(by) => {
-                if self.refuse_takeover(&by) {
+                let is_takeover = self.session_mut(&by).cloned().is_some_and(|session| self.is_attached(&session));
+                if is_takeover && !self.try_record_takeover(&by) {
                     return false;
                 }
                 let Some(session) = self.session_mut(&by) else { return false };
