@@ -64,7 +64,7 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
         fleet.start_all_loads().await;
         fleet.wait_for_acks(20).await;
         let leader = fleet.leader().await;
-        // Pick the leader or a follower at random. A vote needs a follower, which saves one when it takes over.
+        // Pick the leader or a follower at random. Only a follower can be made to save a vote, by letting it take over.
         let is_vote = point.starts_with("vote");
         let fails_leader = random.below(2) == 0 && !is_vote;
         let victim = if fails_leader { leader } else { (leader + 1) % 3 };
@@ -236,8 +236,8 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
         assert_exited_with_reason(&mut fleet, 0, ENOSPC_TEXT).await;
         fleet.wait_for_acks(50).await;
 
-        // The node starts on the disk space that it keeps in reserve, or reports why it cannot. It continues once there
-        // is free space, unless it used up the reserve first and exited as above.
+        // Restart the node on the full disk, and only then free space. It may fail to start, or start on its reserve of
+        // disk space and use that up too soon. In both cases it must report the full disk, and start at the next try.
         let started = fleet.start_node(0).await;
         std::fs::remove_file(&ballast).unwrap();
         disk.resize("128m");

@@ -15,6 +15,7 @@ use crate::{
 const SIGABRT: i32 = 6;
 /// Small enough to get a snapshot about every two seconds.
 const ENTRIES_PER_SNAPSHOT: u64 = 50;
+/// How many passes through a failpoint a crash may wait for, by how often a node under load reaches that point.
 const FREQUENT_POINT_PASSES_MAX: u64 = 40;
 const RARE_POINT_PASSES_MAX: u64 = 1;
 

@@ -114,7 +114,7 @@ impl Links {
         self.set(b, a, mode);
     }
 
-    /// Sets the mode of all links of one node.
+    /// Sets all links of one node.
     pub fn set_all_of(&self, i: usize, mode: LinkMode) {
         (0..self.addrs.len()).filter(|other| *other != i).for_each(|other| self.set_both(i, other, mode));
     }

@@ -109,7 +109,7 @@ impl FleetWithLaggingNode {
         }
     }
 
-    /// Lists a node's snapshot files, complete or not.
+    /// Includes incomplete files.
     fn snapshot_files(&self, i: usize) -> Vec<PathBuf> {
         list_files(&self.fleet.data_dirs[i].join("snapshots"))
     }

@@ -225,7 +225,8 @@ impl ProcessFleet {
         }
     }
 
-    /// Waits until every running node accepts writes in a newer incarnation than before. Returns how long that took.
+    /// Waits until every running node accepts writes, and returns how long that took. Also checks that each process has
+    /// a higher incarnation than its predecessor.
     pub async fn wait_started(&mut self) -> Duration {
         let began = Instant::now();
         for i in self.running_indexes() {

@@ -54,7 +54,6 @@ impl Drop for Mount {
     }
 }
 
-/// A file system in an image file.
 pub struct DiskImage {
     pub mount: Mount,
     file: PathBuf,

@@ -26,7 +26,6 @@ pub struct DiskStateFixture {
     pub state: State,
     /// Each checkpoint freezes one overlay. This counts those that have since been dropped from memory.
     discarded_overlays: u64,
-    /// All applied batches, with their outcomes.
     log: Vec<(Batch, BatchOutcome)>,
     applied_batches: usize,
     timeouts: SledTimeouts,
@@ -128,7 +127,6 @@ impl DiskStateFixture {
         self.checkpoints().retire(old_kv);
     }
 
-    /// Stops cleanly and starts again.
     pub fn restart(&mut self) {
         self.begin_checkpoint();
         self.reopen();

@@ -143,6 +143,7 @@ impl ModelComparisonRun {
             17..20 => ModelCommand::Leave(by, room),
             20..23 => ModelCommand::Enter(by, room),
             23..25 => ModelCommand::Exit(by, room),
+            // Rare commands share one number. If no guard holds, the number falls through to `Publish`.
             25 if self.rng.below(8) == 0 => ModelCommand::Level(1 + self.rng.below(4) as u16),
             25 if self.rng.below(3) == 0 => ModelCommand::Down(1 + self.rng.below(NODE_COUNT)),
             25 if self.model.level >= level::CLOCK_SHIFTS => {
@@ -389,7 +390,7 @@ impl ModelComparisonRun {
         }
     }
 
-    /// A *floor* is the position of the last trimmed entry of a list.
+    /// A replay must have every due message. It may lack a room's joins and leaves, but only if some may be missing.
     fn assert_replay_is_complete(&self, sid: u64, offset: u64, replay: Replay) {
         let model = &self.model;
         let session = &model.sessions[&sid];
@@ -418,6 +419,7 @@ impl ModelComparisonRun {
         assert_eq!(summarize_entries(&entries), expected, "{sid} from {offset}");
     }
 
+    /// A replay may be refused only if a due entry is gone, or if the state can no longer tell which entries are due.
     fn assert_refusal_has_a_reason(&self, sid: u64, offset: u64) {
         let model = &self.model;
         let session = &model.sessions[&sid];

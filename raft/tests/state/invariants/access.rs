@@ -277,7 +277,7 @@ fn replay_finds_a_change_of_presence_among_any_number_of_others() {
 fn replay_names_the_rooms_whose_members_are_too_many_to_read() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let users: Vec<SessionEpoch> = (0..100).map(|n| s.open_session(&n.to_string(), &n.to_string())).collect();
-    // A replay reads 10,000 member rows, which covers all of these rooms but the last.
+    // A replay reads at most 10,000 member rows. With 100 members each, that covers all these 101 rooms but the last.
     for room in 100..=200 {
         for by in &users {
             s.join(by, &room.to_string());

@@ -39,6 +39,7 @@ fn imported_messages_are_neither_unread_nor_replayed() {
 fn overlapping_imports_in_any_order_add_each_message_once() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let mut imported_times = std::collections::BTreeSet::new();
+    // Each stride visits 400 of the same 997 times, in another order. The modulus is prime, so none is visited twice.
     let prime = 997;
     let backwards = prime - 1;
     for stride in [1, backwards, 37, 500, 211, 37, 1] {

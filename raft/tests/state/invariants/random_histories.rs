@@ -126,6 +126,7 @@ impl RandomHistoryRun {
 
     /// Checks that a client's cache holds exactly the room's kept messages, or just the newest if `may_lack_older`.
     fn assert_client_cache(&self, room: &Room, cached: &BTreeMap<Position, String>, may_lack_older: bool) {
+        // A cache may still hold messages that the room has trimmed, or that belonged to a deleted room.
         let last_trimmed = self.driver.state.room(&test_ns(), room).map_or(Position(u64::MAX), |record| record.floor);
         let mut expected = self.kept_messages(room);
         if may_lack_older {
@@ -186,6 +187,7 @@ struct CheckCounts {
 fn run_random_history(seed: u64, checks: &mut CheckCounts) {
     let driver = StateTestDriver::at_newest_level(|limits| limits.history_size = 6);
     let rng = ModelTestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    // This gives `apply_random_command` an id to pick before any message exists.
     let missing_message = (test_room("r"), Position(1));
     let mut run = RandomHistoryRun { driver, rng, sessions: Vec::new(), message_ids: vec![missing_message] };
     run.sessions = (0..USER_NAMES.len()).map(|nth| run.open_session(nth)).collect();

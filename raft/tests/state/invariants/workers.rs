@@ -88,7 +88,8 @@ fn every_interleaving_of_two_proposing_nodes_stores_each_broadcast_once() {
     }
 }
 
-/// A record expires after a day, when a new worker with a lower id comes across it.
+/// The record of a worker's last sequence number expires after a day, when a new worker with a lower id comes across
+/// it. The worker's `confirmed` number then takes its place.
 #[test]
 fn worker_continues_after_its_record_has_expired() {
     let mut s = StateTestDriver::at_newest_level(|_| {});

@@ -113,7 +113,7 @@ pub struct ModelRoomEntry {
     pub members: BTreeSet<u64>,
 }
 
-/// Positions of a room's kept entries, and of the last trimmed one.
+/// Positions of a list's kept entries, and its *floor*: the position of the last trimmed one.
 #[derive(Clone, Default)]
 struct ModelKeptPositions {
     kept: VecDeque<u64>,
@@ -216,6 +216,7 @@ impl NaiveModel {
         self.members.iter().filter(|(r, _)| *r == room).count() as u64
     }
 
+    /// Returns `None` if the session is gone or has another generation.
     pub fn session_mut(&mut self, by: &ModelEpoch) -> Option<&mut ModelSession> {
         self.sessions.get_mut(&by.sid).filter(|session| session.generation == by.generation)
     }
@@ -268,6 +269,7 @@ impl NaiveModel {
         let Some(session) = self.session_mut(&by).cloned() else { return false };
         let sent = self.mids.iter().find(|sent| sent.user == session.user && Some(sent.mid) == mid);
         if let Some(sent) = sent.filter(|sent| !self.is_mid_expired(sent)) {
+            // All texts are equal, so only another room makes this a different message, which may not reuse the `mid`.
             return sent.room == room;
         }
         if !self.session_rooms(&session).contains(&room) {
@@ -330,12 +332,10 @@ impl NaiveModel {
         lists.is_some_and(|lists| lists.history.kept.contains(&position) || lists.events.kept.contains(&position))
     }
 
-    /// Last entry of a room's history that was trimmed.
     pub fn history_floor(&self, room: u64) -> u64 {
         self.lists.get(&room).map_or(0, |lists| lists.history.floor)
     }
 
-    /// Last join or leave of a room that was trimmed.
     pub fn member_events_floor(&self, room: u64) -> u64 {
         self.lists.get(&room).map_or(0, |lists| lists.events.floor)
     }
@@ -453,6 +453,7 @@ impl NaiveModel {
                 let exited = also_exits && session.exit_if_entered(room, position);
                 let user = session.user;
                 if !self.members.contains(&(room, user)) {
+                    // A non-member's leave is refused, unless it has worked as an exit.
                     return exited;
                 }
                 self.leave(room, user);
