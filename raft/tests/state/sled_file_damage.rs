@@ -21,6 +21,10 @@ use tempfile::TempDir;
 use crate::{disk_state_fixture::DiskStateFixture, temp_directory, test_size::test_size};
 
 const ROOM_COUNT: u8 = 8;
+const ZEROED_BLOCK_BYTES: u64 = 64;
+const STATE_DIRECTORY_VAR: &str = "MOIM_TEST_DIRECTORY";
+/// A child writes the state's checksum to this file only if its start succeeds.
+const CHECKSUM_FILE: &str = "sum";
 
 fn test_ns() -> Namespace {
     Namespace::new("/").unwrap()
@@ -42,12 +46,15 @@ fn join_room_command(user: u8, room: u8) -> Command {
 
 /// Batches that write a few thousand pairs, and the resulting state.
 fn sample_batches() -> (Vec<(Batch, BatchOutcome)>, State) {
-    let mut commands = vec![vec![Command::Started(NodeInfo::default())], vec![Command::SetLimits(Limits::default())]];
+    let mut commands_by_batch =
+        vec![vec![Command::Started(NodeInfo::default())], vec![Command::SetLimits(Limits::default())]];
     let users = test_size(48, 120);
-    commands.push((0..users).map(open_session_command).collect());
-    commands.extend((0..ROOM_COUNT).map(|room| (0..users).map(|user| join_room_command(user, room)).collect()));
+    commands_by_batch.push((0..users).map(open_session_command).collect());
+    for room in 0..ROOM_COUNT {
+        commands_by_batch.push((0..users).map(|user| join_room_command(user, room)).collect());
+    }
     let mut state = State::default();
-    let batches = (1..).zip(commands).map(|(sequence, commands)| {
+    let batches = (1..).zip(commands_by_batch).map(|(sequence, commands)| {
         let batch = Batch { node: 1, incarnation: 1, sequence, stamp: sequence, commands };
         let outcome = state.apply(&batch);
         (batch, outcome)
@@ -55,7 +62,7 @@ fn sample_batches() -> (Vec<(Batch, BatchOutcome)>, State) {
     (batches.collect(), state)
 }
 
-fn expected_sum() -> String {
+fn expected_checksum() -> String {
     let (_, state) = sample_batches();
     format!("{:?}", state.kv().sum())
 }
@@ -65,11 +72,13 @@ fn directory_with_checkpoints() -> TempDir {
     let dir = temp_directory::temp_dir();
     let mut disk = DiskStateFixture::open(dir.path(), Vec::new(), SledTimeouts::default());
     let (batches, _) = sample_batches();
+    let snapshot_after_batches = [5, 7];
     for (nth, (batch, outcome)) in batches.iter().enumerate() {
         disk.apply(batch, outcome);
-        match nth {
-            5 | 7 => _ = disk.write_snapshot(),
-            _ => disk.begin_checkpoint(),
+        if snapshot_after_batches.contains(&nth) {
+            disk.write_snapshot();
+        } else {
+            disk.begin_checkpoint();
         }
     }
     dir
@@ -106,7 +115,7 @@ impl FileDamage {
         let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
         let length = file.metadata().unwrap().len();
         match self {
-            Self::Deleted => {}
+            Self::Deleted => unreachable!("handled above"),
             Self::Emptied => file.set_len(0).unwrap(),
             Self::Halved => file.set_len(length / 2).unwrap(),
             Self::BitFlipped { at_eighth } => {
@@ -118,7 +127,7 @@ impl FileDamage {
             }
             Self::BlockZeroed { at_eighth } => {
                 let at = length * at_eighth / 8;
-                file.write_all_at(&vec![0; 64.min(length - at) as usize], at).unwrap();
+                file.write_all_at(&vec![0; ZEROED_BLOCK_BYTES.min(length - at) as usize], at).unwrap();
             }
         }
     }
@@ -132,9 +141,6 @@ fn list_files_recursively(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-const STATE_DIRECTORY_VAR: &str = "MOIM_TEST_DIRECTORY";
-
-/// Runs one start as a child process. Writes the state's checksum to the file `sum` if all of it is intact.
 #[test]
 #[ignore = "a child of other tests"]
 fn one_start() {
@@ -150,13 +156,19 @@ fn one_start() {
         }
     });
     match started {
-        Ok(Ok(sum)) => fs::write(dir.join("sum"), sum).unwrap(),
+        Ok(Ok(checksum)) => fs::write(dir.join(CHECKSUM_FILE), checksum).unwrap(),
         failed => eprintln!("{failed:?}"),
     }
 }
 
-/// Starts up to twice, until a start succeeds. Returns the number of starts and the state's checksum.
-fn start_until_recovered(dir: &Path) -> (usize, String) {
+#[derive(Debug, PartialEq)]
+struct Recovery {
+    starts_needed: usize,
+    checksum: String,
+}
+
+/// Panics if the second start fails too.
+fn start_until_recovered(dir: &Path) -> Recovery {
     let mut errors = Vec::new();
     for nth in 1..=2 {
         let mut start = process::Command::new(std::env::current_exe().unwrap());
@@ -165,8 +177,8 @@ fn start_until_recovered(dir: &Path) -> (usize, String) {
             .env(STATE_DIRECTORY_VAR, dir);
         let output = start.output().unwrap();
         errors.push(format!("start {nth}, {}: {}", output.status, String::from_utf8_lossy(&output.stderr)));
-        if let Ok(sum) = fs::read_to_string(dir.join("sum")) {
-            return (nth, sum);
+        if let Ok(checksum) = fs::read_to_string(dir.join(CHECKSUM_FILE)) {
+            return Recovery { starts_needed: nth, checksum };
         }
     }
     panic!("the second start still finds damage\n{}", errors.join("\n"));
@@ -183,35 +195,42 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
+fn possible_damages(file: &Path) -> &'static [FileDamage] {
+    let is_empty = fs::metadata(file).unwrap().len() == 0;
+    if is_empty { &[FileDamage::Deleted] } else { &FileDamage::ALL }
+}
+
+fn assert_no_leftover_checkpoints(state_dir: &Path) {
+    let names = fs::read_dir(state_dir).unwrap().map(|entry| entry.unwrap().file_name());
+    let size_file = "size";
+    let entries = names.filter(|name| name != size_file).count();
+    assert!(entries <= 3, "only the current checkpoint, the file that names it, and the damaged one may remain");
+}
+
 #[test]
 fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
     let intact = directory_with_checkpoints();
-    let sum = expected_sum();
-    let state = intact.path().join("state");
-    let mut damages = 0;
+    let expected = expected_checksum();
+    let mut cases = 0;
     let mut starts = 0;
-    for file in list_files_recursively(&state) {
-        // Most of sled's files are empty, so deleting them is the only possible damage.
-        let empty = fs::metadata(&file).unwrap().len() == 0;
-        let file = file.strip_prefix(&state).unwrap();
-        let possible: &[FileDamage] = if empty { &[FileDamage::Deleted] } else { &FileDamage::ALL };
-        for damage in possible {
-            let dir = temp_directory::temp_dir();
-            copy_dir(intact.path(), dir.path());
-            damage.inflict(&dir.path().join("state").join(file));
-            let (starts_needed, recovered_sum) = start_until_recovered(dir.path());
+    for intact_file in list_files_recursively(&intact.path().join("state")) {
+        let file = intact_file.strip_prefix(intact.path()).unwrap();
+        for damage in possible_damages(&intact_file) {
+            let copy = temp_directory::temp_dir();
+            copy_dir(intact.path(), copy.path());
+            damage.inflict(&copy.path().join(file));
+
+            let Recovery { starts_needed, checksum } = start_until_recovered(copy.path());
             println!("{damage:?} {}: {starts_needed}", file.display());
-            assert_eq!(recovered_sum, sum, "{damage:?} {}", file.display());
-            let names = fs::read_dir(dir.path().join("state")).unwrap().map(|entry| entry.unwrap().file_name());
-            let size_file = "size";
-            let left = names.filter(|name| name != size_file).count();
-            assert!(left <= 3, "the present checkpoint, the file that names it, and the damaged one");
-            damages += 1;
+            assert_eq!(checksum, expected, "{damage:?} {}", file.display());
+            assert_no_leftover_checkpoints(&copy.path().join("state"));
+            cases += 1;
             starts += starts_needed;
         }
     }
-    println!("{damages} times damaged, {starts} starts");
-    assert!(damages > 40 && starts > damages, "some damage must be found by reading rather than on opening");
+    println!("{cases} times damaged, {starts} starts");
+    assert!(cases > 40, "too few cases to cover sled's files");
+    assert!(starts > cases, "some damage must be found by reading rather than on opening, which costs a second start");
 }
 
 /// A sled slot with a valid checksum and an empty leaf, whose low key matches no other leaf.
@@ -244,14 +263,14 @@ fn a_start_that_hangs_in_its_first_read_ends_and_the_next_one_recovers() {
         let slots = fs::metadata(&file).unwrap().len() as usize / slot_bytes;
         fs::write(file, Vec::from_iter((0..slots).flat_map(|_| slot_with_unrelated_leaf(slot_bytes)))).unwrap();
     }
-    assert_eq!(start_until_recovered(dir.path()), (2, expected_sum()));
+    assert_eq!(start_until_recovered(dir.path()), Recovery { starts_needed: 2, checksum: expected_checksum() });
 }
 
 #[test]
 fn a_missing_checkpoint_is_rebuilt_and_a_damaged_snapshot_is_skipped() {
-    let intact = directory_with_checkpoints();
-    fs::remove_dir_all(intact.path().join("state")).unwrap();
-    let newest_snapshot = list_files_recursively(&intact.path().join("snapshots")).pop().unwrap();
+    let dir = directory_with_checkpoints();
+    fs::remove_dir_all(dir.path().join("state")).unwrap();
+    let newest_snapshot = list_files_recursively(&dir.path().join("snapshots")).pop().unwrap();
     FileDamage::BitFlipped { at_eighth: 7 }.inflict(&newest_snapshot);
-    assert_eq!(start_until_recovered(intact.path()), (1, expected_sum()));
+    assert_eq!(start_until_recovered(dir.path()), Recovery { starts_needed: 1, checksum: expected_checksum() });
 }

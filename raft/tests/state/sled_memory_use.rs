@@ -14,7 +14,7 @@ const STATE_BYTES: u64 = 512 * MIB;
 const PAGE_ROWS: u64 = 128;
 const STEP_VAR: &str = "MOIM_TEST_SLED_STEP";
 
-fn key_of(n: u64) -> Vec<u8> {
+fn row_key(n: u64) -> Vec<u8> {
     [&[table::HISTORY][..], &n.to_be_bytes()].concat()
 }
 
@@ -29,9 +29,11 @@ fn one_step() {
     let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) = open_checkpoints(Path::new("."));
     match step {
         "write" => {
+            let checkpoint_bytes = 8 * MIB;
             for n in 0..rows {
-                kv.put_new(key_of(n).into(), value.clone().into());
-                if kv.changed_bytes() as u64 >= 8 * MIB || n == rows - 1 {
+                kv.put_new(row_key(n).into(), value.clone().into());
+                let is_last_row = n == rows - 1;
+                if kv.changed_bytes() as u64 >= checkpoint_bytes || is_last_row {
                     checkpoints.checkpoint(kv.freeze(), checkpoint_point(&kv, n));
                     block_on(checkpoints.wait_idle()).unwrap();
                     kv.pop_frozen_overlay();
@@ -44,8 +46,8 @@ fn one_step() {
             checkpoints.close();
             for page in 0..rows / PAGE_ROWS {
                 let scan = match page % 2 {
-                    0 => kv.scan_from(&[table::HISTORY], Bound::Included(&key_of(page * PAGE_ROWS))),
-                    _ => kv.scan_back(&[table::HISTORY], &key_of((page + 1) * PAGE_ROWS)),
+                    0 => kv.scan_from(&[table::HISTORY], Bound::Included(&row_key(page * PAGE_ROWS))),
+                    _ => kv.scan_back(&[table::HISTORY], &row_key((page + 1) * PAGE_ROWS)),
                 };
                 assert_eq!(scan.take(PAGE_ROWS as usize).count() as u64, PAGE_ROWS);
             }
@@ -56,7 +58,7 @@ fn one_step() {
     let peak_resident_field = "VmHWM";
     let peak = process_memory_bytes(peak_resident_field);
     println!("{step} of {value_bytes}: {} MiB", peak / MIB);
-    assert!(peak < STATE_BYTES * 3 / 4);
+    assert!(peak < STATE_BYTES * 3 / 4, "the peak must stay well below the size of the state");
 }
 
 fn run_steps(steps: [&str; 2]) {

@@ -30,9 +30,8 @@ impl ModelledState {
         Self { checkpoints, kv: loaded.kv, model }
     }
 
-    /// Deletes every fifth of `count` keys from all over the key space, gives the others 16 KiB, and writes a
-    /// checkpoint.
-    async fn change_keys(&mut self, round: u32, count: u32) {
+    /// Makes the next `count` changes, and writes a checkpoint. Every fifth deletes its key, and the others put 16 KiB.
+    async fn change_keys_and_checkpoint(&mut self, round: u32, count: u32) {
         for n in round * count..(round + 1) * count {
             let key = [&[table::HISTORY][..], &(n * KEY_STRIDE % KEYS).to_be_bytes()].concat();
             if n % 5 == 0 {
@@ -51,16 +50,15 @@ impl ModelledState {
         self.kv.pop_frozen_overlay();
     }
 
-    fn check(&self) {
+    fn assert_matches_model(&self) {
         assert!(self.kv.iter().map(|(key, value)| (key.to_vec(), value.to_vec())).eq(self.model.clone()));
     }
 
-    /// Checks that sled has moved on from its first directory, `state/1`, and that a restart finds the same pairs.
-    fn check_after_restart(self, dir: &Path) {
+    fn assert_switched_directory_and_survives_restart(self, dir: &Path) {
         drop((self.checkpoints, self.kv));
-        assert!(!dir.join("state/1").exists());
+        assert!(!dir.join("state/1").exists(), "sled must have moved on from its first directory");
         assert_eq!(fs::read_dir(dir.join("state")).unwrap().count(), 3, "CURRENT, size and one directory");
-        Self::open(dir, self.model).check();
+        Self::open(dir, self.model).assert_matches_model();
     }
 }
 
@@ -69,23 +67,24 @@ async fn sled_is_reopened_after_many_changes_and_keeps_its_pairs() {
     let dir = temp_directory::temp_dir();
     let mut state = ModelledState::open(dir.path(), BTreeMap::new());
     for round in 0..9 {
-        state.change_keys(round, 1900).await;
-        state.check();
+        state.change_keys_and_checkpoint(round, 1900).await;
+        state.assert_matches_model();
     }
-    state.check_after_restart(dir.path());
+    state.assert_switched_directory_and_survives_restart(dir.path());
 }
 
 #[tokio::test]
 async fn a_rewrite_has_the_changes_that_were_made_meanwhile() {
     let dir = temp_directory::temp_dir();
     let mut state = ModelledState::open(dir.path(), BTreeMap::new());
-    state.change_keys(0, KEYS).await;
-    let rewritten = state.checkpoints.rewrite();
-    let few = 7;
-    for round in 500..512 {
-        state.change_keys(round, few).await;
+    state.change_keys_and_checkpoint(0, KEYS).await;
+    let rewrite = state.checkpoints.rewrite();
+    let rounds_with_new_values = 500..512;
+    let changes_per_round = 7;
+    for round in rounds_with_new_values {
+        state.change_keys_and_checkpoint(round, changes_per_round).await;
     }
-    rewritten.await.unwrap().unwrap();
-    state.check();
-    state.check_after_restart(dir.path());
+    rewrite.await.unwrap().unwrap();
+    state.assert_matches_model();
+    state.assert_switched_directory_and_survives_restart(dir.path());
 }

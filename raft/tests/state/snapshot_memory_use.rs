@@ -51,12 +51,37 @@ pub fn process_memory_bytes(field: &str) -> u64 {
     kibibytes * 1024
 }
 
-fn reset_peak_memory() {
+/// Resets the process's peak memory, and returns the resident size that it starts from.
+fn reset_peak_memory() -> u64 {
+    let resident = process_memory_bytes("VmRSS");
     let reset_peak_command = "5";
     fs::write("/proc/self/clear_refs", reset_peak_command).unwrap();
+    resident
 }
 
-fn random_bytes(seed: &mut u64) -> Vec<u8> {
+/// A step's memory in bytes, which the child process passes to the test through a file.
+struct StepMemory {
+    before: u64,
+    growth: u64,
+}
+
+impl StepMemory {
+    fn peak_since(before: u64) -> Self {
+        Self { before, growth: process_memory_bytes("VmHWM").saturating_sub(before) }
+    }
+
+    fn save(&self, dir: &Path) {
+        fs::write(dir.join("measurement"), format!("{} {}", self.before, self.growth)).unwrap();
+    }
+
+    fn load(dir: &Path) -> Self {
+        let measurement = fs::read_to_string(dir.join("measurement")).unwrap();
+        let (before, growth) = measurement.split_once(' ').unwrap();
+        Self { before: before.parse().unwrap(), growth: growth.parse().unwrap() }
+    }
+}
+
+fn incompressible_value(seed: &mut u64) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(KV_VALUE_BYTES);
     while bytes.len() < KV_VALUE_BYTES {
         *seed ^= *seed << 13;
@@ -76,36 +101,40 @@ pub fn open_checkpoints(dir: &Path) -> (Checkpoints, LoadedCheckpoint) {
     Checkpoints::open(&dir.join("state"), &snapshots).unwrap()
 }
 
-fn build_snapshot(dir: &Path) {
-    let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) = open_checkpoints(dir);
+/// Returns the log index of the last checkpoint.
+fn fill_state(checkpoints: &mut Checkpoints, kv: &mut Kv) -> u64 {
     let mut seed = 0x9e37_79b9_7f4a_7c15;
     let mut index = 0;
     for n in 0..test_state_size_bytes() / KV_VALUE_BYTES as u64 {
-        kv.put([&[table::HISTORY][..], &n.to_be_bytes()].concat().into(), random_bytes(&mut seed).into());
+        kv.put([&[table::HISTORY][..], &n.to_be_bytes()].concat().into(), incompressible_value(&mut seed).into());
         if kv.changed_bytes() as u64 >= CHECKPOINT_BYTES {
             index += 1;
-            let point = checkpoint_point(&kv, index);
+            let point = checkpoint_point(kv, index);
             checkpoints.checkpoint(kv.freeze(), point);
             block_on(checkpoints.wait_idle()).unwrap();
             checkpoints.discard(kv.pop_frozen_overlay().unwrap());
         }
     }
     index += 1;
-    let point = checkpoint_point(&kv, index);
+    let point = checkpoint_point(kv, index);
     checkpoints.checkpoint(kv.freeze(), point);
     block_on(checkpoints.wait_idle()).unwrap();
+    index
+}
+
+fn build_snapshot(dir: &Path) {
+    let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) = open_checkpoints(dir);
+    let index = fill_state(&mut checkpoints, &mut kv);
     // Closing waits for any reopening of sled, which would otherwise be measured too.
     checkpoints.close();
     // Read the pairs first, because a scan grows sled's cache, which is not the snapshot's memory.
     let pairs: Vec<_> = kv.iter().collect();
     let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
-    let before = process_memory_bytes("VmRSS");
-    reset_peak_memory();
+    let before = reset_peak_memory();
     let rows = pairs.iter().map(|(key, value)| Ok((&**key, &**value)));
     let path = snapshots.write(rows, &checkpoint_point(&kv, index)).unwrap();
-    let grown = process_memory_bytes("VmHWM").saturating_sub(before);
+    StepMemory::peak_since(before).save(dir);
     fs::rename(&path, dir.join("built")).unwrap();
-    write_memory_measurement(dir, before, grown);
 }
 
 fn install_snapshot(dir: &Path) {
@@ -113,15 +142,10 @@ fn install_snapshot(dir: &Path) {
     let file = dir.join("received");
     fs::rename(dir.with_file_name("sender").join("built"), &file).unwrap();
     let expected = moim_raft::disk::snapshot::SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
-    let before = process_memory_bytes("VmRSS");
-    reset_peak_memory();
+    let before = reset_peak_memory();
     let loaded = checkpoints.install(&file, expected).blocking_recv().unwrap().unwrap();
     assert_eq!(loaded.kv.sum().pairs, test_state_size_bytes() / KV_VALUE_BYTES as u64);
-    write_memory_measurement(dir, before, process_memory_bytes("VmHWM").saturating_sub(before));
-}
-
-fn write_memory_measurement(dir: &Path, before: u64, grown: u64) {
-    fs::write(dir.join("measurement"), format!("{before} {grown}")).unwrap();
+    StepMemory::peak_since(before).save(dir);
 }
 
 #[test]
@@ -134,8 +158,7 @@ fn one_step() {
     }
 }
 
-/// Runs a step in a child process. Returns the memory before the step, and its growth.
-fn measure_step_memory(dir: &Path, step: &str) -> (u64, u64) {
+fn measure_step_in_child(dir: &Path, step: &str) -> StepMemory {
     fs::create_dir_all(dir).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap());
     let child = child
@@ -143,26 +166,24 @@ fn measure_step_memory(dir: &Path, step: &str) -> (u64, u64) {
         .env(STATE_DIRECTORY_VAR, dir)
         .env(CHILD_STEP_VAR, step);
     assert!(child.stdout(Stdio::null()).status().unwrap().success(), "{step}");
-    let measurement = fs::read_to_string(dir.join("measurement")).unwrap();
-    let (before, grown) = measurement.split_once(' ').unwrap();
-    (before.parse().unwrap(), grown.parse().unwrap())
+    StepMemory::load(dir)
 }
 
 #[test]
 fn a_large_snapshot_is_built_and_installed_in_a_fraction_of_its_size() {
     let dir = temp_directory::temp_dir();
-    let (before_build, build_growth) = measure_step_memory(&dir.path().join("sender"), "build");
-    let bytes = fs::metadata(dir.path().join("sender").join("built")).unwrap().len();
-    assert!(bytes >= test_state_size_bytes(), "{bytes}");
-    let (before_install, install_growth) = measure_step_memory(&dir.path().join("receiver"), "install");
+    let build = measure_step_in_child(&dir.path().join("sender"), "build");
+    let snapshot_bytes = fs::metadata(dir.path().join("sender").join("built")).unwrap().len();
+    assert!(snapshot_bytes >= test_state_size_bytes(), "{snapshot_bytes}");
+    let install = measure_step_in_child(&dir.path().join("receiver"), "install");
     println!(
         "{} MiB: built with {} MiB more than the {} before, installed with {} more than {}",
-        bytes / MIB,
-        build_growth / MIB,
-        before_build / MIB,
-        install_growth / MIB,
-        before_install / MIB
+        snapshot_bytes / MIB,
+        build.growth / MIB,
+        build.before / MIB,
+        install.growth / MIB,
+        install.before / MIB
     );
-    assert!(build_growth < bytes / 8, "built with {} MiB more", build_growth / MIB);
-    assert!(install_growth < INSTALL_MEMORY_MAX, "installed with {} MiB more", install_growth / MIB);
+    assert!(build.growth < snapshot_bytes / 8, "built with {} MiB more", build.growth / MIB);
+    assert!(install.growth < INSTALL_MEMORY_MAX, "installed with {} MiB more", install.growth / MIB);
 }

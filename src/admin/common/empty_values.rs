@@ -32,11 +32,13 @@ fn cached_schema<T: JsonSchema + 'static>() -> Arc<Value> {
 }
 
 fn normalize<'a>(json: &'a str, schema: &Value) -> Cow<'a, str> {
-    let rewritten = match empty_collection(schema) {
-        Some(empty) if is_empty(json) => Some(empty.to_owned()),
-        Some(_) if schema.get("properties").is_some() => normalize_members(json, schema),
-        Some(_) => normalize_items(json, &schema["items"]),
-        None => None,
+    let Some(empty_form) = empty_collection(schema) else { return Cow::Borrowed(json) };
+    let rewritten = if is_empty_value(json) {
+        Some(empty_form.to_owned())
+    } else if schema.get("properties").is_some() {
+        normalize_members(json, schema)
+    } else {
+        normalize_items(json, &schema["items"])
     };
     rewritten.map_or(Cow::Borrowed(json), Cow::Owned)
 }
@@ -52,9 +54,9 @@ fn normalize_members(json: &str, schema: &Value) -> Option<String> {
             members.push((name, Cow::Borrowed(value)));
             continue;
         };
-        let cannot_be_empty = member_schema.get("required").is_some();
-        let has_no_value = value == "null" || (is_empty(value) && cannot_be_empty);
-        if has_no_value && !is_required(name) {
+        let has_required_members = member_schema.get("required").is_some();
+        let counts_as_absent = value == "null" || (is_empty_value(value) && has_required_members);
+        if counts_as_absent && !is_required(name) {
             continue;
         }
         members.push((name, normalize(value, member_schema)));
@@ -91,7 +93,7 @@ fn empty_collection(schema: &Value) -> Option<&'static str> {
     }
 }
 
-fn is_empty(json: &str) -> bool {
+fn is_empty_value(json: &str) -> bool {
     let inside = |open, close| json.strip_prefix(open)?.strip_suffix(close);
     json == "null" || inside('[', ']').or(inside('{', '}')).is_some_and(|inside| inside.trim_ascii().is_empty())
 }

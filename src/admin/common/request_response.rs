@@ -273,15 +273,17 @@ impl AdminReadRequest {
         mut read_batch: impl FnMut(&State, Option<&Name>, usize) -> ListPage<T, Name>,
     ) -> AdminReadResponse<ListPage<T, Name>> {
         let mut page = self.read_state(|state| read_batch(state, after.as_ref(), limit));
-        let (rows, next) = &mut page.data;
+        let (rows, cursor) = &mut page.data;
         for _ in 1..PAGE_BATCHES_MAX {
-            if rows.len() == limit || next.is_none() {
+            let is_complete = rows.len() == limit || cursor.is_none();
+            if is_complete {
                 break;
             }
             yield_now().await;
-            let (batch, cursor) = self.node.store.read(|state| read_batch(state, next.as_ref(), limit - rows.len()));
-            rows.extend(batch);
-            *next = cursor;
+            let (more_rows, next_cursor) =
+                self.node.store.read(|state| read_batch(state, cursor.as_ref(), limit - rows.len()));
+            rows.extend(more_rows);
+            *cursor = next_cursor;
         }
         page
     }
@@ -321,18 +323,18 @@ pub fn scan_page<C, R>(
     mut to_row: impl FnMut(&C) -> Option<R>,
 ) -> ListPage<R, C> {
     let mut rows = Vec::new();
-    let mut last = None;
+    let mut cursor = None;
     for (scanned, candidate) in candidates.enumerate() {
         if scanned == STATE_SCAN_BATCH_ROWS {
-            return (rows, last);
+            return (rows, cursor);
         }
         if let Some(row) = to_row(&candidate) {
             if rows.len() == limit {
-                return (rows, last);
+                return (rows, cursor);
             }
             rows.push(row);
         }
-        last = Some(candidate);
+        cursor = Some(candidate);
     }
     (rows, None)
 }

@@ -71,7 +71,7 @@ pub async fn stream_cluster_events(
             .map_err(|_| AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", ONLY_NODE_EVENTS))?;
     }
     let follow = if params.get("follow").is_some() { params.is_flag_set("follow")? } else { FOLLOW_BY_DEFAULT };
-    let last_id = match headers.get(LAST_EVENT_ID_HEADER) {
+    let last_seen_id = match headers.get(LAST_EVENT_ID_HEADER) {
         Some(id) => Some(id.to_str().unwrap_or_default()),
         None => params.get("after"),
     };
@@ -82,8 +82,8 @@ pub async fn stream_cluster_events(
             "this node has too many event readers; use another one",
         )
     })?;
-    let StreamStart { cursor, missed } = find_stream_start(&node, scope, last_id, follow).await?;
-    let reader = ClusterEventStream {
+    let StreamStart { cursor, missed_events } = find_stream_start(&node, scope, last_seen_id, follow).await?;
+    let stream = ClusterEventStream {
         new_events: node.store.events().subscribe(),
         node,
         caller,
@@ -91,11 +91,11 @@ pub async fn stream_cluster_events(
         cursor: cursor.for_types(&types),
         types,
         follow,
-        first_chunk: Some(format!("{}retry: 1000\nid: {}\n\n", gap_frame_if(missed), cursor.after)),
+        first_chunk: Some(format!("{}retry: 1000\nid: {}\n\n", gap_frame_if(missed_events), cursor.after)),
         next_health_check: Instant::now() + HEALTH_CHECK_INTERVAL,
         _permit: permit,
     };
-    let body = Body::from_stream(unfold(reader, ClusterEventStream::next_chunk));
+    let body = Body::from_stream(unfold(stream, ClusterEventStream::next_chunk));
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),
@@ -107,21 +107,21 @@ pub async fn stream_cluster_events(
 
 struct StreamStart {
     cursor: EventCursor,
-    missed: bool,
+    missed_events: bool,
 }
 
 async fn find_stream_start(
     node: &Node,
     scope: EventScope,
-    last_id: Option<&str>,
+    last_seen_id: Option<&str>,
     follow: bool,
 ) -> Result<StreamStart, AdminFailure> {
     let events = node.store.events();
-    match last_id {
-        None | Some("") if follow => Ok(StreamStart { cursor: events.cursor_at_end(scope), missed: false }),
+    match last_seen_id {
+        None | Some("") if follow => Ok(StreamStart { cursor: events.cursor_at_end(scope), missed_events: false }),
         None | Some("") => {
             wait_for_backfill(node).await?;
-            Ok(StreamStart { cursor: events.cursor_at_start(scope), missed: false })
+            Ok(StreamStart { cursor: events.cursor_at_start(scope), missed_events: false })
         }
         Some(id) => {
             let position = id.parse::<Position>().map_err(|()| {
@@ -134,8 +134,8 @@ async fn find_stream_start(
     }
 }
 
-fn gap_frame_if(missed: bool) -> String {
-    if missed { format!("event: gap\ndata: {GAP_JSON}\n\n") } else { String::new() }
+fn gap_frame_if(missed_events: bool) -> String {
+    if missed_events { format!("event: gap\ndata: {GAP_JSON}\n\n") } else { String::new() }
 }
 
 fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
@@ -158,7 +158,7 @@ async fn stream_start_after(node: &Node, scope: EventScope, position: Position) 
     if is_ahead() {
         let has_caught_up = node.store.linearizable().await.is_ok();
         if has_caught_up && is_ahead() {
-            return Ok(StreamStart { cursor: events.cursor_at_end(scope), missed: true });
+            return Ok(StreamStart { cursor: events.cursor_at_end(scope), missed_events: true });
         }
     }
     if position < events.cursor_at_start(scope).after {
@@ -166,10 +166,11 @@ async fn stream_start_after(node: &Node, scope: EventScope, position: Position) 
     }
     let oldest = events.cursor_at_start(scope);
     if position < oldest.after {
-        return Ok(StreamStart { cursor: oldest, missed: true });
+        return Ok(StreamStart { cursor: oldest, missed_events: true });
     }
+
     let is_from_lost_history = node.store.read(|state| state.is_skipped_position(position));
-    Ok(StreamStart { cursor: EventCursor::after(position), missed: is_from_lost_history })
+    Ok(StreamStart { cursor: EventCursor::after(position), missed_events: is_from_lost_history })
 }
 
 /// Waits until this node has fetched all events that its peers have, so that any reported gap is real.
@@ -191,20 +192,22 @@ impl ClusterEventStream {
         let mut filtered_out = 0;
         loop {
             self.new_events.mark_unchanged();
-            if !self.caller.has_valid_token(&self.node) || (self.follow && !self.is_node_ready()) {
+            if !self.caller.has_valid_token(&self.node) || (self.follow && self.fails_periodic_health_check()) {
                 return None;
             }
-            let read = self.node.store.events().read(self.scope, &mut self.cursor, EVENT_ENCODE_BATCH)?;
-            let text = self.encode_batch(&read);
+            // The `?` ends the stream if this node has skipped events that another node may have.
+            let batch = self.node.store.events().read(self.scope, &mut self.cursor, EVENT_ENCODE_BATCH)?;
+            let text = self.encode_batch(&batch);
             if !text.is_empty() {
                 return Some((Ok(text.into()), self));
             }
-            filtered_out += read.events.len();
+            filtered_out += batch.events.len();
             let is_cursor_due = filtered_out >= FILTERED_EVENTS_MAX || began.elapsed() >= SSE_KEEPALIVE_INTERVAL;
             if self.follow && is_cursor_due {
                 return Some((Ok(format!("id: {}\n\n", self.cursor.after).into()), self));
             }
-            if !read.events.is_empty() {
+            let may_have_more = !batch.events.is_empty();
+            if may_have_more {
                 continue;
             }
             if !self.follow {
@@ -219,21 +222,21 @@ impl ClusterEventStream {
         }
     }
 
-    /// Checks readiness only at intervals, because it takes several locks. Returns true between checks.
-    fn is_node_ready(&mut self) -> bool {
+    /// Checks readiness only at intervals, because it takes several locks.
+    fn fails_periodic_health_check(&mut self) -> bool {
         if Instant::now() < self.next_health_check {
-            return true;
+            return false;
         }
         self.next_health_check = Instant::now() + HEALTH_CHECK_INTERVAL;
-        self.node.health.not_ready_reasons().is_empty()
+        !self.node.health.not_ready_reasons().is_empty()
     }
 
-    fn encode_batch(&self, read: &EventBatch) -> String {
-        let mut text = gap_frame_if(read.missed);
+    fn encode_batch(&self, batch: &EventBatch) -> String {
+        let mut text = gap_frame_if(batch.missed);
         let is_wanted = |event: &&Arc<ClusterEvent>| {
             self.types.is_empty() || self.types.iter().any(|name| name == event.kind.name())
         };
-        let wanted: Vec<&Arc<ClusterEvent>> = read.events.iter().filter(is_wanted).collect();
+        let wanted: Vec<&Arc<ClusterEvent>> = batch.events.iter().filter(is_wanted).collect();
         if wanted.is_empty() {
             return text;
         }

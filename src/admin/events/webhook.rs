@@ -73,38 +73,64 @@ pub async fn skip_webhook_event(
     let id: EventId = request.id.trim().parse().map_err(|()| {
         AdminFailure::bad_request(format!("{:?} is not an event id, such as 000000000mp-000000", request.id))
     })?;
+    let target = if request.gap.unwrap_or_default() { SkipTarget::Gap(id) } else { SkipTarget::Event(id) };
     await_fresh_state(&node).await?;
-    let (last_removed, gap, oldest) =
-        node.store.read(|state| (state.outbox().deleted, state.outbox_gap(), state.outbox_events().next()));
-    let oldest = oldest.map(|(id, _)| id);
-    let is_already_gone = id <= gap.unwrap_or(last_removed);
-
-    let wants_gap = request.gap.unwrap_or_default();
-    let detail = format!("{}: {id}", if wants_gap { "gap" } else { "event" });
-    let respond = |outcome: SkipOutcome| MutationResponse::new(outcome).with_audit_detail(&detail);
-    let command = if wants_gap && gap == Some(id) {
-        Command::AckWebhook(id)
-    } else if !wants_gap && oldest == Some(id) {
-        Command::SkipWebhookEvent(id)
-    } else if let Some(oldest) = oldest
-        && !is_already_gone
-    {
-        return Err(not_oldest_error(id, oldest));
-    } else {
-        return Ok(respond(SkipOutcome { skipped: false }));
+    let front = node.store.read(|state| BacklogFront {
+        last_removed: state.outbox().deleted,
+        pending_gap: state.outbox_gap(),
+        oldest_event: state.outbox_events().next().map(|(id, _)| id),
+    });
+    let skipped = match front.skip_command(target)? {
+        Some(command) => commit_skip(&node, command).await?,
+        None => false,
     };
-    match node.chat.commit_external_change(command).await {
-        Ok(applied) => Ok(respond(SkipOutcome { skipped: applied.reply == Reply::Done })),
-        // The backend received the event in the meantime.
-        Err(ExternalChangeError::Refused(_)) => Ok(respond(SkipOutcome { skipped: false })),
-        Err(error) => Err(error.into()),
+    let detail = match target {
+        SkipTarget::Gap(id) => format!("gap: {id}"),
+        SkipTarget::Event(id) => format!("event: {id}"),
+    };
+    Ok(MutationResponse::new(SkipOutcome { skipped }).with_audit_detail(detail))
+}
+
+#[derive(Clone, Copy)]
+enum SkipTarget {
+    Event(EventId),
+    Gap(EventId),
+}
+
+struct BacklogFront {
+    /// The last event that was acknowledged, dropped or skipped.
+    last_removed: EventId,
+    /// Id of the gap that the backend has yet to receive. It equals `last_removed`, or is higher after a restore.
+    pending_gap: Option<EventId>,
+    oldest_event: Option<EventId>,
+}
+
+impl BacklogFront {
+    /// Returns `None` if there is nothing to skip, because the target is already gone or the backlog has no events.
+    fn skip_command(&self, target: SkipTarget) -> Result<Option<Command>, AdminFailure> {
+        let id = match target {
+            // Acknowledging the gap on the backend's behalf means that it is never sent.
+            SkipTarget::Gap(id) if self.pending_gap == Some(id) => return Ok(Some(Command::AckWebhook(id))),
+            SkipTarget::Event(id) if self.oldest_event == Some(id) => return Ok(Some(Command::SkipWebhookEvent(id))),
+            SkipTarget::Gap(id) | SkipTarget::Event(id) => id,
+        };
+        let gone_up_to = self.pending_gap.unwrap_or(self.last_removed);
+        match self.oldest_event {
+            None => Ok(None),
+            Some(_) if id <= gone_up_to => Ok(None),
+            Some(oldest) if id == oldest => Err(change_refused_error(format!("{id} is an event, not a gap"))),
+            Some(oldest) => Err(change_refused_error(format!(
+                "only the oldest event of the backlog can be skipped. That is {oldest}, not {id}"
+            ))),
+        }
     }
 }
 
-fn not_oldest_error(id: EventId, oldest: EventId) -> AdminFailure {
-    change_refused_error(if oldest == id {
-        format!("{id} is an event, not a gap")
-    } else {
-        format!("only the oldest event of the backlog can be skipped. That is {oldest}, not {id}")
-    })
+/// Returns false if the backend received the target in the meantime.
+async fn commit_skip(node: &Node, command: Command) -> Result<bool, AdminFailure> {
+    match node.chat.commit_external_change(command).await {
+        Ok(applied) => Ok(applied.reply == Reply::Done),
+        Err(ExternalChangeError::Refused(_)) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }

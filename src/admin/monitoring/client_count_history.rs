@@ -32,12 +32,14 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
         tick.tick().await;
         let status = node.store.status();
         let reports = node_reports::fetch_node_reports(node, status.peers.iter().map(|(id, _)| *id)).await;
+
         let others = status.peers.iter().filter(|(id, _)| *id != status.node);
         let other_node = |id: NodeId| reports.get(&id).map(|report| report.as_other_node(id, node));
         node.update_other_nodes(others.map(|(id, _)| (*id, other_node(*id))));
+
         let leader = health::recently_seen_leader(&status);
         let voters = status.peers.iter().filter(|(id, _)| status.voters.contains(id));
-        let voters = voters.map(|(_, peer)| peer.name.clone()).collect();
+        let voter_names = voters.map(|(_, peer)| peer.name.clone()).collect();
         let samples = status
             .peers
             .into_iter()
@@ -52,6 +54,6 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
                 }
             })
             .collect();
-        node.timeline.add_sample_with_voters(samples, voters);
+        node.timeline.add_sample_with_voters(samples, voter_names);
     }
 }

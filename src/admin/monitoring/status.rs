@@ -55,6 +55,13 @@ pub struct ClusterReport {
     forgotten: Vec<ForgottenNode>,
 }
 
+struct StoredStatus {
+    nodes: Vec<state::Node>,
+    drain: Option<state::DrainToken>,
+    position: u64,
+    deploy: Option<DeploySummary>,
+}
+
 /// `GET /v1/cluster`
 pub async fn cluster_status(
     Extension(caller): Extension<AdminCaller>,
@@ -66,26 +73,30 @@ pub async fn cluster_status(
     let members = cluster_peers_by_id(&status, this_node);
     let reports = node_reports::fetch_node_reports(&read.node, members.keys().copied()).await;
     // Read the state last, so that it is at least as new as the nodes' reports.
-    let response =
-        read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
+    let response = read.read_state(|state| StoredStatus {
+        nodes: state.nodes(),
+        drain: state.drain_token(),
+        position: state.position().0,
+        deploy: DeploySummary::of(state),
+    });
     // Count only starts since this process began, because repeated rolling restarts are not a crash loop.
-    let window = CRASH_LOOP_WINDOW_MS.min(read.node.started_at.elapsed().as_millis() as u64);
+    let crash_loop_window = CRASH_LOOP_WINDOW_MS.min(read.node.started_at.elapsed().as_millis() as u64);
     let now = read.node.store.time();
-    let start_counts = read.node.store.events().node_starts_since(now.saturating_sub(window));
+    let start_counts = read.node.store.events().node_starts_since(now.saturating_sub(crash_loop_window));
     let chat = Some(read.node.store.read(|state| ChatSummary::of(state, now)));
     let last_backup = read.node.last_backup.get().map(|at| LastBackupStatus { at, ago: now.saturating_sub(at) });
     let forgotten = ForgottenNode::list(&read.node.store);
-    response.map(|(nodes, drain, position, deploy)| {
-        let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
-        for node in &mut cluster.nodes {
-            add_stall(node, &read.node.store);
-            add_broken_links(node, &status, &reports);
-            add_starts(node, &read.node.store, now);
-            warn_of_crash_loops(node, &start_counts);
+    response.map(|stored| {
+        let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, stored);
+        for row in &mut cluster.nodes {
+            add_stall(row, &read.node.store);
+            add_broken_links(row, &status, &reports);
+            add_starts(row, &read.node.store, now);
+            warn_of_crash_loops(row, &start_counts);
         }
         add_voter_warnings(&mut cluster.nodes);
         add_worker_warnings(&mut cluster.nodes);
-        ClusterReport { cluster: ClusterStatus { deploy, chat, last_backup, not_member, ..cluster }, forgotten }
+        ClusterReport { cluster: ClusterStatus { chat, last_backup, not_member, ..cluster }, forgotten }
     })
 }
 
@@ -146,16 +157,15 @@ fn build_cluster_status(
     caller_role: Role,
     members: BTreeMap<NodeId, Peer>,
     reports: &BTreeMap<NodeId, NodeStatusReport>,
-    nodes: &[state::Node],
-    drain: Option<state::DrainToken>,
-    position: u64,
+    stored: StoredStatus,
 ) -> ClusterStatus {
+    let StoredStatus { nodes: stored_nodes, drain, position, deploy } = stored;
     let leader = health::recently_seen_leader(status);
     let committed = reports.values().map(|report| report.committed).fold(status.committed, u64::max);
     let row = |(id, peer): (NodeId, Peer)| {
         let report = reports.get(&id);
-        let stored = nodes.iter().find(|node| node.id == id);
-        let info = stored.map(|node| &node.info);
+        let stored_node = stored_nodes.iter().find(|node| node.id == id);
+        let info = stored_node.map(|node| &node.info);
         NodeStatus {
             id: id.to_string(),
             name: info.map_or(peer.name, |info| info.name.clone()),
@@ -166,7 +176,7 @@ fn build_cluster_status(
             leader: leader == Some(id),
             version: report.map(|report| report.version.clone()).or_else(|| info.map(|info| info.version.clone())),
             max_level: info.map(|info| info.levels.max),
-            incarnation: report.map(|report| report.incarnation).or_else(|| stored.map(|node| node.incarnation)),
+            incarnation: report.map(|report| report.incarnation).or_else(|| stored_node.map(|node| node.incarnation)),
             applied: report.map(|report| report.applied),
             lag: report.map(|report| committed.saturating_sub(report.applied)),
             sockets: report.map(|report| report.sockets),
@@ -174,7 +184,7 @@ fn build_cluster_status(
             uptime: report.map(|report| report.uptime),
             draining: report.map(|report| report.draining),
             ready: report.map(NodeStatusReport::is_ready_for_clients),
-            live: stored.map(|node| node.live),
+            live: stored_node.map(|node| node.live),
             why: report.map(|report| report.why.clone()),
             note: report.map(|report| report.note.clone()).filter(|note| !note.is_empty()),
             vitals: report.and_then(|report| report.vitals.clone()),
@@ -188,7 +198,7 @@ fn build_cluster_status(
     };
     let mut rows: Vec<NodeStatus> = members.into_iter().map(row).collect();
     rows.sort_by(|a, b| a.name.cmp(&b.name));
-    let name = |id: &NodeId| node_name(nodes, *id).unwrap_or_else(|| id.to_string());
+    let name = |id: &NodeId| node_name(&stored_nodes, *id).unwrap_or_else(|| id.to_string());
     let drain = drain.map(|held| DrainHolder { node: name(&held.node), incarnation: held.incarnation });
     let diverged = status.diverged.as_ref().map(|divergence| DivergedStatus {
         index: divergence.index,
@@ -206,6 +216,7 @@ fn build_cluster_status(
         role: caller_role.as_str().into(),
         level: status.level,
         diverged,
+        deploy,
         nodes: rows,
         ..ClusterStatus::default()
     }
@@ -321,19 +332,14 @@ pub async fn readyz(
         caller.require_role(Role::Monitor)?;
     }
     let why_learner = node.store.status().learner;
-    let learner_line =
-        if verbose && !why_learner.is_empty() { format!("learner: {why_learner}\n") } else { String::new() };
-    let Some(first) = reasons.first() else {
-        return Ok(if learner_line.is_empty() {
-            "ready".into_response()
-        } else {
-            format!("ready\n{learner_line}").into_response()
-        });
-    };
-    let body = if verbose {
-        reasons.iter().map(|reason| format!("{}: {}\n", reason.word, reason.why)).chain([learner_line]).collect()
-    } else {
-        first.word.to_owned()
+    let learner_line = (verbose && !why_learner.is_empty()).then(|| format!("learner: {why_learner}\n"));
+    let body: String = match (reasons.first(), learner_line) {
+        (None, None) => return Ok("ready".into_response()),
+        (None, Some(learner_line)) => return Ok(format!("ready\n{learner_line}").into_response()),
+        (Some(_), learner_line) if verbose => {
+            reasons.iter().map(|reason| format!("{}: {}\n", reason.word, reason.why)).chain(learner_line).collect()
+        }
+        (Some(first), _) => first.word.to_owned(),
     };
     Ok((StatusCode::SERVICE_UNAVAILABLE, body).into_response())
 }

@@ -34,7 +34,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `GET /v1/nodes`
 pub async fn list_nodes(read: AdminReadRequest) -> AdminReadResponse<NodeList> {
-    let (rows, voters) = list_node_rows(&read.node).await;
+    let NodeRows { rows, voters } = list_node_rows(&read.node).await;
     read.read_state(|state| state.expected_voters()).map(|expected| NodeList { expected, voters, nodes: rows })
 }
 
@@ -50,7 +50,7 @@ pub async fn get_node(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,
 ) -> Result<AdminReadResponse<NodeDetails>, AdminFailure> {
-    let (mut rows, _) = list_node_rows(&read.node).await;
+    let mut rows = list_node_rows(&read.node).await.rows;
     rows.retain(|row| row.name == name || row.id == name);
     if rows.len() > 1 {
         return Err(ambiguous_node_name_error(format!(
@@ -61,8 +61,12 @@ pub async fn get_node(
     Ok(read.read_state(|_| NodeDetails { row }))
 }
 
-/// Returns all members, sorted by name, and the number of voters.
-async fn list_node_rows(node: &Node) -> (Vec<ListedNode>, usize) {
+struct NodeRows {
+    rows: Vec<ListedNode>,
+    voters: usize,
+}
+
+async fn list_node_rows(node: &Node) -> NodeRows {
     let (members, leader) = members_and_leader(node).await;
     let has_leader = leader.is_some();
     let draining = node.store.read(|state| state.drain_token()).map(|held| held.node);
@@ -79,9 +83,9 @@ async fn list_node_rows(node: &Node) -> (Vec<ListedNode>, usize) {
         note: member.note,
     };
     let voters = members.iter().filter(|member| member.voter).count();
-    let mut nodes: Vec<ListedNode> = members.into_iter().map(row).collect();
-    nodes.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-    (nodes, voters)
+    let mut rows: Vec<ListedNode> = members.into_iter().map(row).collect();
+    rows.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+    NodeRows { rows, voters }
 }
 
 fn member_role_name(member: &Member) -> &'static str {
@@ -173,27 +177,31 @@ pub async fn promote_node(
         ));
     }
     let members = fetch_members_from_leader(&node).await?;
-    let learner = match &request.replace {
-        Some(old) if old == new => find_replacing_learner(&members, new)?,
-        _ => find_cluster_member(&members, new, |member| !member.voter)?,
-    };
-    let change = match &request.replace {
-        // The new node may share the old one's name, so exclude it from the search.
-        Some(old) => {
-            let others: Vec<Member> = members.iter().filter(|member| member.node != learner.node).cloned().collect();
-            MembershipChange::Replace {
-                old: find_cluster_member(&others, old, |member| member.voter)?.node,
-                new: learner.node,
-            }
-        }
-        None => MembershipChange::Promote { node: learner.node },
-    };
+    let (learner, change) = plan_promotion(&members, new, request.replace.as_deref())?;
     change_cluster_membership(&node, &change).await?;
     let detail = match &request.replace {
         Some(old) => format!("new voter: {}; replaces: {}", quote_name(new), quote_name(old)),
         None => format!("new voter: {}", quote_name(new)),
     };
     Ok(MutationResponse::new(NodeChangeResponse::of(learner, Some("voter"))).with_audit_detail(detail))
+}
+
+/// Finds the learner `new`, and the change that gives it a vote: that of `old`, if given. Both are names or ids.
+fn plan_promotion<'a>(
+    members: &'a [Member],
+    new: &str,
+    old: Option<&str>,
+) -> Result<(&'a Member, MembershipChange), AdminFailure> {
+    let learner = if old == Some(new) {
+        find_namesake_learner(members, new)?
+    } else {
+        find_cluster_member(members, new, |member| !member.voter)?
+    };
+    let Some(old) = old else { return Ok((learner, MembershipChange::Promote { node: learner.node })) };
+    // The learner may share the old voter's name, so exclude it from the search.
+    let others: Vec<Member> = members.iter().filter(|member| member.node != learner.node).cloned().collect();
+    let voter = find_cluster_member(&others, old, |member| member.voter)?;
+    Ok((learner, MembershipChange::Replace { old: voter.node, new: learner.node }))
 }
 
 /// `DELETE /v1/nodes/{name}`: removes a node permanently. Its id is never used again.
@@ -228,8 +236,9 @@ async fn change_cluster_membership(node: &Node, change: &MembershipChange) -> Re
     })
 }
 
-/// Finds the learner that shares its name with the node it replaces. An earlier learner of that name may be dead.
-fn find_replacing_learner<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, AdminFailure> {
+/// Finds the learner that shares its name with the voter it replaces. An earlier learner of that name may be dead, so a
+/// live one is preferred.
+fn find_namesake_learner<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, AdminFailure> {
     let is_live_learner = |member: &&Member| member.peer.name == name && !member.voter && is_member_up(member);
     let live_learners: Vec<&Member> = members.iter().filter(is_live_learner).collect();
     if let [only] = live_learners[..] {
@@ -248,17 +257,17 @@ fn find_replacing_learner<'a>(members: &'a [Member], name: &str) -> Result<&'a M
 /// Finds a member by id or name. If several share the name, `is_preferred` must select exactly one.
 fn find_cluster_member<'a>(
     members: &'a [Member],
-    text: &str,
+    name_or_id: &str,
     is_preferred: impl Fn(&Member) -> bool,
 ) -> Result<&'a Member, AdminFailure> {
-    let id: Option<NodeId> = text.parse().ok();
+    let id: Option<NodeId> = name_or_id.parse().ok();
     if let Some(member) = members.iter().find(|member| Some(member.node) == id) {
         return Ok(member);
     }
-    let same_name: Vec<&Member> = members.iter().filter(|member| member.peer.name == text).collect();
+    let same_name: Vec<&Member> = members.iter().filter(|member| member.peer.name == name_or_id).collect();
     let preferred: Vec<&Member> = same_name.iter().copied().filter(|member| is_preferred(member)).collect();
     match (same_name.as_slice(), preferred.as_slice()) {
-        ([], _) => Err(unknown_node_error(text)),
+        ([], _) => Err(unknown_node_error(name_or_id)),
         ([one], _) | (_, [one]) => Ok(one),
         _ => {
             let describe = |member: &&Member| {
@@ -266,7 +275,7 @@ fn find_cluster_member<'a>(
                 format!("{} ({}, {liveness})", member.node, member_role_name(member))
             };
             let choices: Vec<String> = same_name.iter().map(describe).collect();
-            let why = format!("more than one node has the name {text:?}; give the id: {}", choices.join(", "));
+            let why = format!("more than one node has the name {name_or_id:?}; give the id: {}", choices.join(", "));
             Err(ambiguous_node_name_error(why))
         }
     }
@@ -293,33 +302,51 @@ mod tests {
         Member { node, peer, voter, lag: None, silent_ms: 0, note: None }
     }
 
-    #[test]
-    fn shared_name_resolves_to_the_only_likely_member_or_fails() {
-        let members = [
+    fn members_with_two_named_b() -> Vec<Member> {
+        vec![
             test_cluster_member(1, "a", VOTER),
             test_cluster_member(2, "b", VOTER),
             test_cluster_member(3, "b", LEARNER),
-        ];
-        let find_preferring = |text: &str, voter: bool| {
-            find_cluster_member(&members, text, |member| member.voter == voter).map(|member| member.node)
-        };
-        assert_eq!(find_preferring("a", LEARNER).unwrap(), 1, "it is the only one of its name");
-        assert_eq!((find_preferring("b", VOTER).unwrap(), find_preferring("b", LEARNER).unwrap()), (2, 3));
+        ]
+    }
+
+    fn find_preferring(name_or_id: &str, voter: bool) -> Result<NodeId, AdminFailure> {
+        let members = members_with_two_named_b();
+        find_cluster_member(&members, name_or_id, |member| member.voter == voter).map(|member| member.node)
+    }
+
+    #[test]
+    fn unique_name_or_id_resolves_whatever_the_preference() {
+        assert_eq!(find_preferring("a", LEARNER).unwrap(), 1);
         assert_eq!(find_preferring("3", VOTER).unwrap(), 3);
+    }
+
+    #[test]
+    fn unknown_name_is_not_found() {
         assert_eq!(find_preferring("c", VOTER).unwrap_err().status, StatusCode::NOT_FOUND);
-        assert_eq!(find_replacing_learner(&members, "b").unwrap().node, 3);
-        let refusal = find_replacing_learner(&members, "a").unwrap_err();
-        assert!(
-            refusal.status == StatusCode::CONFLICT && refusal.message.contains("empty data directory"),
-            "{refusal:?}"
-        );
-        let dead = Member { silent_ms: 60_000, ..test_cluster_member(4, "b", LEARNER) };
-        let with_dead = [&members[..], &[dead]].concat();
-        assert_eq!(find_replacing_learner(&with_dead, "b").unwrap().node, 3, "the other new one is down");
-        let ambiguous = find_cluster_member(&members, "b", |_| true).unwrap_err();
-        assert!(
-            ambiguous.status == StatusCode::CONFLICT && ambiguous.message.contains("2 (voter, up), 3 (learner, up)"),
-            "{ambiguous:?}"
-        );
+    }
+
+    #[test]
+    fn shared_name_resolves_to_the_only_preferred_member_or_fails() {
+        assert_eq!(find_preferring("b", VOTER).unwrap(), 2);
+        assert_eq!(find_preferring("b", LEARNER).unwrap(), 3);
+        let ambiguous = find_cluster_member(&members_with_two_named_b(), "b", |_| true).unwrap_err();
+        assert_eq!(ambiguous.status, StatusCode::CONFLICT);
+        assert!(ambiguous.message.contains("2 (voter, up), 3 (learner, up)"), "{ambiguous:?}");
+    }
+
+    #[test]
+    fn voter_is_replaced_by_the_live_learner_of_its_name() {
+        let mut members = members_with_two_named_b();
+        assert_eq!(find_namesake_learner(&members, "b").unwrap().node, 3);
+        members.push(Member { silent_ms: 60_000, ..test_cluster_member(4, "b", LEARNER) });
+        assert_eq!(find_namesake_learner(&members, "b").unwrap().node, 3, "learner 4 is down");
+    }
+
+    #[test]
+    fn replacement_without_a_learner_of_that_name_is_refused() {
+        let refusal = find_namesake_learner(&members_with_two_named_b(), "a").unwrap_err();
+        assert_eq!(refusal.status, StatusCode::CONFLICT);
+        assert!(refusal.message.contains("empty data directory"), "{refusal:?}");
     }
 }

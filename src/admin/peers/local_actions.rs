@@ -114,23 +114,31 @@ pub async fn transfer_own_leadership(node: &Node, to: Option<NodeId>) -> PeerRes
     if node.store.status().leader != Some(me) {
         return PeerResponse::Unavailable("the leader has changed; try again".to_owned());
     }
-    match to {
-        Some(to) if to == me => return PeerResponse::Refused("that node is the leader".to_owned()),
-        Some(to) if !node.store.status().voters.contains(&to) => {
-            return PeerResponse::Refused("that node has no vote, so it cannot lead".to_owned());
+    if let Some(to) = to {
+        if let Some(why) = why_cannot_take_over(node, to) {
+            return PeerResponse::Refused(why);
         }
-        Some(to) => match node.store.check_may_lead(to) {
-            Ok(()) => node.store.transfer_leadership_to(to).await,
-            Err(why) => return PeerResponse::Refused(why.why().to_owned()),
-        },
-        None => node.store.transfer_leadership().await,
+        node.store.transfer_leadership_to(to).await;
+    } else {
+        node.store.transfer_leadership().await;
     }
 
-    match node.store.status().leader {
-        leader if to.is_some() && leader != to => {
-            PeerResponse::Refused("that node did not take over: it may be down or stalled. See moim status".to_owned())
-        }
-        Some(leader) if leader == me => PeerResponse::Refused("no other voter could take over".to_owned()),
-        _ => PeerResponse::Done,
+    let new_leader = node.store.status().leader;
+    if to.is_some() && new_leader != to {
+        PeerResponse::Refused("that node did not take over: it may be down or stalled. See moim status".to_owned())
+    } else if new_leader == Some(me) {
+        PeerResponse::Refused("no other voter could take over".to_owned())
+    } else {
+        PeerResponse::Done
     }
+}
+
+fn why_cannot_take_over(leader: &Node, successor: NodeId) -> Option<String> {
+    if successor == leader.store.node() {
+        return Some("that node is the leader".to_owned());
+    }
+    if !leader.store.status().voters.contains(&successor) {
+        return Some("that node has no vote, so it cannot lead".to_owned());
+    }
+    leader.store.check_may_lead(successor).err().map(|error| error.why().to_owned())
 }

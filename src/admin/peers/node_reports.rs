@@ -145,14 +145,15 @@ impl NodeStatusReport {
     async fn of(node: &Node) -> Self {
         let vitals = NodeVitals::of(node).await;
         let status = node.store.status();
-        let reasons = node.health.not_ready_causes();
-        let is_stall_reported = reasons.iter().any(|reason| reason.cause == Cause::Stalled);
-        let stall =
-            node.store.progress().stall.filter(|stall| !is_stall_reported && !node.is_caused_by_name_resolution(stall));
-        let ready = reasons.is_empty();
+        let unready_reasons = node.health.not_ready_causes();
+        let is_stall_among_reasons = unready_reasons.iter().any(|reason| reason.cause == Cause::Stalled);
+        let stall = node.store.progress().stall;
+        let stall_warning = stall.filter(|stall| !is_stall_among_reasons && !node.is_caused_by_name_resolution(stall));
+        let ready = unready_reasons.is_empty();
         let withdrawal = node.health.withdrawal();
         let service = ServiceStatus { withdrawn: ready && withdrawal.is_some(), ..node.service_status() };
-        let why = reasons.into_iter().map(|reason| reason.why).chain(withdrawal.map(|reason| reason.why)).collect();
+        let withdrawal_reason = withdrawal.map(|reason| reason.why);
+        let why = unready_reasons.into_iter().map(|reason| reason.why).chain(withdrawal_reason).collect();
         let is_unreachable = |id: &NodeId| *id != status.node && !node.store.responds(*id);
         Self {
             committed: status.committed,
@@ -165,7 +166,7 @@ impl NodeStatusReport {
             draining: node.health.is_draining(),
             ready,
             why,
-            warnings: stall.iter().map(ToString::to_string).chain(node_warnings(node, &status)).collect(),
+            warnings: stall_warning.iter().map(ToString::to_string).chain(node_warnings(node, &status)).collect(),
             note: status.learner,
             vitals: Some(vitals),
             upgraded: node.upgrade.client_impact(),

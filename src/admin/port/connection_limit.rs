@@ -87,18 +87,21 @@ mod tests {
     #[test]
     fn longest_idle_connection_is_evicted() {
         let connections = AdminConnections::default();
-        let mut guards: Vec<AdminConnectionGuard> =
-            (0..ADMIN_CONNECTIONS_MAX).map(|_| connections.register()).collect();
+        let active = connections.register();
+        let idlest = connections.register();
+        let next_idlest = connections.register();
+        let others: Vec<_> = (3..ADMIN_CONNECTIONS_MAX).map(|_| connections.register()).collect();
 
-        guards[0].record_request();
-        let late = connections.register();
-        let evicted_count = guards.iter().filter(|guard| guard.evicted.is_cancelled()).count();
-        assert!(guards[1].evicted.is_cancelled() && evicted_count == 1);
+        active.record_request();
+        let newcomer = connections.register();
+        assert!(idlest.evicted.is_cancelled());
+        let mut spared = others.iter().chain([&active, &next_idlest]);
+        assert!(spared.all(|guard| !guard.evicted.is_cancelled()), "only one connection is evicted");
 
-        // The second closes, so the third moves to index 1 and is evicted next.
-        guards.remove(1);
-        assert!(!late.evicted.is_cancelled());
-        let _later = connections.register();
-        assert!(guards[1].evicted.is_cancelled() && !guards[0].evicted.is_cancelled());
+        drop(idlest);
+        assert!(!newcomer.evicted.is_cancelled());
+        let _second_newcomer = connections.register();
+        assert!(next_idlest.evicted.is_cancelled());
+        assert!(!active.evicted.is_cancelled());
     }
 }

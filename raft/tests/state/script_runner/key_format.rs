@@ -65,25 +65,32 @@ const SID_AND_PID_PADDING: [char; 2] = ['_', '\0'];
 /// Formats a key as its table and parts. The namespace is omitted, because it is always the same.
 pub fn format_state_key(key: &[u8]) -> String {
     let (table, mut rest) = key.split_first().expect("a table");
-    let (_, name, parts) = TABLE_KEY_LAYOUTS.iter().find(|(byte, ..)| byte == table).expect("a table of this list");
+    let (_, name, layout) = TABLE_KEY_LAYOUTS.iter().find(|(byte, ..)| byte == table).expect("a table of this list");
     let mut words = vec![(*name).to_owned()];
-    for part in parts.chars() {
-        let length = match part {
-            't' => rest.iter().position(|byte| *byte == 0).expect("a text ends"),
-            'n' => 8,
-            _ => rest.len(),
-        };
-        let (bytes, after) = rest.split_at(length);
-        words.push(match part {
-            'n' => u64::from_be_bytes(bytes.try_into().expect("eight bytes")).to_string(),
-            _ => String::from_utf8_lossy(bytes).trim_matches(SID_AND_PID_PADDING).to_owned(),
-        });
-        let terminator_bytes = if part == 't' { 1 } else { 0 };
-        rest = &after[terminator_bytes..];
+    for kind in layout.chars() {
+        let (word, after) = format_first_part(kind, rest);
+        words.push(word);
+        rest = after;
     }
     assert!(rest.is_empty(), "{key:?} has more parts than its table");
     words.retain(|word| word != "/");
     words.join(" ")
+}
+
+/// Also returns the bytes after that part. `kind` is a letter of [`TABLE_KEY_LAYOUTS`].
+fn format_first_part(kind: char, bytes: &[u8]) -> (String, &[u8]) {
+    let as_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_matches(SID_AND_PID_PADDING).to_owned();
+    match kind {
+        't' => {
+            let terminator = bytes.iter().position(|byte| *byte == 0).expect("a text ends");
+            (as_text(&bytes[..terminator]), &bytes[terminator + 1..])
+        }
+        'n' => {
+            let (number, after) = bytes.split_first_chunk::<8>().expect("eight bytes");
+            (u64::from_be_bytes(*number).to_string(), after)
+        }
+        _ => (as_text(bytes), &[]),
+    }
 }
 
 pub type KvPairs = BTreeMap<Vec<u8>, Vec<u8>>;

@@ -44,7 +44,7 @@ impl SnapshotScriptRunner {
         self.disk.apply(&batch, &outcome);
     }
 
-    fn publish(&mut self, text: &str) {
+    fn publish_after_joining(&mut self, text: &str) {
         let sid = Sid::parse("phone_______________").expect("a sid");
         let room = Room::new("lobby").expect("a name");
         let by = SessionEpoch { sid: sid.clone(), generation: 1 };
@@ -97,7 +97,20 @@ fn describe_snapshot_parts(path: &Path) -> ScriptResult<String> {
     Ok(lines.join("\n"))
 }
 
-fn describe_snapshot(path: &Path) -> String {
+/// Damages a copy of the snapshot, so that the file itself stays usable, and returns the error from reading the copy.
+fn error_after_damage(path: &Path, damage: impl FnOnce(&mut Vec<u8>)) -> ScriptResult<String> {
+    let mut bytes = fs::read(path)?;
+    damage(&mut bytes);
+    let copy = path.with_extension("damaged");
+    fs::write(&copy, bytes)?;
+    let read = SnapshotReader::open(&copy).and_then(|reader| reader.for_each(|_, _| Ok(())));
+    fs::remove_file(&copy)?;
+    let why = read.err().ok_or("it was read all the same")?.to_string();
+    let path_that_varies = copy.display().to_string();
+    Ok(why.replace(&path_that_varies, "the file"))
+}
+
+fn describe_snapshot_name(path: &Path) -> String {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     let numbers: Vec<&str> = stem.split('-').skip(1).map(|number| number.trim_start_matches('0')).collect();
     let [index, term, ..] = numbers[..] else { panic!("{stem} lacks an index or a term") };
@@ -110,12 +123,12 @@ impl Runner for SnapshotScriptRunner {
         let mut number = || -> ScriptResult<usize> { Ok(args.next_pos().ok_or("a number is missing")?.value.parse()?) };
         Ok(match line.name.as_str() {
             "say" => {
-                line.args.iter().for_each(|text| self.publish(&text.value));
+                line.args.iter().for_each(|text| self.publish_after_joining(&text.value));
                 self.compare_and_describe_states()
             }
             "snapshot" => {
                 let path = self.disk.write_snapshot();
-                let name = describe_snapshot(&path);
+                let name = describe_snapshot_name(&path);
                 self.newest = Some(path);
                 name
             }
@@ -123,7 +136,7 @@ impl Runner for SnapshotScriptRunner {
                 let directory = self.newest_snapshot()?.parent().expect("its directory");
                 let mut files: Vec<PathBuf> = fs::read_dir(directory)?.map(|file| file.unwrap().path()).collect();
                 files.sort();
-                files.iter().map(|path| describe_snapshot(path)).collect::<Vec<_>>().join("\n")
+                files.iter().map(|path| describe_snapshot_name(path)).collect::<Vec<_>>().join("\n")
             }
             "parts" => describe_snapshot_parts(self.newest_snapshot()?)?,
             "install" => {
@@ -138,24 +151,13 @@ impl Runner for SnapshotScriptRunner {
                 self.disk.lose_unsaved_changes();
                 self.compare_and_describe_states()
             }
-            // Damage only a copy, so that the file itself stays usable.
-            "cut" | "flip" => {
-                let path = self.newest_snapshot()?;
-                let mut bytes = fs::read(path)?;
-                let copy = path.with_extension("damaged");
-                if line.name == "cut" {
-                    let lost_bytes = number()?;
-                    bytes.truncate(bytes.len() - lost_bytes);
-                } else {
-                    let offset = number()?;
-                    bytes[offset] ^= 1;
-                }
-                fs::write(&copy, bytes)?;
-                let read = SnapshotReader::open(&copy).and_then(|reader| reader.for_each(|_, _| Ok(())));
-                fs::remove_file(&copy)?;
-                let why = read.err().ok_or("it was read all the same")?.to_string();
-                let path_that_varies = copy.display().to_string();
-                why.replace(&path_that_varies, "the file")
+            "cut" => {
+                let lost_bytes = number()?;
+                error_after_damage(self.newest_snapshot()?, |bytes| bytes.truncate(bytes.len() - lost_bytes))?
+            }
+            "flip" => {
+                let offset = number()?;
+                error_after_damage(self.newest_snapshot()?, |bytes| bytes[offset] ^= 1)?
             }
             other => return Err(format!("{other} is no command of these scripts").into()),
         })

@@ -27,10 +27,15 @@ const SCAN_LIMIT: usize = 100;
 pub struct StateScriptRunner {
     state: State,
     stamp: u64,
-    /// Incarnation and last sequence of each node.
-    nodes: BTreeMap<u64, (u64, u64)>,
+    nodes: BTreeMap<u64, StartedNode>,
     last_batch: Option<Batch>,
     last_away_list: Vec<AwayUser>,
+}
+
+#[derive(Default)]
+struct StartedNode {
+    incarnation: u64,
+    last_sequence: u64,
 }
 
 impl Default for StateScriptRunner {
@@ -60,6 +65,10 @@ impl ScriptArguments<'_> {
 
     fn next_node_id(&mut self) -> ScriptResult<u64> {
         Ok(self.next("a node")?.trim_start_matches('n').parse()?)
+    }
+
+    fn next_sid(&mut self) -> ScriptResult<Sid> {
+        parse_sid(&self.next("a session")?)
     }
 
     fn next_room(&mut self) -> ScriptResult<Room> {
@@ -100,7 +109,7 @@ fn test_pid(name: &str) -> [u8; 32] {
 impl StateScriptRunner {
     /// Parses a session, at its current generation or at the one given by `generation=`.
     fn parse_epoch(&self, args: &mut ScriptArguments) -> ScriptResult<SessionEpoch> {
-        let sid = parse_sid(&args.next("a session")?)?;
+        let sid = args.next_sid()?;
         let first_generation = 1;
         let current = self.state.session(&sid).map_or(first_generation, |session| session.generation);
         let generation: Generation = args.named_value("generation").map_or(Ok(current), |text| text.parse())?;
@@ -115,30 +124,57 @@ impl StateScriptRunner {
         Ok(epochs)
     }
 
-    /// Parses a line's command, and returns it with its default proposer. `None` if the line is a query.
-    fn parse_command(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<Option<(u64, Command)>> {
-        let node_of = |by: &SessionEpoch| self.state.session(&by.sid).map_or(DEFAULT_NODE, |session| session.node);
-        let in_room =
-            |args: &mut ScriptArguments, command: fn(SessionEpoch, Room) -> Command| -> ScriptResult<(u64, Command)> {
-                let by = self.parse_epoch(args)?;
-                Ok((node_of(&by), command(by, args.next_room()?)))
-            };
-        Ok(Some(match line {
+    /// Parses a command, and returns its default proposer with it. `None` if `name` is a query.
+    fn parse_command(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<Option<(u64, Command)>> {
+        if name == "drain" {
+            let draining_node = args.next_node_id()?;
+            return Ok(Some((draining_node, Command::TakeDrain { force: args.flag("force") })));
+        }
+        if let Some(proposal) = self.parse_session_command(name, args)? {
+            return Ok(Some(proposal));
+        }
+        Ok(self.parse_default_node_command(name, args)?.map(|command| (DEFAULT_NODE, command)))
+    }
+
+    /// Parses the commands whose default proposer is the node that holds the session in their first argument.
+    fn parse_session_command(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<Option<(u64, Command)>> {
+        let parse_rest: fn(SessionEpoch, &mut ScriptArguments) -> ScriptResult<Command> = match name {
+            "keep" => |by, _| Ok(Command::Keep(by)),
+            "close" => |by, _| Ok(Command::Close(by)),
+            "await" => |by, _| Ok(Command::AwaitEnd(by)),
+            "join" => |by, args| Ok(Command::Join { by, room: args.next_room()? }),
+            "leave" => |by, args| Ok(Command::Leave { by, room: args.next_room()? }),
+            "enter" => |by, args| Ok(Command::Enter { by, room: args.next_room()? }),
+            "exit" => |by, args| Ok(Command::Exit { by, room: args.next_room()? }),
+            "note" => |by, args| Ok(Command::Note { by, note: args.next("a note")?.into_bytes() }),
+            "say" => parse_say,
+            _ => return Ok(None),
+        };
+        let by = self.parse_epoch(args)?;
+        let node = self.state.session(&by.sid).map_or(DEFAULT_NODE, |session| session.node);
+        Ok(Some((node, parse_rest(by, args)?)))
+    }
+
+    fn parse_default_node_command(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<Option<Command>> {
+        Ok(Some(match name {
             "down" => {
                 let node = args.next_node_id()?;
-                let current = self.nodes.get(&node).map_or(0, |(incarnation, _)| *incarnation);
+                let current = self.nodes.get(&node).map_or(0, |started| started.incarnation);
                 let incarnation = args.named_value("incarnation").map_or(Ok(current), |text| text.parse())?;
-                (DEFAULT_NODE, Command::Down { node, incarnation })
+                Command::Down { node, incarnation }
             }
-            "remove" => (DEFAULT_NODE, Command::Removed { node: args.next_node_id()? }),
+            "remove" => Command::Removed { node: args.next_node_id()? },
             "open" => {
-                let name = args.next("a session")?;
+                let session_name = args.next("a session")?;
                 let user = args.next_user()?;
                 let guest = args.flag("guest");
-                (
-                    DEFAULT_NODE,
-                    Command::Open { sid: parse_sid(&name)?, ns: test_ns(), user, guest, pid: test_pid(&name) },
-                )
+                Command::Open {
+                    sid: parse_sid(&session_name)?,
+                    ns: test_ns(),
+                    user,
+                    guest,
+                    pid: test_pid(&session_name),
+                }
             }
             "resume" => {
                 let read = self.parse_epoch(args)?;
@@ -153,67 +189,32 @@ impl StateScriptRunner {
                     Some(name) => Namespace::new(name).ok_or("not a namespace")?,
                     None => test_ns(),
                 };
-                (DEFAULT_NODE, Command::Resume { read, ns, user, pid })
+                Command::Resume { read, ns, user, pid }
             }
-            "keep" => {
-                let by = self.parse_epoch(args)?;
-                (node_of(&by), Command::Keep(by))
-            }
-            "lose" => (DEFAULT_NODE, Command::Lost(self.parse_epochs(args)?)),
-            "unproxy" => (DEFAULT_NODE, Command::ProxyDrained(self.parse_epochs(args)?)),
-            "return" => (DEFAULT_NODE, Command::Returned { ns: test_ns(), user: args.next_user()? }),
-            "end_deploy" => (DEFAULT_NODE, Command::EndDeploy),
-            "expire" => (DEFAULT_NODE, Command::Expire(self.parse_epochs(args)?)),
-            "close" => {
-                let by = self.parse_epoch(args)?;
-                (node_of(&by), Command::Close(by))
-            }
-            "join" => in_room(args, |by, room| Command::Join { by, room })?,
-            "leave" => in_room(args, |by, room| Command::Leave { by, room })?,
-            "enter" => in_room(args, |by, room| Command::Enter { by, room })?,
-            "exit" => in_room(args, |by, room| Command::Exit { by, room })?,
-            "say" => {
-                let by = self.parse_epoch(args)?;
-                let room = args.next_room()?;
-                let text = args.next("a text")?;
-                let mid = args.named_value("mid");
-                match args.named_value("fields") {
-                    Some(fields) => (node_of(&by), Command::PublishObject { by, room, text, fields, mid }),
-                    None => (node_of(&by), Command::Publish { by, room, text, mid }),
-                }
-            }
-            "note" => {
-                let by = self.parse_epoch(args)?;
-                let note = args.next("a note")?;
-                (node_of(&by), Command::Note { by, note: note.into_bytes() })
-            }
-            "await" => {
-                let by = self.parse_epoch(args)?;
-                (node_of(&by), Command::AwaitEnd(by))
-            }
-            "take" => (DEFAULT_NODE, Command::TakeEnds(vec![parse_sid(&args.next("a session")?)?])),
-            "handled" => (DEFAULT_NODE, Command::ForgetEnds(vec![parse_sid(&args.next("a session")?)?])),
-            "disconnect" => (DEFAULT_NODE, Command::Disconnect { user: args.next_user()? }),
+            "lose" => Command::Lost(self.parse_epochs(args)?),
+            "unproxy" => Command::ProxyDrained(self.parse_epochs(args)?),
+            "return" => Command::Returned { ns: test_ns(), user: args.next_user()? },
+            "end_deploy" => Command::EndDeploy,
+            "expire" => Command::Expire(self.parse_epochs(args)?),
+            "take" => Command::TakeEnds(vec![args.next_sid()?]),
+            "handled" => Command::ForgetEnds(vec![args.next_sid()?]),
+            "disconnect" => Command::Disconnect { user: args.next_user()? },
             "ban" => {
                 let user = args.next_user()?;
                 let reason = args.named_value("reason").unwrap_or_default();
                 let for_ms = args.named_value("for").map(|ms| ms.parse()).transpose()?;
-                (DEFAULT_NODE, Command::Ban { user, for_ms, reason })
+                Command::Ban { user, for_ms, reason }
             }
-            "unban" => (DEFAULT_NODE, Command::Unban { user: args.next_user()? }),
-            "grant" => {
-                (DEFAULT_NODE, Command::Grant { ns: test_ns(), user: args.next_user()?, room: args.next_room()? })
-            }
-            "revoke" => {
-                (DEFAULT_NODE, Command::Revoke { ns: test_ns(), user: args.next_user()?, room: args.next_room()? })
-            }
+            "unban" => Command::Unban { user: args.next_user()? },
+            "grant" => Command::Grant { ns: test_ns(), user: args.next_user()?, room: args.next_room()? },
+            "revoke" => Command::Revoke { ns: test_ns(), user: args.next_user()?, room: args.next_room()? },
             "post" => {
                 let room = args.next_room()?;
                 let text = args.next("a text")?;
                 let user = args.named_value("user").map_or(Ok(User::SERVER), |name| parse_user(&name))?;
                 let fields = args.named_value("fields").unwrap_or_default();
                 let mid = args.named_value("mid");
-                (DEFAULT_NODE, Command::Post { ns: test_ns(), room, user, text, fields, mid })
+                Command::Post { ns: test_ns(), room, user, text, fields, mid }
             }
             "delete" => {
                 let room = args.next_room()?;
@@ -221,39 +222,38 @@ impl StateScriptRunner {
                 while let Ok(position) = args.next_number("a position") {
                     entries.push(Position(position));
                 }
-                (DEFAULT_NODE, Command::DeleteEntries { ns: test_ns(), room, entries })
+                Command::DeleteEntries { ns: test_ns(), room, entries }
             }
-            "delete_room" => (DEFAULT_NODE, Command::DeleteRoom { ns: test_ns(), room: args.next_room()? }),
-            "delete_user" => (DEFAULT_NODE, Command::DeleteUser { user: args.next_user()? }),
-            "limits" => (DEFAULT_NODE, Command::SetLimits(parse_limits(args)?)),
-            "level" => (DEFAULT_NODE, Command::SetLevel(args.next_number("a level")? as u16)),
-            "drain" => (args.next_node_id()?, Command::TakeDrain { force: args.flag("force") }),
+            "delete_room" => Command::DeleteRoom { ns: test_ns(), room: args.next_room()? },
+            "delete_user" => Command::DeleteUser { user: args.next_user()? },
+            "limits" => Command::SetLimits(parse_limits(args)?),
+            "level" => Command::SetLevel(args.next_number("a level")? as u16),
             "undrain" => {
                 let node = args.next_node_id()?;
                 match args.named_value("incarnation") {
-                    Some(incarnation) => (DEFAULT_NODE, Command::Undrain { node, incarnation: incarnation.parse()? }),
-                    None => (DEFAULT_NODE, Command::EndDrain { node }),
+                    Some(incarnation) => Command::Undrain { node, incarnation: incarnation.parse()? },
+                    None => Command::EndDrain { node },
                 }
             }
-            "offline" if args.flag("late") => (DEFAULT_NODE, Command::Offline(self.last_away_list.clone())),
-            "offline" => (DEFAULT_NODE, Command::Offline(self.state.away_users(&self.state.lost_sessions()))),
+            "offline" if args.flag("late") => Command::Offline(self.last_away_list.clone()),
+            "offline" => Command::Offline(self.state.away_users(&self.state.lost_sessions())),
             "forget" => {
                 let (users, _cursor) = self.state.users_with_old_mids(None, SCAN_LIMIT);
-                (DEFAULT_NODE, Command::ForgetMids(users))
+                Command::ForgetMids(users)
             }
             "sweep" => {
                 let (rooms, _cursor) = self.state.stale_rooms(None, SCAN_LIMIT);
-                (DEFAULT_NODE, Command::Sweep(rooms))
+                Command::Sweep(rooms)
             }
-            _ => return Ok(self.parse_chat_command(line, args)?.map(|command| (DEFAULT_NODE, command))),
+            _ => return self.parse_chat_command(name, args),
         }))
     }
 
     fn propose(&mut self, name: &str, node: u64, command: Command) -> ScriptResult<String> {
-        let (incarnation, sequence) = self.nodes.get_mut(&node).ok_or("that node was not started")?;
-        *sequence += 1;
-        let incarnation = *incarnation;
-        let sequence = *sequence;
+        let proposer = self.nodes.get_mut(&node).ok_or("that node was not started")?;
+        proposer.last_sequence += 1;
+        let incarnation = proposer.incarnation;
+        let sequence = proposer.last_sequence;
         Ok(self.apply(name, Batch { node, incarnation, sequence, stamp: self.stamp, commands: vec![command] }))
     }
 
@@ -290,10 +290,10 @@ impl StateScriptRunner {
         lines.join("\n")
     }
 
-    fn run_query(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<String> {
-        Ok(match line {
+    fn run_query(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<String> {
+        Ok(match name {
             "rooms" => {
-                let session = self.state.session(&parse_sid(&args.next("a session")?)?).ok_or("no such session")?;
+                let session = self.state.session(&args.next_sid()?).ok_or("no such session")?;
                 output_format::format_rooms(&self.state.rooms_of_session(&session))
             }
             "sids" => {
@@ -313,7 +313,7 @@ impl StateScriptRunner {
                 join_lines_or_none(entries.iter().map(output_format::format_room_entry).collect())
             }
             "replay" => {
-                let session = self.state.session(&parse_sid(&args.next("a session")?)?).ok_or("no such session")?;
+                let session = self.state.session(&args.next_sid()?).ok_or("no such session")?;
                 let offset = args.next_number("an offset")?;
                 let limit = ReplayLimit { entries: 100, bytes: 1 << 20 };
                 match self.state.replay(&session, Position(offset), self.state.position(), limit) {
@@ -327,32 +327,32 @@ impl StateScriptRunner {
                 }
             }
             "bans" => {
-                let ban = |(user, ban): (User, Ban)| {
+                let format_ban = |(user, ban): (User, Ban)| {
                     format!(
                         "{user}: {:?} until {}",
                         ban.reason,
                         ban.until.map_or("unbanned".to_owned(), output_format::format_time)
                     )
                 };
-                join_lines_or_none(self.state.bans_after(None).map(ban).collect())
+                join_lines_or_none(self.state.bans_after(None).map(format_ban).collect())
             }
             "entries_of" => {
                 let (entries, _) = self.state.scan_user_entries(&args.next_user()?, None, SCAN_LIMIT);
                 join_lines_or_none(entries.iter().map(|((_ns, room), entry)| format_entry_in(room, entry)).collect())
             }
             "noted" => {
-                let note = self.state.session_note(&parse_sid(&args.next("a session")?)?);
+                let note = self.state.session_note(&args.next_sid()?);
                 note.map_or("nothing".to_owned(), |note| String::from_utf8_lossy(&note).into_owned())
             }
             "ends" => {
-                let end = |end: EndedSession| {
+                let format_end = |end: EndedSession| {
                     let taken =
                         end.taken.map_or("nobody".to_owned(), |(node, incarnation)| format!("n{node}/{incarnation}"));
                     let session = output_format::sid_as_text(&end.sid);
                     let rooms = output_format::format_rooms(&end.rooms);
                     format!("{session} of {} in {rooms}: {:?}, taken by {taken}", end.user, end.why)
                 };
-                join_lines_or_none(self.state.unhandled_session_ends(None).map(end).collect())
+                join_lines_or_none(self.state.unhandled_session_ends(None).map(format_end).collect())
             }
             "deploy" => {
                 let deploy = self.state.last_deploy_stats().ok_or("there was no deploy")?;
@@ -372,7 +372,7 @@ impl StateScriptRunner {
             }
             "online" => self.state.is_online(&test_ns(), &args.next_user()?).to_string(),
             "hash" => format!("{:032x}", self.state.hash()),
-            _ => self.run_chat_query(line, args)?,
+            _ => self.run_chat_query(name, args)?,
         })
     }
 }
@@ -383,6 +383,16 @@ fn format_entry_in(room: &Room, entry: &RoomEntry) -> String {
 
 fn join_lines_or_none(lines: Vec<String>) -> String {
     if lines.is_empty() { "none".to_owned() } else { lines.join("\n") }
+}
+
+fn parse_say(by: SessionEpoch, args: &mut ScriptArguments) -> ScriptResult<Command> {
+    let room = args.next_room()?;
+    let text = args.next("a text")?;
+    let mid = args.named_value("mid");
+    Ok(match args.named_value("fields") {
+        Some(fields) => Command::PublishObject { by, room, text, fields, mid },
+        None => Command::Publish { by, room, text, mid },
+    })
 }
 
 fn parse_limits(args: &mut ScriptArguments) -> ScriptResult<Limits> {
@@ -410,36 +420,40 @@ impl Runner for StateScriptRunner {
         match line.name.as_str() {
             "start" => {
                 let node = args.next_node_id()?;
-                let (incarnation, sequence) = self.nodes.entry(node).or_default();
-                *incarnation += 1;
-                *sequence = 0;
-                return self.propose("start", node, Command::Started(NodeInfo::default()));
+                let started = self.nodes.entry(node).or_default();
+                started.incarnation += 1;
+                started.last_sequence = 0;
+                self.propose("start", node, Command::Started(NodeInfo::default()))
             }
             "wait" => {
                 self.stamp += args.next_number("milliseconds")?;
-                return Ok(String::new());
+                Ok(String::new())
             }
             "back" => {
                 self.stamp -= args.next_number("milliseconds")?;
-                return Ok(String::new());
+                Ok(String::new())
             }
             "away" => {
                 self.last_away_list = self.state.away_users(&self.state.lost_sessions());
-                return Ok(join_lines_or_none(self.last_away_list.iter().map(|away| away.user.to_string()).collect()));
+                Ok(join_lines_or_none(self.last_away_list.iter().map(|away| away.user.to_string()).collect()))
             }
             "again" => {
                 let mut batch = self.last_batch.clone().ok_or("there was none before")?;
                 if let Some(skipped_sequences) = args.named_value("ahead") {
                     batch.sequence += skipped_sequences.parse::<u64>()?;
                 }
-                return Ok(self.apply("again", batch));
+                Ok(self.apply("again", batch))
             }
-            _ => {}
-        }
-        let chosen_node = args.named_value("from").map(|node| node.trim_start_matches('n').parse()).transpose()?;
-        match self.parse_command(&line.name, &mut args)? {
-            Some((default_node, command)) => self.propose(&line.name, chosen_node.unwrap_or(default_node), command),
-            None => self.run_query(&line.name, &mut args),
+            name => {
+                let chosen_node =
+                    args.named_value("from").map(|node| node.trim_start_matches('n').parse()).transpose()?;
+                match self.parse_command(name, &mut args)? {
+                    Some((default_proposer, command)) => {
+                        self.propose(name, chosen_node.unwrap_or(default_proposer), command)
+                    }
+                    None => self.run_query(name, &mut args),
+                }
+            }
         }
     }
 }

@@ -14,8 +14,8 @@ impl ScriptArguments<'_> {
 }
 
 impl StateScriptRunner {
-    pub(super) fn parse_chat_command(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<Option<Command>> {
-        Ok(Some(match line {
+    pub(super) fn parse_chat_command(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<Option<Command>> {
+        Ok(Some(match name {
             "edit" => {
                 let by = self.parse_epoch(args)?;
                 let room = args.next_room()?;
@@ -41,8 +41,9 @@ impl StateScriptRunner {
                 let by = self.parse_epoch(args)?;
                 let to = args.next_user()?;
                 let text = args.next("a text")?;
-                let name = args.named_value("name").and_then(moim_raft::command::Room::new);
-                let message = DirectMessage { to, name, text, fields: String::new(), mid: args.named_value("mid") };
+                let room = args.named_value("name").and_then(moim_raft::command::Room::new);
+                let message =
+                    DirectMessage { to, name: room, text, fields: String::new(), mid: args.named_value("mid") };
                 Command::Direct { by, message: Box::new(message) }
             }
             "block" => {
@@ -54,8 +55,8 @@ impl StateScriptRunner {
         }))
     }
 
-    pub(super) fn run_chat_query(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<String> {
-        Ok(match line {
+    pub(super) fn run_chat_query(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<String> {
+        Ok(match name {
             "since" => {
                 let page =
                     self.state.room_changes_since(&test_ns(), &args.next_room()?, args.next_position()?, SCAN_LIMIT);
@@ -75,7 +76,7 @@ impl StateScriptRunner {
                 }
                 None => "none".to_owned(),
             },
-            _ => return Err(format!("{line} is no command of these scripts").into()),
+            _ => return Err(format!("{name} is no command of these scripts").into()),
         })
     }
 }
