@@ -1,6 +1,7 @@
 //! Tests that a node detects and reports damage to sled's files, and recovers its state after at most one more start.
 //!
-//! Each start runs in a child process, because sled may loop forever on damaged files.
+//! Each start runs in a child process, because sled may loop forever on damaged files. The child has all sample batches
+//! as its log, so it can rebuild the state from any intact checkpoint or snapshot.
 
 use std::{
     fs,

@@ -41,8 +41,7 @@ fn one_step() {
             }
         }
         "pages" => {
-            // Closing stops the background verification, whose scan would interfere with sled's cache. Reads still
-            // work.
+            // Closing stops the background verification, whose scan would disturb sled's cache. Reads still work.
             checkpoints.close();
             for page in 0..rows / PAGE_ROWS {
                 let scan = match page % 2 {

@@ -15,6 +15,7 @@ use moim_raft::{
 use crate::{table, temp_directory};
 
 const KEYS: u32 = 2003;
+/// Coprime with `KEYS`, so that successive changes jump around the key space and reach every key.
 const KEY_STRIDE: u32 = 997;
 
 struct ModelledState {
@@ -66,6 +67,7 @@ impl ModelledState {
 async fn sled_is_reopened_after_many_changes_and_keeps_its_pairs() {
     let dir = temp_directory::temp_dir();
     let mut state = ModelledState::open(dir.path(), BTreeMap::new());
+    // These rounds put over 200 MiB in total, which is enough to make sled due for reopening.
     for round in 0..9 {
         state.change_keys_and_checkpoint(round, 1900).await;
         state.assert_matches_model();

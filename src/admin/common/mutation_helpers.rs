@@ -55,7 +55,7 @@ pub fn quote_name(name: &str) -> String {
     format!("{name:?}")
 }
 
-/// The audit detail for the sender of a message. `None` is the server.
+/// `None` is the server.
 pub fn sender_detail(user: Option<&str>) -> String {
     format!("user: {}", user.map_or_else(|| "(server)".to_owned(), quote_name))
 }

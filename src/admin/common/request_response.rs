@@ -21,7 +21,6 @@ use tokio::task::yield_now;
 
 use crate::{chat::wire::names::main_namespace, node::Node, session::owner::Owner, socketio::invalid_name_message};
 
-/// Page size if the request has no `limit`.
 pub const PAGE_ROWS_DEFAULT: usize = 100;
 pub const PAGE_ROWS_MAX: usize = 1000;
 /// Maximum rows scanned in one read of the state, because a read blocks the applying of commands.
@@ -128,7 +127,7 @@ impl QueryParams {
         self.get(key).map(|text| parse(text).ok_or_else(|| AdminFailure::bad_request(error_message(text)))).transpose()
     }
 
-    /// The request's namespace, which defaults to `/`.
+    /// Defaults to `/`.
     pub fn ns(&self) -> Result<Namespace, AdminFailure> {
         Ok(self.parse_name("ns", |text| Namespace::new(text))?.unwrap_or_else(main_namespace))
     }
@@ -329,6 +328,7 @@ pub fn scan_page<C, R>(
             return (rows, cursor);
         }
         if let Some(row) = to_row(&candidate) {
+            // A full page ends only here, where one more row proves that there is a next page.
             if rows.len() == limit {
                 return (rows, cursor);
             }

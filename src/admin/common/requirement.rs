@@ -60,7 +60,6 @@ fn has_cluster_state(Node { health, store, .. }: &Node) -> bool {
     health.was_ever_ready() || store.read(|state| state.node(store.node()).is_some())
 }
 
-/// Appends what the starting node is waiting for, if known.
 fn with_startup_progress(why: &str, node: &Node) -> String {
     let status = node.store.status();
     match [status.waiting, status.entering].iter().find(|progress| !progress.is_empty()) {

@@ -47,6 +47,7 @@ struct ClusterEventStream {
     new_events: watch::Receiver<()>,
     scope: EventScope,
     cursor: EventCursor,
+    /// Empty means all types.
     types: Vec<String>,
     /// If false, the response ends after the events that are already known.
     follow: bool,
@@ -150,10 +151,11 @@ fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> 
     }
 }
 
-/// This node may lag behind the reader's previous node. A position ahead of the whole cluster must come from another
-/// cluster, so the reader gets only new events.
 async fn stream_start_after(node: &Node, scope: EventScope, position: Position) -> Result<StreamStart, AdminFailure> {
     let events = node.store.events();
+
+    // This node may merely lag behind the reader's previous node, so it catches up first. A position that is still
+    // ahead must come from another cluster, and the reader gets only new events.
     let is_ahead = || position > node.store.read(|state| state.position());
     if is_ahead() {
         let has_caught_up = node.store.linearizable().await.is_ok();
@@ -161,6 +163,8 @@ async fn stream_start_after(node: &Node, scope: EventScope, position: Position) 
             return Ok(StreamStart { cursor: events.cursor_at_end(scope), missed_events: true });
         }
     }
+
+    // A backfill may still bring older events, so look for the oldest one again afterwards.
     if position < events.cursor_at_start(scope).after {
         wait_for_backfill(node).await?;
     }
@@ -182,8 +186,7 @@ async fn wait_for_backfill(node: &Node) -> Result<(), AdminFailure> {
 }
 
 impl ClusterEventStream {
-    /// Waits for the next events and encodes them. Ends the stream if the node is not ready, if it has skipped events
-    /// that another node may have, or if the caller's token is no longer valid.
+    /// Waits for the next events and encodes them. Returns `None` to end the stream.
     async fn next_chunk(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
         if let Some(first_chunk) = self.first_chunk.take() {
             return Some((Ok(first_chunk.into()), self));
@@ -191,6 +194,7 @@ impl ClusterEventStream {
         let began = Instant::now();
         let mut filtered_out = 0;
         loop {
+            // Mark before reading, so that an event that arrives after the read still ends the wait below.
             self.new_events.mark_unchanged();
             if !self.caller.has_valid_token(&self.node) || (self.follow && self.fails_periodic_health_check()) {
                 return None;

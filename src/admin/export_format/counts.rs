@@ -31,7 +31,6 @@ impl ExportCounts {
         }
     }
 
-    /// Pairs each count with its singular noun.
     pub fn with_nouns(self) -> [(u64, &'static str); 6] {
         [
             (self.rooms, "room"),

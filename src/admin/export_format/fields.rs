@@ -8,10 +8,10 @@ use crate::{
     socketio::invalid_name_message,
 };
 
-/// The fields of a line that have not been read yet.
+/// The fields of a line that have not been read yet. Reading one removes it, so that `finish` can reject the rest.
 pub struct Fields<'a> {
+    /// Each field's name and raw JSON.
     unread: Vec<(&'a str, &'a str)>,
-    /// Highest valid id.
     id_max: Position,
 }
 

@@ -1,4 +1,4 @@
-//! `GET /v1/cluster/history`: each node's client count over the last few minutes.
+//! `GET /v1/cluster/history`: each node's client count over the last few minutes, and the task that samples it.
 
 use std::{sync::Arc, time::Duration};
 

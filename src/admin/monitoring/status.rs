@@ -100,7 +100,8 @@ pub async fn cluster_status(
     })
 }
 
-/// Adds the stall that a node reports in node-to-node probes, which may arrive when its full report does not.
+/// Adds the stall that a node reports in node-to-node probes, which may arrive when its full report does not. A full
+/// report already explains the stall, so a warning is added only in its absence.
 fn add_stall(node: &mut NodeStatus, store: &Store) {
     let Some(stall) = node.id.parse().ok().and_then(|id| store.stall_of(id)) else { return };
     let has_full_report = node.warnings.is_some();

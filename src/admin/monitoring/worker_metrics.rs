@@ -7,7 +7,6 @@ use crate::{
     workers::status::{WorkerPhase, WorkerTotals, WorkersStatus},
 };
 
-/// Encodes the status in the Prometheus text format.
 pub fn encode_worker_metrics(status: &WorkersStatus) -> String {
     let factory = MetricFactory::default();
     let WorkerTotals { events, moved, unmovable, worker_lost, timed_out, backlog_full } = status.totals;

@@ -110,7 +110,7 @@ async fn members_and_leader(node: &Node) -> (Vec<Member>, Option<NodeId>) {
     (local_view.collect(), None)
 }
 
-/// Waits for an election if necessary. With the membership change that follows, this stays below the CLI's timeout.
+/// Waits for an election if necessary. This and the membership change that follows fit within the CLI's timeout.
 async fn fetch_members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFailure> {
     let deadline = Instant::now() + READY_WITHOUT_LEADER_TIMEOUT;
     loop {

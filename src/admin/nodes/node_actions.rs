@@ -74,8 +74,7 @@ pub async fn check_node_settings(
     let id = node_id_by_name(&node, &name)?;
     let plan = match send_node_action(&node, id, PeerRequest::Plan { in_place }).await? {
         PeerResponse::Plan(plan) => plan.parse(),
-        // A version without plans only checks its settings. One without that check responds with neither plan nor
-        // error.
+        // A version without plans can only check its settings. An even older one ignores that too, which is no error.
         _ => {
             send_node_action(&node, id, PeerRequest::Check).await?;
             None
@@ -141,6 +140,7 @@ fn node_id_by_name(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
     id.ok_or_else(|| AdminFailure::not_found(format!("there is no node {name:?} in this cluster")))
 }
 
+/// Like [`send_node_action`], but any response other than `Done` means that the node's version lacks the action.
 async fn request_node_action(
     node: &Arc<Node>,
     id: NodeId,

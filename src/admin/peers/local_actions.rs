@@ -25,7 +25,6 @@ const DRAIN_TOKEN_COMMIT_TIMEOUT: Duration = Duration::from_millis(1400);
 const DRAIN_TOKEN_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 const DRAIN_TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Starts draining this node, if that is safe.
 pub async fn drain_self(node: &Arc<Node>, force: bool) -> PeerResponse {
     let me = node.store.node();
     let other_voters = node.store.status().voters.into_iter().filter(|id| *id != me);
@@ -58,6 +57,7 @@ pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     await_drain_token_release(node, &reports).await;
 
     let is_ready = |id: &NodeId| reports.get(id).is_some_and(|report| report.ready);
+    // A cluster of one or two voters cannot keep a majority without this node, so there all the others must be ready.
     let needed = majority(status.voters.len()).min(other_voters().count());
     if other_voters().filter(is_ready).count() < needed {
         let unready = status.peers.iter().filter(|(id, _)| other_voters().any(|voter| voter == *id) && !is_ready(id));
@@ -71,7 +71,7 @@ pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     }
 }
 
-/// Runs this node's preflight, and responds with its plan.
+/// Runs this node's preflight.
 pub async fn plan_own_deploy(node: &Node, in_place: bool) -> PeerResponse {
     match upgrade::plan_deploy(node, in_place).await {
         Ok(plan) => PeerResponse::Plan(JsonText::of(&plan)),

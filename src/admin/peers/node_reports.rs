@@ -70,7 +70,7 @@ pub struct NodeStatusReport {
     /// `None` if the node's version does not report it.
     #[serde(default)]
     baseline: Option<Baseline>,
-    /// Identifies the last release without `baseline`, whose rules fingerprint is still comparable with ours.
+    /// Only its presence matters: it marks a report from the last release without `baseline`.
     #[serde(default, skip_serializing)]
     restrictions: Option<IgnoredAny>,
     /// The voters that did not respond to this node's last probe.
@@ -125,6 +125,8 @@ impl NodeStatusReport {
     /// Converts this report into the view that `this_node` compares itself with.
     pub fn as_other_node(&self, id: NodeId, this_node: &Node) -> OtherNode {
         let own_service = this_node.service_status();
+        // The release that sends `restrictions` fingerprints its rules as we do, so the two can be compared. Otherwise
+        // we only know whether any node has broadcast different settings.
         let has_other_settings = match &self.service {
             Some(service) if self.restrictions.is_some() => service.rules != own_service.rules,
             _ => own_service.differs_from_peers == Some(true),
@@ -182,12 +184,12 @@ impl NodeStatusReport {
     }
 }
 
-/// Problems that do not stop the node from working.
 fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     let certificates = node.certificates.iter().filter_map(PortCertificateExpiry::warning);
     let compaction = compaction_failure(node).map(|why| format!("a compaction failed and will be retried: {why}"));
     let store_warnings = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
     let limits = if status.started { limits_warning(node) } else { None };
+    // Once the node has withdrawn, the report's `why` explains that instead.
     let verdict = match node.service.verdict() {
         Some(problem) if node.health.withdrawal().is_none() => Some(problem.why),
         _ => None,

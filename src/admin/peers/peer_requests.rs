@@ -27,7 +27,6 @@ pub fn node_action_timeout(request: &PeerRequest) -> Duration {
     }
 }
 
-/// Handles a request from another node.
 pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
     if let Some(response) = extension::respond(&request, |request| handle_extension_request(&node, request)) {
         return response;

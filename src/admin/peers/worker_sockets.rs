@@ -47,7 +47,6 @@ impl Routers {
         }
     }
 
-    /// Keeps only the node with this name.
     pub fn retain_node(&mut self, name: &str) {
         self.responsive.retain(|(_, node_name)| node_name == name);
         self.unreachable.retain(|node_name| node_name == name);
@@ -58,7 +57,6 @@ impl Routers {
         self.unreachable.iter().cloned().collect()
     }
 
-    /// Sends a request to all nodes concurrently, and returns their responses.
     pub async fn request<T: DeserializeOwned>(&mut self, request: &OperatorRequest) -> Vec<T> {
         let node = &self.node;
         let requests = self.responsive.iter().map(|(id, _)| async move {

@@ -8,7 +8,6 @@ use tokio_util::sync::CancellationToken;
 
 const ADMIN_CONNECTIONS_MAX: usize = 256;
 
-/// All open connections. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct AdminConnections(Arc<Mutex<AdminConnectionTable>>);
 

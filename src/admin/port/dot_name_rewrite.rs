@@ -4,7 +4,6 @@
 use axum::extract::{Query, Request};
 use http::{Uri, uri::PathAndQuery};
 
-/// Substitutes the name from the query for the `-` in the path.
 pub async fn fill_path_name_from_query(mut request: Request) -> Request {
     if let Some(filled) = uri_with_name_from_query(request.uri()) {
         *request.uri_mut() = filled;

@@ -102,7 +102,8 @@ async fn serve_admin_connection(
         () = shutdown.cancelled() => {}
         () = guard.evicted.cancelled() => http.as_mut().graceful_shutdown(),
     }
-    // Let the current response finish. Only a shutdown puts a timeout on that.
+    // Let the current response finish. After an eviction that may take any time. A shutdown, whether it ended the wait
+    // above or comes later, takes the second branch and puts a timeout on it.
     let result = tokio::select! {
         result = &mut http => result,
         () = shutdown.cancelled() => {

@@ -1,4 +1,4 @@
-//! Formats the state's keys as text, for the output of golden scripts.
+//! Formats the state's keys as text, and lists those that a command changed, for the output of golden scripts.
 
 use std::collections::BTreeMap;
 
@@ -99,7 +99,6 @@ pub fn state_kv_pairs(state: &State) -> KvPairs {
     state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
 }
 
-/// Lists the keys that were added, changed and deleted.
 pub fn changed_keys(before: &KvPairs, after: &KvPairs) -> Vec<String> {
     let mut changes = Vec::new();
     for (key, value) in after {

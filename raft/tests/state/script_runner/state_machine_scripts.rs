@@ -1,6 +1,6 @@
 //! Runs the state machine's golden scripts, where each line is a command or a query.
 //!
-//! Each command is a separate batch, proposed by the node that holds the session or the one given by `from=N`. The
+//! Each command is a separate batch, proposed by the node given by `from=N`, or else by its default proposer. The
 //! output shows its position and reply, its effects (`»`), and the keys that were added (`+`), changed (`~`) and
 //! deleted (`-`).
 //!
