@@ -147,13 +147,15 @@ impl Authenticator {
         expires: Option<Duration>,
         removal: Option<KeyRemoval>,
     ) -> bool {
-        match (key, removal) {
-            (Some(key), _) => !self.has_key(key),
-            (None, Some(KeyRemoval::FromFile)) => {
-                expires.is_some() && self.keyring().is_some_and(|keys| !keys.has_urls())
-            }
-            (None, Some(KeyRemoval::WithUrl)) => expires.is_some(),
-            (None, None) => false,
+        if let Some(key) = key {
+            return !self.has_key(key);
+        }
+        let has_token = expires.is_some();
+        match removal {
+            // Only without URLs is an unrecorded key certain to come from a file.
+            Some(KeyRemoval::FromFile) => has_token && self.keyring().is_some_and(|keys| !keys.has_urls()),
+            Some(KeyRemoval::WithUrl) => has_token,
+            None => false,
         }
     }
 
@@ -188,8 +190,11 @@ impl Authenticator {
     /// # Errors
     /// Names a URL that fails.
     pub(crate) async fn check_next_key_urls(&self, next: &Config) -> Result<(), String> {
-        let is_lacking = |url: &str| self.keyring().is_some_and(|keys| keys.lacks_keys_of(url));
-        let is_needed = |name: &&String| next.auth == Some(Auth::Jwt) && name.contains("://") && !is_lacking(name);
+        if next.auth != Some(Auth::Jwt) {
+            return Ok(());
+        }
+        let has_never_worked = |url: &str| self.keyring().is_some_and(|keys| keys.lacks_keys_of(url));
+        let is_needed = |name: &&String| name.contains("://") && !has_never_worked(name);
         let checks = next.jwt.keys.iter().filter(is_needed).map(|url| keyring::check_key_url(url, next.jwt.plain_http));
         try_join_all(checks).await.map(drop)
     }

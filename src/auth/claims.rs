@@ -96,12 +96,13 @@ impl Claims<'_> {
             let rest = other.strip_suffix(name).and_then(|rest| rest.strip_suffix('/'));
             rest.is_some_and(|rest| rest.contains("://"))
         };
-        let mut urls = self.0.members().map(|(other, _)| other).filter(|other| is_url_form(other));
-        match (self.get_nullable(name)?, urls.next(), urls.next()) {
-            (None, Some(url), None) => self.get_nullable(url),
-            (None, Some(_), Some(_)) => Err(TokenRefusal::Malformed),
-            (claim, ..) => Ok(claim),
+        let mut url_names = self.0.members().map(|(other, _)| other).filter(|other| is_url_form(other));
+        if let Some(claim) = self.get_nullable(name)? {
+            return Ok(Some(claim));
         }
+        let Some(url_name) = url_names.next() else { return Ok(None) };
+        let is_ambiguous = url_names.next().is_some();
+        if is_ambiguous { Err(TokenRefusal::Malformed) } else { self.get_nullable(url_name) }
     }
 
     /// Like [`Claims::get_nullable`], but `null` counts as missing.
@@ -124,10 +125,9 @@ impl ClaimRules {
         [time, witness]: [Duration; 2],
     ) -> Result<Identity, TokenRefusal> {
         let is_time_refusal = |why: &TokenRefusal| matches!(why, TokenRefusal::Expired | TokenRefusal::Early);
-        self.check_signed(signed, time).map_err(|why| match self.check_signed(signed, witness) {
-            Err(other) if other == why => why,
-            _ if is_time_refusal(&why) => TokenRefusal::Clocks,
-            _ => why,
+        self.check_signed(signed, time).map_err(|why| {
+            let does_witness_agree = self.check_signed(signed, witness).is_err_and(|other| other == why);
+            if is_time_refusal(&why) && !does_witness_agree { TokenRefusal::Clocks } else { why }
         })
     }
 
@@ -169,15 +169,16 @@ impl ClaimRules {
     }
 
     fn check_audience(&self, claims: &Claims<'_>, is_key_published: bool) -> Result<(), TokenRefusal> {
-        let aud = claims.get("aud")?;
-        // Some login services omit `aud`, and name the token's application in `client_id` or `azp`.
-        let application = match aud {
-            None if is_key_published || !self.audiences.is_empty() => claims.get("client_id")?.or(claims.get("azp")?),
-            _ => None,
-        };
-        match aud.or(application) {
-            Some(_) if self.audiences.is_empty() => Err(TokenRefusal::NoAudience),
-            None if self.audiences.is_empty() => Ok(()),
+        let is_audience_configured = !self.audiences.is_empty();
+        let mut audience = claims.get("aud")?;
+        // Some login services omit `aud`, and name the token's application in `client_id` or `azp`. A published key may
+        // sign tokens for other applications, so those claims then count even if no audience is configured.
+        if audience.is_none() && (is_key_published || is_audience_configured) {
+            audience = claims.get("client_id")?.or(claims.get("azp")?);
+        }
+        match audience {
+            Some(_) if !is_audience_configured => Err(TokenRefusal::NoAudience),
+            None if !is_audience_configured => Ok(()),
             Some(audience) if self.accepts_audience(&audience) => Ok(()),
             _ => Err(TokenRefusal::Audience),
         }

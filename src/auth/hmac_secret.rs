@@ -53,7 +53,8 @@ pub fn parse_hmac_secrets(text: &str) -> Result<Vec<TokenKey>, String> {
         return Err("it is neither a secret, which is one line of text, nor PEM, nor a JWK".to_owned());
     }
     let bare_key = TokenKey::secret(secret.as_bytes());
-    if whole != secret && is_line(whole) {
+    let has_wrapping = whole != secret && is_line(whole);
+    if has_wrapping {
         let mut keys = vec![TokenKey::secret(whole.as_bytes())?];
         keys.extend(bare_key.ok());
         Ok(keys)

@@ -63,7 +63,7 @@ pub struct AuthHookClient {
     url_fingerprint: String,
     /// True once the backend has admitted a client of this process.
     has_admitted: AtomicBool,
-    rights: Arc<Rights>,
+    default_rights: Arc<Rights>,
     /// Name of the field that other users may see.
     info_field: Option<String>,
     outage: Mutex<AuthHookOutage>,
@@ -80,6 +80,20 @@ struct AuthHookOutage {
     addresses: Vec<IpAddr>,
     last_failure: Option<Instant>,
     last_response: Option<Instant>,
+}
+
+impl AuthHookOutage {
+    fn record_failure(&mut self, address: IpAddr) {
+        self.last_failure = Some(Instant::now());
+        let address = ip_to_quota_network(address);
+        if self.addresses.len() < OUTAGE_ADDRESSES_MIN && !self.addresses.contains(&address) {
+            self.addresses.push(address);
+        }
+    }
+
+    fn end(&mut self) {
+        *self = Self { last_response: Some(Instant::now()), ..Self::default() };
+    }
 }
 
 /// A valid response from the backend.
@@ -195,7 +209,7 @@ impl AuthHookClient {
             cache_ttl: config.hook.keep,
             url_fingerprint: fingerprint(&config.hook.url),
             has_admitted: AtomicBool::new(false),
-            rights,
+            default_rights: rights,
             info_field: config.user_info.clone(),
             outage: Mutex::default(),
             failures: FailureStreak::default(),
@@ -226,18 +240,14 @@ impl AuthHookClient {
             && let Ok(identity) = self.identity_from_response(&cached.response, now)
         {
             let admission = AuthHookAdmission { identity, note: None };
-            let is_fresh = now < Duration::from_secs(cached.received_at).saturating_add(self.cache_ttl);
-            // Cached responses from a previous `hook.url` could hide that the new one refuses everyone.
-            let is_same_url = cached.url_fingerprint.is_none_or(|fingerprint| fingerprint == self.url_fingerprint);
-            let is_trusted = is_same_url || self.has_admitted.load(Relaxed);
-            if cached.request_hash == request_hash && ((is_fresh && is_trusted) || self.is_backend_down()) {
+            if cached.request_hash == request_hash && (self.is_current(&cached, now) || self.is_backend_down()) {
                 return Ok(admission);
             }
             fallback = Some(admission);
         }
 
         let begun = Instant::now();
-        let result = self.authenticate(body, request.address, now).await;
+        let result = self.request_and_record(body, request.address, now).await;
         let outcome = match &result {
             Ok(BackendDecision::Admitted(..)) => HookOutcome::LetIn,
             Ok(BackendDecision::Refused(_)) => HookOutcome::Refused,
@@ -257,15 +267,29 @@ impl AuthHookClient {
                 Ok(AuthHookAdmission { identity, note: serde_json::to_vec(&cached).ok() })
             }
             Ok(BackendDecision::Refused(reason)) => Err(AuthHookDenial::Final(reason)),
-            Err(AuthHookFailure::Unreachable(_)) if !self.has_responded_since(begun) => {
-                fallback.ok_or(AuthHookDenial::Passing)
-            }
-            Err(AuthHookFailure::ServerError(_)) if self.is_backend_down() => fallback.ok_or(AuthHookDenial::Passing),
+            Err(failure) if self.justifies_fallback(&failure, begun) => fallback.ok_or(AuthHookDenial::Passing),
             Err(_) => Err(AuthHookDenial::Passing),
         }
     }
 
-    async fn authenticate(
+    fn is_current(&self, cached: &CachedAuthHookResponse, now: Duration) -> bool {
+        let is_within_ttl = now < Duration::from_secs(cached.received_at).saturating_add(self.cache_ttl);
+        // Responses from a previous `hook.url` could hide that the new one refuses everyone, so they count only once
+        // the new one has admitted a client.
+        let is_same_url = cached.url_fingerprint.as_ref().is_none_or(|url| *url == self.url_fingerprint);
+        is_within_ttl && (is_same_url || self.has_admitted.load(Relaxed))
+    }
+
+    /// True if this failure of a request sent at `begun` lies with the backend, rather than with the one client.
+    fn justifies_fallback(&self, failure: &AuthHookFailure, begun: Instant) -> bool {
+        match failure {
+            AuthHookFailure::Unreachable(_) => !self.has_responded_since(begun),
+            AuthHookFailure::ServerError(_) => self.is_backend_down(),
+            AuthHookFailure::Inconclusive(_) => false,
+        }
+    }
+
+    async fn request_and_record(
         &self,
         mut body: Value,
         address: IpAddr,
@@ -299,7 +323,7 @@ impl AuthHookClient {
     pub(crate) async fn retry_failed_request(&self, now: Duration) {
         let failed = self.failed_request.lock().clone();
         if let Some((body, address)) = failed {
-            _ = self.authenticate(body, address, now).await;
+            _ = self.request_and_record(body, address, now).await;
         }
     }
 
@@ -360,8 +384,8 @@ impl AuthHookClient {
             user.ok_or("its user is not 1 to 128 bytes of text without control characters, nor a whole number")?;
         let AuthHookResponse { namespaces, rooms, read, .. } = response;
         let claimed = ClaimedRights { namespaces: namespaces.as_ref(), rooms: rooms.as_ref(), read: read.as_ref() };
-        let rights =
-            self.rights.with_claimed_patterns(claimed)?.with_read_only_claim(response.moim_readonly.as_ref())?;
+        let rights = self.default_rights.with_claimed_patterns(claimed)?;
+        let rights = rights.with_read_only_claim(response.moim_readonly.as_ref())?;
         Ok(Identity { user, expires, rights, key: None, info: response.info.clone() })
     }
 
@@ -380,17 +404,17 @@ impl AuthHookClient {
     fn record_result<T>(&self, result: &Result<T, AuthHookFailure>, address: IpAddr, is_connect_failure: bool) {
         let mut outage = self.outage.lock();
         let why = match result {
-            Err(AuthHookFailure::Unreachable(why) | AuthHookFailure::ServerError(why)) => {
-                outage.last_failure = Some(Instant::now());
-                let address = ip_to_quota_network(address);
-                if outage.addresses.len() < OUTAGE_ADDRESSES_MIN && !outage.addresses.contains(&address) {
-                    outage.addresses.push(address);
-                }
+            Ok(_) => {
+                outage.end();
+                self.failures.record_response();
+                return;
+            }
+            Err(AuthHookFailure::Inconclusive(why)) => {
+                outage.end();
                 why
             }
-            result => {
-                *outage = AuthHookOutage { last_response: Some(Instant::now()), ..AuthHookOutage::default() };
-                let Err(AuthHookFailure::Inconclusive(why)) = result else { return self.failures.record_response() };
+            Err(AuthHookFailure::Unreachable(why) | AuthHookFailure::ServerError(why)) => {
+                outage.record_failure(address);
                 why
             }
         };

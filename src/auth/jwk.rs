@@ -65,7 +65,7 @@ pub fn parse_jwk_keys(text: &str) -> Result<KeySet, String> {
         json => vec![json],
     };
     collect_key_set((1..).zip(keys).map(|(number, key)| {
-        let name = key["kid"].as_str().map_or_else(|| format!("number {number}"), quote);
+        let name = key["kid"].as_str().map_or_else(|| format!("number {number}"), truncate_and_quote);
         (name, serde_json::from_value(key).map_err(damaged).and_then(|jwk: Jwk| key_from_jwk(&jwk)))
     }))
 }
@@ -92,8 +92,7 @@ fn collect_key_set<K: IntoIterator<Item = TokenKey>>(
     Ok(set)
 }
 
-/// Truncates and quotes a name from a JWK, for use in a message.
-fn quote(name: &str) -> String {
+fn truncate_and_quote(name: &str) -> String {
     format!("{:?}", name.chars().take(100).collect::<String>())
 }
 
@@ -106,7 +105,7 @@ fn parse_kid_certificate_map(certificates: &Map<String, Value>) -> Result<KeySet
     collect_key_set(certificates.iter().map(|(id, certificate)| {
         let pem = user_file::pem(certificate.as_str().unwrap_or_default().as_bytes());
         let keys = pem.and_then(|pem| key_file::parse_pem(&pem));
-        (quote(id), keys.map(|keys| keys.into_iter().map(|key| key.with_key_id(Some(id.clone())))))
+        (truncate_and_quote(id), keys.map(|keys| keys.into_iter().map(|key| key.with_key_id(Some(id.clone())))))
     }))
 }
 
@@ -128,7 +127,10 @@ fn key_from_jwk(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
         return Ok(None);
     }
     let unsupported = || {
-        let names = [Some(&jwk.kty), jwk.crv.as_ref(), jwk.alg.as_ref()].into_iter().flatten().map(|name| quote(name));
+        let names = [Some(&jwk.kty), jwk.crv.as_ref(), jwk.alg.as_ref()]
+            .into_iter()
+            .flatten()
+            .map(|name| truncate_and_quote(name));
         format!(
             "keys of the kind {} are not supported; sign with RS256, PS256, ES256, ES384 or EdDSA",
             names.collect::<Vec<_>>().join(", ")

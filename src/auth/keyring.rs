@@ -61,8 +61,8 @@ pub struct Keyring {
     endpoints: Vec<(usize, JwksEndpoint)>,
     /// Locked for the duration of a fetch.
     last_fetch: Mutex<LastKeyFetch>,
-    /// Cancelled after the first poll of the files.
-    has_polled: CancellationToken,
+    /// A latch, set by cancelling it after the first poll of the files.
+    first_poll_done: CancellationToken,
     /// Notified when a key is removed from its file.
     key_removed: Notify,
     /// Caches [`Keyring::fingerprint`] until the next poll of the files.
@@ -96,9 +96,9 @@ struct KeySource {
     keys: Vec<TokenKey>,
     /// One warning for each of its unusable signing keys.
     key_warnings: Vec<String>,
-    /// Result of the last check, so that each change is applied and logged once.
-    version: KeySourceDigest,
-    /// Why the last check found no usable keys, or `None` if it found some.
+    /// Lets each change be applied and logged once. `None` for a URL that has not been fetched yet.
+    last_read: Option<ReadOutcome>,
+    /// Why the last read found no usable keys.
     failure: Option<String>,
     /// Consecutive polls that found the file deleted while another source had usable keys.
     deleted_polls: u32,
@@ -110,10 +110,9 @@ struct JwksEndpoint {
 }
 
 #[derive(PartialEq)]
-enum KeySourceDigest {
-    Digest(Vec<u8>),
-    /// Holds the error, which is empty for a URL that has not been fetched yet.
-    Unreadable(String),
+enum ReadOutcome {
+    Content { digest: Vec<u8> },
+    Failed { why: String },
 }
 
 impl Keyring {
@@ -128,7 +127,7 @@ impl Keyring {
         // Files come first, so that a key found in both a file and a URL counts as the file's.
         let (uris, paths): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
         let watcher = FileWatcher::open(paths.iter().map(PathBuf::from).collect(), KEY_FILE_POLL_INTERVAL);
-        let has_source = !uris.is_empty() || (0..paths.len()).any(|index| !watcher.is_deleted(index));
+        let has_undeleted_source = !uris.is_empty() || (0..paths.len()).any(|index| !watcher.is_deleted(index));
 
         for (index, content) in watcher.contents().iter().enumerate() {
             let name = redacted_path(&watcher.files()[index]);
@@ -136,7 +135,7 @@ impl Keyring {
             let parsed = content.clone().and_then(|content| parse_public_keys(&name, &content));
             let (KeySet { keys, warnings: key_warnings }, failure) = match parsed {
                 Ok(keys) => (keys, None),
-                Err(why) if is_deleted && has_source => (KeySet::default(), Some(why)),
+                Err(why) if is_deleted && has_undeleted_source => (KeySet::default(), Some(why)),
                 Err(why) if is_deleted && paths.len() > 1 => {
                     return Err(format!(
                         "jwt.keys: {name}: {why}. Its other files are missing too: restore the one with the current key"
@@ -148,7 +147,7 @@ impl Keyring {
                 name,
                 keys,
                 key_warnings,
-                version: KeySourceDigest::of(content),
+                last_read: Some(ReadOutcome::of(content)),
                 failure,
                 deleted_polls: 0,
             });
@@ -162,8 +161,8 @@ impl Keyring {
                 name: name.clone(),
                 keys: Vec::new(),
                 key_warnings: Vec::new(),
-                version: KeySourceDigest::Unreadable(String::new()),
-                failure: Some(String::new()),
+                last_read: None,
+                failure: None,
                 deleted_polls: 0,
             });
         }
@@ -177,23 +176,28 @@ impl Keyring {
     /// This includes a wrong signature, because a new key may have no `kid`.
     pub async fn verify_token(&self, token: &str) -> Result<SignatureCheckedClaims, TokenRefusal> {
         // A refusal is permanent, so wait for the first poll: a file may have been missing only briefly at startup.
-        if !self.has_polled.is_cancelled()
-            && (0..self.file_count()).any(|index| self.watcher.is_deleted(index))
+        if !self.first_poll_done.is_cancelled()
+            && self.was_any_file_missing_at_startup()
             && self.verify_with_known_keys(token).is_err_and(|why| may_need_new_key(&why))
         {
-            _ = Box::pin(timeout(2 * KEY_FILE_POLL_INTERVAL, self.has_polled.cancelled())).await;
+            _ = Box::pin(timeout(2 * KEY_FILE_POLL_INTERVAL, self.first_poll_done.cancelled())).await;
         }
         match self.verify_with_known_keys(token) {
-            Err(why) if may_need_new_key(&why) && !self.endpoints.is_empty() => {
+            Err(why) if may_need_new_key(&why) && self.has_urls() => {
                 // Boxed, because otherwise every task would reserve memory for this future.
-                let has_fetched = Box::pin(self.fetch_endpoints(Instant::now(), FetchTrigger::Token)).await;
+                let are_keys_current = Box::pin(self.fetch_endpoints(Instant::now(), FetchTrigger::Token)).await;
                 match self.verify_with_known_keys(token) {
-                    Err(why) if may_need_new_key(&why) && !has_fetched => Err(TokenRefusal::NoKeys),
+                    // A URL that failed may have the key, so the client must retry.
+                    Err(why) if may_need_new_key(&why) && !are_keys_current => Err(TokenRefusal::NoKeys),
                     result => result,
                 }
             }
             result => result,
         }
+    }
+
+    fn was_any_file_missing_at_startup(&self) -> bool {
+        (0..self.file_count()).any(|index| self.watcher.is_deleted(index))
     }
 
     fn verify_with_known_keys(&self, token: &str) -> Result<SignatureCheckedClaims, TokenRefusal> {
@@ -210,10 +214,10 @@ impl Keyring {
     pub fn missing_keys(&self) -> Option<MissingKeys> {
         let sources = self.sources();
         let source = sources.iter().skip(self.file_count()).find(|source| source.keys.is_empty())?;
-        let why = match &source.version {
-            KeySourceDigest::Unreadable(why) if why.is_empty() => "it has not responded yet",
-            KeySourceDigest::Unreadable(why) => why,
-            KeySourceDigest::Digest(_) => "its response has no usable key",
+        let why = match &source.last_read {
+            None => "it has not responded yet",
+            Some(ReadOutcome::Failed { why }) => why,
+            Some(ReadOutcome::Content { .. }) => "its response has no usable key",
         };
         Some(MissingKeys {
             why: format!(
@@ -231,7 +235,10 @@ impl Keyring {
 
     /// True if this file's keys survive only in memory, because of a fault such as a missing volume.
     pub fn keeps_keys_of_lost_file(&self, file: &Path) -> bool {
-        let is_lost = |source: &KeySource| !source.is_usable() && !source.keys.is_empty() && source.deleted_polls == 0;
+        let is_lost = |source: &KeySource| {
+            let is_being_revoked = source.deleted_polls > 0;
+            !source.is_usable() && !source.keys.is_empty() && !is_being_revoked
+        };
         self.sources().iter().any(|source| source.name == redacted_path(file) && is_lost(source))
     }
 
@@ -282,7 +289,10 @@ impl Keyring {
 
     /// Fetches the URLs whenever their keys are too old. Returns if there is no URL.
     async fn refresh_endpoints(&self) {
-        while !self.endpoints.is_empty() {
+        if !self.has_urls() {
+            return;
+        }
+        loop {
             let LastKeyFetch { begun, has_failed, .. } = *self.last_fetch.lock().await;
             let interval = if has_failed { KEY_FETCH_RETRY_DELAY } else { KEY_URL_REFRESH_INTERVAL };
             if begun.is_none_or(|begun| begun.elapsed() >= interval) || self.missing_keys().is_some() {
@@ -302,8 +312,8 @@ impl Keyring {
         for (index, source) in self.sources.write()[..self.file_count()].iter_mut().enumerate() {
             source.debounce_deletion(watcher.is_deleted(index) && has_usable_source);
         }
-        self.fingerprint.write().take();
-        self.has_polled.cancel();
+        *self.fingerprint.write() = OnceLock::new();
+        self.first_poll_done.cancel();
         let after = self.file_fingerprints();
         if before.iter().any(|key| !after.contains(key)) {
             self.key_removed.notify_one();
@@ -327,8 +337,8 @@ impl Keyring {
         last.begun = Some(Instant::now());
         last.has_failed = false;
         for (index, endpoint) in &self.endpoints {
-            let has_keys = self.update_source(*index, endpoint.fetch().await);
-            if !has_keys {
+            let is_usable = self.update_source(*index, endpoint.fetch().await);
+            if !is_usable {
                 last.has_failed = true;
             }
         }
@@ -365,11 +375,11 @@ fn may_need_new_key(why: &TokenRefusal) -> bool {
 impl KeySource {
     /// Loads the keys in `content`, if it has changed and can be used. Returns true if it holds usable keys.
     fn update(&mut self, content: Result<Vec<u8>, String>) -> bool {
-        let version = KeySourceDigest::of(&content);
-        if version == self.version {
+        let read = Some(ReadOutcome::of(&content));
+        if read == self.last_read {
             return self.is_usable();
         }
-        self.version = version;
+        self.last_read = read;
         let name = strip_url_query(&self.name);
         let keys = content.and_then(|content| parse_public_keys(name, &content));
         self.failure = keys.as_ref().err().cloned();
@@ -392,7 +402,7 @@ impl KeySource {
     }
 
     fn is_usable(&self) -> bool {
-        self.failure.is_none()
+        self.last_read.is_some() && self.failure.is_none()
     }
 
     /// Records one poll of a file, and revokes its keys once it has stayed deleted.
@@ -458,11 +468,11 @@ impl JwksEndpoint {
     }
 }
 
-impl KeySourceDigest {
+impl ReadOutcome {
     fn of(content: &Result<Vec<u8>, String>) -> Self {
         match content {
-            Ok(content) => Self::Digest(digest(&SHA256, content).as_ref().to_vec()),
-            Err(why) => Self::Unreadable(why.clone()),
+            Ok(content) => Self::Content { digest: digest(&SHA256, content).as_ref().to_vec() },
+            Err(why) => Self::Failed { why: why.clone() },
         }
     }
 }

@@ -220,15 +220,15 @@ mod tests {
             rooms: GlobPatterns::new(["team-*"]),
             read: GlobPatterns::new(["news", "team-1"]),
         };
-        let right = |event| {
+        let action_of = |event| {
             crate::protocol::EventKind::classify(event, false, &["cursor".into()]).unwrap().spec().action.unwrap()
         };
         for event in ["join", "history", "users", "read"] {
-            let may = ["team-1", "news", "other"].map(|room| rights.allows(right(event), room));
+            let may = ["team-1", "news", "other"].map(|room| rights.allows(action_of(event), room));
             assert_eq!(may, [true, true, false], "{event}");
         }
         for event in ["message", "edit", "delete", "react", "typing", "cursor"] {
-            let may = ["team-1", "news", "other"].map(|room| rights.allows(right(event), room));
+            let may = ["team-1", "news", "other"].map(|room| rights.allows(action_of(event), room));
             assert_eq!(may, [true, false, false], "{event}");
         }
     }

@@ -33,12 +33,14 @@ pub(super) async fn respond_to_unknown_route(uri: Uri) -> AdminFailure {
 /// Returns the route whose segments best match the leading segments of `path`.
 fn nearest_route(path: &str) -> Option<&'static str> {
     let path = path.to_lowercase();
-    let score = |route| {
-        let mut typed = segments(&path);
-        segments(route).map(|segment| similarity(typed.next()?, segment)).sum::<Option<f64>>()
-    };
-    let scored = ROUTES.iter().filter_map(|route| Some((score(route.path)?, route.path)));
+    let scored = ROUTES.iter().filter_map(|route| Some((match_score(&path, route.path)?, route.path)));
     scored.filter(|(score, _)| *score > 0.0).max_by(|(a, _), (b, _)| a.total_cmp(b)).map(|(_, route)| route)
+}
+
+/// Sums the similarities of the segments. `None` if `path` lacks a match for any segment of the route.
+fn match_score(path: &str, route: &str) -> Option<f64> {
+    let mut typed = segments(path);
+    segments(route).map(|segment| similarity(typed.next()?, segment)).sum()
 }
 
 fn segments(path: &str) -> impl Iterator<Item = &str> {

@@ -15,7 +15,7 @@ use moim_raft::{
 use tokio::time::{sleep, timeout};
 
 use super::{
-    import_backfill::{alias_in_fields, backfill_ids, candidate_in_fields, has_given_ids, id_in_fields},
+    import_backfill::{alias_in_fields, backfill_ids, candidate_in_fields, has_given_ids, id_or_candidate_in_fields},
     import_types::{
         IMPORT_MESSAGES_MAX, ImportCounts, ImportMessage, ImportRequest, ImportRoom, check_imported_room,
         parse_source_id,
@@ -49,8 +49,7 @@ pub async fn import_messages(
     JsonBody(ImportRequest { mut rooms, dry_run, explicit_ids, resume }): JsonBody<ImportRequest>,
 ) -> Result<MutationResponse<ImportCounts>, AdminFailure> {
     rooms.retain(|room| !room.messages.is_empty());
-    let messages = || rooms.iter().flat_map(|room| (0..room.messages.len()).map(move |index| (room, index)));
-    if messages().count() > IMPORT_MESSAGES_MAX {
+    if message_locations(&rooms).count() > IMPORT_MESSAGES_MAX {
         return Err(too_large());
     }
     let checked_rooms: Vec<_> =
@@ -65,18 +64,34 @@ pub async fn import_messages(
         return Ok(MutationResponse::new(ImportCounts { resume, ..ImportCounts::default() }));
     }
 
-    // Explicit ids always use the newer command, so that a cluster with older nodes refuses them rather than ignore
-    // them.
-    let command = if node.store.cluster_supports(level::IMPORT_IDS) || checked_rooms.iter().any(has_given_ids) {
-        Command::ImportWithIds(checked_rooms)
-    } else {
-        Command::Import(checked_rooms.into_iter().map(|room| room.import).collect())
-    };
+    let command = import_command(&node, checked_rooms);
     if command.size() > TEXT_BYTES_MAX {
         return Err(too_large());
     }
+
     wait_for_raised_limits(&node).await;
-    let (outcome, changed_indexes, duplicates) = match propose_bulk_write(&node, command).await? {
+    let reply = propose_bulk_write(&node, command).await?;
+    let counts = counts_from_reply(&node, reply, &rooms)?;
+    let detail = format!("messages: {}", counts.imported);
+    Ok(MutationResponse::new(counts).with_audit_detail(detail))
+}
+
+/// Yields each message's room and its index there, in the order in which the command imports them.
+fn message_locations(rooms: &[ImportRoom]) -> impl Iterator<Item = (&ImportRoom, usize)> {
+    rooms.iter().flat_map(|room| (0..room.messages.len()).map(move |index| (room, index)))
+}
+
+fn import_command(node: &Node, rooms: Vec<RoomImportWithIds>) -> Command {
+    // Given ids always use the newer command, so that a cluster with older nodes refuses them rather than ignore them.
+    if node.store.cluster_supports(level::IMPORT_IDS) || rooms.iter().any(has_given_ids) {
+        Command::ImportWithIds(rooms)
+    } else {
+        Command::Import(rooms.into_iter().map(|room| room.import).collect())
+    }
+}
+
+fn counts_from_reply(node: &Node, reply: Reply, rooms: &[ImportRoom]) -> Result<ImportCounts, AdminFailure> {
+    let (outcome, changed_indexes, duplicates) = match reply {
         Reply::Imported(outcome) => (outcome, Vec::new(), 0),
         Reply::ImportedWithIds { outcome, changed, possible_duplicates } => (outcome, changed, possible_duplicates),
         reply => return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}"))),
@@ -84,16 +99,21 @@ pub async fn import_messages(
 
     let ImportOutcome { imported, skipped, out_of_order, refusal } = outcome;
     if let Some(refusal) = refusal
-        && let Some((room, index)) = messages().nth((imported + skipped) as usize)
+        && let Some((room, index)) = message_locations(rooms).nth((imported + skipped) as usize)
     {
         let why = node.store.read(|state| describe_refusal(refusal, room, state.limits()));
         return Err(with_location(change_refused_error(why), room, index));
     }
-    let changed_messages = messages().enumerate().filter(|(nth, _)| changed_indexes.binary_search(nth).is_ok());
-    let changed = changed_messages.filter_map(|(_, (room, index))| given_id(&room.messages[index])).collect();
+
+    let changed = rooms
+        .iter()
+        .flat_map(|room| &room.messages)
+        .enumerate()
+        .filter(|(index, _)| changed_indexes.binary_search(index).is_ok())
+        .filter_map(|(_, message)| given_id(message))
+        .collect();
     let possible_duplicates = (duplicates > 0).then_some(duplicates);
-    let counts = ImportCounts { imported, skipped, out_of_order, changed, possible_duplicates, resume: None };
-    Ok(MutationResponse::new(counts).with_audit_detail(format!("messages: {imported}")))
+    Ok(ImportCounts { imported, skipped, out_of_order, changed, possible_duplicates, resume: None })
 }
 
 /// Proposes an import command, with backpressure from the disk.
@@ -105,10 +125,11 @@ pub(super) async fn propose_bulk_write(node: &Node, command: Command) -> Result<
 /// Waits until the cluster's limits are at least this voter's, because operators raise them just before an import.
 pub(super) async fn wait_for_raised_limits(Node { config, explicit_defaults, store, .. }: &Node) {
     let configured = config.explicit_limits(explicit_defaults);
+    let has_lower_limit =
+        || store.read(|state| configured.iter().any(|(limit, value)| state.limits().get(*limit) < *value));
+    let is_voter = || store.status().voters.contains(&store.node());
     let raised = async {
-        while store.read(|state| configured.iter().any(|(limit, value)| state.limits().get(*limit) < *value))
-            && store.status().voters.contains(&store.node())
-        {
+        while has_lower_limit() && is_voter() {
             sleep(LIMITS_POLL_INTERVAL).await;
         }
     };
@@ -136,7 +157,7 @@ fn checked_room(node: &Node, import: &ImportRoom, explicit_ids: bool) -> Result<
             Some(ImportId::Given { id, repeat: sent.repeat, alias: alias_in_fields(&checked.fields, id) })
         }
         None if explicit_ids => candidate_in_fields(&checked.fields),
-        None => id_in_fields(&checked.fields),
+        None => id_or_candidate_in_fields(&checked.fields),
     };
     let ids = import.messages.iter().zip(&messages).map(id_of).collect();
     Ok(RoomImportWithIds { import: RoomImport { ns, room, total: import.total.unwrap_or_default(), messages }, ids })

@@ -22,7 +22,7 @@ const CANDIDATE_FIELDS: [&str; 5] = ["message_id", "messageid", "msg_id", "uuid"
 /// A request with a cursor returns after this many steps, before `moim import` times out even with backpressure.
 const STEPS_PER_REQUEST: usize = 3;
 
-pub fn id_in_fields(fields: &str) -> Option<ImportId> {
+pub fn id_or_candidate_in_fields(fields: &str) -> Option<ImportId> {
     find_id(fields, &ID_FIELDS, None).map(ImportId::InFields).or_else(|| candidate_in_fields(fields))
 }
 
@@ -39,12 +39,12 @@ pub fn alias_in_fields(fields: &str, given: SourceId) -> Option<SourceId> {
 fn find_id(fields: &str, names: &[&str], except: Option<SourceId>) -> Option<SourceId> {
     let json = format!("{{{fields}}}");
     let object = RawJsonObject::read(&json)?;
-    let find = |wanted: &str| {
-        let find_member = |is_equal: fn(&str, &str) -> bool| object.members().find(|(name, _)| is_equal(name, wanted));
-        let (_, json) = find_member(str::eq).or_else(|| find_member(str::eq_ignore_ascii_case))?;
-        Some(SourceId::new(&parse_source_id(json)?))
+    let id_under = |wanted: &str| {
+        let exact = object.members().find(|(name, _)| *name == wanted);
+        let (_, value) = exact.or_else(|| object.members().find(|(name, _)| name.eq_ignore_ascii_case(wanted)))?;
+        Some(SourceId::new(&parse_source_id(value)?))
     };
-    names.iter().copied().filter_map(find).find(|id| Some(*id) != except)
+    names.iter().copied().filter_map(id_under).find(|id| Some(*id) != except)
 }
 
 pub fn has_given_ids(room: &RoomImportWithIds) -> bool {
@@ -58,16 +58,17 @@ pub async fn backfill_ids(
     rooms: &[RoomImportWithIds],
     cursor: Option<BackfillCursor>,
 ) -> Result<Option<BackfillCursor>, AdminFailure> {
+    let can_caller_resume = cursor.is_some();
     let mut steps = 0;
     for RoomImportWithIds { import, .. } in rooms.iter().filter(|room| has_given_ids(room)) {
         let ns = Some(import.ns.to_string());
         let room = Some(import.room.to_string());
-        let start = cursor.as_ref().filter(|cursor| cursor.ns == ns && cursor.room == room);
-        let mut after = Position(start.map_or(0, |start| start.after));
+        let room_cursor = cursor.as_ref().filter(|cursor| cursor.ns == ns && cursor.room == room);
+        let mut after = Position(room_cursor.map_or(0, |cursor| cursor.after));
         while let Some(step) = node.store.read(|state| next_step(state, import, &mut after)) {
             propose_bulk_write(node, Command::BackfillImportIds(Box::new(step))).await?;
             steps += 1;
-            if cursor.is_some() && steps == STEPS_PER_REQUEST {
+            if can_caller_resume && steps == STEPS_PER_REQUEST {
                 return Ok(Some(BackfillCursor { ns, room, after: after.0 }));
             }
         }
@@ -87,7 +88,7 @@ fn next_step(
     for entry in entries.by_ref().take(IMPORT_MESSAGES_MAX) {
         *after = entry.position;
         let Some(content) = entry.what.message() else { continue };
-        ids.extend(id_in_fields(content.fields).map(|id| (entry.position, id)));
+        ids.extend(id_or_candidate_in_fields(content.fields).map(|id| (entry.position, id)));
         bytes += content.bytes();
         if bytes >= TEXT_BYTES_MAX {
             break;
@@ -111,11 +112,11 @@ mod tests {
             r#""original_id":1,"original_original_id":7"#,
             r#""original_id":7,"original_id":1"#,
         ] {
-            assert_eq!(id_in_fields(fields), Some(ImportId::InFields(seven)), "{fields}");
+            assert_eq!(id_or_candidate_in_fields(fields), Some(ImportId::InFields(seven)), "{fields}");
         }
-        assert_eq!(id_in_fields(r#""messageId":7"#), Some(ImportId::Candidate(seven)));
+        assert_eq!(id_or_candidate_in_fields(r#""messageId":7"#), Some(ImportId::Candidate(seven)));
         for fields in ["", r#""original_id":null"#, r#""original_id":"""#, r#""reply":{"original_id":7}"#] {
-            assert_eq!(id_in_fields(fields), None, "{fields}");
+            assert_eq!(id_or_candidate_in_fields(fields), None, "{fields}");
         }
     }
 }

@@ -101,11 +101,12 @@ pub struct ImportCounts {
 /// `None` for values that several messages may share: `null`, a blank string, or a rounded number like `1.2e18`.
 pub fn parse_source_id(json: &str) -> Option<String> {
     let wrapper = RawJsonObject::read(json).filter(|object| object.members().count() == 1);
-    let json =
-        wrapper.and_then(|object| EXTENDED_JSON_SCALARS.iter().find_map(|name| object.get(name))).unwrap_or(json);
+    let wrapped = wrapper.and_then(|object| EXTENDED_JSON_SCALARS.iter().find_map(|name| object.get(name)));
+    let json = wrapped.unwrap_or(json);
+    let is_rounded_number = || json.contains(['e', 'E']) && json.parse::<f64>().is_ok();
     let id = match name_from_json(json) {
         Ok(id) => id,
-        Err(_) if json == "null" || (json.contains(['e', 'E']) && json.parse::<f64>().is_ok()) => return None,
+        Err(_) if json == "null" || is_rounded_number() => return None,
         Err(_) => minify_json(json),
     };
     (!id.trim().is_empty()).then_some(id)

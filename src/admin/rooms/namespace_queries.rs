@@ -2,7 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use moim_raft::{command::Namespace, state::State};
+use moim_raft::{
+    Store,
+    command::{Namespace, SessionEpoch},
+    state::State,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::task::yield_now;
@@ -55,15 +59,7 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
     let store = &read.node.store;
 
     let lost_sessions = read.read_state(State::lost_sessions);
-    let mut detached: HashMap<Namespace, usize> = HashMap::new();
-    for batch in lost_sessions.data.chunks(STATE_SCAN_BATCH_ROWS) {
-        store.read(|state| {
-            for session in batch.iter().filter_map(|epoch| state.session(&epoch.sid)) {
-                *detached.entry(session.ns).or_default() += 1;
-            }
-        });
-        yield_now().await;
-    }
+    let detached_counts = count_sessions_by_namespace(store, &lost_sessions.data).await;
     let mut routers = read.node.workers.is_enabled().then(|| Routers::all(&read.node));
     let mut worker_counts = match &mut routers {
         Some(routers) => count_worker_namespaces(routers, after.as_ref(), limit).await,
@@ -81,18 +77,12 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
             break;
         }
 
-        let rooms = count_in_batches(store, |state, after| state.count_rooms(&ns, after, STATE_SCAN_BATCH_ROWS)).await;
-        let mut sids = 0;
-        let users = count_in_batches(store, |state, after| {
-            state.count_users(&ns, after, STATE_SCAN_BATCH_ROWS, |user_sids| sids += user_sids)
-        });
-        let users = users.await;
-        let detached_sids = detached.get(&ns).copied().unwrap_or(0);
-        let mut row = NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets: sids.saturating_sub(detached_sids) };
+        let detached = detached_counts.get(&ns).copied().unwrap_or(0);
+        let mut row = count_stored_namespace(store, &ns, detached).await;
         let workers = worker_counts.remove(&ns).unwrap_or_default();
         if read.node.workers.serves(ns.as_str()) {
             row.rooms += workers.rooms;
-            row.sids = workers.sockets + detached_sids;
+            row.sids = workers.sockets + detached;
             row.sockets = workers.sockets;
         }
         namespaces.push(row);
@@ -103,20 +93,45 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
     Ok(lost_sessions.map(|_| NamespaceList { namespaces, next, unreachable }))
 }
 
-/// Counts rooms and sockets in the first `limit` namespaces after `first_after`. Reads further, so that the caller can
+async fn count_sessions_by_namespace(store: &Store, sessions: &[SessionEpoch]) -> HashMap<Namespace, usize> {
+    let mut counts: HashMap<Namespace, usize> = HashMap::new();
+    for batch in sessions.chunks(STATE_SCAN_BATCH_ROWS) {
+        store.read(|state| {
+            for session in batch.iter().filter_map(|epoch| state.session(&epoch.sid)) {
+                *counts.entry(session.ns).or_default() += 1;
+            }
+        });
+        yield_now().await;
+    }
+    counts
+}
+
+async fn count_stored_namespace(store: &Store, ns: &Namespace, detached_sessions: usize) -> NamespaceRow {
+    let rooms = count_in_batches(store, |state, after| state.count_rooms(ns, after, STATE_SCAN_BATCH_ROWS)).await;
+    let mut sids = 0;
+    let users = count_in_batches(store, |state, after| {
+        state.count_users(ns, after, STATE_SCAN_BATCH_ROWS, |user_sids| sids += user_sids)
+    })
+    .await;
+    NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets: sids.saturating_sub(detached_sessions) }
+}
+
+/// Counts rooms and sockets in the first `limit` namespaces after `previous_ns`. Reads further, so that the caller can
 /// tell whether there is a next page.
 async fn count_worker_namespaces(
     routers: &mut Routers,
-    first_after: Option<&Namespace>,
+    previous_ns: Option<&Namespace>,
     limit: usize,
 ) -> BTreeMap<Namespace, WorkerCounts> {
     let mut counts = BTreeMap::<Namespace, WorkerCounts>::new();
-    let mut after = first_after.map(|ns| (ns.to_string(), None));
+    // The census has a row `(ns, None)` for each namespace, followed by a row `(ns, Some(room))` for each of its rooms.
+    // It therefore starts with the rooms of `previous_ns`, which are skipped below.
+    let mut after = previous_ns.map(|ns| (ns.to_string(), None));
     loop {
         let page = routers.counts(&OperatorRequest::Census { after, limit: BULK_PAGE_ROWS }, BULK_PAGE_ROWS).await;
         after = page.next;
         for ((ns, room), sockets) in page.rows {
-            let Some(ns) = Namespace::new(ns).filter(|ns| Some(ns) != first_after) else { continue };
+            let Some(ns) = Namespace::new(ns).filter(|ns| Some(ns) != previous_ns) else { continue };
             let ns_counts = counts.entry(ns).or_default();
             match room {
                 Some(_) => ns_counts.rooms += 1,

@@ -23,8 +23,7 @@ use crate::{
     chat::wire::server_events::{BackendMetadata, encode_message},
 };
 
-/// Maximum number of members scanned for one page.
-const SCANNED_MEMBERS_MAX: usize = 50_000;
+const SCANNED_MEMBERS_PER_PAGE_MAX: usize = 50_000;
 /// A page of unread messages ends early at this size, or after this many of the user's own messages.
 const UNREAD_PAGE_BYTES_MAX: usize = 8 << 20;
 const OWN_MESSAGES_MAX: usize = 10_000;
@@ -49,7 +48,7 @@ pub async fn list_offline_recipients(
     let mut users = Vec::new();
     let mut next = read.params.parse_name("after", |text| User::new(text))?;
     let sender = read.read_or_not_found("message", |state| Some(state.message(&ns, &room, id)?.user))?;
-    for _ in 0..SCANNED_MEMBERS_MAX / STATE_SCAN_BATCH_ROWS {
+    for _ in 0..SCANNED_MEMBERS_PER_PAGE_MAX / STATE_SCAN_BATCH_ROWS {
         let (offline, cursor) = read
             .node
             .store
@@ -88,15 +87,16 @@ pub async fn list_unread_messages(
     let user = parse_canonical_user_in(&read.node, &ns, &name)?;
     let snapshot = read.read_state(|state| (state.rooms_of_user(&ns, &user), state.position()));
     let (rooms, latest) = &snapshot.data;
-    let upto = before.map_or(*latest, |before| Position(before.0.saturating_sub(1)).min(*latest));
+    let newest_included = before.map_or(*latest, |before| Position(before.0.saturating_sub(1)).min(*latest));
 
     let next_unread_in = |room, after| {
-        let next = store.read(|state| state.messages_above_read_mark((&ns, room), &user, (after, upto)).next());
+        let range = (after, newest_included);
+        let next = store.read(|state| state.messages_above_read_mark((&ns, room), &user, range).next());
         next.map(|message| (message.position, room))
     };
-    let mut next_per_room = BTreeMap::new();
+    let mut candidates = BTreeMap::new();
     for room in rooms {
-        next_per_room.extend(next_unread_in(room, after));
+        candidates.extend(next_unread_in(room, after));
         yield_now().await;
     }
 
@@ -105,8 +105,8 @@ pub async fn list_unread_messages(
     let mut bytes = 0;
     let mut own_messages = 0;
     while messages.len() < limit && bytes < UNREAD_PAGE_BYTES_MAX && own_messages < OWN_MESSAGES_MAX {
-        let Some((id, room)) = next_per_room.pop_first() else { break };
-        match store.read(|state| message_of_other_user(state, &ns, room, id, &user)) {
+        let Some((id, room)) = candidates.pop_first() else { break };
+        match store.read(|state| encode_message_of_other_user(state, &ns, room, id, &user)) {
             Some(message) => {
                 bytes += message.get().len();
                 messages.push(message);
@@ -114,14 +114,14 @@ pub async fn list_unread_messages(
             None => own_messages += 1,
         }
         after = id;
-        next_per_room.extend(next_unread_in(room, after));
+        candidates.extend(next_unread_in(room, after));
         yield_now().await;
     }
-    let next = (!next_per_room.is_empty()).then(|| after.to_string());
+    let next = (!candidates.is_empty()).then(|| after.to_string());
     Ok(read.response_at_index(snapshot.applied, UnreadMessages { messages, next }))
 }
 
-fn message_of_other_user(
+fn encode_message_of_other_user(
     state: &State,
     ns: &Namespace,
     room: &Room,

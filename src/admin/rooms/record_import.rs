@@ -46,9 +46,9 @@ pub async fn import_records(
     if request.records.len() > IMPORT_MESSAGES_MAX {
         return Err(too_large(format!("a request is limited to {IMPORT_MESSAGES_MAX} lines; split it up")));
     }
-    let check = |line| checked_record(&node, &header, line).map_err(|failure| at_line(failure, line));
+    let to_record = |line| checked_record(&node, &header, line).map_err(|failure| at_line(failure, line));
     let import = RecordImport {
-        records: request.records.iter().map(check).collect::<Result<_, _>>()?,
+        records: request.records.iter().map(to_record).collect::<Result<_, _>>()?,
         position: header.position,
         resumes: request.resumes,
         skips_conflicts: request.skip_existing,
@@ -118,14 +118,12 @@ async fn commit(
     Ok(result)
 }
 
-/// Returns the distinct rooms that conflict with those in `records`. With `all`, also returns any room of the same
-/// name.
-fn existing_rooms(node: &Node, records: &[ExportRecord], all: bool) -> Vec<ExistingRoom> {
+fn existing_rooms(node: &Node, records: &[ExportRecord], includes_any_of_same_name: bool) -> Vec<ExistingRoom> {
     let mut existing = BTreeSet::new();
     for record in records {
         let ExportRecord::Room { ns, room, about } = record else { continue };
         node.store.read(|state| {
-            let same_name = (all && state.room(ns, room).is_some()).then(|| room.clone());
+            let same_name = (includes_any_of_same_name && state.room(ns, room).is_some()).then(|| room.clone());
             for room in state.conflicting_room(ns, room, about).into_iter().chain(same_name) {
                 let users = state.conversation(ns, &room).map_or(Vec::new(), |conversation| conversation.users);
                 existing.insert(ExistingRoom { ns: ns.clone(), room, users });
@@ -158,40 +156,41 @@ fn checked_record(node: &Node, header: &ExportHeader, line: &NumberedRecord) -> 
 
 fn check_needs(node: &Node, needs: &ImportNeeds) -> Result<(), AdminFailure> {
     let now = node.store.time();
-    let lacking = node.store.read(|state| lacking_settings(needs, state.limits(), node.config.limits.text, now));
-    if lacking.is_empty() {
+    let raises = node.store.read(|state| required_raises(needs, state.limits(), node.config.limits.text, now));
+    if raises.is_empty() {
         Ok(())
     } else {
         Err(change_refused_error(format!(
             "the cluster would not keep the whole export; on the nodes, raise {}",
-            lacking.join(", and ")
+            raises.join(", and ")
         )))
     }
 }
 
-/// Describes each setting that is too low, with its current and required values.
-fn lacking_settings(needs: &ImportNeeds, limits: &Limits, text_bytes_max: usize, now: Stamp) -> Vec<String> {
-    let age = needs.oldest.map_or(0, |oldest| now.saturating_sub(oldest));
-    let describe = |name: &str, unit: Limit, current: u64, needed: u64, round_up_to: u64| {
-        let advised = show_limit(unit, needed.checked_next_multiple_of(round_up_to).unwrap_or(needed));
-        let or_else = if unit == Limit::HistoryTtl { " (or import with --allow-expired)" } else { "" };
-        (current < needed).then(|| format!("{name} from {} to at least {advised}{or_else}", show_limit(unit, current)))
+fn required_raises(needs: &ImportNeeds, limits: &Limits, text_bytes_max: usize, now: Stamp) -> Vec<String> {
+    let raise = |name: &str, shown_like: Limit, current: u64, advised: u64| {
+        format!("{name} from {} to at least {}", show_limit(shown_like, current), show_limit(shown_like, advised))
     };
-    let no_rounding = 1;
-    let advice = [
-        describe("history.size", Limit::HistorySize, limits.history_size, needs.room_messages, no_rounding),
-        describe("history.bytes", Limit::HistoryBytes, limits.history_bytes, needs.room_bytes, MIB),
-        describe("limits.text", Limit::HistoryBytes, text_bytes_max as u64, needs.message_bytes as u64, no_rounding),
-        describe(
-            "limits.rooms-per-user",
-            Limit::RoomsPerUser,
-            limits.rooms_per_user,
-            needs.rooms_per_user,
-            no_rounding,
-        ),
-        describe("history.ttl", Limit::HistoryTtl, limits.history_ttl_ms, age, DAY_MS),
-    ];
-    advice.into_iter().flatten().collect()
+    let round_up = |value: u64, step: u64| value.checked_next_multiple_of(step).unwrap_or(value);
+    let mut raises = Vec::new();
+    if limits.history_size < needs.room_messages {
+        raises.push(raise("history.size", Limit::HistorySize, limits.history_size, needs.room_messages));
+    }
+    if limits.history_bytes < needs.room_bytes {
+        raises.push(raise("history.bytes", Limit::HistoryBytes, limits.history_bytes, round_up(needs.room_bytes, MIB)));
+    }
+    if text_bytes_max < needs.message_bytes {
+        raises.push(raise("limits.text", Limit::HistoryBytes, text_bytes_max as u64, needs.message_bytes as u64));
+    }
+    if limits.rooms_per_user < needs.rooms_per_user {
+        raises.push(raise("limits.rooms-per-user", Limit::RoomsPerUser, limits.rooms_per_user, needs.rooms_per_user));
+    }
+    let oldest_age_ms = needs.oldest.map_or(0, |oldest| now.saturating_sub(oldest));
+    if limits.history_ttl_ms < oldest_age_ms {
+        let ttl = raise("history.ttl", Limit::HistoryTtl, limits.history_ttl_ms, round_up(oldest_age_ms, DAY_MS));
+        raises.push(format!("{ttl} (or import with --allow-expired)"));
+    }
+    raises
 }
 
 fn describe_refusal(refusal: RecordRefusal, record: &ExportRecord, limits: &Limits) -> String {

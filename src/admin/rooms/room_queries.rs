@@ -99,19 +99,19 @@ impl RoomSummary {
 #[derive(Default)]
 struct MemberSessionCounter {
     cache: SessionCounts,
-    /// Number of users with a session, counted lazily for the first large room.
-    users: Option<usize>,
+    /// Counted lazily, for the first large room.
+    users_with_session: Option<usize>,
 }
 
 impl MemberSessionCounter {
     async fn count(&mut self, store: &Store, ns: &Namespace, room: &Room, members: usize) -> usize {
-        if members > STATE_SCAN_BATCH_ROWS && self.users.is_none() {
+        if members > STATE_SCAN_BATCH_ROWS && self.users_with_session.is_none() {
             let users =
-                count_in_batches(store, |state, after| state.count_users(ns, after, STATE_SCAN_BATCH_ROWS, drop));
-            self.users = Some(users.await);
+                count_in_batches(store, |state, after| state.count_users(ns, after, STATE_SCAN_BATCH_ROWS, |_sids| {}));
+            self.users_with_session = Some(users.await);
         }
         let sids = count_in_batches(store, |state, after| {
-            if self.users.is_some_and(|users| users < members) {
+            if self.users_with_session.is_some_and(|users| users < members) {
                 state.count_members_sids_by_session(ns, room, after, STATE_SCAN_BATCH_ROWS)
             } else {
                 state.count_members_sids(ns, room, after, STATE_SCAN_BATCH_ROWS, &mut self.cache)
@@ -149,12 +149,13 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
     let prefix = read.params.get("prefix").unwrap_or_default();
     let routers = Routers::of_namespace(&read.node, &ns);
 
-    // A worker room's name may be invalid as a chat room's, so the scan of stored rooms starts at its valid prefix.
-    let after = match routers {
+    // The cursor may be a worker room's name that is invalid as a chat room's. The scan of stored rooms then starts
+    // early, at the valid part of that name, and the surplus rows are dropped below.
+    let scan_after = match routers {
         Some(_) => read.params.get("after").and_then(longest_room_prefix),
         None => read.params.parse_name("after", |text| Room::new(text))?,
     };
-    let page = read.read_page(after, limit, |state, after, limit| {
+    let page = read.read_page(scan_after, limit, |state, after, limit| {
         let (rooms, next) = scan_page(state.rooms_after(&ns, prefix, after), limit, |row| Some(row.clone()));
         (rooms, next.map(|(room, _)| room))
     });
@@ -166,19 +167,29 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
         rooms.push(RoomRow::of(&read.node.store, &ns, room.clone(), record, &mut counter).await);
         yield_now().await;
     }
-    let next = last_room.as_ref().map(Room::to_string);
-    let Some(mut routers) = routers else { return Ok(page.map(|_| RoomList { rooms, next, unreachable: None })) };
+    let mut stored = RoomList { rooms, next: last_room.as_ref().map(Room::to_string), unreachable: None };
+    let Some(mut routers) = routers else { return Ok(page.map(|_| stored)) };
 
     // Drop the rows between that prefix and the real cursor, and merge in the live rooms.
     let after = read.params.get("after");
-    rooms.retain(|row| Some(row.summary.room.as_str()) > after);
-    let stored = Page { rows: rooms.into_iter().map(|row| (row.summary.room.clone(), row)).collect(), next, total: 0 };
+    stored.rooms.retain(|row| after.is_none_or(|after| row.summary.room.as_str() > after));
     let request = OperatorRequest::Rooms { ns, prefix: prefix.to_owned(), after: after.map(str::to_owned), limit };
     let live = routers.counts::<String>(&request, limit).await;
+    Ok(page.map(|_| merge_with_live_rooms(stored, live, limit, routers.unreachable())))
+}
+
+/// Merges two pages by name. A room that is in both keeps its stored summary, but takes the live count of sockets.
+fn merge_with_live_rooms(
+    stored: RoomList,
+    live: Page<String, usize>,
+    limit: usize,
+    unreachable: Vec<String>,
+) -> RoomList {
+    let stored_rows = stored.rooms.into_iter().map(|row| (row.summary.room.clone(), row)).collect();
+    let stored = Page { rows: stored_rows, next: stored.next, total: 0 };
     let live = live.map(|room, sids| RoomRow { summary: RoomSummary::of_workers(room), sids });
-    let Page { rows, next, .. } = Page::merge(vec![stored, live], limit, |row, live| row.sids = live.sids);
-    let rooms = rows.into_iter().map(|(_, row)| row).collect();
-    Ok(page.map(|_| RoomList { rooms, next, unreachable: Some(routers.unreachable()) }))
+    let Page { rows, next, .. } = Page::merge(vec![stored, live], limit, |stored, live| stored.sids = live.sids);
+    RoomList { rooms: rows.into_iter().map(|(_, row)| row).collect(), next, unreachable: Some(unreachable) }
 }
 
 /// Returns the longest prefix of a worker room's name that is also a valid chat room name.
@@ -232,7 +243,13 @@ impl SessionLocation {
     pub fn of(state: &State, session: &Session) -> Self {
         let sid = session.sid.clone();
         let user = session.user.clone();
-        Self { sid, user, node: node_name(state, session.node), worker: None, attached: state.is_attached(session) }
+        Self {
+            sid,
+            user,
+            node: node_name_or_id(state, session.node),
+            worker: None,
+            attached: state.is_attached(session),
+        }
     }
 
     /// `None` if the sid is invalid.
@@ -244,8 +261,7 @@ impl SessionLocation {
     }
 }
 
-/// Name of a node, or its id if the node was removed.
-fn node_name(state: &State, id: NodeId) -> String {
+fn node_name_or_id(state: &State, id: NodeId) -> String {
     state.node(id).map_or_else(|| id.to_string(), |node| node.info.name)
 }
 
@@ -264,9 +280,10 @@ pub async fn get_room(
     let with_rooms = false;
     let live = routers.sockets(filter, with_rooms, after.as_ref().map(User::to_string), limit).await;
     let unreachable = routers.unreachable();
+    let may_have_sockets = live.total > 0 || !unreachable.is_empty();
     let mut response = match stored {
-        Err(missing) if live.total == 0 && unreachable.is_empty() => return Err(missing),
-        Err(_) => read.read_state(|_| RoomDetailsResponse {
+        Ok(response) => response,
+        Err(_) if may_have_sockets => read.read_state(|_| RoomDetailsResponse {
             summary: RoomSummary::of_workers(&name),
             ns,
             users: Vec::new(),
@@ -275,20 +292,24 @@ pub async fn get_room(
             sockets: None,
             unreachable: None,
         }),
-        Ok(response) => response,
+        Err(not_found) => return Err(not_found),
     };
+    add_live_sockets(&mut response.data, live, unreachable);
+    Ok(response)
+}
 
-    // A worker socket's user is its sid, so one cursor serves both lists.
-    let room = &mut response.data;
+fn add_live_sockets(room: &mut RoomDetailsResponse, live: Page<String, SocketReport>, unreachable: Vec<String>) {
     room.sids.extend(live.rows.into_iter().filter_map(|(sid, socket)| SessionLocation::of_worker_socket(&sid, socket)));
-    room.next = room.next.take().into_iter().chain(live.next.and_then(User::new)).min();
+    // A worker socket's user is its sid, so one cursor serves both lists. The page ends at the lower of their cursors,
+    // because rows beyond it would appear again on the next page.
+    let cursors = [room.next.take(), live.next.and_then(User::new)];
+    room.next = cursors.into_iter().flatten().min();
     if let Some(last) = &room.next {
         room.users.retain(|member| member.user <= *last);
         room.sids.retain(|session| session.user <= *last);
     }
     room.sockets = Some(live.total);
     room.unreachable = Some(unreachable);
-    Ok(response)
 }
 
 async fn read_stored_room(

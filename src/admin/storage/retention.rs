@@ -34,12 +34,13 @@ pub struct AppliedFall {
 /// `POST /v1/retention/apply`
 pub async fn apply_pending_fall(State(node): State<Arc<Node>>) -> Result<MutationResponse<AppliedFall>, AdminFailure> {
     let unsettled = || change_refused_error("a voter's settings are changing; see \"moim status\", and try again");
-    let seen = wait_for_agreement(&node.store).await.ok_or_else(unsettled)?;
-    let limits = LimitFalls::pending(&seen).unwrap_or_default();
-    let next = seen.after_fall();
-    // The command applies only if `seen` is still current, so it is proposed even if nothing is pending.
-    propose_and_await_play(&node, Command::ScheduleLimits { seen: seen.into(), next: next.clone().into() }).await?;
-    if node.store.read(internal::limit_schedule) != next {
+    let agreed = wait_for_agreement(&node.store).await.ok_or_else(unsettled)?;
+    let limits = LimitFalls::pending(&agreed).unwrap_or_default();
+    let next = agreed.after_fall();
+    // The command applies only if `agreed` is still current, so it is proposed even if nothing is pending.
+    propose_and_await_play(&node, Command::ScheduleLimits { seen: agreed.into(), next: next.clone().into() }).await?;
+    let was_applied = node.store.read(internal::limit_schedule) == next;
+    if !was_applied {
         return Err(unsettled());
     }
     let detail = limits.list("falls");
@@ -57,7 +58,9 @@ async fn wait_for_agreement(store: &Store) -> Option<LimitSchedule> {
         });
         // Only a cluster with a grace period waits for voters that have not declared their settings.
         let is_complete = schedule.grace_ms == 0 || voter_settings.iter().all(Option::is_some);
-        if is_complete && schedule.with_voters(&voter_settings, 0) == schedule {
+        // At time 0 no grace period has ended, so only the settings can change the schedule.
+        let now = 0;
+        if is_complete && schedule.with_voters(&voter_settings, now) == schedule {
             return Some(schedule);
         }
         if Instant::now() >= deadline {

@@ -178,13 +178,15 @@ impl Serialize for RoomMembersSerializer<'_> {
 
 impl Serialize for LastReadIndex<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        self.0.last_index.get().serialize(out)
+        let Self(reader) = self;
+        reader.last_index.get().serialize(out)
     }
 }
 
 impl LastReadIndex<'_> {
     fn is_unchanged(&self) -> bool {
-        self.0.last_index.get() == self.0.first_index
+        let Self(reader) = self;
+        reader.last_index.get() == reader.first_index
     }
 }
 
@@ -205,8 +207,7 @@ struct NamespaceDumpReader<'a> {
     first_index: u64,
     last_index: Cell<u64>,
     reads: Cell<usize>,
-    /// Time spent reading since the last pause.
-    read_time: Cell<Duration>,
+    read_time_since_pause: Cell<Duration>,
 }
 
 impl<'a> NamespaceDumpReader<'a> {
@@ -218,7 +219,7 @@ impl<'a> NamespaceDumpReader<'a> {
             first_index,
             last_index: Cell::new(first_index),
             reads: Cell::new(0),
-            read_time: Cell::default(),
+            read_time_since_pause: Cell::default(),
         }
     }
 
@@ -261,12 +262,12 @@ impl<'a> NamespaceDumpReader<'a> {
     /// Sleeps as long as the reads took, so that commands can be applied; otherwise this thread would usually win the
     /// lock again. Short reads share one pause, because a sleep cannot be shorter than the timer resolution.
     fn pause_after_read(&self, elapsed: Duration) {
-        let read_time = self.read_time.get() + elapsed;
+        let read_time = self.read_time_since_pause.get() + elapsed;
         if read_time >= DUMP_READ_PAUSE_MIN {
-            self.read_time.set(Duration::ZERO);
+            self.read_time_since_pause.set(Duration::ZERO);
             sleep(read_time);
         } else {
-            self.read_time.set(read_time);
+            self.read_time_since_pause.set(read_time);
         }
     }
 

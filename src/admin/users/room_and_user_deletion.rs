@@ -127,11 +127,11 @@ async fn scan_rooms_and_delete(
     ) -> (Vec<(RoomName, Position)>, Option<UserEntryScanCursor>),
     delete: impl Fn(RoomName, Vec<Position>) -> Command,
 ) -> Result<usize, AdminFailure> {
-    let mut deleted = 0;
+    let mut found = 0;
     let mut after = None;
     loop {
         let (batch, next) = node.store.read(|state| find(state, after.as_ref()));
-        deleted += batch.len();
+        found += batch.len();
         let mut by_room: BTreeMap<RoomName, Vec<Position>> = BTreeMap::new();
         for (room, position) in batch {
             by_room.entry(room).or_default().push(position);
@@ -149,7 +149,7 @@ async fn scan_rooms_and_delete(
         }
         match next {
             Some(next) => after = Some(next),
-            None => return Ok(deleted),
+            None => return Ok(found),
         }
         yield_now().await;
     }

@@ -39,10 +39,10 @@ pub async fn disconnect_socket(
         ));
     }
 
-    let disconnected = disconnect_worker_socket(&node, sid, reconnect).await;
-    let was_found = disconnected.as_ref().is_ok_and(|count| *count > 0);
+    let by_routers = disconnect_worker_socket(&node, sid, reconnect).await;
+    let was_found = by_routers.as_ref().is_ok_and(|count| *count > 0);
     if !was_found {
-        let Some(session) = session else { return Err(disconnected.err().unwrap_or_else(not_found)) };
+        let Some(session) = session else { return Err(by_routers.err().unwrap_or_else(not_found)) };
         // No worker router had the socket: the client is away, on an unreachable node, or a chat client. The log
         // reaches all of these. A worker socket's user is its sid, so disconnecting that user affects only this socket.
         let command =

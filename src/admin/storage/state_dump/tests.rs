@@ -37,39 +37,53 @@ fn open_session_and_join(nth: u64, room: &str) -> [Command; 2] {
     [open, Command::Join { by, room: Room::new(room).expect("a name") }]
 }
 
-#[test]
-fn batched_reads_are_bounded_and_equal_a_single_read() {
-    const USER_COUNT: u64 = 250;
+const USER_COUNT: u64 = 250;
+const MEMBERS_OF_FEW: u64 = USER_COUNT / 5;
+/// This user is a member of `many`, and its session also enters `apart`, which has no members.
+const ENTERING_USER: u64 = 3;
 
+fn populated_state() -> State {
     let mut commands = vec![Command::Started(NodeInfo::default())];
-    commands
-        .extend((0..USER_COUNT).flat_map(|nth| open_session_and_join(nth, if nth % 5 == 0 { "few" } else { "many" })));
-    let apart = Command::Enter {
-        by: SessionEpoch { sid: nth_sid(3), generation: 1 },
+    for nth in 0..USER_COUNT {
+        commands.extend(open_session_and_join(nth, if nth % 5 == 0 { "few" } else { "many" }));
+    }
+    commands.push(Command::Enter {
+        by: SessionEpoch { sid: nth_sid(ENTERING_USER), generation: 1 },
         room: Room::new("apart").expect("a name"),
-    };
-    commands.push(apart);
+    });
     let mut state = State::default();
     state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp: 1, commands });
+    state
+}
 
+fn dump_and_count_reads(state: &State, batch_size: usize) -> (Value, usize) {
     let ns = test_namespace();
-    let read = |batch_size| {
-        let applied = 7;
-        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked { state: &state, batch_size }, applied);
-        let text = serde_json::to_string(&reader.serializable_dump()).expect("JSON");
-        (reader.reads.get(), serde_json::from_str::<Value>(&text).expect("JSON"))
-    };
-    let (reads, whole) = read(usize::MAX);
-    assert_eq!(whole["sids"].as_object().map(|sids| sids.len()), Some(USER_COUNT as usize));
-    assert_eq!(whole["sids"][nth_sid(3).as_str()], json!(["apart", "many"]));
-    assert_eq!(whole["rooms"]["apart"], json!([nth_sid(3)]));
-    assert_eq!((whole["rooms"]["many"].as_array().map(Vec::len), whole["members"].get("apart")), (Some(200), None));
-    assert!(whole.get("until").is_none(), "nothing changed meanwhile");
-    assert!(reads < 20, "{reads}");
+    let any_index = 7;
+    let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked { state, batch_size }, any_index);
+    let text = serde_json::to_string(&reader.serializable_dump()).expect("JSON");
+    (serde_json::from_str(&text).expect("JSON"), reader.reads.get())
+}
 
+#[test]
+fn unbatched_dump_lists_sessions_rooms_and_members() {
+    let (dump, reads) = dump_and_count_reads(&populated_state(), usize::MAX);
+    let entering_sid = nth_sid(ENTERING_USER);
+    assert_eq!(dump["sids"].as_object().map(|sids| sids.len()), Some(USER_COUNT as usize));
+    assert_eq!(dump["sids"][entering_sid.as_str()], json!(["apart", "many"]));
+    assert_eq!(dump["rooms"]["apart"], json!([entering_sid]));
+    assert_eq!(dump["rooms"]["many"].as_array().map(Vec::len), Some((USER_COUNT - MEMBERS_OF_FEW) as usize));
+    assert_eq!(dump["members"].get("apart"), None, "entering a room makes nobody a member");
+    assert!(dump.get("until").is_none(), "nothing changed meanwhile");
+    assert!(reads < 20, "each room takes only a few reads, but there were {reads}");
+}
+
+#[test]
+fn batched_reads_are_bounded_and_equal_a_single_read() {
+    let state = populated_state();
+    let (unbatched, _) = dump_and_count_reads(&state, usize::MAX);
     for batch_size in [1, 7, 100] {
-        let (reads, batched) = read(batch_size);
-        assert_eq!(batched, whole, "{batch_size} at a time");
+        let (batched, reads) = dump_and_count_reads(&state, batch_size);
+        assert_eq!(batched, unbatched, "{batch_size} at a time");
         // Each user is scanned for `sids`, `rooms` and `members`.
         assert!(reads >= 3 * USER_COUNT as usize / batch_size, "{reads} reads of {batch_size} names");
     }
@@ -87,24 +101,30 @@ async fn measure_large_state_dump() {
     store.started().wait_for(|started| *started).await.expect("it starts");
     open_sessions(&store, sids).await;
 
-    let quiet = sample_ack_latency(&store, Arc::new(AtomicBool::new(false)), Duration::from_secs(5)).await;
-    let before = resident_bytes();
-    let done = Arc::new(AtomicBool::new(false));
-    let reader_store = store.clone();
-    let is_done = done.clone();
+    let never_done = Arc::new(AtomicBool::new(false));
+    let quiet = sample_ack_latency(&store, never_done, Duration::from_secs(5)).await;
+    let memory_before = resident_bytes();
+
+    let is_dump_done = Arc::new(AtomicBool::new(false));
     let begun = Instant::now();
-    let reader = tokio::task::spawn_blocking(move || {
-        let ns = test_namespace();
-        let first = reader_store.read_at(|_, applied| applied);
-        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Shared(&reader_store), first);
-        serde_json::to_writer(io::BufWriter::new(io::sink()), &reader.serializable_dump()).expect("JSON");
-        is_done.store(true, Ordering::Relaxed);
-        begun.elapsed()
+    let dumping = tokio::task::spawn_blocking({
+        let store = store.clone();
+        let is_dump_done = is_dump_done.clone();
+        move || {
+            let ns = test_namespace();
+            let applied = store.read_at(|_, applied| applied);
+            let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Shared(&store), applied);
+            serde_json::to_writer(io::BufWriter::new(io::sink()), &reader.serializable_dump()).expect("JSON");
+            is_dump_done.store(true, Ordering::Relaxed);
+            begun.elapsed()
+        }
     });
-    let busy = sample_ack_latency(&store, done, Duration::from_secs(3600)).await;
-    let took = reader.await.expect("read");
+    let busy = sample_ack_latency(&store, is_dump_done, Duration::from_secs(3600)).await;
+    let took = dumping.await.expect("read");
+
+    let memory_growth = busy.peak_memory.saturating_sub(memory_before);
     println!("{sids} sessions, read in {:.1} s", took.as_secs_f64());
-    println!("memory: {} MB before, {} MB more at most", before >> 20, busy.peak_memory.saturating_sub(before) >> 20);
+    println!("memory: {} MB before, {} MB more at most", memory_before >> 20, memory_growth >> 20);
     println!(
         "acknowledgements, p50, p99 and longest: {} before, {} meanwhile",
         quiet.percentiles(),
@@ -158,8 +178,10 @@ async fn sample_ack_latency(store: &Store, done: Arc<AtomicBool>, duration: Dura
 }
 
 fn resident_bytes() -> usize {
-    let pages = std::fs::read_to_string("/proc/self/statm").expect("Linux");
-    pages.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number") * 4096
+    const PAGE_BYTES: usize = 4096;
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux");
+    let resident_pages: usize = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number");
+    resident_pages * PAGE_BYTES
 }
 
 async fn open_store(directory: &std::path::Path) -> (Store, Feeds) {
