@@ -104,7 +104,6 @@ fn decode_hex_and_base64(text: &str) -> impl Iterator<Item = Vec<u8>> {
     from_hex.into_iter().chain(from_base64)
 }
 
-/// Explains why text that decodes to these bytes is not a secret.
 fn why_bytes_are_not_a_secret(bytes: &[u8]) -> Option<&'static str> {
     let text = bytes.trim_ascii_start();
     if Der::detect(bytes).is_some() {

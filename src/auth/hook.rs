@@ -3,9 +3,9 @@
 //! Invariants:
 //! - Only a response from the backend admits a new client. Only status 401 or 403 refuses a client permanently, and
 //!   only if it comes from the application: a firewall in front of it responds with HTML or plain text.
-//! - The response is cached in the client's session, and expires with it. A client that sends the same data within
-//!   `hook.keep` is admitted without a new request. After that, the cached response admits it only if the backend is
-//!   down (`AuthHookFailure`). A response is never used after its `expires`.
+//! - The response is cached in the client's session, as its *note*, and expires with it. A client that sends the same
+//!   data within `hook.keep` is admitted without a new request. After that, or with other data, the cached response
+//!   admits it only if the backend is down (`AuthHookFailure`). A response is never used after its `expires`.
 //! - A single failed request says nothing about other clients, because someone may have provoked it.
 //! - Requests to the backend have a concurrency limit and a timeout. No client address can take all slots.
 
@@ -182,7 +182,6 @@ fn deserialize_nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Op
     Value::deserialize(deserializer).map(Some)
 }
 
-/// A response as it is cached in a session.
 #[derive(Serialize, Deserialize)]
 struct CachedAuthHookResponse {
     /// Time of the response, in seconds since the Unix epoch.
@@ -319,7 +318,7 @@ impl AuthHookClient {
         result
     }
 
-    /// Retries the last request if the backend has never worked. The result only updates `failures`.
+    /// Retries the last request if the backend has never worked. The result is recorded, but admits nobody.
     pub(crate) async fn retry_failed_request(&self, now: Duration) {
         let failed = self.failed_request.lock().clone();
         if let Some((body, address)) = failed {

@@ -69,7 +69,6 @@ pub struct Keyring {
     fingerprint: RwLock<OnceLock<String>>,
 }
 
-/// Describes keys that the node should have but lacks.
 pub struct MissingKeys {
     pub why: String,
     /// True if the node has no key at all.
@@ -258,7 +257,6 @@ impl Keyring {
         self.key_removed.notified().await;
     }
 
-    /// Short fingerprints of the keys in all files.
     pub fn file_fingerprints(&self) -> Vec<ShortKeyFingerprint> {
         let sources = self.sources();
         let keys = sources.iter().flat_map(|source| &source.keys);
@@ -287,7 +285,6 @@ impl Keyring {
         tokio::join!(reload_files, self.refresh_endpoints());
     }
 
-    /// Fetches the URLs whenever their keys are too old. Returns if there is no URL.
     async fn refresh_endpoints(&self) {
         if !self.has_urls() {
             return;
@@ -328,6 +325,7 @@ impl Keyring {
             return !last.has_failed;
         }
         if trigger == FetchTrigger::Token {
+            // The lock is held during this wait, so all tokens that arrive meanwhile share the fetch below.
             if let Some(previous) = last.caused_by_token {
                 sleep_until(previous + KEY_FETCH_INTERVAL_MIN).await;
             }
@@ -401,6 +399,7 @@ impl KeySource {
         self.is_usable()
     }
 
+    /// True if the last read found keys. An unusable source may still hold earlier ones.
     fn is_usable(&self) -> bool {
         self.last_read.is_some() && self.failure.is_none()
     }
@@ -477,7 +476,8 @@ impl ReadOutcome {
     }
 }
 
-/// Parses the keys and discards their private halves, because a node never signs tokens.
+/// Parses the keys and discards their private halves, because a node never signs tokens. Keys from a URL are marked as
+/// published.
 fn parse_public_keys(name: &str, content: &[u8]) -> Result<KeySet, String> {
     let KeySet { mut keys, warnings } = key_file::parse_key_set(content)?;
     if name.contains("://") {

@@ -168,7 +168,6 @@ impl Operators {
         self.operators.read().contains(operator)
     }
 
-    /// Waits until the list of operators changes.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }

@@ -9,7 +9,6 @@ use axum::{
 
 use crate::admin::{common::request_response::AdminFailure, routes};
 
-/// Middleware that checks the query against the route's allowed keys, and lists them in the error.
 pub async fn refuse_unknown_query_keys(
     path: MatchedPath,
     request: Request,

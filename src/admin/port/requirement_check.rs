@@ -1,4 +1,4 @@
-//! Refuses a request if the node does not meet the route's [requirement](crate::admin::common::requirement).
+//! Responds with 503 if the node does not meet the route's [requirement](crate::admin::common::requirement).
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +19,6 @@ use crate::{
 const STARTUP_GRACE: Duration = Duration::from_secs(2);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Middleware that responds with 503 if the requirement is not met.
 pub async fn enforce_requirement(
     State(node): State<Arc<Node>>,
     path: MatchedPath,

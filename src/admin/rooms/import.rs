@@ -97,6 +97,7 @@ fn counts_from_reply(node: &Node, reply: Reply, rooms: &[ImportRoom]) -> Result<
         reply => return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}"))),
     };
 
+    // The import stops at a refusal, so the refused message follows those that were imported or skipped.
     let ImportOutcome { imported, skipped, out_of_order, refusal } = outcome;
     if let Some(refusal) = refusal
         && let Some((room, index)) = message_locations(rooms).nth((imported + skipped) as usize)
@@ -116,7 +117,6 @@ fn counts_from_reply(node: &Node, reply: Reply, rooms: &[ImportRoom]) -> Result<
     Ok(ImportCounts { imported, skipped, out_of_order, changed, possible_duplicates, resume: None })
 }
 
-/// Proposes an import command, with backpressure from the disk.
 pub(super) async fn propose_bulk_write(node: &Node, command: Command) -> Result<Reply, AdminFailure> {
     _ = timeout(BACKPRESSURE_TIMEOUT, node.store.wait_for_bulk_write_capacity()).await;
     Ok(propose_and_await_play(node, command).await?.reply)
@@ -156,6 +156,7 @@ fn checked_room(node: &Node, import: &ImportRoom, explicit_ids: bool) -> Result<
             let id = SourceId::new(&id);
             Some(ImportId::Given { id, repeat: sent.repeat, alias: alias_in_fields(&checked.fields, id) })
         }
+        // With `explicit_ids`, no field counts as the id, but one may still match the id of a later import.
         None if explicit_ids => candidate_in_fields(&checked.fields),
         None => id_or_candidate_in_fields(&checked.fields),
     };
@@ -194,7 +195,6 @@ fn describe_refusal(refusal: ImportRefusal, ImportRoom { room, total, .. }: &Imp
     }
 }
 
-/// Prefixes an error with the location of the message that caused it.
 fn with_location(failure: AdminFailure, room: &ImportRoom, index: usize) -> AdminFailure {
     let location = match room.messages.get(index).and_then(|message| message.line) {
         Some(line) => format!("line {line}"),

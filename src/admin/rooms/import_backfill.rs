@@ -19,7 +19,7 @@ use crate::{admin::common::request_response::AdminFailure, json::RawJsonObject, 
 const ID_FIELDS: [&str; 3] = ["original_original_id", "original_id", "_id"];
 /// Common id fields of other systems, which a later export may turn into its `id`.
 const CANDIDATE_FIELDS: [&str; 5] = ["message_id", "messageid", "msg_id", "uuid", "ts"];
-/// A request with a cursor returns after this many steps, before `moim import` times out even with backpressure.
+/// The steps of a request, each one command, must finish before `moim import` times out, even with backpressure.
 const STEPS_PER_REQUEST: usize = 3;
 
 pub fn id_or_candidate_in_fields(fields: &str) -> Option<ImportId> {
@@ -35,7 +35,7 @@ pub fn alias_in_fields(fields: &str, given: SourceId) -> Option<SourceId> {
     find_id(fields, &ID_FIELDS, Some(given))
 }
 
-/// `fields` is a JSON object without its braces.
+/// Tries `names` in order, skipping the id `except`. `fields` is a JSON object without its braces.
 fn find_id(fields: &str, names: &[&str], except: Option<SourceId>) -> Option<SourceId> {
     let json = format!("{{{fields}}}");
     let object = RawJsonObject::read(&json)?;
@@ -51,8 +51,8 @@ pub fn has_given_ids(room: &RoomImportWithIds) -> bool {
     room.ids.iter().any(|id| matches!(id, Some(ImportId::Given { .. })))
 }
 
-/// Backfills each room that receives messages with ids. If the caller passed a cursor and work remains, returns the
-/// next cursor.
+/// Backfills each room that receives messages with given ids. Without a `cursor`, this runs to completion. With one, it
+/// stops after [`STEPS_PER_REQUEST`] steps and returns the cursor to continue from.
 pub async fn backfill_ids(
     node: &Node,
     rooms: &[RoomImportWithIds],
@@ -76,7 +76,8 @@ pub async fn backfill_ids(
     Ok(None)
 }
 
-/// Reads up to one import's worth of messages, and advances `after`. Returns `None` once the backfill is complete.
+/// Reads up to one import's worth of messages, and advances `after`. Returns `None` if the room needs no backfill,
+/// which is also the case once a step with `is_last` has been applied.
 fn next_step(
     state: &State,
     RoomImport { ns, room, .. }: &RoomImport,

@@ -44,7 +44,6 @@ struct NamespaceRow {
     sockets: usize,
 }
 
-/// A worker namespace's room and socket counts, as reported by the nodes' worker routers.
 #[derive(Default)]
 struct WorkerCounts {
     rooms: usize,
@@ -81,6 +80,7 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
         let mut row = count_stored_namespace(store, &ns, detached).await;
         let workers = worker_counts.remove(&ns).unwrap_or_default();
         if read.node.workers.serves(ns.as_str()) {
+            // A worker's socket may have no session, so the routers' count replaces that of the attached sessions.
             row.rooms += workers.rooms;
             row.sids = workers.sockets + detached;
             row.sockets = workers.sockets;

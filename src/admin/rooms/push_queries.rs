@@ -100,7 +100,7 @@ pub async fn list_unread_messages(
         yield_now().await;
     }
 
-    // Repeatedly take the oldest candidate, and refill from its room.
+    // Each room has one candidate. Repeatedly take the oldest, and refill from its room.
     let mut messages = Vec::new();
     let mut bytes = 0;
     let mut own_messages = 0;

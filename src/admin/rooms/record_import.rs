@@ -1,4 +1,5 @@
-//! `POST /v1/import/records`: validates lines from `moim export`, and writes them to the log as one command.
+//! `POST /v1/import/records`: validates lines from `moim export`, and writes them to the log as one command. A dry run
+//! instead checks that the cluster's limits fit the whole export, and lists the rooms that already exist.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -106,6 +107,7 @@ async fn commit(
     if let Some(refusal) = outcome.refusal
         && let Some(line) = lines.get(outcome.added.len())
     {
+        // The command consumed the records, so the refused one is parsed again.
         let record = checked_record(node, header, line)?;
         let why = node.store.read(|state| describe_refusal(refusal, &record, state.limits()));
         return Err(at_line(change_refused_error(why), line));

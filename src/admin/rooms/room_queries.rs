@@ -76,7 +76,6 @@ struct RoomSummary {
 }
 
 impl RoomSummary {
-    /// A worker room, which has only sockets.
     fn of_workers(room: &str) -> Self {
         Self { room: room.to_owned(), ..Self::default() }
     }
@@ -170,7 +169,6 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
     let mut stored = RoomList { rooms, next: last_room.as_ref().map(Room::to_string), unreachable: None };
     let Some(mut routers) = routers else { return Ok(page.map(|_| stored)) };
 
-    // Drop the rows between that prefix and the real cursor, and merge in the live rooms.
     let after = read.params.get("after");
     stored.rooms.retain(|row| after.is_none_or(|after| row.summary.room.as_str() > after));
     let request = OperatorRequest::Rooms { ns, prefix: prefix.to_owned(), after: after.map(str::to_owned), limit };
@@ -337,6 +335,7 @@ async fn read_stored_room(
     }
 
     let members = read.read_page(after, limit, |state, after, limit| {
+        // The one extra member tells `scan_page` whether more follow.
         let members = state.members(ns, room, after, limit.min(STATE_SCAN_BATCH_ROWS) + 1).into_iter();
         scan_page(members, limit, |user| {
             let mut sessions = state.sessions_of(ns, user);

@@ -64,6 +64,7 @@ async fn wait_for_agreement(store: &Store) -> Option<LimitSchedule> {
             return Some(schedule);
         }
         if Instant::now() >= deadline {
+            // Without a pending fall, the request cannot lower anything, so it needs no agreement.
             return schedule.pending.is_none().then_some(schedule);
         }
         sleep(AGREEMENT_POLL_INTERVAL).await;

@@ -123,6 +123,7 @@ struct NamespaceDump<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Vec<String>>")]
     unreachable: Option<UnreachableSerializer<'a>>,
+    // This and `unreachable` describe the reads of the fields above, so they must be serialized last.
     /// Log index of the last read, if the state changed during the dump.
     #[serde(skip_serializing_if = "LastReadIndex::is_unchanged")]
     #[schemars(with = "u64")]

@@ -183,7 +183,6 @@ struct StoredSession {
     rooms: Vec<String>,
 }
 
-/// Asks a session's node which transport the client uses.
 async fn fetch_transport(node: &Arc<Node>, session: &Session) -> Option<String> {
     let request = PeerRequest::Transport(session.epoch());
     match peer_requests::send_request_to_node(node, session.node, request, PEER_QUERY_TIMEOUT).await? {

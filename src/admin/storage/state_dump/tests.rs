@@ -23,11 +23,11 @@ fn test_namespace() -> Namespace {
     Namespace::new("/").expect("a name")
 }
 
+/// Spreads `nth` over the sid's characters, six bits each.
 fn nth_sid(nth: u64) -> Sid {
     Sid::from_random(std::array::from_fn(|digit| (nth >> (6 * digit).min(63)) as u8 & 63))
 }
 
-/// Returns the commands that open the `nth` user's session and join a room.
 fn open_session_and_join(nth: u64, room: &str) -> [Command; 2] {
     let mut pid = [0; 32];
     pid[..8].copy_from_slice(&nth.to_be_bytes());
