@@ -35,9 +35,8 @@ fn key_file_error(file: impl AsRef<[u8]>) -> String {
     key_file::parse_key_file(file.as_ref()).err().unwrap_or_else(|| panic!("it was accepted as a key"))
 }
 
-/// Returns the public half of an Ed25519 key as a SubjectPublicKeyInfo.
-fn public_key_der(pair: &str) -> Vec<u8> {
-    let der = pem::parse(pair).unwrap().into_contents();
+fn public_key_der(ed25519_pair: &str) -> Vec<u8> {
+    let der = pem::parse(ed25519_pair).unwrap().into_contents();
     let pair = Ed25519KeyPair::from_pkcs8(&der).unwrap();
     let head: [u8; SPKI_HEADER_BYTES] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
     [&head, ring::signature::KeyPair::public_key(&pair).as_ref()].concat()
@@ -50,6 +49,19 @@ fn public_jwk(pair: &str) -> Value {
 fn assemble_jwt(header: &Value, claims: &Value, signature: &[u8]) -> String {
     let parts = [header.to_string().into_bytes(), claims.to_string().into_bytes(), signature.to_vec()];
     parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".")
+}
+
+/// Returns a self-signed certificate for the key pair, and a token that the pair has signed.
+fn certificate_and_token(pair: &str) -> (String, String) {
+    let signer = rcgen::KeyPair::from_pem(pair).unwrap();
+    let certificate = rcgen::CertificateParams::default().self_signed(&signer).unwrap().pem();
+    let token = token::create(&keys_from_file_text(pair)[0], &json!({ "sub": "ada" })).unwrap();
+    (certificate, token)
+}
+
+fn ed25519_public_keys() -> Vec<TokenKey> {
+    let [_, ed25519] = generate_key_pairs();
+    keys_from_file_text(&pem::encode(&Pem::new("PUBLIC KEY", public_key_der(&ed25519))))
 }
 
 #[test]
@@ -91,7 +103,8 @@ fn invalid_key_file_is_never_used_as_a_secret() {
     for (what, file, expected) in cases {
         let why = key_file_error(file);
         assert!(why.contains(expected), "{what}: {why}");
-        assert!(!why.contains("thirty-two") && !why.contains(&STANDARD.encode(&spki)[20..30]), "{what}: {why}");
+        let quotes_key_material = why.contains("thirty-two") || why.contains(&STANDARD.encode(&spki)[20..30]);
+        assert!(!quotes_key_material, "{what}: {why}");
     }
 }
 
@@ -125,12 +138,15 @@ fn public_text_is_never_used_as_a_secret() {
         pem.replace('\n', " "),
         format!("\"{}\"", pem.replace('\n', "\\n")),
     ] {
-        let forged =
-            TokenKey::secret(text.as_bytes()).map(|key| token::create(&key, &json!({ "sub": "eve" })).unwrap());
-        match (key_file::parse_key_file(text.as_bytes()), forged) {
-            (Ok(keys), Ok(forged)) => assert!(token::verify_token_signature(&forged, keys.iter()).is_err(), "{text}"),
-            (Ok(_), Err(_)) => panic!("a short text was accepted: {text}"),
-            (Err(why), _) => assert!(!why.contains(&text), "{why}"),
+        match key_file::parse_key_file(text.as_bytes()) {
+            Ok(keys) => {
+                let text_as_secret = TokenKey::secret(text.as_bytes());
+                let text_as_secret = text_as_secret.unwrap_or_else(|_| panic!("a short text was accepted: {text}"));
+                let forged = token::create(&text_as_secret, &json!({ "sub": "eve" })).unwrap();
+                let verified = token::verify_token_signature(&forged, keys.iter());
+                assert!(verified.is_err(), "it may be accepted only as a public key: {text}");
+            }
+            Err(why) => assert!(!why.contains(&text), "the error quotes the file: {why}"),
         }
     }
 }
@@ -149,9 +165,10 @@ fn secret_is_read_from_common_file_formats() {
         format!("{TEST_SECRET}\u{200b}"),
         format!("# of the chat\n{TEST_SECRET}"),
     ] {
-        assert!(token::verify_token_signature(&token, keys_from_file_text(&file).iter()).is_ok(), "{file}");
-        if let [whole, _] = &keys_from_file_text(&file)[..] {
-            let token = token::create(whole, &claims).unwrap();
+        let keys = keys_from_file_text(&file);
+        assert!(token::verify_token_signature(&token, keys.iter()).is_ok(), "{file}");
+        if let [whole_line, _bare_secret] = &keys[..] {
+            let token = token::create(whole_line, &claims).unwrap();
             let line_key = TokenKey::secret(file.trim().as_bytes()).unwrap();
             assert!(
                 token::verify_token_signature(&token, [&line_key].into_iter()).is_ok(),
@@ -201,44 +218,63 @@ fn ed25519_is_accepted_as_the_newer_name_of_eddsa() {
 }
 
 #[test]
-fn keys_are_read_as_login_services_publish_them() {
+fn key_is_read_from_a_certificate_or_from_pem_on_one_line() {
     let [_, pair] = generate_key_pairs();
-    let claims = json!({ "sub": "ada" });
-
-    let signer = rcgen::KeyPair::from_pem(&pair).unwrap();
-    let certificate = rcgen::CertificateParams::default().self_signed(&signer).unwrap().pem();
-    let token = token::create(&keys_from_file_text(&pair)[0], &claims).unwrap();
+    let (certificate, token) = certificate_and_token(&pair);
     let one_line = |text: &str| text.replace("\r\n", "\n").replace('\n', "\\n");
-    let by_id = json!({ "a": certificate }).to_string();
-    for file in [&certificate, &one_line(&certificate), &one_line(&pair), &by_id, &format!("{certificate}{pair}")] {
+    for file in [&certificate, &one_line(&certificate), &one_line(&pair), &format!("{certificate}{pair}")] {
         assert!(
             token::verify_token_signature(&token, keys_from_file_text(file).iter()).is_ok(),
             "{}",
             file.replace(&pair, "…")
         );
     }
-    assert_eq!(keys_from_file_text(&by_id)[0].id.as_deref(), Some("a"));
+}
 
-    let truncated = json!({ "a": certificate, "cut": certificate[..100] }).to_string();
-    let set = key_file::parse_key_set(truncated.as_bytes()).unwrap();
-    assert!(
-        set.keys.len() == 1 && set.warnings.concat().starts_with("key \"cut\" cannot be used"),
-        "{:?}",
-        set.warnings
-    );
-
-    let bytes = [0xfb; 33];
-    let secret = keys_from_file_text(&json!({ "kty": "oct", "k": STANDARD.encode(bytes) }).to_string());
-    assert_eq!(secret[0].fingerprint(), TokenKey::secret(&bytes).unwrap().fingerprint());
+#[test]
+fn certificates_are_read_from_a_json_object_by_key_id() {
+    let [_, pair] = generate_key_pairs();
+    let (certificate, token) = certificate_and_token(&pair);
+    let by_id = json!({ "a": certificate }).to_string();
+    let keys = keys_from_file_text(&by_id);
+    assert!(token::verify_token_signature(&token, keys.iter()).is_ok());
+    assert_eq!(keys[0].id.as_deref(), Some("a"));
 
     let marked = format!("\u{feff}{by_id}");
     assert!(
         key_file::is_pem_or_json(marked.as_bytes()) && keys_from_file_text(&marked).len() == 1,
         "some programs write a byte-order mark"
     );
+}
 
+#[test]
+fn truncated_certificate_among_others_is_skipped_with_a_warning() {
+    let [_, pair] = generate_key_pairs();
+    let (certificate, _) = certificate_and_token(&pair);
+    let by_id = json!({ "a": certificate, "cut": certificate[..100] }).to_string();
+    let set = key_file::parse_key_set(by_id.as_bytes()).unwrap();
+    assert_eq!(set.keys.len(), 1);
+    assert!(set.warnings.concat().starts_with("key \"cut\" cannot be used"), "{:?}", set.warnings);
+}
+
+#[test]
+fn secret_in_a_jwk_may_use_the_standard_base64_alphabet() {
+    let bytes = [0xfb; 33];
+    let encoded = STANDARD.encode(bytes);
+    let secret = keys_from_file_text(&json!({ "kty": "oct", "k": encoded }).to_string());
+    assert_eq!(secret[0].fingerprint(), TokenKey::secret(&bytes).unwrap().fingerprint(), "{encoded} has + and /");
+}
+
+#[test]
+fn certificate_chain_is_refused() {
+    let [_, pair] = generate_key_pairs();
+    let (certificate, _) = certificate_and_token(&pair);
     let why = key_file_error(format!("{certificate}{certificate}"));
     assert!(why.contains("several certificates"), "the authority's key would sign tokens: {why}");
+}
+
+#[test]
+fn error_for_a_discovery_document_points_to_its_jwks_uri() {
     let why = key_file_error(r#"{ "issuer": "https://login.example", "jwks_uri": "https://login.example/keys" }"#);
     assert!(why.contains("jwks_uri"), "{why}");
 }
@@ -251,9 +287,10 @@ fn each_key_type_verifies_its_own_signatures() {
     for (file, algorithm) in [(TEST_SECRET, "HS256"), (&p256, "ES256"), (&ed25519, "EdDSA"), (&jwk, "HS256")] {
         let mut keys = keys_from_file_text(file);
         let token = token::create(&keys[0], &claims).unwrap();
-        let is_pair = keys[0].forget_private();
-        assert_eq!((keys[0].algorithm(), is_pair), (algorithm, algorithm != "HS256"));
-        assert_eq!(token::create(&keys[0], &claims).is_none(), is_pair, "{algorithm}");
+        let had_private_half = keys[0].forget_private();
+        assert_eq!((keys[0].algorithm(), had_private_half), (algorithm, algorithm != "HS256"));
+        let can_still_sign = token::create(&keys[0], &claims).is_some();
+        assert_eq!(can_still_sign, !had_private_half, "only a secret signs without a private half: {algorithm}");
         for written in [&token, &format!("Bearer {token}"), &format!(" {token}\n")] {
             assert_eq!(
                 token::verify_token_signature(written, keys.iter()),
@@ -273,8 +310,8 @@ fn each_key_type_verifies_its_own_signatures() {
 fn key_accepts_each_algorithm_of_its_type() {
     use ring::hmac::{HMAC_SHA256, HMAC_SHA384, HMAC_SHA512, Key, sign};
     let claims = json!({ "sub": "ada" });
-    let signed = |name: &str, algorithm| {
-        let text = assemble_jwt(&json!({ "alg": name }), &claims, b"");
+    let signed = |name_in_header: &str, algorithm| {
+        let text = assemble_jwt(&json!({ "alg": name_in_header }), &claims, b"");
         let text = text.trim_end_matches('.');
         format!(
             "{text}.{}",
@@ -297,9 +334,9 @@ fn key_accepts_each_algorithm_of_its_type() {
         let created = token::create(&limited_to(name)[0], &claims).unwrap();
         assert!(token::verify_token_signature(&created, limited_to(name).iter()).is_ok(), "{name}");
 
-        let other = signed(if name == "HS256" { "HS384" } else { "HS256" }, algorithm);
+        let mislabeled = signed(if name == "HS256" { "HS384" } else { "HS256" }, algorithm);
         assert_eq!(
-            token::verify_token_signature(&other, keys_from_file_text(TEST_SECRET).iter()),
+            token::verify_token_signature(&mislabeled, keys_from_file_text(TEST_SECRET).iter()),
             Err(TokenRefusal::Signature),
             "{name}"
         );
@@ -307,7 +344,7 @@ fn key_accepts_each_algorithm_of_its_type() {
 }
 
 #[test]
-fn key_and_not_token_header_decides_the_algorithm() {
+fn token_signed_with_the_public_key_as_its_secret_is_refused() {
     let [_, ed25519] = generate_key_pairs();
     let pem = pem::encode(&Pem::new("PUBLIC KEY", public_key_der(&ed25519)));
     let public_keys = keys_from_file_text(&pem);
@@ -317,7 +354,12 @@ fn key_and_not_token_header_decides_the_algorithm() {
         let token = token::create(&TokenKey::secret(public).unwrap(), &claims).unwrap();
         assert_eq!(token::verify_token_signature(&token, public_keys.iter()), Err(TokenRefusal::Algorithm));
     }
+}
 
+#[test]
+fn key_and_not_token_header_decides_the_algorithm() {
+    let public_keys = ed25519_public_keys();
+    let claims = json!({ "sub": "ada", "exp": NOW + 60 });
     for (header, expected) in [
         (json!({ "alg": "none" }), TokenRefusal::Algorithm),
         (json!({ "alg": "None" }), TokenRefusal::Algorithm),
@@ -332,11 +374,20 @@ fn key_and_not_token_header_decides_the_algorithm() {
             assert_eq!(result, Err(expected.clone()), "{header}");
         }
     }
+}
 
+#[test]
+fn error_page_instead_of_a_token_is_a_transient_refusal() {
+    let public_keys = ed25519_public_keys();
     for other in ["<html><h1>502 Bad Gateway</h1></html>", "{\"error\":\"login\"}", "TypeError: Failed to fetch"] {
         let why = token::verify_token_signature(other, public_keys.iter()).unwrap_err();
         assert!(why.is_transient(), "{other}");
     }
+}
+
+#[test]
+fn text_that_is_not_a_jwt_is_malformed() {
+    let public_keys = ed25519_public_keys();
     for malformed in ["", ".", "..", "a.b", "a.b.c", "a.b.c.d", "Bearer e30.e30.AA", "e30.e30.", "\u{0}"] {
         assert_eq!(
             token::verify_token_signature(malformed, public_keys.iter()),
@@ -357,17 +408,17 @@ fn kid_selects_the_key_and_keys_without_id_match_any_kid() {
         let key = TokenKey::secret(secret.as_bytes()).unwrap().with_key_id(kid.map(str::to_owned));
         token::create(&key, &claims).unwrap()
     };
-    let plain = keys_from_file_text(&new);
-    for (keys, token, expected) in [
+    let without_id = keys_from_file_text(&new);
+    for (keys, token, expected_refusal) in [
         (&set, signed(Some("new"), &new), None),
         (&set, signed(None, &new), None),
         (&set, signed(None, old), None),
         (&set, signed(Some("old"), &new), Some(TokenRefusal::Signature)),
         (&set, signed(Some("other"), &new), Some(TokenRefusal::UnknownKey)),
-        (&plain, signed(Some("other"), &new), None),
-        (&plain, signed(None, old), Some(TokenRefusal::Signature)),
+        (&without_id, signed(Some("other"), &new), None),
+        (&without_id, signed(None, old), Some(TokenRefusal::Signature)),
     ] {
-        assert_eq!(token::verify_token_signature(&token, keys.iter()).err(), expected);
+        assert_eq!(token::verify_token_signature(&token, keys.iter()).err(), expected_refusal);
     }
 }
 
@@ -574,7 +625,7 @@ impl RotatedKeys {
 }
 
 #[tokio::test]
-async fn key_is_revoked_when_its_file_stays_deleted_and_returns_with_it() {
+async fn key_stays_valid_while_its_file_is_deleted_only_briefly() {
     let keys = RotatedKeys::new();
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
 
@@ -585,18 +636,28 @@ async fn key_is_revoked_when_its_file_stays_deleted_and_returns_with_it() {
         keys.write("old");
         assert_eq!(keys.poll(&ring, 1).await, [true, true]);
     }
+}
 
+#[tokio::test]
+async fn key_is_revoked_when_its_file_stays_deleted_and_returns_with_it() {
+    let keys = RotatedKeys::new();
+    let ring = keys.open(RotatedKeys::NAMES).unwrap();
     keys.delete("old");
     assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS).await, [false, true]);
     assert!(futures_util::FutureExt::now_or_never(ring.wait_for_key_removal()).is_some());
+
     let restarted = keys.open(RotatedKeys::NAMES).unwrap();
-    assert_eq!((ring.fingerprint(), ring.file_warnings()), (restarted.fingerprint(), restarted.file_warnings()));
+    assert_eq!(
+        (ring.fingerprint(), ring.file_warnings()),
+        (restarted.fingerprint(), restarted.file_warnings()),
+        "a restart would change nothing"
+    );
     assert!(ring.file_warnings().concat().contains("provides no key") && ring.missing_keys().is_none());
 
     keys.write("old");
     for ring in [ring, restarted] {
         assert_eq!(keys.poll(&ring, 1).await, [true, true]);
-        assert_eq!(ring.file_warnings(), [""; 0]);
+        assert_eq!(ring.file_warnings(), Vec::<String>::new());
     }
 }
 
@@ -628,9 +689,10 @@ async fn no_key_is_revoked_while_no_other_file_is_usable() {
 #[test]
 fn node_starts_without_a_deleted_file_but_not_without_a_directory_or_any_key() {
     let keys = RotatedKeys::new();
-    assert!(keys.open(["odl", "new"]).unwrap().file_warnings().concat().contains("odl"));
-    assert!(keys.open(["unmounted/old", "new"]).err().unwrap().contains("unmounted/old"));
-    assert!(keys.open(["odl", "nwe"]).err().unwrap().contains("No such file"));
+    let error = |names| keys.open(names).err().unwrap();
+    assert!(keys.open(["misspelled", "new"]).unwrap().file_warnings().concat().contains("misspelled"));
+    assert!(error(["unmounted/old", "new"]).contains("unmounted/old"));
+    assert!(error(["misspelled", "also-misspelled"]).contains("No such file"));
     std::fs::write(keys.directory.path().join("broken"), "").unwrap();
-    assert!(keys.open(["odl", "broken"]).err().unwrap().contains("broken"));
+    assert!(error(["misspelled", "broken"]).contains("broken"));
 }

@@ -112,7 +112,8 @@ pub fn verify_token_with_signer<'k>(
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim_start(),
         _ => token,
     };
-    if token.contains(|c: char| c.is_whitespace() || matches!(c, '<' | '{')) {
+    let is_page_or_error_message = token.contains(|c: char| c.is_whitespace() || matches!(c, '<' | '{'));
+    if is_page_or_error_message {
         return Err(TokenRefusal::NoToken);
     }
     let (signed, signature) = token.rsplit_once('.').ok_or(TokenRefusal::Malformed)?;

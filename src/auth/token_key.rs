@@ -86,7 +86,7 @@ pub struct TokenKey {
     pub is_published: bool,
     /// Restricts the key to one algorithm. If `None`, it accepts every algorithm for its type.
     only_algorithm: Option<&'static str>,
-    public: VerifyingKey,
+    verifier: VerifyingKey,
     private: Option<PrivateKey>,
 }
 
@@ -164,13 +164,13 @@ impl TokenKey {
         Ok(Self { private: Some(private), ..public })
     }
 
-    fn new(public: VerifyingKey) -> Self {
-        let fingerprint = key_fingerprint(&public);
-        Self { id: None, fingerprint, is_published: false, only_algorithm: None, public, private: None }
+    fn new(verifier: VerifyingKey) -> Self {
+        let fingerprint = key_fingerprint(&verifier);
+        Self { id: None, fingerprint, is_published: false, only_algorithm: None, verifier, private: None }
     }
 
     pub fn is_secret(&self) -> bool {
-        matches!(self.public, VerifyingKey::Secret(_))
+        matches!(self.verifier, VerifyingKey::Secret(_))
     }
 
     pub fn with_key_id(self, id: Option<String>) -> Self {
@@ -185,7 +185,7 @@ impl TokenKey {
 
     /// The key's algorithms, as named in a token's header (RFC 7518, 3.1).
     fn algorithms(&self) -> impl Iterator<Item = &'static str> + use<> {
-        let names: Vec<&'static str> = match &self.public {
+        let names: Vec<&'static str> = match &self.verifier {
             VerifyingKey::Secret(_) => HMAC_ALGORITHMS.iter().map(|(name, _)| *name).collect(),
             VerifyingKey::Rsa(_) => RSA_ALGORITHMS.iter().map(|rsa| rsa.name).collect(),
             VerifyingKey::Ecdsa(curve, _) => vec![curve.algorithm],
@@ -218,7 +218,7 @@ impl TokenKey {
         if !self.accepts_algorithm(algorithm) {
             return false;
         }
-        let checked = match &self.public {
+        let checked = match &self.verifier {
             VerifyingKey::Secret(secret) => hmac::verify(&hmac_key(algorithm, secret), text, signature),
             VerifyingKey::Rsa(key) => key.verify(rsa_algorithm(algorithm).verification, text, signature),
             VerifyingKey::Ecdsa(curve, point) => {
@@ -231,7 +231,7 @@ impl TokenKey {
 
     /// Signs `text`. Returns `None` if this is only a public key.
     pub fn sign(&self, text: &[u8]) -> Option<Vec<u8>> {
-        if let VerifyingKey::Secret(secret) = &self.public {
+        if let VerifyingKey::Secret(secret) = &self.verifier {
             return Some(hmac::sign(&hmac_key(self.algorithm(), secret), text).as_ref().to_vec());
         }
         match self.private.as_ref()? {
@@ -254,8 +254,8 @@ impl TokenKey {
     }
 }
 
-fn key_fingerprint(public: &VerifyingKey) -> Vec<u8> {
-    match public {
+fn key_fingerprint(verifier: &VerifyingKey) -> Vec<u8> {
+    match verifier {
         // No token consists of this text, so the result is never a valid token signature.
         VerifyingKey::Secret(secret) => {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"fingerprint").as_ref().to_vec()

@@ -35,9 +35,10 @@ pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes>
     if let Some(refusal) = parse_refusal(status, body) {
         return Ok(Err(refusal));
     }
-    let object = RawJsonObject::read(success_text(status, body)?).filter(|object| object.get("ok") == Some("true"));
-    let object =
-        object.ok_or_else(|| format!("status {} without {{ \"ok\": true }} allows nothing", status.as_u16()))?;
+    let object = match RawJsonObject::read(success_text(status, body)?) {
+        Some(object) if object.get("ok") == Some("true") => object,
+        _ => return Err(format!("status {} without {{ \"ok\": true }} allows nothing", status.as_u16())),
+    };
     let mut changes = Changes::default();
     // Typed languages write `null` for an unset member, and PHP writes `[]` for an empty object.
     for (name, json) in object.members().filter(|(name, json)| *name != "ok" && *json != "null") {
@@ -116,9 +117,9 @@ pub(crate) fn parse_object(body: &[u8]) -> Value {
 
 /// True if a refusal comes from the application rather than, say, a firewall: its body is JSON, empty, or the status
 /// text.
-pub fn is_app_refusal(code: StatusCode, body: &[u8]) -> bool {
+pub fn is_app_refusal(status: StatusCode, body: &[u8]) -> bool {
     let body = body.trim_ascii();
-    let status_text = code.canonical_reason().unwrap_or_default();
+    let status_text = status.canonical_reason().unwrap_or_default();
     body.is_empty()
         || body.eq_ignore_ascii_case(status_text.as_bytes())
         || serde_json::from_slice::<&RawValue>(body).is_ok()

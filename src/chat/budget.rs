@@ -83,7 +83,7 @@ pub(crate) struct UserBudget {
     average_command_read: AtomicU64,
     /// Expected cost of the commands in flight.
     reserved: AtomicU64,
-    released: Notify,
+    reservation_released: Notify,
     /// These locks are fair, so the user's connections are served in order of arrival.
     admitting: Mutex<()>,
     reading: Mutex<()>,
@@ -113,9 +113,11 @@ fn decide_admission(limit: u64, spent: u64, reserved: u64, growth: impl FnOnce()
         return Admission::Admit;
     }
     let is_within_overdraft = expected - limit < limit / OVERDRAFT_DIVISOR;
+    let has_commands_in_flight = reserved > 0;
     match growth() {
         Growth::Replaces | Growth::Bounded if is_within_overdraft => Admission::Admit,
-        _ if reserved > 0 => Admission::Wait,
+        _ if has_commands_in_flight => Admission::Wait,
+        // It only undoes or repeats an earlier command, so it is admitted even beyond the overdraft.
         Growth::Bounded => Admission::Admit,
         Growth::Adds | Growth::Replaces => Admission::Refuse,
     }
@@ -134,7 +136,7 @@ impl UserBudget {
             read_total_at_yield: AtomicU64::new(0),
             average_command_read: AtomicU64::new(0),
             reserved: AtomicU64::new(0),
-            released: Notify::new(),
+            reservation_released: Notify::new(),
             admitting: Mutex::new(()),
             reading: Mutex::new(()),
             #[expect(clippy::disallowed_methods, reason = "each user has its own pool")]
@@ -163,7 +165,7 @@ impl UserBudget {
             let spent = self.stored.spent(self.rates.stored, Instant::now());
             match decide_admission(self.rates.stored.burst, spent, reserved, &growth) {
                 Admission::Admit => break,
-                Admission::Wait => self.released.notified().await,
+                Admission::Wait => self.reservation_released.notified().await,
                 Admission::Refuse => return Err(BudgetExhausted),
             }
         }
@@ -185,11 +187,12 @@ impl UserBudget {
             self.stored.refund(stored.unsigned_abs(), self.rates.stored);
         }
 
-        let read = read.saturating_sub(FREE_READ_BYTES_PER_COMMAND);
-        let average = self.average_command_read.load(SeqCst);
-        self.average_command_read.store((average * (AVERAGED_COMMANDS - 1) + read) / AVERAGED_COMMANDS, SeqCst);
+        let chargeable_read = read.saturating_sub(FREE_READ_BYTES_PER_COMMAND);
+        let old_average = self.average_command_read.load(SeqCst);
+        let new_average = (old_average * (AVERAGED_COMMANDS - 1) + chargeable_read) / AVERAGED_COMMANDS;
+        self.average_command_read.store(new_average, SeqCst);
         if self.read.delay(self.rates.read, now) < COMMAND_DELAY_MAX {
-            self.charge_read(read, now);
+            self.charge_read(chargeable_read, now);
         }
     }
 
@@ -252,6 +255,6 @@ pub(crate) struct Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.budget.reserved.fetch_sub(self.bytes, SeqCst);
-        self.budget.released.notify_one();
+        self.budget.reservation_released.notify_one();
     }
 }

@@ -108,7 +108,7 @@ impl Admission for Chat {
         if self.sessions.stopping.is_cancelled() {
             return Err(ConnectRefusal::Cut);
         }
-        let client = client.map_err(|refusal| self.add_connect_error_reason(connect, refusal))?;
+        let client = client.map_err(|refusal| self.count_and_explain_refusal(connect, refusal))?;
         match self.attach_client(connect, &client).await {
             Ok(()) => Ok(()),
             Err(AttachError::TooManySessions) => {
@@ -120,7 +120,7 @@ impl Admission for Chat {
             }
             Err(AttachError::Banned(reason)) => {
                 self.metrics.outcomes.count_refused_client(ClientCause::Banned);
-                Err(self.add_connect_error_reason(connect, ConnectRefusal::Banned(reason)))
+                Err(self.count_and_explain_refusal(connect, ConnectRefusal::Banned(reason)))
             }
             Err(AttachError::Cut(failure)) => Err(connect.refuse_for_now(failure)),
         }
@@ -163,9 +163,10 @@ impl Chat {
     ) -> Result<(), TransientFailure> {
         let Connect { socket, transport, .. } = connect;
         let seat = &session.attached.seat;
-        let identity = (seat.holder.clone(), seat.user.clone());
+        let epoch_and_user = (seat.holder.clone(), seat.user.clone());
         let keeps_events = self.hub.keeps_events(socket.ns()).is_some();
-        let saved = SocketStateSaver::restore(socket, self.store.clone(), identity, transport.clone(), keeps_events);
+        let saved =
+            SocketStateSaver::restore(socket, self.store.clone(), epoch_and_user, transport.clone(), keeps_events);
         if let Some(AdmittedData(data)) = socket.extensions.remove() {
             saved.set_data(data.0);
         }
@@ -180,7 +181,8 @@ impl Chat {
         seat.set_token_expiry_and_key(client.expires, client.signing_key);
         seat.set_user_info(client.info.as_deref());
         if client.guest {
-            socket.extensions.insert(self.growth.bind_guest(&seat.user, transport.client_address().ip()));
+            let budget_lease = self.growth.bind_guest(&seat.user, transport.client_address().ip());
+            socket.extensions.insert(budget_lease);
         }
 
         let writer = self.record_admission(client, &session);
@@ -200,7 +202,8 @@ impl Chat {
 
         // The seat has only the rooms that the client's rights allow.
         let is_member = || self.store.read(|state| !state.rooms_of_user(&seat.ns, &seat.user).is_empty());
-        let is_returning = transport_loss.is_some() || !seat.rooms.is_empty() || is_member();
+        let is_recovered = transport_loss.is_some();
+        let is_returning = is_recovered || !seat.rooms.is_empty() || is_member();
         // A node that admits only guests has not shown that it accepts any token.
         if client.guest && !is_returning {
             return Writer::NewGuest;
@@ -215,8 +218,8 @@ impl Chat {
         }
     }
 
-    /// Adds the reason to the CONNECT_ERROR that socketioxide writes for a refusal.
-    fn add_connect_error_reason(&self, connect: &Connect, refusal: ConnectRefusal) -> ConnectRefusal {
+    /// Counts a refusal, and adds its reason to the CONNECT_ERROR that socketioxide will write. Returns it unchanged.
+    fn count_and_explain_refusal(&self, connect: &Connect, refusal: ConnectRefusal) -> ConnectRefusal {
         let message = refusal.to_string();
         let data = match &refusal {
             ConnectRefusal::NotAdmitted(_, data) => {
@@ -262,8 +265,9 @@ impl Chat {
         }
         self.end_former_session(&seat, former).await;
 
-        // Stored broadcasts are replayed before the connect handlers emit new ones, as in Socket.IO's own server.
-        let deferred_phase = if keeps_events { connect_phase.take() } else { None };
+        // The connect handlers normally run before the replay. If broadcasts are stored, they run after it, so that the
+        // stored ones precede any that the handlers emit, as in Socket.IO's own server.
+        let phase_after_replay = if keeps_events { connect_phase.take() } else { None };
         if let Some(phase) = connect_phase
             && run_connect_handlers(phase, &connected, last_node).await.is_err()
         {
@@ -284,7 +288,7 @@ impl Chat {
             self.metrics.record_session_resumed(loss.cause, loss.since.elapsed(), replayed);
         }
 
-        if let Some(phase) = deferred_phase
+        if let Some(phase) = phase_after_replay
             && run_connect_handlers(phase, &connected, last_node).await.is_err()
         {
             self.evict_and_release(&seat);

@@ -76,11 +76,11 @@ impl Chat {
     /// If the proposal fails.
     pub(crate) async fn track_session_end(&self, ns: &str, epoch: &SessionEpoch) -> moim_raft::Result<()> {
         let command = Command::AwaitEnd(epoch.clone());
-        let is_due = self.team.session_end_handlers(ns).is_some()
+        let should_propose = self.team.session_end_handlers(ns).is_some()
             // While some nodes are too old for the command, it is skipped. It is proposed again on a reconnect.
             && self.store.cluster_supports(command.level())
             && !self.store.read(|state| state.is_end_awaited(&epoch.sid));
-        if is_due {
+        if should_propose {
             self.store.propose_and_wait(command).await?;
         }
         Ok(())
@@ -93,24 +93,25 @@ pub(crate) async fn run_session_end_handlers(chat: Chat, stop: CancellationToken
         return;
     }
     let mut worker =
-        SessionEndWorker { chat, calls: JoinSet::new(), claimed: HashSet::new(), handled: Vec::new(), cursor: None };
+        SessionEndWorker { chat, running: JoinSet::new(), started: HashSet::new(), handled: Vec::new(), cursor: None };
     let mut tick = Ticker::new(SESSION_END_POLL_INTERVAL);
     loop {
         tokio::select! {
             () = stop.cancelled() => break,
-            Some(Ok(sid)) = worker.calls.join_next() => {
+            Some(Ok(sid)) = worker.running.join_next() => {
                 worker.handled.push(sid);
                 worker.delete_handled().await;
             }
             _ = tick.tick() => {
                 worker.delete_handled().await;
-                worker.claim_ends().await;
+                let page = worker.claim_next_page().await;
+                worker.start_handlers_for_own_claims(page);
             }
         }
     }
 
     let finish = async {
-        while let Some(Ok(sid)) = worker.calls.join_next().await {
+        while let Some(Ok(sid)) = worker.running.join_next().await {
             worker.handled.push(sid);
         }
         worker.delete_handled().await;
@@ -123,11 +124,10 @@ pub(crate) async fn run_session_end_handlers(chat: Chat, stop: CancellationToken
 /// Claims ended sessions for this node, and tracks their handlers.
 struct SessionEndWorker {
     chat: Chat,
-    /// Running handlers.
-    calls: JoinSet<Sid>,
+    running: JoinSet<Sid>,
     /// Sessions whose handler has started, and whose end has not been deleted from the state yet.
-    claimed: HashSet<Sid>,
-    /// The claimed sessions whose handler has returned.
+    started: HashSet<Sid>,
+    /// The sessions in `started` whose handler has returned.
     handled: Vec<Sid>,
     /// The next poll continues after this session. Set only while there are more ends than one poll reads.
     cursor: Option<Sid>,
@@ -139,10 +139,10 @@ struct PolledEnd {
 }
 
 impl SessionEndWorker {
-    /// Claims unclaimed ended sessions, and calls their handlers.
-    async fn claim_ends(&mut self) {
-        let mut page = self.read_next_ends();
-        let free_slots = SESSION_END_CALLS_MAX.saturating_sub(self.claimed.len());
+    /// Tries to claim the unclaimed ends of the page at the cursor. Advances the cursor, and returns that page.
+    async fn claim_next_page(&mut self) -> Vec<PolledEnd> {
+        let mut page = self.read_page_at_cursor();
+        let free_slots = SESSION_END_CALLS_MAX.saturating_sub(self.started.len());
         let claimable: Vec<Sid> = page
             .iter()
             .filter(|polled| !polled.is_claimed && self.handlers_for_end(&polled.end).is_some())
@@ -154,23 +154,26 @@ impl SessionEndWorker {
             let is_applied = self.chat.store.propose_and_wait(Command::TakeEnds(claimable)).await.is_ok();
             if is_applied {
                 // Read again to see which claims this node has won.
-                page = self.read_next_ends();
+                page = self.read_page_at_cursor();
             }
         }
         let is_full_page = page.len() == SESSION_END_CALLS_MAX;
         self.cursor = if is_full_page { page.last().map(|polled| polled.end.sid.clone()) } else { None };
+        page
+    }
 
+    fn start_handlers_for_own_claims(&mut self, page: Vec<PolledEnd>) {
         let this_incarnation = Some((self.chat.store.node(), self.chat.store.incarnation()));
         for end in page.into_iter().map(|polled| polled.end).filter(|end| end.taken == this_incarnation) {
             let Some(handlers) = self.handlers_for_end(&end) else { continue };
-            let is_new = self.claimed.insert(end.sid.clone());
+            let is_new = self.started.insert(end.sid.clone());
             if is_new {
-                self.calls.spawn(call_session_end_handlers(handlers, end, self.chat.hub.work().begin()));
+                self.running.spawn(call_session_end_handlers(handlers, end, self.chat.hub.work().begin()));
             }
         }
     }
 
-    fn read_next_ends(&self) -> Vec<PolledEnd> {
+    fn read_page_at_cursor(&self) -> Vec<PolledEnd> {
         self.chat.store.read(|state| {
             let ends = state.unhandled_session_ends(self.cursor.as_ref()).take(SESSION_END_CALLS_MAX);
             ends.map(|end| PolledEnd { is_claimed: state.is_session_end_claimed(&end), end }).collect()
@@ -183,7 +186,7 @@ impl SessionEndWorker {
 
     /// Deletes the handled ends from the state. If the proposal fails, the next call retries.
     async fn delete_handled(&mut self) {
-        while let Some(Ok(sid)) = self.calls.try_join_next() {
+        while let Some(Ok(sid)) = self.running.try_join_next() {
             self.handled.push(sid);
         }
         if self.handled.is_empty() {
@@ -191,7 +194,7 @@ impl SessionEndWorker {
         }
         if self.chat.store.propose_and_wait(Command::ForgetEnds(self.handled.clone())).await.is_ok() {
             for sid in self.handled.drain(..) {
-                self.claimed.remove(&sid);
+                self.started.remove(&sid);
             }
         }
     }

@@ -8,15 +8,22 @@ use std::{
 
 /// Maps each type to its value and to the type name of the handler argument that extracts it.
 #[derive(Clone, Default)]
-pub struct AppStateMap(HashMap<TypeId, (&'static str, Arc<dyn Any + Send + Sync>)>);
+pub struct AppStateMap(HashMap<TypeId, SharedValue>);
+
+#[derive(Clone)]
+struct SharedValue {
+    /// The type name of the handler argument that extracts the value.
+    argument: &'static str,
+    value: Arc<dyn Any + Send + Sync>,
+}
 
 impl AppStateMap {
     /// Merges `others` into this map. If that replaces a value, returns the name of its argument.
     pub fn append(&mut self, others: Self) -> Option<&'static str> {
         let mut replaced = None;
         for (id, entry) in others.0 {
-            if let Some((argument, _)) = self.0.insert(id, entry) {
-                replaced = Some(argument);
+            if let Some(previous) = self.0.insert(id, entry) {
+                replaced = Some(previous.argument);
             }
         }
         replaced
@@ -24,16 +31,16 @@ impl AppStateMap {
 
     /// Stores the value of type `T`, which handlers extract with an argument of type `A`.
     pub fn set<A, T: Clone + Send + Sync + 'static>(&mut self, value: T) {
-        self.0.insert(TypeId::of::<T>(), (type_name::<A>(), Arc::new(value)));
+        self.0.insert(TypeId::of::<T>(), SharedValue { argument: type_name::<A>(), value: Arc::new(value) });
     }
 
     pub fn get<T: Clone + 'static>(&self) -> Option<T> {
-        let (_, value) = self.0.get(&TypeId::of::<T>())?;
+        let SharedValue { value, .. } = self.0.get(&TypeId::of::<T>())?;
         value.downcast_ref().cloned()
     }
 
     /// True if there is a value for an argument of this type.
     pub fn has(&self, argument: &str) -> bool {
-        self.0.values().any(|(name, _)| *name == argument)
+        self.0.values().any(|shared| shared.argument == argument)
     }
 }

@@ -72,7 +72,7 @@ pub struct RegisteredHandlers {
     pub fallback: Vec<OnEvent>,
     pub disconnecting: Vec<OnDisconnect>,
     pub disconnect: Vec<OnDisconnect>,
-    connect: ConnectHandlerProgress,
+    connect_progress: ConnectHandlerProgress,
     /// The socket's disconnect, kept while a connect handler may still register a handler for it.
     pending_disconnect: Option<(Arc<Socket<PeerAdapter>>, DisconnectReason)>,
     /// True once no handler can be called any more.
@@ -86,7 +86,7 @@ pub struct RegisteredHandlers {
 enum ConnectHandlerProgress {
     #[default]
     NotStarted,
-    Running,
+    BeingPolled,
     /// Waiting at an await point, or for the first poll.
     Suspended,
     Done,
@@ -115,11 +115,10 @@ impl ConnectPhase {
             Ok::<_, String>(())
         })));
         let handled = poll_fn(|cx| {
-            self.handlers.registered.lock().connect = ConnectHandlerProgress::Running;
+            self.handlers.registered.lock().connect_progress = ConnectHandlerProgress::BeingPolled;
             let polled = connect_handlers.as_mut().poll(cx);
             SocketStateSaver::save_changes_of(socket);
-            self.handlers
-                .update_and_fire_disconnect(|registered| registered.connect = ConnectHandlerProgress::Suspended);
+            self.handlers.set_progress_and_fire_disconnect(ConnectHandlerProgress::Suspended);
             polled
         });
         if let Err(error) = handled.await {
@@ -134,7 +133,7 @@ impl ConnectPhase {
 
 impl Drop for ConnectPhase {
     fn drop(&mut self) {
-        self.handlers.update_and_fire_disconnect(|registered| registered.connect = ConnectHandlerProgress::Done);
+        self.handlers.set_progress_and_fire_disconnect(ConnectHandlerProgress::Done);
     }
 }
 
@@ -144,9 +143,9 @@ impl SocketHandlers {
         let ns_handlers = chat.team.for_namespace(socket.ns());
         // A generic handler (one that takes socketioxide's socket type) may replace the chat's disconnect handler, so
         // that moim never sees the disconnect.
-        let is_watched = ns_handlers.as_ref().is_some_and(|ns_handlers| !ns_handlers.is_generic);
+        let sees_disconnect = ns_handlers.as_ref().is_some_and(|ns_handlers| !ns_handlers.is_generic);
         let lifetime =
-            is_watched.then(|| Arc::new(chat.hub.lifetimes().register(seat.holder.clone(), transport.clone())));
+            sees_disconnect.then(|| Arc::new(chat.hub.lifetimes().register(seat.holder.clone(), transport.clone())));
         let handlers = Arc::new(Self {
             chat: chat.clone(),
             seat: seat.clone(),
@@ -172,7 +171,7 @@ impl SocketHandlers {
         if registered.is_closed {
             return None;
         }
-        registered.connect = ConnectHandlerProgress::Suspended;
+        registered.connect_progress = ConnectHandlerProgress::Suspended;
         drop(registered);
         Some(ConnectPhase { _jobs: self.begin_job(), handlers: self })
     }
@@ -192,25 +191,23 @@ impl SocketHandlers {
 
     /// The handlers for an event, or none for a chat event. Waits while a connect handler may still register one.
     pub async fn event_handlers(&self, event: &str) -> Vec<OnEvent> {
+        use ConnectHandlerProgress::{BeingPolled, Done, NotStarted, Suspended};
         loop {
             // Created before the check, so that no later change is missed.
             let changed = self.handlers_changed.notified();
-            let connect = {
-                let RegisteredHandlers { by_name, fallback, connect, .. } = &*self.registered.lock();
-                match (by_name.get(event), connect) {
-                    (Some(handlers), ConnectHandlerProgress::Suspended | ConnectHandlerProgress::Done) => {
-                        return handlers.clone();
-                    }
-                    (None, ConnectHandlerProgress::Done) => {
-                        return self.of.events.get(event).unwrap_or(fallback).clone();
-                    }
-                    _ => *connect,
+            let has_connect_phase_begun = {
+                let RegisteredHandlers { by_name, fallback, connect_progress, .. } = &*self.registered.lock();
+                match (*connect_progress, by_name.get(event)) {
+                    (Suspended | Done, Some(handlers)) => return handlers.clone(),
+                    (Done, None) => return self.of.events.get(event).unwrap_or(fallback).clone(),
+                    (Suspended, None) | (BeingPolled, _) => true,
+                    (NotStarted, _) => false,
                 }
             };
             tokio::select! {
                 () = changed => {}
-                // A connect handler that has not started by now never will.
-                () = self.transport.closed(), if connect == ConnectHandlerProgress::NotStarted => return Vec::new(),
+                // Once the transport is closed, a connect phase that has not begun never will.
+                () = self.transport.closed(), if !has_connect_phase_begun => return Vec::new(),
             }
         }
     }
@@ -256,25 +253,30 @@ impl SocketHandlers {
 
     /// Drops all handlers without calling any, because the successor process inherits the socket.
     pub fn clear_for_upgrade(&self) {
-        let _handlers = self.registered.lock().take_all();
+        let _dropped_after_unlock = self.registered.lock().close_and_take_all();
     }
 
-    /// Applies `change`, then calls any disconnect handlers that have become due.
+    fn set_progress_and_fire_disconnect(&self, progress: ConnectHandlerProgress) {
+        self.update_and_fire_disconnect(|registered| registered.connect_progress = progress);
+    }
+
+    /// Applies `change`. If the socket has disconnected, then calls the disconnect handlers registered so far, unless
+    /// a connect handler is being polled. The end of that poll calls this again.
     fn update_and_fire_disconnect(&self, change: impl FnOnce(&mut RegisteredHandlers)) {
         let mut registered = self.registered.lock();
         change(&mut registered);
         self.handlers_changed.notify_waiters();
-        if registered.connect == ConnectHandlerProgress::Running {
-            return;
-        }
+        let may_register_more = match registered.connect_progress {
+            ConnectHandlerProgress::BeingPolled => return,
+            ConnectHandlerProgress::Suspended => true,
+            ConnectHandlerProgress::NotStarted | ConnectHandlerProgress::Done => false,
+        };
         let Some((socket, reason)) = registered.pending_disconnect.clone() else { return };
 
         let mut due = std::mem::take(&mut registered.disconnecting);
         due.append(&mut registered.disconnect);
         let lifetime = registered.lifetime.clone();
-        let may_register_more = registered.connect == ConnectHandlerProgress::Suspended;
-        // Dropped outside the lock.
-        let _remaining_handlers = if may_register_more { None } else { Some(registered.take_all()) };
+        let _dropped_after_unlock = if may_register_more { None } else { Some(registered.close_and_take_all()) };
         drop(registered);
 
         if let Some(saved) = SocketStateSaver::of(&socket) {
@@ -290,9 +292,10 @@ impl SocketHandlers {
 }
 
 impl RegisteredHandlers {
-    /// Takes all handlers out, so that they can be dropped without the lock.
-    fn take_all(&mut self) -> Self {
-        std::mem::replace(self, Self { connect: ConnectHandlerProgress::Done, is_closed: true, ..Self::default() })
+    /// Returns the handlers, so that the caller can drop them without holding the lock.
+    fn close_and_take_all(&mut self) -> Self {
+        let closed = Self { connect_progress: ConnectHandlerProgress::Done, is_closed: true, ..Self::default() };
+        std::mem::replace(self, closed)
     }
 }
 
@@ -300,11 +303,14 @@ impl Chat {
     /// Saves the rooms that sockets joined without the chat noticing. Covers only sockets with generic handlers, unless
     /// `all` is set.
     pub fn save_sockets(&self, all: bool) {
-        if all || self.team.by_namespace.values().any(|ns_handlers| ns_handlers.is_generic) {
-            let sockets = self.seats.all().into_iter().filter_map(|seat| seat.socket());
-            let is_due =
-                |socket: &SocketRef| all || SocketHandlers::of(socket).is_some_and(|handlers| handlers.of.is_generic);
-            sockets.filter(is_due).for_each(|socket| SocketStateSaver::save_changes_of(&socket));
+        let needs_any_saving = all || self.team.by_namespace.values().any(|ns_handlers| ns_handlers.is_generic);
+        if !needs_any_saving {
+            return;
+        }
+        for socket in self.seats.all().into_iter().filter_map(|seat| seat.socket()) {
+            if all || SocketHandlers::of(&socket).is_some_and(|handlers| handlers.of.is_generic) {
+                SocketStateSaver::save_changes_of(&socket);
+            }
         }
     }
 }

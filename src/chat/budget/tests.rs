@@ -35,7 +35,8 @@ fn freed_bytes_are_refunded_but_not_saved_up() {
         budget.stored.spent(budget.rates.stored, now)
     };
     assert_eq!([40_000, -10_000, -90_000, 5000].map(charge), [40_000, 30_000, 0, 5000]);
-    assert_eq!(budget.stored.spent(budget.rates.stored, now + Duration::from_secs(100)), 4000);
+    let spent_later = budget.stored.spent(budget.rates.stored, now + Duration::from_secs(100));
+    assert_eq!(spent_later, 4000, "36,000 bytes per hour refill 10 bytes per second");
 }
 
 #[tokio::test]
@@ -52,12 +53,15 @@ async fn a_command_waits_while_too_much_is_in_flight() {
 async fn writes_to_the_log_delay_commands_until_the_rate_is_suspended() {
     let budgets = UserBudgets::with_limits(32 << 20, 0, LimitHits::default());
     let budget = budgets.of(&User::new("eve").unwrap());
-    for size in [31 << 20, 1 << 30] {
-        assert!(budget.reserve(size, || Growth::Replaces).now_or_never().is_some());
+    let within_burst = 31 << 20;
+    let far_beyond_burst = 1 << 30;
+    for size in [within_burst, far_beyond_burst] {
+        let admitted = budget.reserve(size, || Growth::Replaces).now_or_never();
+        assert!(admitted.is_some(), "a command is delayed only by the ones before it");
     }
     let mut delayed = pin!(budget.reserve(1, || Growth::Replaces));
     assert!(delayed.as_mut().now_or_never().is_none());
-    assert!(budget.begin_read().now_or_never().is_some());
+    assert!(budget.begin_read().now_or_never().is_some(), "reads have their own rate");
     budgets.set_log_rate_suspended(true);
     assert!(delayed.now_or_never().is_some());
 }
@@ -67,7 +71,7 @@ fn a_node_that_catches_up_delays_a_user_only_briefly() {
     let budget = budget_of(32 << 20);
     let now = Instant::now();
     (0..10_000).for_each(|_| budget.charge_command(Cost { stored: 0, read: 200_000 }, now));
-    assert_eq!(budget.read.delay(budget.rates.read, now).as_secs(), 5);
+    assert_eq!(budget.read.delay(budget.rates.read, now).as_secs(), COMMAND_DELAY_MAX.as_secs());
 }
 
 #[test]

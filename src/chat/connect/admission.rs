@@ -50,12 +50,13 @@ impl Chat {
             let outcome = AssertUnwindSafe(async { admit(handshake).await }).catch_unwind().await;
 
             let mut results = results.lock();
-            let refusals = std::mem::take(&mut results.refusals);
+            let created_refusals = std::mem::take(&mut results.refusals);
             match outcome.unwrap_or(Err(Refusal::ForNow)) {
                 Ok(()) => {}
                 Err(Refusal::Final(message)) => {
-                    let refusal = refusals.into_iter().rfind(|(created_message, _)| *created_message == message);
-                    let data = refusal.map(|(_, data)| data);
+                    // `Refusal` carries only the message. `Handshake::refusal` has recorded the data that goes with it.
+                    let created = created_refusals.into_iter().rfind(|(text, _)| *text == message);
+                    let data = created.map(|(_, data)| data);
                     return Err(ConnectRefusal::NotAdmitted(message, data));
                 }
                 Err(Refusal::ForNow) => return Err(ConnectRefusal::Cut),

@@ -68,13 +68,13 @@ pub struct SessionAwaitingSocket {
 pub enum FormerSession {
     None,
     /// This session was resumed, but its replay would be incomplete, so it is closed.
-    Resumed(SessionEpoch),
-    /// The client does not support recovery, so its previous session is unknown. One of the user's lost, unrecoverable
-    /// sessions is assumed to be it, and is closed.
-    Lost,
+    ReplayIncomplete(SessionEpoch),
+    /// The client does not support recovery, so it cannot name its previous session. One of the user's lost,
+    /// unrecoverable sessions is assumed to be it, and is closed.
+    Unrecoverable,
     /// The client supports recovery, but did not resume a session. It may be new, or its library may never send the
     /// `pid`. No session is closed, because another device may still resume it.
-    Unknown,
+    NotResumed,
 }
 
 impl Chat {
@@ -100,7 +100,7 @@ impl Chat {
                 Ok(SessionAwaitingSocket { attached, reply, former: FormerSession::None })
             }
             ResumeOutcome::NotResumed => {
-                let former = if client.recovery { FormerSession::Unknown } else { FormerSession::Lost };
+                let former = if client.recovery { FormerSession::NotResumed } else { FormerSession::Unrecoverable };
                 Ok(SessionAwaitingSocket { former, ..self.open_session(client, transport).await? })
             }
             ResumeOutcome::ReplayIncomplete(epoch) => {
@@ -110,7 +110,7 @@ impl Chat {
                     self.store.propose_and_wait(Command::Close(epoch)).await.map_err(|_| NO_QUORUM)?;
                     return self.open_session(client, transport).await;
                 }
-                Ok(SessionAwaitingSocket { former: FormerSession::Resumed(epoch), ..opened? })
+                Ok(SessionAwaitingSocket { former: FormerSession::ReplayIncomplete(epoch), ..opened? })
             }
         }
     }
@@ -197,9 +197,9 @@ impl Chat {
     pub(super) async fn end_former_session(&self, seat: &Seat, former: FormerSession) {
         match former {
             FormerSession::None => {}
-            FormerSession::Resumed(epoch) => self.sessions.end_session(epoch),
-            FormerSession::Lost => self.end_unrecoverable_session(seat).await,
-            FormerSession::Unknown => self.report_return(seat),
+            FormerSession::ReplayIncomplete(epoch) => self.sessions.end_session(epoch),
+            FormerSession::Unrecoverable => self.end_unrecoverable_session(seat).await,
+            FormerSession::NotResumed => self.report_return(seat),
         }
     }
 

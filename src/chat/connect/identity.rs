@@ -39,6 +39,7 @@ const IGNORED_AUTH_USER_FIELDS: [&str; 6] = ["username", "userName", "userId", "
 static IGNORED_USER_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
 /// Number of random characters in the name of a guest.
 const GUEST_NAME_CHARS: usize = 12;
+const EMPTY_JSON_STRING: &str = r#""""#;
 
 /// An authenticated client that is awaiting admission, with the pid and offset of its previous session.
 pub struct IdentifiedClient {
@@ -112,7 +113,7 @@ impl<'a> ConnectRequest<'a> {
     pub async fn token_identity(&self, tokens: &TokenVerifier, time: Duration) -> Result<Option<Identity>, Denial> {
         // An empty token counts as none, because pages often send one while no user is logged in. A value that is not a
         // string counts as an invalid token.
-        let token_json = self.auth_field("token").filter(|json| *json != r#""""#);
+        let token_json = self.auth_field("token").filter(|json| *json != EMPTY_JSON_STRING);
         let auth_token = token_json.map(|json| self.auth_string("token").unwrap_or_else(|| json.to_owned()));
         let token = auth_token.as_deref().or_else(|| tokens.bearer(&self.first_request.headers));
         let refusal = match tokens.admit(token, time).await {
@@ -120,10 +121,11 @@ impl<'a> ConnectRequest<'a> {
             Err(refusal) => refusal,
         };
 
-        let is_signed = refusal.cause().class() == CauseClass::SignedToken;
+        // Refused claims imply a valid signature, so the denial can name the user.
+        let has_refused_claims = refusal.cause().class() == CauseClass::SignedToken;
         let signed = match token {
             // Boxed, because otherwise every task would reserve memory for this future.
-            Some(token) if is_signed => Box::pin(tokens.signed_token(token)).await,
+            Some(token) if has_refused_claims => Box::pin(tokens.signed_token(token)).await,
             _ => None,
         };
         let Some(SignedToken { user, kind }) = signed else { return Err(token_denial(refusal)) };
@@ -208,9 +210,8 @@ fn token_denial(why: TokenRefusal) -> Denial {
     Denial::new(why.cause(), refusal)
 }
 
-/// Reads the name of the user that a client claims to be. `user` is JSON.
-fn parse_claimed_user(user: &str) -> Result<User, ConnectRefusal> {
-    let name = json::name_from_json(user)
+fn parse_claimed_user(user_json: &str) -> Result<User, ConnectRefusal> {
+    let name = json::name_from_json(user_json)
         .map_err(|json_type| ConnectRefusal::Unauthorized(format!("auth.user is {json_type} instead of text")))?;
     parse_user(&name)
 }
@@ -258,30 +259,45 @@ mod tests {
         ("socket.io-client-swift 16.1", "transport=polling&b64=1&EIO=4", false),
     ];
 
+    enum Guests {
+        Allowed,
+        Refused,
+    }
+
+    /// Connects to a server that uses tokens, and returns true if the client is admitted as a guest.
+    async fn connects_as_guest(guests: Guests, auth: &str) -> Result<bool, ConnectRefusal> {
+        let jwt = Jwt { guests: matches!(guests, Guests::Allowed), ..Config::default().jwt };
+        let config = Config { auth: Some(Auth::Jwt), jwt, ..Config::default() };
+        let authenticator = Authenticator::open(&config).unwrap();
+        let auth = RawValue::from_string(auth.to_owned()).unwrap();
+        let (request, ()) = Request::get("/socket.io/?EIO=4&transport=polling").body(()).unwrap().into_parts();
+        let connect = ConnectRequest::read("/", Some(&auth), &request)?;
+        let AuthMode::Tokens(tokens) = &authenticator.mode else { panic!("the mode requires tokens") };
+        #[expect(clippy::disallowed_methods, reason = "the test has no cluster")]
+        let identity = connect.token_identity(tokens, auth::now()).await.map_err(|denial| denial.refusal)?;
+        let client = connect.into_client(&authenticator, identity).map_err(|denial| denial.refusal)?;
+        Ok(client.guest && client.user.as_str().starts_with("guest-"))
+    }
+
     #[tokio::test]
-    async fn missing_token_makes_a_guest_and_invalid_token_is_refused() {
-        let connects_as_guest = async |guests: bool, auth: &str| {
-            let jwt = Jwt { guests, ..Config::default().jwt };
-            let config = Config { auth: Some(Auth::Jwt), jwt, ..Config::default() };
-            let authenticator = Authenticator::open(&config).unwrap();
-            let auth = RawValue::from_string(auth.to_owned()).unwrap();
-            let (request, ()) = Request::get("/socket.io/?EIO=4&transport=polling").body(()).unwrap().into_parts();
-            let connect = ConnectRequest::read("/", Some(&auth), &request)?;
-            let AuthMode::Tokens(tokens) = &authenticator.mode else { panic!("the mode requires tokens") };
-            #[expect(clippy::disallowed_methods, reason = "the test has no cluster")]
-            let identity = connect.token_identity(tokens, auth::now()).await.map_err(|denial| denial.refusal)?;
-            let client = connect.into_client(&authenticator, identity).map_err(|denial| denial.refusal)?;
-            Ok(client.guest && client.user.as_str().starts_with("guest-"))
-        };
+    async fn client_without_a_token_is_a_guest_if_guests_are_allowed() {
         for tokenless in ["{}", r#"{"token":null}"#, r#"{"token":""}"#, r#"{"user":"ada"}"#] {
-            assert!(matches!(connects_as_guest(true, tokenless).await, Ok(true)), "{tokenless}");
-            let refused = connects_as_guest(false, tokenless).await;
+            assert!(matches!(connects_as_guest(Guests::Allowed, tokenless).await, Ok(true)), "{tokenless}");
+            let refused = connects_as_guest(Guests::Refused, tokenless).await;
             assert!(matches!(refused, Err(ConnectRefusal::Unauthorized(why)) if why == "no token"), "{tokenless}");
         }
-        // A page that could not get a token may send the error instead.
-        assert!(matches!(connects_as_guest(true, r#"{"token":{"error":"login"}}"#).await, Err(ConnectRefusal::Cut)));
+    }
+
+    #[tokio::test]
+    async fn client_that_sends_an_error_instead_of_a_token_is_cut_so_that_it_retries() {
+        let refused = connects_as_guest(Guests::Allowed, r#"{"token":{"error":"login"}}"#).await;
+        assert!(matches!(refused, Err(ConnectRefusal::Cut)));
+    }
+
+    #[tokio::test]
+    async fn malformed_token_is_refused_even_if_guests_are_allowed() {
         for malformed in [r#"{"token":"ada"}"#, r#"{"token":7}"#] {
-            let refused = connects_as_guest(true, malformed).await;
+            let refused = connects_as_guest(Guests::Allowed, malformed).await;
             assert!(
                 matches!(refused, Err(ConnectRefusal::Unauthorized(why)) if why == "malformed token"),
                 "{malformed}"

@@ -30,10 +30,10 @@ impl Chat {
         &self,
         seat: &Seat,
         client: &IdentifiedClient,
-        missed: &Replay,
+        replay: &Replay,
         notices: &ReplayNotices,
     ) -> Vec<EventEncodings> {
-        let Replay { entries, changes, marks, broadcasts, skipped, .. } = missed;
+        let Replay { entries, changes, marks, broadcasts, skipped: last_skipped_broadcast, .. } = replay;
         let mut readable_cache: HashMap<Room, bool> = HashMap::new();
         let mut may_read = |room: &Room| {
             let is_allowed = || self.access_facts(seat, room).is_some_and(|facts| facts.has_right(Action::Read));
@@ -45,20 +45,14 @@ impl Chat {
         for (at, room, notice) in notices.members.iter().filter(|(_, room, _)| may_read(room)) {
             events.push((*at, self.encode_member_notice(room, *at, notice)));
         }
-        let last_notice = events.iter().map(|(at, _)| *at).max();
-        events.extend(self.replay_gap_notices(seat, &client.rights, missed));
+        let last_member_notice = events.iter().map(|(at, _)| *at).max();
+        events.extend(self.replay_gap_notices(seat, &client.rights, replay));
 
         // A join or leave that is both a room entry and a user event is sent as the user's event.
-        let user_events: HashMap<Position, EventEncodings> = notices
-            .user_events
-            .iter()
-            .filter(|event| seat.gets_user_event(&client.rights, &event.change))
-            .map(|event| (event.position, self.encoder.encode_user_event(&seat.user, event)))
-            .collect();
+        let user_events = self.encode_user_events(seat, &client.rights, notices);
         let has_user_event =
             |entry: &RoomEntry| entry.what.is_member_event() && user_events.contains_key(&entry.position);
-        let deletions = entries.iter().filter(|(_, entry)| matches!(entry.what, RoomEntryBody::Deleted { .. }));
-        let last_deletions: HashMap<&Room, Position> = deletions.map(|(room, entry)| (room, entry.position)).collect();
+        let last_deletions = last_deletion_by_room(replay);
         for (room, entry) in entries.iter().filter(|(room, entry)| !has_user_event(entry) && may_read(room)) {
             let event = match entry.what {
                 RoomEntryBody::Deleted { message } if last_deletions.get(room) == Some(&entry.position) => {
@@ -85,13 +79,23 @@ impl Chat {
 
         // Move the client's offset past the notices, and past the broadcasts that excluded it.
         if client.recovery
-            && let Some(at) = last_notice.max(*skipped)
+            && let Some(at) = last_member_notice.max(*last_skipped_broadcast)
         {
             events.push((at, self.encoder.encode_offset_only(at)));
         }
 
         events.sort_by_key(|(position, _)| *position);
         events.into_iter().map(|(_, event)| event).collect()
+    }
+
+    fn encode_user_events(
+        &self,
+        seat: &Seat,
+        rights: &Rights,
+        notices: &ReplayNotices,
+    ) -> HashMap<Position, EventEncodings> {
+        let received = notices.user_events.iter().filter(|event| seat.gets_user_event(rights, &event.change));
+        received.map(|event| (event.position, self.encoder.encode_user_event(&seat.user, event))).collect()
     }
 
     fn encode_with_summary(&self, seat: &Seat, event: SummaryEvent) -> EventEncodings {
@@ -112,11 +116,12 @@ impl Chat {
     /// the point where the retained entries begin.
     ///
     /// A client that is cut off before the notice returns with an offset below the floor, so it is sent the notice
-    /// again. If the events are omitted for another reason, the floor is below the whole replay, and the notice comes
-    /// first.
-    fn replay_gap_notices(&self, seat: &Seat, rights: &Rights, missed: &Replay) -> Vec<(Position, EventEncodings)> {
+    /// again. If the events are omitted although they are retained, the floor precedes the whole replay, and so does
+    /// the notice.
+    fn replay_gap_notices(&self, seat: &Seat, rights: &Rights, replay: &Replay) -> Vec<(Position, EventEncodings)> {
+        let Replay { untold: rooms_omitting_member_events, missed: rooms_omitting_changes, .. } = replay;
         let is_in_room = |room: &&Room| seat.rooms.binary_search(room).is_ok();
-        let member_gaps = missed.untold.iter().filter(is_in_room).filter_map(|room| {
+        let member_gaps = rooms_omitting_member_events.iter().filter(is_in_room).filter_map(|room| {
             let (floor, record) = self.store.read(|state| {
                 // The count is current, and the client may have lost access to the room since it resumed.
                 self.access_facts_in(state, seat, rights, room)?.check(Action::List).ok()?;
@@ -125,10 +130,15 @@ impl Chat {
             let member_count = record.map_or(0, |record| record.members);
             Some((floor, server_events::member_count_event(room, member_count)))
         });
-        let change_gaps = missed.missed.iter().filter(is_in_room).map(|room| {
+        let change_gaps = rooms_omitting_changes.iter().filter(is_in_room).map(|room| {
             let floor = self.store.read(|state| state.changes_floor(&seat.ns, room));
             (floor, server_events::missed_changes_event(room))
         });
         member_gaps.chain(change_gaps).map(|(floor, event)| (floor.unwrap_or_default(), event.into())).collect()
     }
+}
+
+fn last_deletion_by_room(replay: &Replay) -> HashMap<&Room, Position> {
+    let deletions = replay.entries.iter().filter(|(_, entry)| matches!(entry.what, RoomEntryBody::Deleted { .. }));
+    deletions.map(|(room, entry)| (room, entry.position)).collect()
 }

@@ -67,10 +67,13 @@ mod tests {
     #[test]
     fn the_pause_limits_the_rate_of_the_node_and_of_each_room() {
         let mut queue = ExpiryQueue::default();
-        assert_eq!([1, 1000].map(|seats| queue.pause_after(seats).as_millis()), [500, 5000]);
+        let pause_ms = |queue: &ExpiryQueue, seats| queue.pause_after(seats).as_millis();
+        assert_eq!(pause_ms(&queue, 1), 500, "a single room waits for a whole round");
+        assert_eq!(pause_ms(&queue, 1000), 5000, "each seat costs 5 ms");
         for number in 1..50 {
             queue.push((Namespace::new("/").unwrap(), Room::new(number.to_string()).unwrap()), Position(1));
         }
-        assert_eq!([1, 20].map(|seats| queue.pause_after(seats).as_millis()), [10, 100]);
+        assert_eq!(pause_ms(&queue, 1), 10, "the popped room shares the round with 49 others");
+        assert_eq!(pause_ms(&queue, 20), 100, "each seat costs 5 ms");
     }
 }

@@ -84,7 +84,7 @@ struct Player<'a> {
     seats: &'a Seats,
     observers: &'a PlayObservers,
     fanout: FanoutWriter,
-    budget: BackpressureBudget,
+    backpressure: BackpressureBudget,
     played: Position,
     /// When the events held by seats must be flushed.
     seat_flush_due: Option<Instant>,
@@ -101,7 +101,7 @@ impl<'a> Player<'a> {
             seats,
             observers,
             fanout: FanoutWriter::default(),
-            budget: BackpressureBudget::new(now),
+            backpressure: BackpressureBudget::new(now),
             played: Position(0),
             seat_flush_due: None,
             next_reaction_flush: now,
@@ -212,7 +212,7 @@ impl<'a> Player<'a> {
     /// Gives the writers of half-full seats a short time to catch up.
     async fn wait_for_capacity(&mut self) {
         let half_full = std::mem::take(&mut self.fanout.half_full);
-        self.budget.wait_for_seat_capacity(&half_full).await;
+        self.backpressure.wait_for_seat_capacity(&half_full).await;
     }
 }
 

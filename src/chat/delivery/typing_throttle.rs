@@ -78,6 +78,6 @@ mod tests {
             let admitted = (0..500).filter(|user| admit(&mut throttle, "hall", &format!("{minute}-{user}"), now));
             assert_eq!(admitted.count(), 10, "the room's burst");
         }
-        assert!(throttle.meters.len() < 1500);
+        assert!(throttle.meters.len() < 1500, "most of the 5000 users' meters are pruned");
     }
 }

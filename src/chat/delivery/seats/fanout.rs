@@ -17,7 +17,7 @@ use crate::{
 
 /// A room's events are batched if it has at least this many local seats.
 const LARGE_ROOM_SEATS_MIN: usize = 32;
-const FANOUT_BATCH_BYTES_MAX: usize = 32 << 10;
+const BURST_BYTES_MAX: usize = 32 << 10;
 
 /// The player's pending fan-out work.
 #[derive(Default)]
@@ -28,12 +28,10 @@ pub struct FanoutWriter {
     pub holding: Vec<Arc<Seat>>,
     /// True while the next message may be batched, because another command is queued behind it.
     pub may_gather: bool,
-    /// Size of the messages that seats hold, in bytes.
-    batched_bytes: usize,
+    held_message_bytes: usize,
     /// Seats that were sent an event without an offset, and need an offset update at the end of the command.
     stale_offsets: Vec<Arc<Seat>>,
-    /// Seats that hold reactions.
-    merging: Vec<Arc<Seat>>,
+    holding_reactions: Vec<Arc<Seat>>,
 }
 
 impl FanoutWriter {
@@ -62,16 +60,19 @@ impl FanoutWriter {
         bytes: usize,
         queue_bytes_max: usize,
     ) {
-        let bytes_max = FANOUT_BATCH_BYTES_MAX.min(queue_bytes_max / 8);
-        if self.batched_bytes + bytes > bytes_max {
+        let burst_bytes_max = BURST_BYTES_MAX.min(queue_bytes_max / 8);
+        if self.held_message_bytes + bytes > burst_bytes_max {
             self.flush_messages();
         }
-        let is_batching = self.may_gather || self.batched_bytes > 0;
-        if seats.len() < LARGE_ROOM_SEATS_MIN || bytes > bytes_max || !is_batching {
-            return self.write_to_seats(seats, |seat| seat.write_event(event));
+        let has_burst_begun = self.held_message_bytes > 0;
+        let is_large_room = seats.len() >= LARGE_ROOM_SEATS_MIN;
+        let joins_burst = is_large_room && bytes <= burst_bytes_max && (self.may_gather || has_burst_begun);
+        if joins_burst {
+            self.held_message_bytes += bytes;
+            self.write_to_seats(seats, |seat| seat.batch_event(event));
+        } else {
+            self.write_to_seats(seats, |seat| seat.write_event(event));
         }
-        self.batched_bytes += bytes;
-        self.write_to_seats(seats, |seat| seat.batch_event(event));
     }
 
     pub(super) fn write_non_message(&mut self, seats: Vec<Arc<Seat>>, event: &EventEncodings) {
@@ -84,16 +85,17 @@ impl FanoutWriter {
     pub(super) fn merge_reaction(&mut self, seats: Vec<Arc<Seat>>, reaction: &MergeableReaction) {
         let already_holding = self.holding.len();
         self.write_to_seats(seats, |seat| seat.merge_reaction(reaction));
-        self.merging.extend(self.holding.drain(already_holding..));
+        // `write_to_seats` has appended the seats to `holding`. Move them out, so that the ordinary flush skips them.
+        self.holding_reactions.extend(self.holding.drain(already_holding..));
     }
 
     pub(crate) fn holds_reactions(&self) -> bool {
-        !self.merging.is_empty()
+        !self.holding_reactions.is_empty()
     }
 
     /// Like [`FanoutWriter::flush`], but includes the seats that hold only reactions.
     pub(crate) fn flush_reactions(&mut self) {
-        self.holding.extend(std::mem::take(&mut self.merging));
+        self.holding.extend(std::mem::take(&mut self.holding_reactions));
         self.flush();
     }
 
@@ -123,7 +125,7 @@ impl FanoutWriter {
 
     /// Flushes the seats if any of the held events is a message.
     pub fn flush_messages(&mut self) {
-        if self.batched_bytes > 0 {
+        if self.held_message_bytes > 0 {
             self.flush();
         }
     }
@@ -132,7 +134,7 @@ impl FanoutWriter {
     pub fn flush(&mut self) {
         let holding = std::mem::take(&mut self.holding);
         let mut last_burst = BurstCache::default();
-        self.batched_bytes = 0;
+        self.held_message_bytes = 0;
         self.write_to_seats(holding, |seat| seat.flush_sharing_burst(&mut last_burst));
     }
 }

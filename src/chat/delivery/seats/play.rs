@@ -26,18 +26,18 @@ impl Seats {
             Effect::Entry { ns, room, entry: entry @ RoomEntry { what: RoomEntryBody::Deleted { message }, .. } } => {
                 self.play_deletion(&ns, SummaryEvent::deleted(&room, message, entry.position), position, fanout)
             }
-            Effect::Expired { ns, room, floor } => self.queue_expiry(ns, room, floor),
             Effect::Entry { ns, room, entry } => self.play_room_entry(&ns, &room, &entry, fanout),
+            Effect::Expired { ns, room, floor } => self.queue_expiry(ns, room, floor),
             Effect::Presence { ns, user, rooms, online, seen } => {
                 for room in rooms.iter() {
                     self.play_presence(&ns, room, &user, online, seen, fanout);
                 }
             }
-            Effect::Changed { ns, room, position, change } => {
-                self.play_message_change(&ns, &room, position, &change, fanout)
+            Effect::Changed { ns, room, position: changed_at, change } => {
+                self.play_message_change(&ns, &room, changed_at, &change, fanout)
             }
-            Effect::Marked { position, mark } => self.play_read_mark(position, mark, fanout),
-            Effect::Receipt { position, mark } => self.play_receipt(position, mark, fanout),
+            Effect::Marked { position: marked_at, mark } => self.play_read_mark(marked_at, mark, fanout),
+            Effect::Receipt { position: marked_at, mark } => self.play_receipt(marked_at, mark, fanout),
             Effect::ReactionsRemoved { ns, room, change, remaining } => {
                 self.play_reaction_removal(&ns, &room, position, *change, &remaining, fanout)
             }

@@ -40,9 +40,9 @@ impl Seats {
                 .as_ref()
                 .is_some_and(|store| store.read(|state| state.has_deletion_after(ns, event.room, event.position)))
         };
-        let is_before_last_of_command = event.position < command_position;
+        let has_later_one_in_command = event.position < command_position;
         let is_crowded = seats.len() >= CROWDED_ROOM_SEATS_MIN;
-        if is_before_last_of_command || (is_crowded && has_later_deletion()) {
+        if has_later_one_in_command || (is_crowded && has_later_deletion()) {
             fanout.write_non_message(seats, &self.encoder.encode_summary_event(event, None));
         } else {
             self.write_with_summaries(ns, event, seats, fanout);
