@@ -106,7 +106,6 @@ pub use crate::aliases::chat::*;
 #[derive(Clone)]
 pub struct Chat(pub Arc<ChatState>);
 
-/// The contents of a [`Chat`].
 #[doc(hidden)]
 pub struct ChatState {
     pub(crate) sessions: Arc<Sessions>,
@@ -134,7 +133,9 @@ pub struct ChatState {
     pub turns: Arc<ConnectLimiter>,
     pub unserved: Arc<UnservedNamespaceLimiter>,
     pub tasks: TaskTracker,
+    /// Cancelled when a shutdown is requested, before the drain.
     pub told_to_stop: CancellationToken,
+    /// Cancelled after the drain.
     pub stopping: CancellationToken,
 }
 
@@ -167,7 +168,7 @@ impl ChatState {
 
     /// The room that a name refers to: see [`State::canonical_room`](moim_raft::state::State::canonical_room).
     pub fn canonical_room(&self, ns: &Namespace, room: Room) -> Room {
-        // The state is locked only for names that are not normalized.
+        // `normalized` returns `None` for a name that is already normalized, so most names do not lock the state.
         match room.normalized() {
             Some(_) => self.store.read(|state| state.canonical_room(ns, room)),
             None => room,

@@ -17,6 +17,7 @@ use super::{claims::SignatureCheckedClaims, keyring::DELETION_DEBOUNCE_POLLS, *}
 const TEST_SECRET: &str = "a secret of more than thirty-two bytes";
 /// The current time in these tests, in seconds since the Unix epoch.
 const NOW: u64 = 1_767_225_600;
+/// The length of the DER that precedes the key's bytes in the SubjectPublicKeyInfo (SPKI) of an Ed25519 key.
 const SPKI_HEADER_BYTES: usize = 12;
 
 /// Generates a P-256 and an Ed25519 private key, as PEM.
@@ -441,6 +442,7 @@ fn claims_are_checked_for_time_issuer_audience_and_user() {
         (&any, json!({ "sub": "ada", "exp": NOW as f64 + 0.5, "iss": "anybody", "scope": 7 }), Ok("ada")),
         (&any, json!({ "sub": 42, "exp": NOW + 9 }), Ok("42")),
         (&any, json!({ "sub": -9_007_199_254_740_991_i64, "exp": 1e300 }), Ok("-9007199254740991")),
+        // The leeway is 30 seconds.
         (&any, json!({ "sub": "ada", "exp": NOW - 29 }), Ok("ada")),
         (&any, json!({ "sub": "ada", "exp": NOW - 30 }), Err("token expired")),
         (&any, json!({ "sub": "ada", "exp": -1 }), Err("token expired")),
@@ -628,7 +630,7 @@ impl RotatedKeys {
 async fn key_stays_valid_while_its_file_is_deleted_only_briefly() {
     let keys = RotatedKeys::new();
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
-
+    // The file returns just in time. The second round shows that its return has reset the count of polls.
     for _ in 0..2 {
         keys.delete("old");
         assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS - 1).await, [true, true]);
@@ -668,6 +670,7 @@ async fn token_waits_for_a_file_that_was_missing_at_startup() {
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
     keys.write("new");
     let token = token::create(&TokenKey::secret("new".repeat(16).as_bytes()).unwrap(), &json!({})).unwrap();
+    // `biased` starts the verification before the poll that finds the file.
     let (verified, _) = tokio::join!(biased; ring.verify_token(&token), keys.poll(&ring, 1));
     assert!(verified.is_ok());
 }

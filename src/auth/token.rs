@@ -15,6 +15,7 @@ pub use crate::aliases::auth_token::*;
 /// Why a token is refused. Clients see this, so it never quotes the token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenRefusal {
+    /// The client sent no token at all.
     Missing,
     Malformed,
     /// The client sent a web page or an error message instead of a token. This is transient, because the token server

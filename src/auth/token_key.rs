@@ -67,7 +67,6 @@ pub(super) static CURVES: [Curve; 2] = [
 ];
 
 impl Curve {
-    /// Parses a key pair on this curve from PKCS #8.
     pub(super) fn parse_key_pair(&'static self, pkcs8: &[u8]) -> Result<PrivateKey, ring::error::KeyRejected> {
         EcdsaKeyPair::from_pkcs8(self.signing, pkcs8, &SystemRandom::new()).map(|pair| PrivateKey::Ecdsa(self, pair))
     }
@@ -98,7 +97,6 @@ enum VerifyingKey {
     Ed25519(Vec<u8>),
 }
 
-/// The private half of a key pair.
 pub enum PrivateKey {
     Rsa(RsaKeyPair),
     Ecdsa(&'static Curve, EcdsaKeyPair),

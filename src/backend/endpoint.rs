@@ -60,7 +60,6 @@ impl Endpoint {
         Ok(Self { url, client, quota: AddressQuota::new(concurrency_max), timeout, header_file: Arc::default() })
     }
 
-    /// Adds the headers of this file to each request.
     pub fn set_header_file(&mut self, file: &Arc<HeaderFile>) {
         self.header_file = file.clone();
     }

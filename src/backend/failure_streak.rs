@@ -14,11 +14,11 @@ const FAILING_STREAK_MIN: u32 = 3;
 
 #[derive(Default)]
 pub struct FailureStreak {
+    /// The last request's failure and when it happened. Its `age` is filled in when it is read.
     last: Mutex<Option<(Instant, RecentFailure)>>,
     has_responded: AtomicBool,
 }
 
-/// The most recent request's failure.
 #[derive(Clone, Debug)]
 pub struct RecentFailure {
     pub why: String,
@@ -29,7 +29,7 @@ pub struct RecentFailure {
 }
 
 impl RecentFailure {
-    /// True if the preceding requests failed too.
+    /// True if enough requests failed in a row for the backend to count as failing.
     pub fn is_repeated(&self) -> bool {
         self.count >= FAILING_STREAK_MIN
     }

@@ -31,6 +31,7 @@ pub struct Changes {
 /// The inner result is the backend's decision. The outer error says why its response is not understood.
 pub type ParsedResponse<T> = Result<Result<T, BackendRefusal>, String>;
 
+/// Parses the response to a checked event.
 pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes> {
     if let Some(refusal) = parse_refusal(status, body) {
         return Ok(Err(refusal));
@@ -52,6 +53,7 @@ pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes>
     Ok(Ok(changes))
 }
 
+/// Parses the response to a forwarded event. A 2xx body becomes the ack even if it has `"ok": false`.
 pub fn parse_ack(status: StatusCode, body: &[u8]) -> ParsedResponse<Box<RawValue>> {
     if !status.is_success()
         && let Some(refusal) = parse_refusal(status, body)
@@ -125,7 +127,6 @@ pub fn is_app_refusal(status: StatusCode, body: &[u8]) -> bool {
         || serde_json::from_slice::<&RawValue>(body).is_ok()
 }
 
-/// Returns the backend's `message`, or else a generic one.
 pub fn refusal_message(error: &Value) -> String {
     let message = error["message"].as_str().filter(|message| !message.is_empty());
     message.unwrap_or("refused by the server's backend").chars().take(REFUSAL_MESSAGE_CHARS_MAX).collect()

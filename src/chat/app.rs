@@ -34,7 +34,6 @@ pub type HandlerFuture = BoxFuture<'static, ()>;
 pub type OnConnect =
     Arc<dyn Fn(&Arc<Socket<PeerAdapter>>, &Option<Value>) -> Result<HandlerFuture, String> + Send + Sync>;
 
-/// All handlers of the application, by namespace.
 #[derive(Clone, Default)]
 pub struct AppHandlers {
     pub by_namespace: BTreeMap<String, Arc<NamespaceHandlers>>,
@@ -49,9 +48,7 @@ pub struct NamespaceHandlers {
     pub connect: Vec<OnConnect>,
     pub events: BTreeMap<String, Vec<OnEvent>>,
     pub middleware: Vec<Middleware>,
-    /// Handlers for sessions that have ended permanently.
     pub ended: Vec<OnSessionEnd>,
-    /// True if the chat is disabled in the namespace.
     pub without_chat: bool,
     /// True if broadcasts are stored in the log, so that they can be replayed.
     pub keeps_events: bool,

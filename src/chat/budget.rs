@@ -45,7 +45,7 @@ use crate::limits::{
 
 /// Bytes that a command reserves besides its own size, for the rows around its payload.
 const RESERVED_ROW_BYTES: u64 = 1536;
-/// Window of the moving average of reads per command.
+/// Window of the moving average in `average_command_read`.
 const AVERAGED_COMMANDS: u64 = 16;
 /// A user's next command waits once this many bytes are reserved.
 const RESERVED_BYTES_MAX: u64 = 1 << 20;
@@ -56,7 +56,6 @@ const FREE_READ_BYTES_PER_COMMAND: u64 = 16 << 10;
 /// Caps the delay that applied commands impose on a user, because a node that is catching up applies minutes of them at
 /// once.
 const COMMAND_DELAY_MAX: Duration = Duration::from_secs(5);
-/// Maximum concurrent backend requests per user.
 const BACKEND_REQUESTS_MAX: usize = 8;
 /// A task that reads or encodes yields after this many bytes.
 pub(super) const YIELD_INTERVAL_BYTES: u64 = 256 << 10;
@@ -76,8 +75,8 @@ pub(crate) struct UserBudget {
     logged: RateMeter,
     read: RateMeter,
     is_log_rate_suspended: watch::Receiver<bool>,
-    /// The total bytes charged to `read`, now and at the last yield.
     read_total: AtomicU64,
+    /// The value of `read_total` when [`Self::throttle`] last yielded.
     read_total_at_yield: AtomicU64,
     /// Moving average of the reads that were charged for a command.
     average_command_read: AtomicU64,
@@ -91,7 +90,6 @@ pub(crate) struct UserBudget {
     pub backend_requests: Semaphore,
 }
 
-/// The user's storage budget is used up.
 #[derive(Debug)]
 pub(crate) struct BudgetExhausted;
 
@@ -144,7 +142,8 @@ impl UserBudget {
         }
     }
 
-    /// Admits a command of this size. Keep the reservation until the command's outcome is known.
+    /// Waits for the log rate and then for the storage budget, and reserves the expected cost of a command of `size`
+    /// bytes. Keep the reservation until the command's outcome is known.
     pub async fn reserve(
         self: &Arc<Self>,
         size: usize,
@@ -152,6 +151,7 @@ impl UserBudget {
     ) -> Result<Reservation, BudgetExhausted> {
         let _admitting = self.admitting.lock().await;
 
+        // An upgrade in place suspends the log rate, which also ends a wait that has already begun.
         let mut suspended = self.is_log_rate_suspended.clone();
         tokio::select! {
             biased;
@@ -196,7 +196,6 @@ impl UserBudget {
         }
     }
 
-    /// Charges stored bytes if they are within the budget.
     pub fn try_charge_stored(&self, bytes: u64, now: Instant) -> bool {
         self.stored.spend_and_get_delay(bytes, self.rates.stored, Duration::ZERO, now).is_some()
     }
@@ -206,7 +205,6 @@ impl UserBudget {
         self.read_total.fetch_add(bytes, SeqCst);
     }
 
-    /// Reads the state, and charges the bytes.
     pub fn read_state<T>(&self, store: &Store, read: impl FnOnce(&State) -> T) -> T {
         let (result, bytes) = store.read(|state| state.metered(read));
         self.charge_read(bytes, Instant::now());

@@ -148,7 +148,6 @@ impl Chat {
         is_supported(level::ABILITIES).then(|| self.settings.usable_abilities(is_supported))
     }
 
-    /// Attaches an authenticated client to a seat, and prepares its socket.
     async fn attach_client(&self, connect: &Connect, client: &IdentifiedClient) -> Result<(), AttachError> {
         let session = self.resume_or_open_session(client, &connect.transport).await?;
         Ok(self.prepare_socket_for_seat(connect, client, session)?)
@@ -191,7 +190,8 @@ impl Chat {
         Ok(())
     }
 
-    /// Records an admitted client as evidence that this node's deploy works, and classifies it as a [`Writer`].
+    /// Records an admitted client as evidence that this node's deploy works. Returns how well the client is known,
+    /// which decides whether its refused writes count as evidence against the deploy.
     fn record_admission(&self, client: &IdentifiedClient, session: &SessionAwaitingSocket) -> Writer {
         let AttachedSeat { seat, transport_loss, .. } = &session.attached;
         let is_inherited = session.reply == ConnectReply::Suppressed;
@@ -200,7 +200,7 @@ impl Chat {
             return if is_stale { Writer::Stale } else { Writer::Returning };
         }
 
-        // The seat has only the rooms that the client's rights allow.
+        // `seat.rooms` omits the rooms that the client's rights do not allow, so the state is consulted too.
         let is_member = || self.store.read(|state| !state.rooms_of_user(&seat.ns, &seat.user).is_empty());
         let is_recovered = transport_loss.is_some();
         let is_returning = is_recovered || !seat.rooms.is_empty() || is_member();
@@ -241,7 +241,8 @@ impl Chat {
         refusal
     }
 
-    /// The connect handler: claims the seat, runs the application's connect handlers, and sends `ready` and the replay.
+    /// Runs after the CONNECT reply. Claims the seat, runs the application's connect handlers, and sends `ready` and
+    /// the replay.
     async fn give_seat_its_socket(&self, connected: Arc<Socket<PeerAdapter>>) {
         let handlers = SocketHandlers::of(&connected);
         let keeps_events = handlers.as_ref().is_some_and(|handlers| handlers.of.keeps_events);
@@ -343,7 +344,7 @@ impl Chat {
     }
 }
 
-/// Runs the application's connect handlers. Fails if one of them panics.
+/// Fails if a connect handler panics.
 async fn run_connect_handlers(
     phase: ConnectPhase,
     socket: &Arc<Socket<PeerAdapter>>,

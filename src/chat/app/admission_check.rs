@@ -32,7 +32,6 @@ pub struct Handshake {
     pub(crate) admission: Arc<Mutex<AdmissionCheckResults>>,
 }
 
-/// Results of the admission checks of one client.
 #[derive(Default)]
 pub(crate) struct AdmissionCheckResults {
     pub user: Option<String>,

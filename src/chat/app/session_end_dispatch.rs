@@ -121,7 +121,6 @@ pub(crate) async fn run_session_end_handlers(chat: Chat, stop: CancellationToken
     }
 }
 
-/// Claims ended sessions for this node, and tracks their handlers.
 struct SessionEndWorker {
     chat: Chat,
     running: JoinSet<Sid>,
@@ -135,6 +134,7 @@ struct SessionEndWorker {
 
 struct PolledEnd {
     end: EndedSession,
+    /// True if any live node has claimed it.
     is_claimed: bool,
 }
 

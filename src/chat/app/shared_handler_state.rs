@@ -6,7 +6,6 @@ use std::{
     sync::Arc,
 };
 
-/// Maps each type to its value and to the type name of the handler argument that extracts it.
 #[derive(Clone, Default)]
 pub struct AppStateMap(HashMap<TypeId, SharedValue>);
 

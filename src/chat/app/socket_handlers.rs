@@ -3,8 +3,9 @@
 //! moim keeps them itself because socketioxide runs each event in a separate task, drops events that arrive before
 //! their handler is registered, and supports only one handler per event and one for the disconnect.
 //!
-//! No other handler of the socket starts while a connect handler is between two await points. As in JavaScript, an
-//! early event therefore sees all the handlers that were registered together.
+//! The namespace's *connect handlers* register the socket's event and disconnect handlers. No other handler of the
+//! socket starts while a connect handler is being polled. As in JavaScript, an early event therefore sees all the
+//! handlers that were registered between two await points.
 
 use std::{
     borrow::Cow,
@@ -81,7 +82,6 @@ pub struct RegisteredHandlers {
     lifetime: Option<Arc<SocketLifetimeGuard>>,
 }
 
-/// Progress of the connect handlers, which register the other handlers.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum ConnectHandlerProgress {
     #[default]
@@ -92,7 +92,7 @@ enum ConnectHandlerProgress {
     Done,
 }
 
-/// Guards the phase while the connect handlers run. Dropping it ends the phase.
+/// The phase in which the connect handlers run. Dropping it marks them as done.
 pub struct ConnectPhase {
     handlers: Arc<SocketHandlers>,
     _jobs: HandlerJobs,
@@ -100,12 +100,12 @@ pub struct ConnectPhase {
 
 impl ConnectPhase {
     /// Runs the connect handlers. If one cannot deserialize `auth`, the client receives an error and is disconnected.
-    /// `last_node` is the node that previously held the session.
     pub async fn run(self, socket: &Arc<Socket<PeerAdapter>>, last_node: Option<NodeId>) {
         let SocketHandlers { chat, seat, of: ns_handlers, .. } = &*self.handlers;
         if ns_handlers.connect.is_empty() {
             return;
         }
+        // Wait for the session's earlier sockets to finish, here and on `last_node`.
         chat.hub.ended_before(&seat.holder, last_node).await;
 
         let auth = socket.extensions.get::<HandshakeAuth>().and_then(|auth| auth.0);
@@ -165,7 +165,7 @@ impl SocketHandlers {
         socket.extensions.get()
     }
 
-    /// Begins the connect phase. Returns `None` if the socket has already disconnected.
+    /// Returns `None` if the socket has already disconnected.
     pub fn begin_connect_phase(self: Arc<Self>) -> Option<ConnectPhase> {
         let mut registered = self.registered.lock();
         if registered.is_closed {
@@ -180,7 +180,7 @@ impl SocketHandlers {
         Arc::new([self.transport.app_work().handlers.begin(), self.chat.hub.work().begin()])
     }
 
-    /// Adds a handler, unless it could never be called: it may capture its socket and form a reference cycle.
+    /// Adds a handler, unless the socket is closed. Nothing would drop the handler then, and it may capture its socket.
     pub fn register(&self, add: impl FnOnce(&mut RegisteredHandlers)) {
         let mut registered = self.registered.lock();
         if !registered.is_closed {
@@ -189,7 +189,8 @@ impl SocketHandlers {
         }
     }
 
-    /// The handlers for an event, or none for a chat event. Waits while a connect handler may still register one.
+    /// The handlers for an event: the socket's own, else the namespace's, else the socket's fallback handlers. Waits
+    /// while a connect handler may still register one. The list is empty if the application does not handle the event.
     pub async fn event_handlers(&self, event: &str) -> Vec<OnEvent> {
         use ConnectHandlerProgress::{BeingPolled, Done, NotStarted, Suspended};
         loop {
@@ -231,7 +232,6 @@ impl SocketHandlers {
         Ok(is_changed.then_some(event.data))
     }
 
-    /// Saves the rooms of a socket that is about to leave them.
     pub fn save_final_rooms(&self, socket: &Socket<PeerAdapter>) {
         self.final_rooms.get_or_init(|| socket.rooms());
     }
@@ -239,8 +239,8 @@ impl SocketHandlers {
     /// The rooms that the socket was in when it disconnected, or `None` while it is connected.
     pub fn final_rooms(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<Room>> {
         match self.final_rooms.get()? {
-            // A socket can be closed twice concurrently, because a kicked client also closes its connection.
-            // socketioxide then removes the rooms without waiting for the first close.
+            // A kicked client also closes its connection, so a socket can be closed twice concurrently. socketioxide
+            // may then remove its rooms before `save_final_rooms` reads them, so use the socket's saved state instead.
             rooms if rooms.is_empty() => Some(SocketStateSaver::of(socket)?.rooms()),
             rooms => Some(rooms.clone()),
         }

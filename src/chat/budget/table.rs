@@ -19,7 +19,6 @@ use crate::{
     },
 };
 
-/// How long the storage budget takes to refill.
 const STORED_PERIOD_SECONDS: u64 = 3600;
 /// How long the log budget takes to refill. Edits, and messages to a full room, add no state but do fill the log.
 const LOGGED_PERIOD_SECONDS: u64 = 32;
@@ -32,7 +31,6 @@ const READ_RATE_FACTOR: u64 = 4;
 const READ_RATE_MIN: u64 = 32 << 20;
 /// Size of a burst of reads, in seconds at the allowed rate.
 const READ_BURST_SECONDS: u64 = 2;
-/// The table is not pruned below this size.
 const PRUNE_THRESHOLD: usize = 1024;
 
 /// The budgets of all users. Cheap to clone.

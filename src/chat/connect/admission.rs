@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Chat {
-    /// Runs the application's admission checks. The client is admitted only if all of them pass.
+    /// The client is admitted only if all checks pass. A check may also change its user, or set the socket's data.
     pub(super) async fn run_admission_checks(
         &self,
         socket: &SocketRef,
@@ -28,6 +28,7 @@ impl Chat {
         if has_no_app_handlers {
             return Ok(client);
         }
+        // Connect handlers read `auth` too, so it is stored even if the namespace has no checks.
         let auth = HandshakeAuth(auth.map(Arc::from));
         socket.extensions.insert(auth.clone());
         let Some(handlers) = self.team.for_namespace(socket.ns()).filter(|handlers| !handlers.admit.is_empty()) else {

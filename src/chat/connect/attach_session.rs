@@ -78,7 +78,6 @@ pub enum FormerSession {
 }
 
 impl Chat {
-    /// Resumes the client's previous session if possible, and otherwise opens a new one.
     pub(super) async fn resume_or_open_session(
         &self,
         client: &IdentifiedClient,
@@ -160,8 +159,8 @@ impl Chat {
                     self.release_seat(&seat);
                     return Err(failure);
                 }
-                // `store_session_data` skips an unchanged profile, but that profile may since have been deleted along
-                // with the user's last session.
+                // `store_session_data` proposes nothing if the profile is unchanged. But if the user's last session
+                // ended just before this one opened, the profile was deleted with it, so it is checked again.
                 if self.auth.info.is_some() {
                     self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 }
@@ -191,9 +190,8 @@ impl Chat {
         end_tracked.map_err(|_| AttachError::Cut(NO_QUORUM))
     }
 
-    /// Ends the session that `seat`'s session replaces. Claim the seat first: the session of an unclaimed seat is
-    /// closed as soon as it is released, and without the former session the user would appear offline while about to
-    /// return.
+    /// Ends the session that `seat`'s session replaces. Call this only after claiming the seat. Releasing an unclaimed
+    /// seat closes its session at once, so a user who is about to return would have no session and appear offline.
     pub(super) async fn end_former_session(&self, seat: &Seat, former: FormerSession) {
         match former {
             FormerSession::None => {}
@@ -255,6 +253,7 @@ impl Chat {
         // Two connections for one session may arrive at once with different tokens, so the seat may have the other
         // connection's rights.
         let has_other_rights = || self.seats.rights(&seat.holder).is_none_or(|rights| rights != client.rights);
+        // A disconnected seat has no rights, but is still bound so that its client is told.
         if !seat.is_disconnected() && has_other_rights() {
             self.release_seat(&seat);
             return Err(TransientFailure("it has the rights of another connection"));

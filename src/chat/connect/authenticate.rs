@@ -23,7 +23,7 @@ use crate::{
 };
 
 impl Chat {
-    /// Authenticates a client, and runs the application's admission checks.
+    /// Authenticates a client, waits for the connect rate limit, and runs the application's admission checks.
     ///
     /// # Errors
     /// If the client is refused. `Cut` means that it may retry. Every other refusal is permanent.

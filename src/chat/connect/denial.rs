@@ -22,7 +22,6 @@ impl Denial {
         Self { cause: Some(cause), client: Box::default(), refusal }
     }
 
-    /// Records the user named in the client's validly signed token.
     pub fn with_signed_user(mut self, user: Option<User>) -> Self {
         self.client.signed_user = user;
         self

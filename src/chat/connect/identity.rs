@@ -35,9 +35,7 @@ use crate::{
 const SESSION_AUTH_FIELDS: [&str; 3] = ["pid", "offset", "csr"];
 /// Fields of `auth` that clients often use for their name. A server that trusts every client reads only `user`.
 const IGNORED_AUTH_USER_FIELDS: [&str; 6] = ["username", "userName", "userId", "name", "id", "token"];
-/// Throttles the log line about clients that use one of these fields.
 static IGNORED_USER_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
-/// Number of random characters in the name of a guest.
 const GUEST_NAME_CHARS: usize = 12;
 const EMPTY_JSON_STRING: &str = r#""""#;
 
@@ -88,8 +86,8 @@ impl<'a> ConnectRequest<'a> {
         self.auth_field(name).and_then(|json| serde_json::from_str(json).ok())
     }
 
-    /// The identity that the client claims, trusted without proof. If the application has admission
-    /// checks, one of them may still set the user.
+    /// The identity that the client claims, trusted without proof. `None` makes it a guest. If it seems to have put its
+    /// name in the wrong field, a hint is logged, unless an admission check may still set the user.
     pub fn claimed_identity(
         &self,
         authenticator: &Authenticator,

@@ -22,7 +22,6 @@ use crate::{
 };
 
 impl Chat {
-    /// Re-admits the client of an inherited seat, and attaches its session.
     pub(super) async fn continue_inherited_seat(
         &self,
         connect: &Connect,

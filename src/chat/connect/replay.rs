@@ -1,4 +1,7 @@
 //! Encodes everything that a returning client missed, in log order.
+//!
+//! A *member notice* reports presence, a read receipt or a member count. A *gap notice* says that the replay omits some
+//! of a room's events. A *user event* is addressed to the user rather than to a room.
 
 use std::collections::HashMap;
 
@@ -55,6 +58,7 @@ impl Chat {
         let last_deletions = last_deletion_by_room(replay);
         for (room, entry) in entries.iter().filter(|(room, entry)| !has_user_event(entry) && may_read(room)) {
             let event = match entry.what {
+                // Only a room's last deletion carries a summary, which costs a read of the state.
                 RoomEntryBody::Deleted { message } if last_deletions.get(room) == Some(&entry.position) => {
                     self.encode_with_summary(seat, SummaryEvent::deleted(room, message, entry.position))
                 }
@@ -77,7 +81,7 @@ impl Chat {
         }
         events.extend(broadcasts.iter().map(|(at, event)| (*at, self.encoder.encode_broadcast(*at, event))));
 
-        // Move the client's offset past the notices, and past the broadcasts that excluded it.
+        // Move the client's offset past the member notices, and past the broadcasts that excluded it.
         if client.recovery
             && let Some(at) = last_member_notice.max(*last_skipped_broadcast)
         {
@@ -112,8 +116,8 @@ impl Chat {
         }
     }
 
-    /// One notice for each room whose replay omits member events or changes. Its position is the *floor* of that list:
-    /// the point where the retained entries begin.
+    /// One notice for each room whose replay omits member events or message changes. Its position is the *floor*, where
+    /// the room's retained events of that kind begin.
     ///
     /// A client that is cut off before the notice returns with an offset below the floor, so it is sent the notice
     /// again. If the events are omitted although they are retained, the floor precedes the whole replay, and so does

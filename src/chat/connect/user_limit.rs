@@ -11,7 +11,6 @@ use crate::{
 };
 
 impl Chat {
-    /// True if the user has reached the connection limit in this namespace.
     pub(super) fn is_at_user_limit(&self, ns: &Namespace, user: &User) -> bool {
         let max = self.settings.connections_per_user;
         self.store.read(|state| {

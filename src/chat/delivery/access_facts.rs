@@ -11,8 +11,8 @@ use moim_raft::{
 use crate::{auth::Rights, chat::Chat, session::seat::Seat};
 
 impl Chat {
-    /// A seat's access facts for a room, except its right to rejoin. `None` if the seat is gone. Locks the state only
-    /// for a direct conversation, because the seats do not track blocks.
+    /// A seat's access facts for a room, except its right to rejoin. `None` if the seat is gone. Only a direct
+    /// conversation is looked up in the state, because the seats do not track which users have blocked each other.
     pub(crate) fn access_facts(&self, seat: &Seat, room: &Room) -> Option<AccessFacts> {
         if !Conversation::has_room_name_prefix(room) {
             return self.seats.access_facts(&seat.holder, room);
@@ -30,7 +30,7 @@ impl Chat {
         room: &Room,
     ) -> Option<AccessFacts> {
         let session = state.session(&seat.holder.sid)?;
-        // The state looks for a grant only if the token does not list the room.
+        // The state looks for a grant only if the token does not list the room, so ask without the client's rights.
         let membership = || state.access_facts(&session, room, Rights::default().in_room(room.as_str())).membership;
         Some(state.access_facts(&session, room, self.seats.user_patterns.token_rights(rights, room, membership)))
     }
@@ -46,6 +46,7 @@ impl Seat {
                 let membership = Membership { is_member: true, is_granted: *is_granted, ..Membership::default() };
                 AccessFacts { membership, ..AccessFacts::of_token(rights.in_room(room.as_str())) }.allows(Action::List)
             }
+            // A seat whose token lists the room gains nothing from the grant.
             UserChange::Granted(room) => !rights.allows(Action::List, room.as_str()),
             UserChange::Removed { sid, .. } => sid.as_ref().is_none_or(|sid| *sid == self.holder.sid),
             // Every token may read its user's conversations and blocks.

@@ -34,15 +34,13 @@ use crate::{
     session::{backpressure::BackpressureBudget, effect_consumer::EffectConsumer},
 };
 
-/// How long seats may hold events before they are flushed.
 const SEAT_FLUSH_DELAY: Duration = Duration::from_millis(25);
-/// Minimum interval between flushes of merged reactions.
 const REACTION_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Observers that record the played commands.
 #[derive(Default)]
 pub struct PlayObservers {
     pub report: SessionAttachHistory,
+    /// Is offered each effect first. An effect that it consumes is not played to the chat's seats.
     pub(crate) consumer: Option<Arc<dyn EffectConsumer>>,
 }
 
@@ -59,7 +57,7 @@ pub async fn play(
     let mut stop_position = None;
     loop {
         if stop_position.is_some_and(|position| player.played >= position) {
-            // The next process inherits the connections, so clients will not reconnect and ask for what they missed.
+            // This is an upgrade in place. Clients stay connected, so no replay would bring them the held events.
             player.fanout.flush_reactions();
             break;
         }
@@ -79,14 +77,12 @@ pub async fn play(
     player.played
 }
 
-/// The state of [`play`].
 struct Player<'a> {
     seats: &'a Seats,
     observers: &'a PlayObservers,
     fanout: FanoutWriter,
     backpressure: BackpressureBudget,
     played: Position,
-    /// When the events held by seats must be flushed.
     seat_flush_due: Option<Instant>,
     /// Earliest time for the next flush of merged reactions.
     next_reaction_flush: Instant,

@@ -16,7 +16,6 @@ use tokio::sync::oneshot;
 
 use crate::session::seat::{PausedSeat, Seat};
 
-/// The barriers of this node's seats.
 #[derive(Default)]
 pub struct ReadBarriers(Mutex<BarrierQueue>);
 

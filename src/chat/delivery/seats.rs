@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A seat's rooms are exactly those that the state had at the *played* position, the last one whose effects were
 //!   written to the seats. They are taken from the effects, never from the state, which runs ahead.
-//! - Only the [player](crate::chat::delivery::player) adds, moves and removes seats. All other code only reads.
+//! - Only the [player](crate::chat::delivery::player) adds and removes seats, except for [`Seats::evict_all`].
 
 mod fanout;
 mod message_changes;
@@ -97,7 +97,8 @@ impl Seats {
         Self { user_patterns: if is_enabled { UserPatternScope::Members } else { UserPatternScope::Everybody }, ..self }
     }
 
-    /// The seat of this session and generation, if it is on this node.
+    /// The seat of this session and generation, if it is on this node. A seat that an operator has disconnected is
+    /// still found while its attach is pending, so that the connecting client can be told.
     pub fn get(&self, epoch: &SessionEpoch) -> Option<Arc<Seat>> {
         let tables = self.tables.lock();
         let seat = match tables.seats.get(&epoch.sid) {
@@ -111,7 +112,6 @@ impl Seats {
         self.tables.lock().seats.values().map(|record| record.seat.clone()).collect()
     }
 
-    /// The number of seats that receive a room's events.
     pub(crate) fn count_in_room(&self, ns: &Namespace, room: &Room) -> usize {
         self.tables.lock().by_room.get(&(ns.clone(), room.clone())).map_or(0, |seats| seats.len())
     }
@@ -164,7 +164,8 @@ impl Seats {
         self.read_seat_rooms(epoch, readable).unwrap_or_default()
     }
 
-    /// Sets the rights of a session that is about to be attached to this node. Keep the guard until it is attached.
+    /// Sets the rights with which the player will create a session's seat. If several connections attach the same
+    /// session at once, the last one's rights apply. Keep the guard until the session is attached.
     pub fn register_pending_attach(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> {
         let mut tables = self.tables.lock();
         let new = || PendingAttach { rights: rights.clone(), waiting: 0, disconnected: None };
@@ -229,7 +230,6 @@ impl Seats {
         seats.map(|seats| seats.values().cloned().collect()).unwrap_or_default()
     }
 
-    /// The seats in a room that do not belong to `user`.
     fn in_room_except(&self, ns: &Namespace, room: &Room, user: &User) -> Vec<Arc<Seat>> {
         self.in_room(ns, room).into_iter().filter(|seat| seat.user != *user).collect()
     }
@@ -276,7 +276,6 @@ fn is_abandoned(seat: &Seat) -> bool {
     seat.is_transport_closed() || (seat.is_unclaimed() && seat.made.elapsed() >= SEAT_CLAIM_TIMEOUT)
 }
 
-/// Keeps a pending attach registered until it is dropped: see [`Seats::register_pending_attach`].
 pub struct PendingAttachGuard<'a> {
     seats: &'a Seats,
     sid: Sid,

@@ -19,10 +19,8 @@ use crate::limits::{
 const USER_TYPING_RATE: RateLimit = RateLimit { per_second: 1, burst: 2 };
 /// The limit per room. Without it, traffic would be quadratic in the number of members.
 const ROOM_TYPING_RATE: RateLimit = RateLimit { per_second: 5, burst: 10 };
-/// The table is not pruned below this size.
 const TYPING_PRUNE_THRESHOLD: usize = 256;
 
-/// Rate meters for the users and rooms with recent `typing` events.
 #[derive(Default)]
 pub struct TypingThrottle {
     /// A key without a user stands for the whole room.

@@ -55,7 +55,6 @@ impl UserPatternScope {
     }
 }
 
-/// The rooms that this node warns about.
 pub(crate) struct UserPatternWarnings {
     /// Rooms that a member has accessed through a user pattern.
     used: Mutex<BTreeSet<(Namespace, Room)>>,

@@ -63,7 +63,6 @@ impl Chat {
     }
 }
 
-/// The sender of a `typing` event, or `None` for any other event.
 fn typing_user(event: &VolatileRoomEvent) -> Option<User> {
     #[derive(Deserialize)]
     struct TypingBody {

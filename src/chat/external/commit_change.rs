@@ -14,14 +14,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::chat::{Chat, delivery::message_trace};
 
-/// Timeout for a change to be committed and played.
 const CHANGE_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait until the cluster supports a command's feature level. The leader of a new cluster needs a moment to
 /// learn that all nodes do.
 const CLUSTER_LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why a change failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExternalChangeError {
     /// The state machine refused it, and nothing was changed.
@@ -85,7 +83,6 @@ impl Chat {
         }
     }
 
-    /// The names of the nodes that do not support `level`.
     fn nodes_without_level(&self, level: Level) -> Vec<String> {
         let mut nodes = moim_raft::internal::member_nodes(&self.store);
         nodes.retain(|node| !node.info.levels.contains(level));

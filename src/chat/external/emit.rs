@@ -1,8 +1,8 @@
 //! Events that an operator or the application sends to sockets on all nodes.
 //!
-//! The event is never logged, so a client that is away misses it. A socket receives it once, however many targets match
-//! it. A client that supports recovery would mistake a trailing string argument for its offset, so a `null` is appended
-//! for it.
+//! The event bypasses the log, so a client that is away misses it. A socket receives it once, however many targets
+//! match it. A client that supports recovery would mistake a trailing string argument for its offset, so a `null` is
+//! appended for it.
 
 use std::collections::HashSet;
 
@@ -97,14 +97,12 @@ pub struct EmitResponse {
 }
 
 impl EmitRequest {
-    /// An event for all sockets of a user. The arguments are JSON.
     pub fn to_user(ns: Namespace, user: User, event: String, args: Vec<Box<RawValue>>) -> Self {
         let rooms = Vec::new();
         let sids = Vec::new();
         Self { ns, rooms, users: vec![user], sids, all: false, except: None, event, args, volatile: false }
     }
 
-    /// An event for all sockets that receive a room's messages.
     pub fn to_room(ns: Namespace, room: Room, event: String, args: Vec<Box<RawValue>>) -> Self {
         let users = Vec::new();
         let sids = Vec::new();
@@ -180,7 +178,7 @@ impl EmitRequest {
         self.check()?;
         self.args = self.args.into_iter().map(|arg| readable_json(arg.get()).unwrap_or(arg)).collect();
         self.canonicalize_names(chat);
-        // Older nodes forward the arguments unchanged, so append the `null` here.
+        // Older nodes do not append the `null` for their clients, so until all are upgraded, every client gets it.
         if !chat.store.cluster_supports(level::OFFSET_RESTORE) && self.encode_event().with_trailing_null().is_some() {
             self.args.push(server_events::to_raw_json(&()));
         }
@@ -247,6 +245,7 @@ impl EmitRequest {
         }
 
         let plain = self.encode_event();
+        // The event has no offset. Clients that expect one get the trailing `null` instead.
         let with_offset = plain.with_trailing_null().unwrap_or_else(|| plain.clone());
         let event = EventEncodings { with_offset, plain };
         for seat in &seats {

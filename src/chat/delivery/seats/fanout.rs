@@ -1,8 +1,8 @@
 //! Writes an event to many seats (per-socket queues), and tracks those that the player task must flush or wait for.
 //!
-//! Large rooms receive their events in bursts. Messages are batched only while more are waiting to be played, so
-//! batching never delays a message. Other events are held until the player flushes them. In a crowded room, reactions
-//! are merged and flushed separately, less often.
+//! A seat in a large room *holds* its events, and writes them as one burst when it is flushed. Messages are held only
+//! while more commands are waiting to be played, so this never delays a message. Other events are held until the
+//! player's next flush. In a crowded room, reactions are merged and flushed separately, less often.
 
 use std::sync::Arc;
 
@@ -15,18 +15,16 @@ use crate::{
     workarounds::preframed_events::BurstCache,
 };
 
-/// A room's events are batched if it has at least this many local seats.
+/// Events are held if they go to at least this many local seats.
 const LARGE_ROOM_SEATS_MIN: usize = 32;
 const BURST_BYTES_MAX: usize = 32 << 10;
 
-/// The player's pending fan-out work.
 #[derive(Default)]
 pub struct FanoutWriter {
-    /// Seats whose queue became half full.
     pub half_full: Vec<Arc<Seat>>,
     /// Seats that hold events and must be flushed soon.
     pub holding: Vec<Arc<Seat>>,
-    /// True while the next message may be batched, because another command is queued behind it.
+    /// True while the next message may be held, because another command is queued behind it.
     pub may_gather: bool,
     held_message_bytes: usize,
     /// Seats that were sent an event without an offset, and need an offset update at the end of the command.
@@ -51,7 +49,7 @@ impl FanoutWriter {
         }
     }
 
-    /// Writes a message of size `bytes`, or adds it to the batch. A burst fills only a small part of a seat's queue, so
+    /// Writes a message of size `bytes`, or holds it for a burst. A burst fills only a small part of a seat's queue, so
     /// that the player can wait for slow writers between bursts.
     pub(super) fn write_message(
         &mut self,
@@ -130,7 +128,6 @@ impl FanoutWriter {
         }
     }
 
-    /// Writes the events that the seats hold.
     pub fn flush(&mut self) {
         let holding = std::mem::take(&mut self.holding);
         let mut last_burst = BurstCache::default();

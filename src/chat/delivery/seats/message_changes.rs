@@ -36,6 +36,7 @@ impl Seats {
         }
         match change {
             MessageChange::Reacted { message, reactions, .. } if is_crowded => {
+                // A seat sends `single` if this is the only reaction to the message that it holds, and else `merged`.
                 let without_cause =
                     MessageChange::Reacted { message: *message, reactions: reactions.clone(), cause: None };
                 let single = encode(change);

@@ -77,7 +77,7 @@ impl Seats {
         }
     }
 
-    /// Completes the command at this position, after all of its effects were played.
+    /// Called after a command's last effect. Sends the offsets that are due, and pauses seats at their read barriers.
     pub fn finish_command(&self, position: Position, fanout: &mut FanoutWriter) {
         fanout.write_offsets(|| self.encoder.encode_offset_only(position));
         self.read_barriers.advance(position);
@@ -182,7 +182,6 @@ impl Seats {
         fanout.write_to_seats(receivers, |seat| seat.write_event(&event));
     }
 
-    /// Adds a room to one of a seat's sets, or removes it.
     fn add_or_remove_seat_room(
         &self,
         sid: &Sid,
@@ -219,7 +218,6 @@ impl Seats {
         if is_message {
             self.delivered.inc_by(seats.len() as u64);
         }
-        // The event is encoded once for all seats.
         let event = self.encoder.encode_room_entry(room, entry);
         if is_message {
             let bytes = event.with_offset.wire_bytes(ns.as_str());

@@ -25,8 +25,8 @@ impl Seats {
         self.write_with_summaries(ns, event, seats, fanout);
     }
 
-    /// Plays one of the deletions made by the command at `command_position`. Only the last deletion in a series carries
-    /// summaries, because they cost a read per seat.
+    /// Plays one of the deletions made by the command at `command_position`. Summaries cost a read per seat, so they
+    /// are omitted if a later deletion follows in the same command or, in a crowded room, has already been applied.
     pub(super) fn play_deletion(
         &self,
         ns: &Namespace,
