@@ -87,12 +87,12 @@ impl EventWorker {
 
         let canonical_room = |room| chat.canonical_room(&ns, room);
         let payload = EventPayload::new(&name, payload, &chat.settings.relay, &canonical_room);
-        let sent_hashes = original.and_then(|json| {
+        let original_hashes = original.and_then(|json| {
             let (_, original_payload) = event_name_and_payload(json);
             self.mid_hashes(&EventPayload::new(&name, original_payload, &[], &canonical_room))
         });
         match self.check_event(&payload, is_binary).await {
-            Ok(kind) => self.dispatch_by_kind(kind, &payload, sent_hashes, ack).await,
+            Ok(kind) => self.dispatch_by_kind(kind, &payload, original_hashes, ack).await,
             Err(refused) => self.send_ack(&name, ack, Err(refused)).await,
         }
     }
@@ -167,7 +167,7 @@ impl EventWorker {
                 Err(_) => Err(STORE_UNAVAILABLE),
             };
             if result.is_ok() {
-                acks.count_accepted(&event);
+                acks.record_accepted(&event);
             }
             acks.write_ack(ack_slot, &event, ack, result);
         });

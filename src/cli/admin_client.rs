@@ -38,8 +38,8 @@ use crate::node::upgrade::{FullNodePlan, UPGRADE_START_TIMEOUT};
 
 /// Default request timeout. A node waits up to 500 ms for its peers, so this leaves a margin if it is busy.
 const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for a membership change, which may need a leadership transfer first.
-const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a change to the cluster. A membership change may need a leadership transfer first.
+const CHANGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a deletion that scans all rooms.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout for the probe before a download. It is generous because a busy node may be the only one available.
@@ -136,9 +136,11 @@ impl AdminClient {
         let first = self.request(Method::GET, STATUS_PATH).await?;
         let responder = first.address.clone();
         if is_status_of_non_member(&first.body) {
-            let later_addresses = &self.addresses[self.position_of(&responder)..];
-            let mut nodes = Failover::new(later_addresses, ADMIN_REQUEST_TIMEOUT);
-            while let Some(address) = nodes.next(&mut Vec::new()).await {
+            // Start at the responder's own address, because its host name may stand for further nodes.
+            let remaining_addresses = &self.addresses[self.address_index(&responder)..];
+            let mut nodes = Failover::new(remaining_addresses, ADMIN_REQUEST_TIMEOUT);
+            let mut ignored_failures = Vec::new();
+            while let Some(address) = nodes.next(&mut ignored_failures).await {
                 if address == responder {
                     continue;
                 }
@@ -151,7 +153,7 @@ impl AdminClient {
         Ok((Self::read_json_response(STATUS_PATH, first)?, responder))
     }
 
-    fn position_of(&self, responder: &Endpoint) -> usize {
+    fn address_index(&self, responder: &Endpoint) -> usize {
         self.given_addresses().position(|address| address == responder.address).unwrap_or_default()
     }
 
@@ -207,7 +209,7 @@ impl AdminClient {
         body: Option<&Value>,
     ) -> Result<T, CliError> {
         let sent = body.map(|body| body.to_string()).unwrap_or_default();
-        let response = self.send_with_failover(method.clone(), path, sent.into(), MEMBERSHIP_CHANGE_TIMEOUT).await?;
+        let response = self.send_with_failover(method.clone(), path, sent.into(), CHANGE_REQUEST_TIMEOUT).await?;
         Self::read_change_response(&method, path, response)
     }
 
@@ -274,10 +276,10 @@ impl AdminClient {
     ) -> Result<T, CliError> {
         let deadline = tokio::time::Instant::now() + IDEMPOTENT_RETRY_TIMEOUT;
         loop {
-            let response = self.send_with_failover(method.clone(), path, body.clone(), MEMBERSHIP_CHANGE_TIMEOUT).await;
+            let response = self.send_with_failover(method.clone(), path, body.clone(), CHANGE_REQUEST_TIMEOUT).await;
             let is_transient =
                 matches!(response, Err(_) | Ok(AdminResponse { status: StatusCode::SERVICE_UNAVAILABLE, .. }));
-            let responder_index = response.as_ref().map_or(0, |response| self.position_of(&response.address));
+            let responder_index = response.as_ref().map_or(0, |response| self.address_index(&response.address));
             let result = response.and_then(|response| Self::read_change_response(&method, path, response));
 
             let next_to_try = if is_transient { responder_index + 1 } else { responder_index };
@@ -352,26 +354,7 @@ impl AdminClient {
             let index = number % self.addresses.len();
             let mut nodes = Failover::new(&self.addresses[index..=index], ADMIN_REQUEST_TIMEOUT);
             while let Some(address) = nodes.next(&mut failures).await {
-                let path = format!("{path}&after={last_id}");
-                let on_event = |event: &ServerSentEvent| {
-                    if !event.id.is_empty() {
-                        last_id.clone_from(&event.id);
-                    }
-                    on_event(event);
-                };
-                let read = async {
-                    match start_download(&address, &path, self.authorization.clone(), EVENT_STREAM_HEAD_TIMEOUT).await?
-                    {
-                        Ok(response) => server_sent_events::read_event_stream(response, on_event)
-                            .await
-                            .map(|()| EventStreamOutcome::Ended),
-                        Err((status, body)) => {
-                            Ok(EventStreamOutcome::HttpError { status, why: describe_http_error(status, &body) })
-                        }
-                    }
-                };
-
-                match read.await {
+                match self.stream_events_from(&address, path, last_id, &mut on_event).await {
                     Ok(EventStreamOutcome::Ended) => return Ok(number),
                     Ok(EventStreamOutcome::HttpError { status: StatusCode::SERVICE_UNAVAILABLE, why }) => {
                         has_response = true;
@@ -385,6 +368,32 @@ impl AdminClient {
             }
         }
         Err(all_nodes_failed_error(&failures, has_response))
+    }
+
+    /// Streams one node's events after `last_id`, and advances `last_id` so that another node can resume from there.
+    async fn stream_events_from(
+        &self,
+        address: &Endpoint,
+        path: &str,
+        last_id: &mut String,
+        mut on_event: impl FnMut(&ServerSentEvent),
+    ) -> Result<EventStreamOutcome, String> {
+        let path = format!("{path}&after={last_id}");
+        let track_and_forward = |event: &ServerSentEvent| {
+            if !event.id.is_empty() {
+                last_id.clone_from(&event.id);
+            }
+            on_event(event);
+        };
+        match start_download(address, &path, self.authorization.clone(), EVENT_STREAM_HEAD_TIMEOUT).await? {
+            Ok(response) => {
+                server_sent_events::read_event_stream(response, track_and_forward).await?;
+                Ok(EventStreamOutcome::Ended)
+            }
+            Err((status, body)) => {
+                Ok(EventStreamOutcome::HttpError { status, why: describe_http_error(status, &body) })
+            }
+        }
     }
 
     /// Returns a client that tries the given addresses first, and then the ones reported in `cluster`.
@@ -534,10 +543,13 @@ mod tests {
                 serve_events(&healthy, "id: 3\ndata: b\n\n", true),
             )
         };
-        let (node, first, second) = tokio::time::timeout(Duration::from_secs(120), exchange).await.unwrap();
+        let (last_node, request_to_dying, request_to_healthy) =
+            tokio::time::timeout(Duration::from_secs(120), exchange).await.unwrap();
 
-        assert_eq!((node.ok(), seen), (Some(2), vec!["a".to_owned(), "b".to_owned()]));
-        assert_eq!([first, second], ["1", "2"].map(|id| format!("GET /v1/events?type=&after={id} HTTP/1.1")));
+        assert_eq!(last_node.ok(), Some(2), "the stream ends at the healthy node");
+        assert_eq!(seen, ["a", "b"]);
+        assert_eq!(request_to_dying, "GET /v1/events?type=&after=1 HTTP/1.1");
+        assert_eq!(request_to_healthy, "GET /v1/events?type=&after=2 HTTP/1.1");
     }
 
     #[test]

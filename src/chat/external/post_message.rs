@@ -140,8 +140,9 @@ mod tests {
         assert_eq!(sample_post_command(Some(r#"{"a":1}"#), None, 11).unwrap_err().code, "too_large");
         assert!(sample_post_command(Some(r#"{"a":1}"#), None, 12).is_ok());
 
+        let longest = "x".repeat(64);
         let too_long = "x".repeat(65);
-        assert!(sample_post_command(None, Some(&too_long[1..]), 100).is_ok());
+        assert!(sample_post_command(None, Some(&longest), 100).is_ok());
         for mid in ["", &too_long] {
             assert_eq!(sample_post_command(None, Some(mid), 100).unwrap_err().code, "bad_request");
         }

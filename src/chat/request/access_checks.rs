@@ -19,14 +19,14 @@ impl EventWorker {
     /// Refuses an event if the session lacks the right to it. All other checks are left to the command or read, because
     /// this client's earlier commands may still change their outcome.
     pub(super) async fn check_right(&self, kind: EventKind, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
-        let action = match (kind.spec().action, payload.is_session_only()) {
-            (None, _) => return Ok(()),
-            (Some(Action::Contact), _) => {
+        let Some(action) = kind.spec().action else { return Ok(()) };
+        let action = match (action, payload.is_session_only()) {
+            (Action::Contact, _) => {
                 return if self.rights.allows(Action::Contact, "") { Ok(()) } else { Err(READ_ONLY_TOKEN) };
             }
-            (Some(Action::Join), Ok(true)) => Action::Enter,
-            (Some(Action::Leave), Ok(true)) => Action::Exit,
-            (Some(action), _) => action,
+            (Action::Join, Ok(true)) => Action::Enter,
+            (Action::Leave, Ok(true)) => Action::Exit,
+            (action, _) => action,
         };
         // An event without a valid room is refused later.
         let Ok(room) = payload.room() else { return Ok(()) };
@@ -46,11 +46,13 @@ impl EventWorker {
         }
         self.chat.warn_of_user_pattern_member(&self.seat, &self.rights, &room);
 
-        let has_user_pattern = || self.rights.allows(action, room.as_str()) && !self.token_allows(action, &room);
+        // A user pattern (`@…`) is meant for direct messages, but may also match a room's name.
+        let only_user_pattern_matches =
+            || self.rights.allows(action, room.as_str()) && !self.token_allows(action, &room);
         let checked = self.check_facts(&room, |facts| {
             if facts.has_right(action) {
                 Ok(())
-            } else if has_user_pattern() {
+            } else if only_user_pattern_matches() {
                 Err(USER_PATTERN_OPENS_NO_ROOM)
             } else if is_read_only && facts.has_right(Action::Enter) {
                 Err(READ_ONLY_TOKEN)
@@ -74,7 +76,8 @@ impl EventWorker {
 
     /// True if the token allows this action in an ordinary room, even for a non-member.
     pub(super) fn token_allows(&self, action: Action, room: &Room) -> bool {
-        let token = self.chat.seats.user_patterns.token_rights(&self.rights, room, Default::default);
+        let no_membership = Default::default;
+        let token = self.chat.seats.user_patterns.token_rights(&self.rights, room, no_membership);
         AccessFacts::of_token(token).has_right(action)
     }
 

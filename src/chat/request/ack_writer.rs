@@ -44,8 +44,7 @@ impl AckWriter {
         Self { seat, witness, errors: Mutex::new(ErrorEventCounter { since: Instant::now(), count: 0 }) }
     }
 
-    /// Counts an event whose command the log has accepted.
-    pub fn count_accepted(&self, event: &str) {
+    pub fn record_accepted(&self, event: &str) {
         self.witness.record_accepted(&self.seat.user, event);
     }
 
@@ -76,8 +75,8 @@ impl AckWriter {
         refused: &ChatRefusal<impl AsRef<str>>,
     ) -> Box<RawValue> {
         let is_backend_failure = refused.message == BACKEND_UNAVAILABLE.message;
-        let code = if is_backend_failure { BACKEND_EVENT_CAUSE } else { refused.code.as_ref() };
-        self.witness.sessions.metrics.outcomes.count_refused_event(code);
+        let cause = if is_backend_failure { BACKEND_EVENT_CAUSE } else { refused.code.as_ref() };
+        self.witness.sessions.metrics.outcomes.count_refused_event(cause);
         if event == MESSAGE_EVENT {
             self.witness.record_refusal(&self.seat.user, refused.code.as_ref());
         }

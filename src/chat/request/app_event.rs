@@ -141,12 +141,12 @@ impl EventWorker {
             handlers = app.event_handlers(&name) => handlers,
         };
 
-        let mut original = None;
+        let mut original_data = None;
         if !app.of.middleware.is_empty() {
             let event = middleware::Event { name: name.clone(), data: app_event.data.clone() };
             match app.run_middleware(&app_event.socket, event).await {
                 Ok(None) => {}
-                Ok(Some(changed)) => original = Some(std::mem::replace(&mut app_event.data, changed)),
+                Ok(Some(changed)) => original_data = Some(std::mem::replace(&mut app_event.data, changed)),
                 Err(why) => {
                     self.send_ack(&name, app_event.ack_handle(), Err(ChatRefusal::by_app_middleware(why))).await;
                     return ControlFlow::Continue(());
@@ -164,8 +164,8 @@ impl EventWorker {
 
         let is_within_rate_limit = transport.admit_event();
         if is_within_rate_limit {
-            let original = original.as_ref().and_then(Value::as_str).map(|json| &**json);
-            self.process_event(app_event.into_client_event(), original).await;
+            let original_json = original_data.as_ref().and_then(Value::as_str).map(|json| &**json);
+            self.process_event(app_event.into_client_event(), original_json).await;
         } else {
             self.acks.reject_rate_limited(&name, app_event.into_client_event().ack);
         }

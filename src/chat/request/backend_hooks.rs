@@ -48,7 +48,7 @@ use crate::{
 const CONSECUTIVE_TIMEOUTS_MAX: u8 = 2;
 /// The response to a check may contain a text of `limits.text` in which every character is escaped, plus some overhead.
 const ESCAPED_CHAR_BYTES: usize = 6;
-const VERDICT_OVERHEAD_BYTES: usize = 16 << 10;
+const CHECK_RESPONSE_OVERHEAD_BYTES: usize = 16 << 10;
 
 /// A refusal by the chat or by the backend.
 type HookRefusal = ChatRefusal<String>;
@@ -70,8 +70,9 @@ impl HookError {
         Self::Failed(RequestFailure::Other(why))
     }
 
-    fn flatten<T>(response: ParsedResponse<T>) -> Result<T, Self> {
-        response.map_err(Self::invalid_response)?.map_err(Self::Refused)
+    fn from_response<T>(response: ParsedResponse<T>) -> Result<T, Self> {
+        let decision = response.map_err(Self::invalid_response)?;
+        decision.map_err(Self::Refused)
     }
 }
 
@@ -136,18 +137,18 @@ impl EventWorker {
     pub(super) async fn check_and_propose(
         &mut self,
         command: Command,
-        sent_hashes: Option<Vec<u64>>,
+        original_hashes: Option<Vec<u64>>,
         echoed: AckEchoedFields,
         name: &str,
         ack: AckHandle,
     ) {
-        let sent_hashes = sent_hashes.unwrap_or_else(|| self.read_state(|state| state.mid_hashes(&command)));
-        if let Some(first_ack) = self.ack_of_first_attempt(&command, &sent_hashes) {
+        let original_hashes = original_hashes.unwrap_or_else(|| self.read_state(|state| state.mid_hashes(&command)));
+        if let Some(first_ack) = self.ack_of_first_attempt(&command, &original_hashes) {
             return self.send_hook_ack(name, ack, Ok(first_ack)).await;
         }
         match self.check_with_backend(name, &command).await {
             Ok(checked) => {
-                let command = self.keep_sent_hashes(checked, sent_hashes);
+                let command = self.attach_original_hashes(checked, original_hashes);
                 self.propose(command, echoed, name.to_owned(), ack).await;
                 // A graceful shutdown waits only for the commands of connected clients, so hold this event's job until
                 // the commit.
@@ -159,7 +160,7 @@ impl EventWorker {
                 // This may be a retry whose first attempt is still in flight. A stored message must not be reported as
                 // refused.
                 drop(self.seat.wait_until_commands_acked().await);
-                let result = self.ack_of_first_attempt(&command, &sent_hashes).ok_or(refused);
+                let result = self.ack_of_first_attempt(&command, &original_hashes).ok_or(refused);
                 self.send_hook_ack(name, ack, result).await;
             }
         }
@@ -171,10 +172,10 @@ impl EventWorker {
     }
 
     /// Attaches the hashes to a message that was changed, so that a retry of the unchanged one is still recognised.
-    fn keep_sent_hashes(&self, command: Command, sent_hashes: Vec<u64>) -> Command {
-        let is_changed = !sent_hashes.is_empty() && self.read_state(|state| state.mid_hashes(&command)) != sent_hashes;
+    fn attach_original_hashes(&self, command: Command, original: Vec<u64>) -> Command {
+        let is_changed = !original.is_empty() && self.read_state(|state| state.mid_hashes(&command)) != original;
         if is_changed && self.chat.store.cluster_supports(level::REWRITTEN_MESSAGES) {
-            Command::Rewritten { message: Box::new(command), original: sent_hashes }
+            Command::Rewritten { message: Box::new(command), original }
         } else {
             command
         }
@@ -200,10 +201,10 @@ impl EventWorker {
         })?;
         let text_bytes_max = chat.settings.text_bytes_max;
         let parse = |status, body: &[u8]| {
-            let changes = HookError::flatten(response::parse_verdict(status, body))?;
+            let changes = HookError::from_response(response::parse_verdict(status, body))?;
             apply_changes(command.clone(), changes, text_bytes_max).map_err(HookError::invalid_response)
         };
-        let response_bytes_max = text_bytes_max * ESCAPED_CHAR_BYTES + VERDICT_OVERHEAD_BYTES;
+        let response_bytes_max = text_bytes_max * ESCAPED_CHAR_BYTES + CHECK_RESPONSE_OVERHEAD_BYTES;
         let checked = self.call_backend(hooks, BackendRequestKind::Check, body, response_bytes_max, parse).await;
 
         if name == MESSAGE_EVENT
@@ -226,7 +227,7 @@ impl EventWorker {
 
     /// Sends an event to the backend, and its response to the client.
     pub(super) async fn forward_to_backend(&mut self, hooks: &EventHooks, name: &str, event: ClientEvent) {
-        match self.request_ack(hooks, name, &event).await {
+        match self.fetch_ack_from_backend(hooks, name, &event).await {
             // The ack may be large, so it is subject to backpressure like a query's.
             Ok(body) if event.ack.is_requested() => {
                 let _permit = self.seat.prepare_large_ack().await;
@@ -236,7 +237,7 @@ impl EventWorker {
         }
     }
 
-    async fn request_ack(
+    async fn fetch_ack_from_backend(
         &mut self,
         hooks: &EventHooks,
         name: &str,
@@ -250,7 +251,7 @@ impl EventWorker {
         }
         let body = self.read_state(|state| HookRequest::new(self, state, name))?.forward_json(&event.json);
         let response_bytes_max = self.chat.settings.queue_bytes_max / 2;
-        let parse = |status, body: &[u8]| HookError::flatten(response::parse_ack(status, body));
+        let parse = |status, body: &[u8]| HookError::from_response(response::parse_ack(status, body));
         self.call_backend(hooks, BackendRequestKind::Forward, body, response_bytes_max, parse).await
     }
 

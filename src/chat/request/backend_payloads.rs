@@ -7,7 +7,7 @@ use moim_raft::{
     state::State,
 };
 use serde::Serialize;
-use serde_json::{json, value::RawValue};
+use serde_json::{Value, json, value::RawValue};
 
 use super::EventWorker;
 use crate::{
@@ -34,8 +34,8 @@ pub(super) struct HookRequest<'a> {
     address: IpAddr,
 }
 
-/// Additional fields of a request, as names and JSON values.
-type Members = Vec<(&'static str, String)>;
+/// A member of a JSON object: its name, and its value as JSON.
+type Member = (&'static str, String);
 
 impl<'a> HookRequest<'a> {
     /// # Errors
@@ -65,17 +65,16 @@ impl<'a> HookRequest<'a> {
     pub fn check_json(&self, state: &State, command: &Command) -> String {
         let in_room = |room: &Room| {
             let conversation = state.conversation(self.ns, room);
-            vec![
-                member("room", room),
-                member("to", conversation.as_ref().and_then(|direct| direct.other_user(self.user))),
-            ]
+            let other_user = conversation.as_ref().and_then(|direct| direct.other_user(self.user));
+            vec![member("room", room), member("to", other_user)]
         };
-        let content = |text: &str, fields, extra| {
-            vec![("text", text.to_owned()), member("fields", custom_fields_json(fields)), extra]
+        // `text` is already JSON.
+        let content = |text: &str, fields: &str, identifier: Member| {
+            vec![("text", text.to_owned()), member("fields", custom_fields_json(fields)), identifier]
         };
         let id = |message: &Position| member("id", message.to_string());
 
-        let members = match command {
+        let [destination, details] = match command {
             Command::Publish { room, text, mid, .. } => [in_room(room), content(text, "", member("mid", mid))],
             Command::PublishObject { room, text, fields, mid, .. } => {
                 [in_room(room), content(text, fields, member("mid", mid))]
@@ -88,14 +87,17 @@ impl<'a> HookRequest<'a> {
             Command::React { room, message, emoji, remove, .. } => {
                 [in_room(room), vec![id(message), member("emoji", emoji), member("remove", remove)]]
             }
-            Command::Join { room, .. } | Command::Rejoin { room, .. } => [in_room(room), vec![member("only", ())]],
+            Command::Join { room, .. } | Command::Rejoin { room, .. } => {
+                [in_room(room), vec![member("only", Value::Null)]]
+            }
             Command::Enter { room, .. } => [in_room(room), vec![member("only", "session")]],
-            _ => Default::default(),
+            _ => [Vec::new(), Vec::new()],
         };
-        self.json("check", members.concat())
+        self.json("check", [destination, details].concat())
     }
 
-    fn json(&self, kind: &str, members: Members) -> String {
+    /// Builds one object from `type`, then `members`, then the common fields.
+    fn json(&self, kind: &str, members: Vec<Member>) -> String {
         let members = payload::join_json_members(members.iter().map(|(name, json)| (*name, json.as_str())));
         let common = to_raw_json(self);
         let common_without_opening_brace = &common.get()[1..];
@@ -103,7 +105,7 @@ impl<'a> HookRequest<'a> {
     }
 }
 
-fn member(name: &'static str, value: impl Serialize) -> (&'static str, String) {
+fn member(name: &'static str, value: impl Serialize) -> Member {
     (name, to_raw_json(&value).to_string())
 }
 

@@ -43,19 +43,19 @@ impl EventWorker {
         &mut self,
         kind: EventKind,
         payload: &EventPayload<'_>,
-        sent_hashes: Option<Vec<u64>>,
+        original_hashes: Option<Vec<u64>>,
         ack: AckHandle,
     ) {
         let name = payload.event_name();
         let action = match kind {
-            EventKind::Join => self.join(payload),
-            EventKind::Leave => self.leave(payload),
-            EventKind::Message => self.publish_message(payload),
-            EventKind::DirectMessage => self.send_direct_message(payload),
-            EventKind::Edit => self.edit_message(payload),
-            EventKind::Delete => self.delete_message(payload),
-            EventKind::React => self.react(payload),
-            EventKind::Block => self.block_user(payload),
+            EventKind::Join => self.plan_join(payload),
+            EventKind::Leave => self.plan_leave(payload),
+            EventKind::Message => self.plan_message(payload),
+            EventKind::DirectMessage => self.plan_direct_message(payload),
+            EventKind::Edit => self.plan_edit(payload),
+            EventKind::Delete => self.plan_delete(payload),
+            EventKind::React => self.plan_reaction(payload),
+            EventKind::Block => self.plan_block(payload),
             EventKind::Read => self.mark_read(payload).await.map(AcceptedEventAction::Acknowledge),
             EventKind::Token => self.renew_token(payload).await.map(AcceptedEventAction::Acknowledge),
             EventKind::Typing => self.send_typing(payload).await.map(|()| AcceptedEventAction::Acknowledge(json!({}))),
@@ -68,10 +68,11 @@ impl EventWorker {
             EventKind::Receipts => Ok(AcceptedEventAction::Query(QueryKind::Receipts)),
             EventKind::Reactions => Ok(AcceptedEventAction::Query(QueryKind::Reactions)),
         };
-        let may_be_changed = sent_hashes.is_some() || self.chat.hooks.as_ref().is_some_and(|hooks| hooks.checks(name));
+        let may_be_changed =
+            original_hashes.is_some() || self.chat.hooks.as_ref().is_some_and(|hooks| hooks.checks(name));
         match action {
             Ok(AcceptedEventAction::Propose(command, echoed)) if may_be_changed => {
-                Box::pin(self.check_and_propose(command, sent_hashes, echoed, name, ack)).await
+                Box::pin(self.check_and_propose(command, original_hashes, echoed, name, ack)).await
             }
             Ok(AcceptedEventAction::Propose(command, echoed)) => {
                 self.propose(command, echoed, name.to_owned(), ack).await
@@ -88,15 +89,15 @@ impl EventWorker {
     /// The hashes that identify a retry of this payload, if it is a valid message.
     pub(super) fn mid_hashes(&self, payload: &EventPayload) -> Option<Vec<u64>> {
         let action = match payload.kind()? {
-            EventKind::Message => self.publish_message(payload),
-            EventKind::DirectMessage => self.send_direct_message(payload),
+            EventKind::Message => self.plan_message(payload),
+            EventKind::DirectMessage => self.plan_direct_message(payload),
             _ => return None,
         };
         let Ok(AcceptedEventAction::Propose(command, _)) = action else { return None };
         Some(self.read_state(|state| state.mid_hashes(&command)))
     }
 
-    fn join(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+    fn plan_join(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let by = self.seat.holder.clone();
         let room = payload.room()?;
         let echoed = AckEchoedFields::JoinedRoom(room.clone());
@@ -117,7 +118,8 @@ impl EventWorker {
         !self.token_allows(Action::Read, room) && self.chat.store.cluster_supports(level)
     }
 
-    fn leave(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+    /// If the user leaves, this also discards its pending read mark.
+    fn plan_leave(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let ns = &self.seat.ns;
         let user = &self.seat.user;
         let by = self.seat.holder.clone();
@@ -157,7 +159,7 @@ impl EventWorker {
         MessageRules { bytes_max: self.chat.settings.text_bytes_max, text_type: self.chat.text_type }
     }
 
-    fn publish_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+    fn plan_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, IncomingMessage { text, fields, mid }) = payload.room_message(self.message_rules())?;
         let by = self.seat.holder.clone();
         // Custom fields are dropped while the cluster has older nodes, which cannot store them.
@@ -169,7 +171,7 @@ impl EventWorker {
         Ok(AcceptedEventAction::Propose(command, AckEchoedFields::None))
     }
 
-    fn send_direct_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+    fn plan_direct_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let to = self.parse_other_user(payload, "to")?;
         let IncomingMessage { text, fields, mid } = payload.direct_message(self.message_rules())?;
         let new_room_name =
@@ -181,7 +183,7 @@ impl EventWorker {
         ))
     }
 
-    fn edit_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+    fn plan_edit(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
         let IncomingMessage { text, fields, .. } = payload.edited_message(self.message_rules())?;
         Ok(AcceptedEventAction::Propose(
@@ -190,7 +192,7 @@ impl EventWorker {
         ))
     }
 
-    fn delete_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+    fn plan_delete(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
         Ok(AcceptedEventAction::Propose(
             Command::Delete { by: self.seat.holder.clone(), room, message },
@@ -198,7 +200,7 @@ impl EventWorker {
         ))
     }
 
-    fn react(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+    fn plan_reaction(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
         let emoji = payload.emoji()?;
         let remove = payload.strict_bool_field("remove")?;
@@ -208,7 +210,7 @@ impl EventWorker {
         ))
     }
 
-    fn block_user(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+    fn plan_block(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let user = self.parse_other_user(payload, "user")?;
         let remove = payload.strict_bool_field("remove")?;
         let echoed = AckEchoedFields::User(user.clone());

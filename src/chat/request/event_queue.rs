@@ -78,10 +78,10 @@ enum EventQueueItem {
     Event(Box<QueuedEvent<ClientEvent>>),
     /// An event that may have an application handler.
     AppEvent(Box<QueuedEvent<AppHandlerEvent>>),
-    /// Ends the session, because the client or a handler called `disconnect()`.
-    Close,
-    /// Calls the application's disconnect handlers. Always the last job.
-    End(Box<SocketEnd>),
+    /// The client or a handler called `disconnect()`.
+    EndSession,
+    /// Always the last item.
+    CallDisconnectHandlers(Box<SocketEnd>),
 }
 
 struct QueuedEvent<E> {
@@ -99,8 +99,8 @@ pub fn register_socket_handlers(
     rights: Arc<Rights>,
     writer: Writer,
 ) {
-    // `EventQueue::reserve` bounds the events. `Close` and `End` must always fit.
-    let (queue, jobs) = mpsc::unbounded();
+    // `EventQueue::has_capacity` limits the events. The items for a disconnect must always fit.
+    let (queue, items) = mpsc::unbounded();
     let acks = Arc::new(AckWriter::new(seat.clone(), WriteWitness::new(chat.sessions.clone(), writer)));
     let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
     let budget = chat.budget_of(&seat.user);
@@ -115,7 +115,7 @@ pub fn register_socket_handlers(
         hook_state,
         event_began: std::time::Instant::now(),
     };
-    chat.tasks.spawn(run_event_worker(worker, jobs, transport.clone()));
+    chat.tasks.spawn(run_event_worker(worker, items, transport.clone()));
 
     socket.on_fallback(EventQueue {
         chat: chat.clone(),
@@ -139,7 +139,7 @@ pub fn register_socket_handlers(
 /// because otherwise every idle socket's task would reserve memory for it.
 async fn run_event_worker(
     mut worker: EventWorker,
-    mut jobs: mpsc::UnboundedReceiver<EventQueueItem>,
+    mut items: mpsc::UnboundedReceiver<EventQueueItem>,
     transport: Transport,
 ) {
     let seat = worker.seat.clone();
@@ -150,16 +150,16 @@ async fn run_event_worker(
         }
     };
     loop {
-        let job = tokio::select! {
+        let item = tokio::select! {
             // Check the token first, so that a client cannot outlast its expiry by sending continuously.
             biased;
             () = worker.wait_for_token_expiry() => break,
             // `cooperative` yields now and then, so that a long queue does not starve other tasks.
-            job = cooperative(jobs.next()) => job,
+            item = cooperative(items.next()) => item,
         };
-        match job {
+        match item {
             None => return,
-            Some(EventQueueItem::Close) => Box::pin(worker.end_session()).await,
+            Some(EventQueueItem::EndSession) => Box::pin(worker.end_session()).await,
             Some(EventQueueItem::Event(item)) => {
                 let size = item.event.size();
                 worker.hook_state.begin_event(item.hook_job.as_ref());
@@ -169,22 +169,23 @@ async fn run_event_worker(
             Some(EventQueueItem::AppEvent(item)) => {
                 let size = item.event.bytes();
                 worker.hook_state.begin_event(item.hook_job.as_ref());
-                let next = Box::pin(worker.dispatch_app_event(item.event)).await;
+                let flow = Box::pin(worker.dispatch_app_event(item.event)).await;
                 finish_event(size);
-                if next.is_break() {
+                let has_token_expired = flow.is_break();
+                if has_token_expired {
                     break;
                 }
             }
-            Some(EventQueueItem::End(end)) => return end.call_disconnect_handlers(),
+            Some(EventQueueItem::CallDisconnectHandlers(end)) => return end.call_disconnect_handlers(),
         }
     }
 
     // The token has expired. The remaining events are dropped, but a disconnect is still handled.
     Box::pin(worker.close_connection()).await;
-    while let Some(job) = jobs.next().await {
-        match job {
-            EventQueueItem::Close => worker.chat.sessions.end_session(worker.seat.holder.clone()),
-            EventQueueItem::End(end) => return end.call_disconnect_handlers(),
+    while let Some(item) = items.next().await {
+        match item {
+            EventQueueItem::EndSession => worker.chat.sessions.end_session(worker.seat.holder.clone()),
+            EventQueueItem::CallDisconnectHandlers(end) => return end.call_disconnect_handlers(),
             EventQueueItem::Event(_) | EventQueueItem::AppEvent(_) => {}
         }
     }
@@ -224,20 +225,19 @@ impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
             drop(hook_job);
             return self.reject_late_event(event);
         }
-        let has_capacity = self.reserve(event.size());
-        let is_admitted = has_capacity && self.transport.admit_event();
+        let size = event.size();
+        let backlog_bytes = self.seat.begin_event(size);
+        let is_admitted = self.has_capacity(backlog_bytes) && self.transport.admit_event();
         if !is_admitted {
-            return self.reject_event(event);
+            return self.reject_excess_event(event, size);
         }
         self.push(EventQueueItem::Event(Box::new(QueuedEvent { event, hook_job })));
     }
 }
 
 impl EventQueue {
-    /// Adds an event's size to the seat's backlog. Returns false if the queue is full, in which case the caller must
-    /// subtract it again.
-    fn reserve(&self, size: usize) -> bool {
-        let backlog_bytes = self.seat.begin_event(size);
+    /// `backlog_bytes` includes the new event.
+    fn has_capacity(&self, backlog_bytes: usize) -> bool {
         backlog_bytes <= EVENT_QUEUE_BYTES_MAX && self.queue.len() < EVENT_QUEUE_EVENTS_MAX
     }
 
@@ -251,14 +251,11 @@ impl EventQueue {
     fn queue_app_event(&self, event: AppHandlerEvent) {
         let size = event.bytes();
         let hook_job = HookJob::begin(&self.chat, &self.transport, || event.name());
-        let has_capacity = self.reserve(size);
-        if has_capacity {
-            return self.push(EventQueueItem::AppEvent(Box::new(QueuedEvent { event, hook_job })));
+        let backlog_bytes = self.seat.begin_event(size);
+        if !self.has_capacity(backlog_bytes) {
+            return self.reject_excess_event(event.into_client_event(), size);
         }
-        let refused = event.into_client_event();
-        self.seat.end_event(size);
-        let (name, _) = event_name_and_payload(&refused.json);
-        self.acks.reject_rate_limited(&name, refused.ack);
+        self.push(EventQueueItem::AppEvent(Box::new(QueuedEvent { event, hook_job })));
     }
 
     /// Refuses an event if the connection is being kept open for earlier ones. Otherwise the close tells the client.
@@ -269,8 +266,8 @@ impl EventQueue {
         }
     }
 
-    fn reject_event(&self, event: ClientEvent) {
-        self.seat.end_event(event.size());
+    fn reject_excess_event(&self, event: ClientEvent, bytes_in_backlog: usize) {
+        self.seat.end_event(bytes_in_backlog);
         let (name, _) = event_name_and_payload(&event.json);
         self.acks.reject_rate_limited(&name, event.ack);
     }
@@ -290,13 +287,13 @@ struct DisconnectListener {
 
 impl DisconnectListener {
     /// Queues the application's disconnect handlers behind the client's earlier events.
-    fn queue_app_handler(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
+    fn queue_disconnect_handlers(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
         let Some(app) = &self.app else { return };
         app.save_final_rooms(socket);
         let end = SocketEnd { own: app.clone(), socket: socket.clone(), reason };
-        let queued = self.queue.unbounded_send(EventQueueItem::End(Box::new(end)));
-        if let Err(EventQueueItem::End(end)) = queued.map_err(mpsc::TrySendError::into_inner) {
-            // Application code must not run here, because the task that closed the socket may hold a lock.
+        let queued = self.queue.unbounded_send(EventQueueItem::CallDisconnectHandlers(Box::new(end)));
+        if let Err(EventQueueItem::CallDisconnectHandlers(end)) = queued.map_err(mpsc::TrySendError::into_inner) {
+            // The worker is gone. Use a new task, because the one that closed the socket may hold a lock.
             self.chat.tasks.spawn(async { end.call_disconnect_handlers() });
         }
     }
@@ -321,11 +318,11 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
             if reason == DisconnectReason::ServerNSDisconnect {
                 self.transport.forget_namespace(socket.ns());
             }
-            let is_worker_gone = self.queue.unbounded_send(EventQueueItem::Close).is_err();
+            let is_worker_gone = self.queue.unbounded_send(EventQueueItem::EndSession).is_err();
             if is_worker_gone {
                 chat.release_seat(&seat);
             }
-            self.queue_app_handler(&socket, reason);
+            self.queue_disconnect_handlers(&socket, reason);
             return remove(socket);
         }
 
@@ -336,7 +333,7 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         if self.transport.oversized_packet_bytes().is_some() {
             self.acks.witness.record_refusal(&seat.user, "too_large");
         }
-        self.queue_app_handler(&socket, reason);
+        self.queue_disconnect_handlers(&socket, reason);
         let transport = self.transport.clone();
         self.chat.tasks.spawn(async move {
             // The connection failed, for example on a missing pong or an invalid packet. With long-polling, nothing

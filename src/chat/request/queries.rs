@@ -37,8 +37,16 @@ pub(super) enum QueryKind {
 struct Query<'a> {
     worker: &'a EventWorker,
     payload: &'a EventPayload<'a>,
-    barrier: Option<ReadBarrier>,
-    paused: Option<PausedSeat>,
+    barrier: BarrierStage,
+}
+
+enum BarrierStage {
+    Unplaced,
+    Placed(ReadBarrier),
+    /// The player has written the seat's events up to the barrier, and defers later ones until this is dropped.
+    Reached {
+        _paused: PausedSeat,
+    },
 }
 
 impl EventWorker {
@@ -46,14 +54,14 @@ impl EventWorker {
     /// only after the client has received most of its pending output (backpressure).
     pub(super) async fn ack_query(&self, kind: QueryKind, payload: &EventPayload<'_>, ack: AckHandle) {
         // Wait before reading the state, because the client's later events are deferred from the read onwards.
-        let permit = self.seat.prepare_large_ack().await;
-        let reading = self.budget.begin_read().await;
+        let ack_permit = self.seat.prepare_large_ack().await;
+        let read_permit = self.budget.begin_read().await;
         // A departed client may have left a long queue, and its user should not be charged for it.
         if self.seat.has_ended() || self.seat.is_transport_closed() {
             return;
         }
 
-        let mut query = Query { worker: self, payload, barrier: None, paused: None };
+        let mut query = Query { worker: self, payload, barrier: BarrierStage::Unplaced };
         let result = match kind {
             QueryKind::Rooms => query.rooms().await,
             QueryKind::Users => query.users().await,
@@ -63,13 +71,14 @@ impl EventWorker {
             QueryKind::Receipts => query.receipts(),
             QueryKind::Reactions => query.reactions(),
         };
-        drop(reading);
+        drop(read_permit);
 
         query.reach_barrier().await;
         match result {
-            Ok(view) => _ = self.seat.write_large_ack(ack, &view),
+            Ok(body) => _ = self.seat.write_large_ack(ack, &body),
             Err(refused) => {
-                drop((query, permit));
+                // `send_ack` needs an ack slot, which it cannot get while `ack_permit` is held.
+                drop((query, ack_permit));
                 self.send_ack(payload.event_name(), ack, Err(refused)).await;
             }
         }
@@ -79,17 +88,19 @@ impl EventWorker {
 impl Query<'_> {
     /// Waits until the events up to the first read have been written. Later ones are held until the query is dropped.
     async fn reach_barrier(&mut self) {
-        if let Some(barrier) = self.barrier.take() {
-            self.paused = barrier.await.ok();
+        if let BarrierStage::Placed(barrier) = &mut self.barrier {
+            self.barrier = match barrier.await {
+                Ok(paused) => BarrierStage::Reached { _paused: paused },
+                Err(_) => BarrierStage::Unplaced,
+            };
         }
     }
 
     fn read<T>(&mut self, read: impl FnOnce(&State) -> T) -> T {
         let worker = self.worker;
         worker.read_state(|state| {
-            let is_first_read = self.barrier.is_none() && self.paused.is_none();
-            if is_first_read {
-                self.barrier = Some(worker.chat.seats.read_barriers.add(state, &worker.seat));
+            if matches!(self.barrier, BarrierStage::Unplaced) {
+                self.barrier = BarrierStage::Placed(worker.chat.seats.read_barriers.add(state, &worker.seat));
             }
             read(state)
         })

@@ -20,17 +20,20 @@ impl Chat {
     ) {
         let stored = self.store.read(|state| state.profile(ns, user)).map(|profile| profile.info);
         let describe = |info: Option<&str>| Command::Describe { by: by.clone(), info: info.map(str::to_owned) };
-        let must_have_no_profile = self.auth.info.is_none() || is_guest;
-        let command = match (info, stored.as_deref()) {
-            (_, Some(_)) if must_have_no_profile => Some(describe(None)),
-            (_, None) if must_have_no_profile => None,
-            (Some(_), stored) => (info != stored).then(|| describe(info)),
-            (None, Some(_)) => None,
-            // Let the log decide, because this node may not yet have applied a profile that another device just stored.
-            (None, None) if self.store.cluster_supports(level::KEPT_PROFILES) => {
-                Some(Command::EnsureProfile(by.clone()))
-            }
-            (None, None) => Some(describe(Some("null"))),
+        let may_have_profile = self.auth.info.is_some() && !is_guest;
+        let command = if !may_have_profile {
+            let delete_profile = || describe(None);
+            stored.is_some().then(delete_profile)
+        } else if info.is_some() {
+            (info != stored.as_deref()).then(|| describe(info))
+        } else if stored.is_some() {
+            None
+        } else if self.store.cluster_supports(level::KEPT_PROFILES) {
+            // Create an empty profile only if the log finds none. This node may not yet have applied one that another
+            // device just stored.
+            Some(Command::EnsureProfile(by.clone()))
+        } else {
+            Some(describe(Some("null")))
         };
         if let Some(command) = command {
             // Boxed, because otherwise every task would reserve memory for this future.

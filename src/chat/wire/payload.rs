@@ -55,6 +55,15 @@ pub struct MessageRules {
     pub text_type: TextType,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MessageKind {
+    Room,
+    /// `to` names the recipient, and does not become a custom field.
+    Direct,
+    /// A `mid` belongs to the original message, and is ignored.
+    Edit,
+}
+
 impl<'a> EventPayload<'a> {
     pub fn new(
         event: &'a str,
@@ -205,27 +214,30 @@ impl<'a> EventPayload<'a> {
         if self.object.is_none() {
             return Err(self.bad_request("room and text are missing"));
         }
-        Ok((self.room()?, self.parse_message(None, rules)?))
+        Ok((self.room()?, self.parse_message(MessageKind::Room, rules)?))
     }
 
     /// Reads a direct message. `to` does not become one of its fields.
     pub fn direct_message(&self, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
-        self.parse_message(Some("to"), rules)
+        self.parse_message(MessageKind::Direct, rules)
     }
 
     /// Reads the new text and fields of an edit. A `mid` belongs to the original message, and is ignored.
     pub fn edited_message(&self, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
-        self.parse_message(Some("mid"), rules)
+        self.parse_message(MessageKind::Edit, rules)
     }
 
-    fn parse_message(&self, ignored_member: Option<&str>, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
+    fn parse_message(&self, kind: MessageKind, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
         let object = self.object.as_ref().ok_or_else(|| self.bad_request("text is missing"))?;
         let text = object.get("text").ok_or_else(|| self.bad_request("text is missing"))?;
-        let mid = match ignored_member {
-            Some("mid") => None,
-            _ => parse_mid(object).map_err(|problem| self.bad_request(problem))?,
+        let mid = match kind {
+            MessageKind::Room | MessageKind::Direct => {
+                parse_mid(object).map_err(|problem| self.bad_request(problem))?
+            }
+            MessageKind::Edit => None,
         };
-        let members = object.members().filter(|(name, _)| Some(*name) != ignored_member);
+        let is_recipient = |name: &str| kind == MessageKind::Direct && name == "to";
+        let members = object.members().filter(|(name, _)| !is_recipient(name));
         let fields = custom_message_fields(members).map_err(|problem| self.bad_request(problem))?;
         let message = IncomingMessage { text: text.to_owned(), fields, mid }.check_size(rules.bytes_max)?;
         if rules.text_type != TextType::Any && !text.starts_with('"') {

@@ -37,9 +37,8 @@ pub struct AdminConnectionArgs {
     admin_ca: Option<Arc<ClientConfig>>,
 }
 
-/// Why a command opens a client. This acts as a verbosity level: each later variant prints more on standard error about
-/// which cluster was chosen.
-#[derive(Clone, Copy, PartialEq, PartialOrd)]
+/// Why a command opens a client. Each later variant prints more on standard error about which cluster was chosen.
+#[derive(Clone, Copy, PartialEq)]
 enum Purpose {
     Read,
     Display,
@@ -73,12 +72,6 @@ impl AdminConnectionArgs {
     }
 
     async fn open(self, purpose: Purpose) -> Result<AdminClient, CliError> {
-        let print_note = |min_purpose: Purpose, text: String| {
-            if purpose >= min_purpose {
-                print_error(&text);
-            }
-        };
-
         let mut authorization = self.explicit_token()?.as_deref().map(bearer_header).transpose()?;
         let caller = Caller { has_token: authorization.is_some(), changes_cluster: purpose == Purpose::Change };
         let target = self.choose_target(caller).await?;
@@ -88,33 +81,11 @@ impl AdminConnectionArgs {
         };
         self.trust_certificates(certificates_file)?;
 
-        let announce_local_node = |url: String| {
-            print_note(Purpose::Display, format!("using the local node at {url}"));
-            for dev in running_dev_clusters() {
-                print_note(
-                    Purpose::Display,
-                    format!("to use \"moim dev\" instead, add --admin {}", dev.first_address()),
-                );
-            }
-            vec![url]
-        };
-        let addresses = match target {
-            Target::Flag(addresses) => addresses,
-            Target::Variable(addresses) => {
-                print_note(Purpose::Change, format!("asking {}", addresses.join(",")));
-                addresses
-            }
-            Target::LocalNode(node, listener) => {
-                announce_local_node(node.responding_url(listener, authorization.clone()).await)
-            }
-            Target::DefaultAddress => announce_local_node(default_admin_address().to_string()),
-            Target::Dev(dev) => {
-                print_note(Purpose::Read, format!("using the \"moim dev\" cluster at {}", dev.first_address()));
-                dev.admin_addresses
-            }
-        };
+        let addresses = announce_and_resolve(target, purpose, authorization.clone()).await;
 
-        if let (None, Some(file)) = (&authorization, token_file) {
+        if authorization.is_none()
+            && let Some(file) = token_file
+        {
             authorization = Some(bearer_header(&read_local_token(&file)?)?);
         }
         Ok(AdminClient::new(&addresses, authorization))
@@ -156,6 +127,36 @@ impl AdminConnectionArgs {
         let problem = |why| CliError::Usage(format!("--admin-token-file {}: {why}", user_file::redacted_path(&file)));
         read_admin_token_file(&file).map(Some).map_err(problem)
     }
+}
+
+/// Tells the operator which cluster was chosen, and returns its addresses.
+async fn announce_and_resolve(target: Target, purpose: Purpose, explicit_token: Option<HeaderValue>) -> Vec<String> {
+    let local_url = match target {
+        Target::Flag(addresses) => return addresses,
+        Target::Variable(addresses) => {
+            if purpose == Purpose::Change {
+                print_error(&format!("asking {}", addresses.join(",")));
+            }
+            return addresses;
+        }
+        Target::Dev(dev) => {
+            print_error(&format!("using the \"moim dev\" cluster at {}", dev.first_address()));
+            return dev.admin_addresses;
+        }
+        Target::LocalNode(node, listener) => node.responding_url(listener, explicit_token).await,
+        Target::DefaultAddress => default_admin_address().to_string(),
+    };
+
+    let is_announced = purpose != Purpose::Read;
+    if is_announced {
+        print_error(&format!("using the local node at {local_url}"));
+    }
+    for dev in running_dev_clusters() {
+        if is_announced {
+            print_error(&format!("to use \"moim dev\" instead, add --admin {}", dev.first_address()));
+        }
+    }
+    vec![local_url]
 }
 
 fn read_local_token(file: &Path) -> Result<String, CliError> {

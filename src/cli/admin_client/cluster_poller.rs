@@ -58,18 +58,13 @@ impl ClusterPoller {
     /// # Errors
     /// If no node of this cluster responds.
     pub async fn poll(&mut self) -> Result<&ClusterStatus, CliError> {
-        if is_complete(&self.latest) {
-            self.complete_responder = Some(self.responder.clone());
-        } else if self.complete_responder.as_ref() == Some(&self.responder) {
-            self.complete_responder = None;
-        }
-
+        self.update_complete_responder();
         let preferred = self.complete_responder.as_ref().unwrap_or(&self.responder).clone();
         let preferred_status = self.read(&preferred).await;
-        let alternative = if preferred_status.as_ref().is_ok_and(ClusterStatus::has_leader) {
-            None
-        } else {
-            self.find(&preferred, |cluster| cluster.has_leader() || preferred_status.is_err()).await
+        let alternative = match &preferred_status {
+            Ok(status) if status.has_leader() => None,
+            Ok(_) => self.find_other(&preferred, |status| status.has_leader()).await,
+            Err(_) => self.find_other(&preferred, |_| true).await,
         };
 
         (self.responder, self.latest) = match alternative {
@@ -80,11 +75,20 @@ impl ClusterPoller {
         Ok(&self.latest)
     }
 
+    fn update_complete_responder(&mut self) {
+        if is_complete(&self.latest) {
+            self.complete_responder = Some(self.responder.clone());
+        } else if self.complete_responder.as_ref() == Some(&self.responder) {
+            // That node now runs an older version.
+            self.complete_responder = None;
+        }
+    }
+
     /// Switches to a node that returns complete reports, if the current responder runs an older version.
     pub async fn prefer_newer_version(&mut self) {
         if !is_complete(&self.latest)
             && let Some(newer) =
-                self.find(&self.responder, |cluster| cluster.has_leader() && is_complete(cluster)).await
+                self.find_other(&self.responder, |cluster| cluster.has_leader() && is_complete(cluster)).await
         {
             (self.responder, self.latest) = newer;
         }
@@ -135,7 +139,7 @@ impl ClusterPoller {
     }
 
     /// Queries all candidates but `except` concurrently, and returns the first status that satisfies `is_wanted`.
-    async fn find(
+    async fn find_other(
         &self,
         except: &Endpoint,
         is_wanted: impl Fn(&ClusterStatus) -> bool,

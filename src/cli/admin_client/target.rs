@@ -91,17 +91,19 @@ pub async fn find_target(caller: Caller) -> Result<Target, CliError> {
         has_state_directory: Path::new(INSTALLED_STATE_DIRECTORY).exists(),
         dev_addresses: dev_clusters.iter().map(|dev| dev.first_address().to_owned()).collect(),
     };
-    let target = match machine.choose(caller).map_err(CliError::Usage)? {
-        Choice::InstalledNode => node.map(|node| Target::LocalNode(node.into(), machine.listener())),
-        Choice::Dev => dev_clusters.pop().map(Target::Dev),
+    Ok(match machine.choose(caller).map_err(CliError::Usage)? {
+        Choice::InstalledNode => {
+            let node = node.expect("only usable settings lead to the installed node");
+            Target::LocalNode(node.into(), machine.listener())
+        }
+        Choice::Dev => Target::Dev(dev_clusters.pop().expect("exactly one `moim dev` is running")),
         Choice::DefaultAddress { warning } => {
             if let Some(warning) = warning {
                 print_error(&format!("warning: {warning}"));
             }
-            None
+            Target::DefaultAddress
         }
-    };
-    Ok(target.unwrap_or(Target::DefaultAddress))
+    })
 }
 
 /// Reads the installed settings, and probes their address unless it is the default one.
@@ -127,31 +129,8 @@ async fn probe_installed_node(is_default_in_use: bool) -> (InstalledSettings, Op
 impl Machine {
     /// Chooses the cluster, or explains why the operator must specify one.
     fn choose(&self, caller: Caller) -> Result<Choice, String> {
-        let default = default_admin_address();
-        let (node_choice, is_node_expected) = match &self.settings {
-            InstalledSettings::Missing => (Choice::DefaultAddress { warning: None }, false),
-            InstalledSettings::Unusable { why, .. } if !self.is_default_in_use => return Err(why.clone()),
-            // Not every user may read the file, and a node at the default address can be reached without it.
-            InstalledSettings::Unusable { is_readable: false, .. } => (Choice::DefaultAddress { warning: None }, true),
-            InstalledSettings::Unusable { why, .. } if caller.changes_cluster => return Err(why.clone()),
-            // A health check must not fail because somebody is editing the file.
-            InstalledSettings::Unusable { why, .. } => (Choice::DefaultAddress { warning: Some(why.clone()) }, true),
-            // A node listening on all interfaces responds at both addresses, so only the port can tell two apart.
-            InstalledSettings::Usable { address, is_listening: true }
-                if self.is_default_in_use && address.port() != default.port() =>
-            {
-                return Err(format!(
-                    "two nodes are running on this machine; choose --config {INSTALLED_SETTINGS_FILE} or --admin \
-                     {default}"
-                ));
-            }
-            InstalledSettings::Usable { address, .. } => {
-                let has_run_or_is_customized = self.has_state_directory || *address != default;
-                (Choice::InstalledNode, has_run_or_is_customized)
-            }
-        };
-
-        let rules_out_dev = is_node_expected || self.is_default_in_use || caller.has_token;
+        let node_choice = self.choose_without_dev(caller)?;
+        let rules_out_dev = self.is_node_expected() || self.is_default_in_use || caller.has_token;
         if rules_out_dev {
             return Ok(node_choice);
         }
@@ -164,7 +143,40 @@ impl Machine {
         }
     }
 
-    /// Returns where the installed node appears to be listening.
+    fn choose_without_dev(&self, caller: Caller) -> Result<Choice, String> {
+        let default = default_admin_address();
+        match &self.settings {
+            InstalledSettings::Missing => Ok(Choice::DefaultAddress { warning: None }),
+            InstalledSettings::Unusable { why, .. } if !self.is_default_in_use => Err(why.clone()),
+            // Not every user may read the file, and a node at the default address can be reached without it.
+            InstalledSettings::Unusable { is_readable: false, .. } => Ok(Choice::DefaultAddress { warning: None }),
+            InstalledSettings::Unusable { why, .. } if caller.changes_cluster => Err(why.clone()),
+            // A health check must not fail because somebody is editing the file.
+            InstalledSettings::Unusable { why, .. } => Ok(Choice::DefaultAddress { warning: Some(why.clone()) }),
+            // A node listening on all interfaces responds at both addresses, so only the port can tell two apart.
+            InstalledSettings::Usable { address, is_listening: true }
+                if self.is_default_in_use && address.port() != default.port() =>
+            {
+                Err(format!(
+                    "two nodes are running on this machine; choose --config {INSTALLED_SETTINGS_FILE} or --admin \
+                     {default}"
+                ))
+            }
+            InstalledSettings::Usable { .. } => Ok(Choice::InstalledNode),
+        }
+    }
+
+    /// True if the installation suggests that a node is meant to run here, even if it is down now.
+    fn is_node_expected(&self) -> bool {
+        match &self.settings {
+            InstalledSettings::Missing => false,
+            InstalledSettings::Unusable { .. } => true,
+            InstalledSettings::Usable { address, .. } => {
+                self.has_state_directory || *address != default_admin_address()
+            }
+        }
+    }
+
     fn listener(&self) -> Listener {
         match self.settings {
             InstalledSettings::Usable { is_listening: true, .. } => Listener::Configured,

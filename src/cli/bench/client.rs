@@ -366,21 +366,25 @@ mod tests {
     }
 
     #[test]
-    fn bench_client_parses_packets_from_text() {
-        assert!(
-            matches!(parse_ack("17[{\"ok\":true}]"), Some(ReceivedBenchPacket::Ack { id: 17, body }) if body == "[{\"ok\":true}]")
-        );
+    fn ack_starts_with_its_id() {
+        let Some(ReceivedBenchPacket::Ack { id, body }) = parse_ack(r#"17[{"ok":true}]"#) else { panic!("not an ack") };
+        assert_eq!((id, body.as_str()), (17, r#"[{"ok":true}]"#));
         assert!(parse_ack("[1]").is_none());
+    }
 
-        let event = "[\"message\",{\"text\":1},\"m1.abcd.00000000007\"]";
-        assert_eq!(first_event_argument(event, "message").unwrap()["text"], 1);
-        assert!(
-            first_event_argument(event, "mess").is_none() && first_event_argument("[\"ready\"]", "ready").is_none()
-        );
+    const MESSAGE_WITH_OFFSET: &str = r#"["message",{"text":1},"m1.abcd.00000000007"]"#;
 
-        assert_eq!(event_recovery_offset(event).as_deref(), Some("m1.abcd.00000000007"));
-        assert!(
-            event_recovery_offset("[\"typing\",{},null]").is_none() && event_recovery_offset("[\"x\",\"y\"]").is_none()
-        );
+    #[test]
+    fn first_argument_requires_the_exact_event_name() {
+        assert_eq!(first_event_argument(MESSAGE_WITH_OFFSET, "message").unwrap()["text"], 1);
+        assert!(first_event_argument(MESSAGE_WITH_OFFSET, "mess").is_none());
+        assert!(first_event_argument(r#"["ready"]"#, "ready").is_none());
+    }
+
+    #[test]
+    fn offset_is_a_string_after_the_payload() {
+        assert_eq!(event_recovery_offset(MESSAGE_WITH_OFFSET).as_deref(), Some("m1.abcd.00000000007"));
+        assert!(event_recovery_offset(r#"["typing",{},null]"#).is_none());
+        assert!(event_recovery_offset(r#"["x","y"]"#).is_none());
     }
 }

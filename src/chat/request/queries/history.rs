@@ -31,7 +31,10 @@ const UNCHECKED_PAGE_SIZE_MAX: usize = 128;
 /// The part of the history that a client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HistoryRange {
-    Between { after: Option<Position>, before: Option<Position> },
+    Between {
+        after: Option<Position>,
+        before: Option<Position>,
+    },
     One(Position),
     Around(Position),
     Since(Position),
@@ -60,7 +63,7 @@ impl HistoryRange {
         let before = payload.message_id("before")?;
         // A client with an empty cache has no id, and sends `null`.
         let since =
-            if payload.has_field("since") { Some(payload.message_id("since")?.unwrap_or_default()) } else { None };
+            if payload.has_field("since") { Some(payload.message_id("since")?.unwrap_or(Position(0))) } else { None };
         let id = payload.message_id("id")?;
         let around = payload.message_id("around")?;
         let has_bounds = after.is_some() || before.is_some();
@@ -184,7 +187,7 @@ enum Conversation {
 struct UnencodedPage {
     room: Room,
     messages: Vec<(Reactions, RoomEntry)>,
-    page: HistoryPage,
+    without_messages: HistoryPage,
 }
 
 impl UnencodedPage {
@@ -199,19 +202,19 @@ impl UnencodedPage {
         }
     }
 
-    /// Encodes the messages, yielding periodically to other tasks.
-    async fn encode(mut self) -> HistoryPage {
+    async fn encode(self) -> HistoryPage {
+        let mut page = self.without_messages;
         let mut bytes_since_yield = 0;
         for (reactions, entry) in self.messages {
             let message = server_events::message_json_with_reactions(&self.room, &entry, &reactions);
             bytes_since_yield += message.get().len() as u64;
-            self.page.messages.push(message);
+            page.messages.push(message);
             if bytes_since_yield >= YIELD_INTERVAL_BYTES {
                 bytes_since_yield = 0;
                 yield_now().await;
             }
         }
-        self.page
+        page
     }
 }
 
@@ -243,13 +246,13 @@ impl PageReader<'_> {
         let older_limit = (self.limit / 2).max(self.limit - newer.len());
         let older_count = older.len().min(older_limit);
         let newer_limit = self.limit - older_count;
-        let skipped = older.len() - older_count;
+        let oldest_skipped = older.len() - older_count;
         let page = HistoryPage {
-            more: has_more_older || skipped > 0,
+            more: has_more_older || oldest_skipped > 0,
             newer: Some(has_more_newer || newer.len() > newer_limit),
             ..HistoryPage::default()
         };
-        let entries = older.into_iter().skip(skipped).chain(newer.into_iter().take(newer_limit));
+        let entries = older.into_iter().skip(oldest_skipped).chain(newer.into_iter().take(newer_limit));
         self.finish(entries, page)
     }
 
@@ -286,6 +289,7 @@ impl PageReader<'_> {
     fn finish(&self, entries: impl IntoIterator<Item = RoomEntry>, mut page: HistoryPage) -> UnencodedPage {
         page.position = Some(self.state.position().to_string());
         let with_reactions = |entry| (self.state.reactions(self.ns, self.room, &entry, Some(self.user)), entry);
-        UnencodedPage { room: self.room.clone(), messages: entries.into_iter().map(with_reactions).collect(), page }
+        let messages = entries.into_iter().map(with_reactions).collect();
+        UnencodedPage { room: self.room.clone(), messages, without_messages: page }
     }
 }

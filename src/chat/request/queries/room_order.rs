@@ -34,25 +34,25 @@ impl Activity {
 pub struct RoomCursor {
     /// Bounds all rooms. If it suffices, the cursor is written as a plain position, which every version can parse.
     position: Position,
-    message: (Stamp, Position),
-    join: Position,
+    message_bound: (Stamp, Position),
+    join_bound: Position,
 }
 
 impl RoomCursor {
     pub const START: Self = Self::before(Position(u64::MAX));
 
     const fn before(position: Position) -> Self {
-        Self { position, message: (Stamp::MAX, position), join: position }
+        Self { position, message_bound: (Stamp::MAX, position), join_bound: position }
     }
 
-    fn is_position(self) -> bool {
+    fn is_plain_position(self) -> bool {
         self == Self::before(self.position)
     }
 
     fn includes(self, activity: Activity) -> bool {
         let is_below_own_bound = match activity {
-            Activity::Message { at, position } => (at, position) < self.message,
-            Activity::Join { position, .. } => position < self.join,
+            Activity::Message { at, position } => (at, position) < self.message_bound,
+            Activity::Join { position, .. } => position < self.join_bound,
         };
         activity.position() < self.position && is_below_own_bound
     }
@@ -61,7 +61,7 @@ impl RoomCursor {
     fn advance<T>(self, page: &[(Activity, T)], remaining: &[(Activity, T)]) -> Option<Self> {
         let highest_remaining = remaining.iter().map(|(activity, _)| activity.position()).max()?;
         let lowest_listed = page.iter().map(|(activity, _)| activity.position()).min()?;
-        if self.is_position() && highest_remaining < lowest_listed {
+        if self.is_plain_position() && highest_remaining < lowest_listed {
             return Some(Self::before(lowest_listed));
         }
 
@@ -69,8 +69,8 @@ impl RoomCursor {
         let mut next = Self { position: Position(highest_remaining.0 + 1), ..self };
         for (activity, _) in page {
             match *activity {
-                Activity::Message { at, position } => next.message = (at, position),
-                Activity::Join { position, .. } => next.join = position,
+                Activity::Message { at, position } => next.message_bound = (at, position),
+                Activity::Join { position, .. } => next.join_bound = position,
             }
         }
         Some(next)
@@ -79,8 +79,8 @@ impl RoomCursor {
 
 impl fmt::Display for RoomCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { position, message: (at, message), join } = self;
-        if self.is_position() { position.fmt(f) } else { write!(f, "{position}.{at:x}.{:x}.{:x}", message.0, join.0) }
+        let Self { position, message_bound: (at, Position(message)), join_bound: Position(join) } = self;
+        if self.is_plain_position() { position.fmt(f) } else { write!(f, "{position}.{at:x}.{message:x}.{join:x}") }
     }
 }
 
@@ -93,8 +93,8 @@ impl FromStr for RoomCursor {
             [position] => position.parse().map(Self::before),
             [position, at, message, join] => Ok(Self {
                 position: position.parse()?,
-                message: (number(at)?, Position(number(message)?)),
-                join: Position(number(join)?),
+                message_bound: (number(at)?, Position(number(message)?)),
+                join_bound: Position(number(join)?),
             }),
             _ => Err(()),
         }

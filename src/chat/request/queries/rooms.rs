@@ -89,8 +89,8 @@ struct ConversationPartner {
 
 impl Query<'_> {
     pub(super) async fn rooms(&mut self) -> QueryResult {
-        let names = self.payload.room_names()?;
-        let is_requested = |room: &Room| names.as_ref().is_none_or(|names| names.contains(room));
+        let requested = self.payload.room_names()?;
+        let is_requested = |room: &Room| requested.as_ref().is_none_or(|requested| requested.contains(room));
         if self.payload.is_field_true("details") {
             return self.room_details(is_requested).await;
         }
