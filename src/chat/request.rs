@@ -73,7 +73,7 @@ pub(super) struct EventWorker {
 
 impl EventWorker {
     /// Processes one event. Its command may still be in flight when this returns. If a middleware changed the event,
-    /// `original` is the JSON that the client sent.
+    /// `original` is the JSON that the client sent, by which a retry of a message is recognised.
     pub async fn process_event(&mut self, event: ClientEvent, original: Option<&str>) {
         self.budget.throttle().await;
         self.event_began = Instant::now();
@@ -185,6 +185,7 @@ impl EventWorker {
         }
     }
 
+    /// Acks an event in order with earlier ones. A refusal is reported even if the client requested no ack.
     pub(super) async fn send_ack(&self, event: &str, ack: AckHandle, result: Result<Box<RawValue>, ChatRefusal>) {
         if result.is_err() || ack.is_requested() {
             let slot = self.seat.begin_command().await;

@@ -46,7 +46,6 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(3600);
 const LIVENESS_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for requesting an upgrade in place. It exceeds the timeout of a node that proxies the request.
 const UPGRADE_REQUEST_TIMEOUT: Duration = UPGRADE_START_TIMEOUT.saturating_add(Duration::from_secs(1));
-/// How long an idempotent request is retried.
 const IDEMPOTENT_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const IDEMPOTENT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -60,7 +59,6 @@ const NEEDS_RESTART_ERROR_CODE: &str = "needs_restart";
 #[derive(Clone)]
 pub struct AdminClient {
     addresses: Vec<Endpoint>,
-    /// Value of the `Authorization` header.
     authorization: Option<HeaderValue>,
 }
 
@@ -89,7 +87,6 @@ impl AdminClient {
         Self::for_addresses(vec![address])
     }
 
-    /// Returns a client for nodes that require no token.
     pub fn for_addresses(addresses: Vec<String>) -> Self {
         Self::new(&addresses, None)
     }
@@ -157,7 +154,6 @@ impl AdminClient {
         self.given_addresses().position(|address| address == responder.address).unwrap_or_default()
     }
 
-    /// Reads JSON from the first node that serves the request.
     pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
         Self::read_json_response(path, self.request(Method::GET, path).await?)
     }
@@ -340,7 +336,7 @@ impl AdminClient {
     }
 
     /// Passes one node's events to `on_event` until the stream ends, and returns that node's index. Nodes are tried in
-    /// order, starting at index `first`. Each request resumes after `last_id`, which tracks the last event received.
+    /// order from index `first`, and indexes wrap around.
     pub async fn stream_events(
         &self,
         first: usize,
@@ -434,6 +430,7 @@ impl AdminClient {
                 // Another node may have a quorum, or more capacity.
                 Ok((status, body)) => failures
                     .push(format!("{address} responds to GET {path} with {}", describe_http_error(status, &body))),
+                // Another node would repeat the chunks that the caller already has.
                 Err(why) if has_received_data => return Err(CliError::Failed(why)),
                 Err(why) => failures.push(why),
             }
@@ -529,6 +526,7 @@ mod tests {
     #[tokio::test]
     async fn events_continue_after_the_last_one_when_a_node_dies_or_hangs() {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // `hanging` never responds, so the request to it times out.
         let [dying, hanging, healthy] = [bind().await, bind().await, bind().await];
         let addresses = [&dying, &hanging, &healthy].map(|node| node.local_addr().unwrap().to_string()).to_vec();
         let admin = AdminClient::for_addresses(addresses);

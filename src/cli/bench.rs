@@ -28,7 +28,6 @@ use server_usage::MeasuredServerPids;
 use super::{CliError, print_progress, print_stdout};
 use crate::{config::value::url_path, packet::SOCKET_IO_PATH};
 
-/// Maximum number of concurrent connection attempts during setup.
 const CONCURRENT_CONNECTS_MAX: usize = 64;
 const BENCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -11,7 +11,6 @@ use crate::{
     json::RawJsonObject,
 };
 
-/// A message to be posted.
 pub struct ExternalMessage<'a> {
     pub ns: Namespace,
     pub room: Room,

@@ -39,8 +39,8 @@ impl EventWorker {
             return Ok(());
         }
 
-        // A read-only token may only repeat an existing join. The log does not know that, so wait for any `leave` in
-        // flight.
+        // A read-only token may only repeat an existing join, and the state machine does not enforce that. Wait for
+        // earlier commands, so that the check below sees the result of a `leave` that is still in flight.
         if is_read_only && action == Action::Join {
             drop(self.seat.wait_until_commands_acked().await);
         }
@@ -87,7 +87,8 @@ impl EventWorker {
         Ok(room)
     }
 
-    /// Runs `check`. Before refusing, waits for the client's earlier commands, because one of them may be a `join`.
+    /// Runs `check` on the seat's current facts. If that fails, waits for the client's earlier commands, because one of
+    /// them may be a `join`, and runs it again on facts from the state.
     async fn check_facts(
         &self,
         room: &Room,

@@ -33,7 +33,6 @@ pub struct AckWriter {
     pub witness: WriteWitness,
 }
 
-/// Counts the `moim:error` events of the current window.
 struct ErrorEventCounter {
     since: Instant,
     count: u32,
@@ -54,13 +53,11 @@ impl AckWriter {
         self.seat.ack_command(slot, ack, body);
     }
 
-    /// Refuses an event that was not queued, because the queue is full or the client sends too fast. Such an event has
-    /// no ack slot, so its ack does not wait for earlier ones.
     pub fn reject_rate_limited(&self, event: &str, ack: AckHandle) {
         self.reject(event, ack, &RATE_LIMITED_REFUSAL);
     }
 
-    /// Like [`AckWriter::reject_rate_limited`], but for any reason.
+    /// Refuses an event that has no ack slot, so its ack does not wait for earlier ones.
     pub fn reject(&self, event: &str, ack: AckHandle, refused: &ChatRefusal) {
         let body = self.report_refusal(event, &ack, refused);
         // An error means that the seat is gone, so nobody is waiting for the ack.

@@ -45,7 +45,6 @@ impl AppHandlerEvent {
         }
     }
 
-    /// Converts this into the form that the chat processes.
     pub fn into_client_event(self) -> ClientEvent {
         ClientEvent::new(&self.socket, self.data, self.id)
     }
@@ -77,7 +76,6 @@ fn unmark_event_name(data: Value) -> Value {
 
 /// A socket's disconnect, queued for the application's disconnect handlers.
 pub struct SocketEnd {
-    /// The application's handlers on this socket.
     pub own: Arc<SocketHandlers>,
     pub socket: Arc<Socket<PeerAdapter>>,
     pub reason: DisconnectReason,
@@ -128,8 +126,8 @@ fn start_app_event_handlers(
 }
 
 impl EventWorker {
-    /// Dispatches an event to the application's handlers, or to the chat if there are none. Returns `Break` if the
-    /// client's token expired while the event waited for its handler.
+    /// Runs the application's middleware on an event, and then its handlers, or the chat if there are none. Returns
+    /// `Break` if the client's token expired while the event waited for a handler to be registered.
     pub(crate) async fn dispatch_app_event(&mut self, mut app_event: AppHandlerEvent) -> ControlFlow<()> {
         let (Some(app), Some(transport)) = (self.app.clone(), self.seat.transport()) else {
             return ControlFlow::Continue(());
@@ -162,6 +160,7 @@ impl EventWorker {
             return ControlFlow::Continue(());
         }
 
+        // Only chat events are rate-limited, so this could not be checked when the event was queued.
         let is_within_rate_limit = transport.admit_event();
         if is_within_rate_limit {
             let original_json = original_data.as_ref().and_then(Value::as_str).map(|json| &**json);

@@ -4,7 +4,8 @@
 //! - The socket's worker waits for the response, so the client's events stay in order and no other client is delayed.
 //! - The backend checks the command rather than the payload, so it sees canonical names and exactly what would be
 //!   stored.
-//! - A retry of a stored message receives the first ack, whatever the backend would say now.
+//! - A retry of a stored message receives the first ack, whatever the backend would say now. A retry is recognised by
+//!   its `mid` and the *original hashes*: those of the message before a middleware or the backend changed it.
 
 use std::net::IpAddr;
 
@@ -105,7 +106,6 @@ impl HookJob {
     }
 }
 
-/// The state of one socket's requests to the backend.
 pub(super) struct HookState {
     pub address: IpAddr,
     consecutive_timeouts: u8,
@@ -132,8 +132,8 @@ impl HookState {
 }
 
 impl EventWorker {
-    /// Proposes a command that a middleware has changed, or that the backend must check first. `sent_hashes` identify
-    /// the message as the client sent it, and are given if a middleware has changed it.
+    /// Proposes a command that a middleware has changed, or that the backend must check first. `original_hashes` is
+    /// `None` if no middleware has changed the message, so that they can be computed from `command`.
     pub(super) async fn check_and_propose(
         &mut self,
         command: Command,
@@ -150,8 +150,8 @@ impl EventWorker {
             Ok(checked) => {
                 let command = self.attach_original_hashes(checked, original_hashes);
                 self.propose(command, echoed, name.to_owned(), ack).await;
-                // A graceful shutdown waits only for the commands of connected clients, so hold this event's job until
-                // the commit.
+                // A graceful shutdown waits only for the commands of connected clients. If this client is gone, wait
+                // for the commit here, because the shutdown also waits for the `HookJob` that our caller holds.
                 if self.seat.has_ended() || self.seat.is_transport_closed() {
                     drop(self.seat.wait_until_commands_acked().await);
                 }
@@ -185,7 +185,7 @@ impl EventWorker {
     async fn check_with_backend(&mut self, name: &str, command: &Command) -> Result<Command, HookRefusal> {
         let chat = self.chat.clone();
         let Some(hooks) = chat.hooks.as_ref().filter(|hooks| hooks.checks(name)) else { return Ok(command.clone()) };
-        // The state machine checks this too. Checking early spares the backend events from clients outside the room.
+        // The state machine checks access too. Checking early spares the backend events from clients outside the room.
         match command {
             Command::Publish { room, .. } | Command::PublishObject { room, .. } => {
                 _ = self.require_access(room.clone(), Action::Send).await?

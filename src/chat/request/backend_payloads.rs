@@ -117,6 +117,7 @@ pub(super) fn apply_changes(command: Command, changes: Changes, bytes_max: usize
     if changes == Changes::default() {
         return Ok(command);
     }
+    // `Publish` cannot hold custom fields.
     let mut command = match command {
         Command::Publish { by, room, text, mid } if changes.fields.is_some() => {
             Command::PublishObject { by, room, text, fields: String::new(), mid }

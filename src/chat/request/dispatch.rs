@@ -25,7 +25,6 @@ use crate::{
 /// The bytes charged for each receiver of a volatile event, in addition to its body.
 const RECEIVER_OVERHEAD_BYTES: usize = 512;
 
-/// What happens next with an accepted event.
 enum AcceptedEventAction {
     /// Propose the command, and write the ack when it is played.
     Propose(Command, AckEchoedFields),
@@ -36,7 +35,7 @@ enum AcceptedEventAction {
 }
 
 impl EventWorker {
-    /// Processes an event that has passed its kind's checks. If a middleware has changed a message, `sent_hashes`
+    /// Processes an event that has passed its kind's checks. If a middleware has changed a message, `original_hashes`
     /// identify it as the client sent it.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub(super) async fn dispatch_by_kind(

@@ -1,4 +1,4 @@
-//! Queues a client's events between its socket and the task that processes them.
+//! Queues a client's events and its disconnect between its socket and the task that processes them.
 //!
 //! Invariants:
 //! - Events are processed in arrival order. socketioxide runs each async handler in a separate task, where events could
@@ -39,7 +39,6 @@ use crate::{
 /// Maximum number of queued events per socket. Further events are refused.
 const EVENT_QUEUE_EVENTS_MAX: usize = 16_384;
 
-/// An event as the client sent it.
 pub struct ClientEvent {
     /// `["name", args…]`.
     pub json: String,
@@ -73,7 +72,7 @@ pub fn event_name_and_payload(json: &str) -> (String, Option<&str>) {
     (name.unwrap_or_default(), args.get(1).map(|payload| payload.get()))
 }
 
-/// A job in the queue. Its data is boxed, because even an idle socket's queue holds memory for one job.
+/// The data is boxed, because even an idle socket's queue holds memory for one item.
 enum EventQueueItem {
     Event(Box<QueuedEvent<ClientEvent>>),
     /// An event that may have an application handler.
@@ -86,6 +85,7 @@ enum EventQueueItem {
 
 struct QueuedEvent<E> {
     event: E,
+    /// Makes a graceful shutdown wait until the event has been processed.
     hook_job: Option<HookJob>,
 }
 
@@ -135,7 +135,7 @@ pub fn register_socket_handlers(
     });
 }
 
-/// Processes queued events until the socket is gone, which drops the queue's sender. Each job's future is boxed,
+/// Processes queued events until the socket is gone, which drops the queue's sender. Each item's future is boxed,
 /// because otherwise every idle socket's task would reserve memory for it.
 async fn run_event_worker(
     mut worker: EventWorker,
@@ -191,14 +191,12 @@ async fn run_event_worker(
     }
 }
 
-/// The handler of a socket's events.
 struct EventQueue {
     chat: Chat,
     transport: Transport,
     seat: Arc<Seat>,
     queue: mpsc::UnboundedSender<EventQueueItem>,
     acks: Arc<AckWriter>,
-    /// The application's handlers, if the socket may have any.
     app: Option<Arc<SocketHandlers>>,
 }
 
@@ -258,7 +256,8 @@ impl EventQueue {
         self.push(EventQueueItem::AppEvent(Box::new(QueuedEvent { event, hook_job })));
     }
 
-    /// Refuses an event if the connection is being kept open for earlier ones. Otherwise the close tells the client.
+    /// Drops an event that arrived while the connection is closing. If earlier events are keeping the connection open,
+    /// the client gets a refusal. Otherwise it learns from the close itself.
     fn reject_late_event(&self, event: ClientEvent) {
         if !self.transport.app_work().hooks.is_idle() {
             let (name, _) = event_name_and_payload(&event.json);

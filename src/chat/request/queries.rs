@@ -19,7 +19,6 @@ use crate::{
     socketio::AckHandle,
 };
 
-/// The body of a query's ack.
 type QueryResult = Result<Box<RawValue>, ChatRefusal>;
 
 #[derive(Clone, Copy)]
@@ -86,7 +85,6 @@ impl EventWorker {
 }
 
 impl Query<'_> {
-    /// Waits until the events up to the first read have been written. Later ones are held until the query is dropped.
     async fn reach_barrier(&mut self) {
         if let BarrierStage::Placed(barrier) = &mut self.barrier {
             self.barrier = match barrier.await {

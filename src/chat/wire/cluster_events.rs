@@ -33,6 +33,7 @@ impl ClusterEventEncoder {
         self.kind_json(event, &event.kind, BackendMetadata { direct: event.direct.as_deref(), by: None })
     }
 
+    /// Arms that encode a message or its change return complete JSON. The others get `at` and `moim` added at the end.
     fn kind_json(&self, event: &ClusterEvent, kind: &Kind, metadata: BackendMetadata) -> String {
         let ClusterEvent { position, at, .. } = event;
         let node_name = |node: &NodeId| self.node_names.get(node).cloned().unwrap_or_else(|| node.to_string());

@@ -1,4 +1,4 @@
-//! Parses and validates the payloads of client events. A *member* is a key of the payload's JSON object.
+//! Parses and validates the payloads of client events. *Member* and *field* both mean an entry of a JSON object.
 
 use std::fmt::Display;
 
@@ -13,7 +13,6 @@ use crate::{
     protocol::EventKind,
 };
 
-/// The number of entries or users in a page if the client sets no limit.
 const PAGE_SIZE_DEFAULT: usize = 100;
 pub const PAGE_SIZE_MAX: usize = 1000;
 /// The most users or rooms that one request may name.
@@ -32,7 +31,6 @@ pub struct EventPayload<'a> {
     /// `None` when there is no argument, or `null`.
     json: Option<&'a str>,
     object: Option<RawJsonObject<'a>>,
-    /// Resolves a room name to its canonical form.
     canonical_room: &'a (dyn Fn(Room) -> Room + Sync),
 }
 
@@ -168,7 +166,6 @@ impl<'a> EventPayload<'a> {
         id.map(Some).map_err(|()| self.bad_request(format_args!("{name} is no message's id, such as \"000000000mk\"")))
     }
 
-    /// Reads the member `name` as a pagination cursor.
     pub(crate) fn cursor<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, ChatRefusal> {
         let Some(json) = self.non_null_field(name) else { return Ok(None) };
         let cursor = self.parse_text(name, json)?.parse();
@@ -185,7 +182,6 @@ impl<'a> EventPayload<'a> {
         self.page_size_or(PAGE_SIZE_DEFAULT)
     }
 
-    /// Like [`Self::page_size`], with a different default.
     pub fn page_size_or(&self, default: usize) -> Result<usize, ChatRefusal> {
         let Some(json) = self.non_null_field("limit") else { return Ok(default) };
         match json::name_from_json(json).ok().and_then(|digits| digits.parse().ok()) {
@@ -217,12 +213,10 @@ impl<'a> EventPayload<'a> {
         Ok((self.room()?, self.parse_message(MessageKind::Room, rules)?))
     }
 
-    /// Reads a direct message. `to` does not become one of its fields.
     pub fn direct_message(&self, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
         self.parse_message(MessageKind::Direct, rules)
     }
 
-    /// Reads the new text and fields of an edit. A `mid` belongs to the original message, and is ignored.
     pub fn edited_message(&self, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
         self.parse_message(MessageKind::Edit, rules)
     }
@@ -294,7 +288,6 @@ impl IncomingMessage {
     }
 }
 
-/// Validates a reaction's emoji.
 pub fn parse_emoji(text: &str) -> Result<String, String> {
     if (1..=EMOJI_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control) {
         Ok(text.to_owned())
@@ -303,7 +296,6 @@ pub fn parse_emoji(text: &str) -> Result<String, String> {
     }
 }
 
-/// Reads and validates a message's `mid`.
 pub fn parse_mid(object: &RawJsonObject) -> Result<Option<String>, String> {
     let Some(json) = object.get_non_null("mid") else { return Ok(None) };
     let mid = serde_json::from_str::<String>(json).ok();
@@ -311,7 +303,8 @@ pub fn parse_mid(object: &RawJsonObject) -> Result<Option<String>, String> {
     mid.map(Some).ok_or_else(|| format!("mid is not a string of 1 to {MID_CHARS_MAX} characters"))
 }
 
-/// Validates a message's custom members, which the server only forwards, and returns them as JSON without braces.
+/// Returns a message's custom members as JSON without braces. Reserved members are skipped, but any other name with the
+/// reserved prefix is an error.
 pub fn custom_message_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, String> {
     let custom: Vec<_> = members.filter(|(name, _)| !RESERVED_MESSAGE_FIELDS.contains(name)).collect();
     match custom.iter().find(|(name, _)| name.starts_with(RESERVED_FIELD_PREFIX)) {

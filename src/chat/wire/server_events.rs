@@ -139,7 +139,6 @@ impl EventEncoder {
         self.encode_logged(name, &body, entry.position)
     }
 
-    /// Encodes the event that announces a room's new data.
     pub fn encode_room_data(&self, room: &Room, position: Position, data: Option<&str>) -> EventEncodings {
         let data = data.and_then(readable_json);
         self.encode_logged("moim:room", &to_raw_json(&RoomDataEvent { room, data }), position)

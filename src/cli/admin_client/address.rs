@@ -4,7 +4,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::{cli::CliError, config::Config};
 
-/// The default value of the `admin` setting.
 pub fn default_admin_address() -> SocketAddr {
     Config::default().admin
 }

@@ -120,7 +120,6 @@ impl AdminConnectionArgs {
         Ok(())
     }
 
-    /// Returns the token given by a flag or environment variable, if any.
     fn explicit_token(&self) -> Result<Option<String>, CliError> {
         let file = self.admin_token_file.clone().or_else(|| env_var("MOIM_ADMIN_TOKEN_FILE").map(PathBuf::from));
         let Some(file) = file else { return Ok(env_var("MOIM_TOKEN")) };

@@ -19,7 +19,7 @@ pub struct ClusterPoller {
     candidates: Vec<String>,
     /// The node that responded last.
     responder: Endpoint,
-    /// The last node that returned complete reports (see [`is_complete`]). It is tried first.
+    /// The last node that returned complete reports (see [`is_complete`]). It is tried before `responder`.
     complete_responder: Option<Endpoint>,
     latest: ClusterStatus,
 }
@@ -53,7 +53,8 @@ impl ClusterPoller {
             .map(drop)
     }
 
-    /// Reads the status, preferring a node that has a leader.
+    /// Reads the status from the preferred node. If that node has no leader, switches to one that has. If it does not
+    /// respond, switches to any node that does.
     ///
     /// # Errors
     /// If no node of this cluster responds.

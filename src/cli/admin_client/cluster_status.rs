@@ -59,7 +59,6 @@ pub fn is_stopped_learner(node: &NodeStatus) -> bool {
     !node.is_voter() && node.ready.is_none()
 }
 
-/// Describes the effect of an upgrade in place on a node's clients.
 pub fn describe_upgrade_outcome(
     UpgradeClientImpact { kept, closed, changed, silence_ms, .. }: &UpgradeClientImpact,
 ) -> String {

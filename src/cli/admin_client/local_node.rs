@@ -130,7 +130,6 @@ impl LocalNode {
     }
 }
 
-/// True if a process accepts connections at this address.
 pub async fn is_listening(address: SocketAddr) -> bool {
     matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
 }

@@ -49,7 +49,6 @@ struct Machine {
     dev_addresses: Vec<String>,
 }
 
-/// The state of the installed settings file.
 enum InstalledSettings {
     Missing,
     Unusable { why: String, is_readable: bool },
@@ -194,7 +193,7 @@ mod tests {
     const CHANGE: Caller = Caller { changes_cluster: true, ..READ };
     const DEFAULT_ADDRESS: Result<Choice, String> = Ok(Choice::DefaultAddress { warning: None });
 
-    /// A machine that runs one `moim dev` and has never run a node.
+    /// A machine that runs one `moim dev` and has never run a node. The default admin address is `127.0.0.1:3100`.
     fn with_dev(settings: InstalledSettings) -> Machine {
         let dev_addresses = vec!["127.0.0.1:3101".to_owned()];
         Machine { settings, is_default_in_use: false, has_state_directory: false, dev_addresses }

@@ -80,7 +80,6 @@ pub fn parse_url(text: &str) -> Result<ServerUrl, String> {
     }
 }
 
-/// Server, namespace and user of a connection.
 #[derive(Clone)]
 pub struct BenchConnectTarget {
     pub url: ServerUrl,
@@ -123,7 +122,6 @@ pub struct BenchClient {
     last_ack_id: u64,
 }
 
-/// A packet from the server.
 pub enum ReceivedBenchPacket {
     /// `["name",…]`.
     Event(PacketJsonSlice),
@@ -191,6 +189,7 @@ impl BenchClient {
         Ok((client, timing))
     }
 
+    /// Sends CONNECT, waits for `ready`, and returns true if the session was recovered.
     async fn connect_namespace(&mut self, recovery: Option<ClientResumeState>) -> Result<bool, CliError> {
         let mut auth = json!({ "user": self.target.user });
         if let Some(token) = &self.target.token {

@@ -28,7 +28,6 @@ const PAGE_BYTES_MAX: usize = 8 << 20;
 /// [`PAGE_BYTES_MAX`].
 const UNCHECKED_PAGE_SIZE_MAX: usize = 128;
 
-/// The part of the history that a client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HistoryRange {
     Between {
@@ -37,6 +36,7 @@ enum HistoryRange {
     },
     One(Position),
     Around(Position),
+    /// Messages and changes, for updating a cache.
     Since(Position),
 }
 
@@ -47,6 +47,7 @@ impl HistoryRange {
         if limit <= UNCHECKED_PAGE_SIZE_MAX {
             return limit;
         }
+        // The limit must suit every scan that may contribute.
         let starts: &[PageStart] = match self {
             Self::One(_) => &[],
             Self::Between { after: Some(after), .. } => &[PageStart::After(after)],
@@ -101,6 +102,7 @@ struct HistoryPage {
     #[serde(skip_serializing_if = "Option::is_none")]
     expired: Option<String>,
     more: bool,
+    /// For `around`: like `more`, but on the newer side.
     #[serde(skip_serializing_if = "Option::is_none")]
     newer: Option<bool>,
     /// True if something after `after` or `since` is no longer stored. Omitted if false.
@@ -177,7 +179,6 @@ impl Query<'_> {
     }
 }
 
-/// The result of reading a direct conversation.
 enum Conversation {
     Found(UnencodedPage),
     Missing { position: Position },

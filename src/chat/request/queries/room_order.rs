@@ -32,7 +32,8 @@ impl Activity {
 /// Exclusive upper bounds on the rooms that have not been listed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoomCursor {
-    /// Bounds all rooms. If it suffices, the cursor is written as a plain position, which every version can parse.
+    /// Bounds the position of every room, which excludes a listed room that has since received a message. If this bound
+    /// suffices, the cursor is written as a plain position, which every version can parse.
     position: Position,
     message_bound: (Stamp, Position),
     join_bound: Position,
@@ -65,7 +66,7 @@ impl RoomCursor {
             return Some(Self::before(lowest_listed));
         }
 
-        // No single position separates the listed rooms from the rest, so bound each list separately.
+        // No single position separates the listed rooms from the rest, so bound each list by its last room in the page.
         let mut next = Self { position: Position(highest_remaining.0 + 1), ..self };
         for (activity, _) in page {
             match *activity {
@@ -115,6 +116,7 @@ pub fn page_of_rooms<T>(
 }
 
 fn newest_first<T>(mut rooms: Vec<(Activity, T)>) -> Vec<(Activity, T)> {
+    // The derived order puts all messages before all joins, each oldest first.
     rooms.sort_unstable_by_key(|(activity, _)| *activity);
     let first_join = rooms.partition_point(|(activity, _)| matches!(activity, Activity::Message { .. }));
     let mut joins = rooms.split_off(first_join);
@@ -122,6 +124,7 @@ fn newest_first<T>(mut rooms: Vec<(Activity, T)>) -> Vec<(Activity, T)> {
 
     let mut merged = Vec::with_capacity(with_messages.len() + joins.len());
     for (message, room) in with_messages.into_iter().rev() {
+        // A join without a stored time is compared by position alone, because `None` is less than any time.
         let is_newer = |join: Activity| join.position() > message.position() || join.time() > message.time();
         while let Some(newer) = joins.pop_if(|(join, _)| is_newer(*join)) {
             merged.push(newer);

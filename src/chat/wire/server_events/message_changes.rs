@@ -62,7 +62,6 @@ impl Serialize for EmojiCounts<'_> {
     }
 }
 
-/// The ack of `react`.
 #[derive(Serialize)]
 pub struct ReactionAck<'a> {
     pub id: String,
