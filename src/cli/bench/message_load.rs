@@ -101,7 +101,7 @@ impl MessageLoad {
             tasks.spawn(run.clone().send_and_receive(number, client, stopped));
         }
 
-        run.report_progress().await;
+        run.report_progress_until_end().await;
         let received_in_time = run.received.load(Ordering::Relaxed) as f64;
         let cpu = servers.cpu_seconds() - cpu_before;
         let deliveries_per_second = received_in_time / run.start.elapsed().as_secs_f64();
@@ -139,9 +139,11 @@ impl MessageLoad {
     fn schedule(self, number: usize) -> impl Iterator<Item = Duration> {
         let room = number / self.members;
         let member = number % self.members;
+        let is_sender = member < self.senders;
         let first = (member * self.rooms + room) as u64;
-        let end = if member < self.senders { self.message_count() } else { 0 };
-        let messages = (first..end).step_by(self.senders * self.rooms);
+        let end = if is_sender { self.message_count() } else { 0 };
+        let total_senders = self.senders * self.rooms;
+        let messages = (first..end).step_by(total_senders);
         messages.map(move |message| Duration::from_secs_f64(message as f64 / self.rate as f64))
     }
 
@@ -174,7 +176,7 @@ impl LoadRun {
         let mut next = pin!(self.wait_until_due(schedule.next()));
         loop {
             tokio::select! {
-                packet = client.next_packet() => self.record_delivery(&packet?, &mut latency),
+                packet = client.next_packet() => self.record_packet(&packet?, &mut latency),
                 due = &mut next => {
                     client.emit("message", &self.load.timestamped_message(&room, due)).await?;
                     self.sent.fetch_add(1, Ordering::Relaxed);
@@ -192,7 +194,7 @@ impl LoadRun {
         due
     }
 
-    fn record_delivery(&self, packet: &ReceivedBenchPacket, latency: &mut LatencyRecorder) {
+    fn record_packet(&self, packet: &ReceivedBenchPacket, latency: &mut LatencyRecorder) {
         match packet {
             ReceivedBenchPacket::Ack { body, .. } if is_ok_ack(body) => _ = self.acked.fetch_add(1, Ordering::Relaxed),
             ReceivedBenchPacket::Ack { body, .. } => _ = self.refusal.get_or_init(|| body.to_string()),
@@ -204,8 +206,7 @@ impl LoadRun {
         }
     }
 
-    /// Prints progress until the run ends.
-    async fn report_progress(&self) {
+    async fn report_progress_until_end(&self) {
         let mut previous_total = 0;
         while Instant::now() < self.end() {
             sleep(BENCH_PROGRESS_INTERVAL.min(self.end() - Instant::now())).await;

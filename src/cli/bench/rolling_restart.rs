@@ -58,6 +58,12 @@ pub struct RollingRestartBench {
     rate: u64,
 }
 
+/// Who restarts the nodes in a round.
+enum Restarter {
+    Bench(RestartMethods),
+    Operator,
+}
+
 impl RollingRestartBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
         // A running deploy also receives the signal, and must first put its node back into service.
@@ -71,18 +77,23 @@ impl RollingRestartBench {
     }
 
     async fn measure_rounds(&self, deploying: &Mutex<()>) -> Result<BenchFigures, CliError> {
-        let by_command = self.restart.clone().map(|command| RestartMethods { in_place: false, command: Some(command) });
-        let in_place = self.in_place.then_some(RestartMethods { in_place: true, command: None });
-        let (first, second) = if by_command.is_some() { (by_command, in_place) } else { (in_place, None) };
+        let in_place = || Restarter::Bench(RestartMethods { in_place: true, command: None });
+        let first = match &self.restart {
+            Some(command) => Restarter::Bench(RestartMethods { in_place: false, command: Some(command.clone()) }),
+            None if self.in_place => in_place(),
+            None => Restarter::Operator,
+        };
         let mut report = self.measure_restart_round(first, deploying).await?;
-        if second.is_some() {
-            report.append_with_prefix("in_place_", self.measure_restart_round(second, deploying).await?);
+
+        let compares_methods = self.restart.is_some() && self.in_place;
+        if compares_methods {
+            report.append_with_prefix("in_place_", self.measure_restart_round(in_place(), deploying).await?);
         }
         Ok(report)
     }
 
-    /// Opens the admin client. `--url` and `--admin` have separate defaults, so this checks that they match.
-    async fn open_cluster_of_clients(&self) -> Result<AdminClient, CliError> {
+    /// `--url` and `--admin` have separate defaults, so this checks that they point at the same cluster.
+    async fn open_admin_client(&self) -> Result<AdminClient, CliError> {
         let admin = self.admin.clone().open_client_for_change().await?;
         let path = format!("/v1/users/{}", self.common.connect_target(0).user);
         match admin.get_json_if_found::<IgnoredAny>(&path).await? {
@@ -96,7 +107,7 @@ impl RollingRestartBench {
     /// Runs fresh clients while every node is restarted, by `methods` or else by the operator.
     async fn measure_restart_round(
         &self,
-        methods: Option<RestartMethods>,
+        restarter: Restarter,
         deploying: &Mutex<()>,
     ) -> Result<BenchFigures, CliError> {
         let run = Arc::new(RestartBenchState::new());
@@ -104,12 +115,12 @@ impl RollingRestartBench {
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
 
         let started = Instant::now();
-        match methods {
-            Some(methods) => {
+        match restarter {
+            Restarter::Bench(methods) => {
                 let _deploying = deploying.lock().await;
-                restart_all_nodes(self.open_cluster_of_clients().await?, methods, print_progress).await?;
+                restart_all_nodes(self.open_admin_client().await?, methods, print_progress).await?;
             }
-            None => self.wait_for_manual_restart(&run.gaps).await?,
+            Restarter::Operator => self.wait_for_manual_restart(&run.gaps).await?,
         }
         let took = started.elapsed();
 
@@ -124,21 +135,21 @@ impl RollingRestartBench {
     /// until all have joined, because every message must reach every member.
     async fn start_clients(&self, run: &Arc<RestartBenchState>) -> Result<JoinSet<ReconnectingClient>, CliError> {
         let join = async |number| {
-            let member = self.new_client(run.clone(), number);
-            let (mut client, _) = BenchClient::connect(self.common.connect_target(number), None).await?;
-            client.emit_and_await_ok("join", &member.room_name_json()).await?;
-            Ok::<_, CliError>((member, client))
+            let member = self.new_member(run.clone(), number);
+            let (mut connection, _) = BenchClient::connect(self.common.connect_target(number), None).await?;
+            connection.emit_and_await_ok("join", &member.room_name_json()).await?;
+            Ok::<_, CliError>((member, connection))
         };
         let mut joined = stream::iter(0..self.sockets).map(join).buffer_unordered(CONCURRENT_CONNECTS_MAX);
         let mut members = JoinSet::new();
-        while let Some((member, client)) = joined.try_next().await? {
-            members.spawn(member.run(client));
+        while let Some((member, connection)) = joined.try_next().await? {
+            members.spawn(member.run(connection));
         }
         run.sending_began.set(Instant::now()).map_err(CliError::failed)?;
         Ok(members)
     }
 
-    fn new_client(&self, run: Arc<RestartBenchState>, number: usize) -> ReconnectingClient {
+    fn new_member(&self, run: Arc<RestartBenchState>, number: usize) -> ReconnectingClient {
         let targets = (0..self.common.url.len()).map(|shift| {
             let url = self.common.url[(number + shift) % self.common.url.len()].clone();
             BenchConnectTarget { url, ..self.common.connect_target(number) }
@@ -240,13 +251,14 @@ mod tests {
         run.emitted.store(4, Ordering::Relaxed);
         run.acked.lock().extend([(0, vec![1, 2]), (1, vec![3])]);
         run.new_sessions.store(1, Ordering::Relaxed);
-        (0..4).for_each(|_| run.gaps.record(TRAFFIC_TIME_AROUND_RESTART));
+        (0..4).for_each(|_| run.gaps.record(Duration::from_secs(2)));
         let a_minute_ago = Instant::now() - Duration::from_secs(60);
-        let members =
-            [(0, vec![1, 2, 2]), (1, vec![1]), (BENCH_MEMBERS_PER_ROOM, vec![3, 4])].map(|(number, received)| {
-                let member = bench.new_client(run.clone(), number);
-                ReconnectingClient { received, disconnected_at: (number == 1).then_some(a_minute_ago), ..member }
-            });
+
+        let member = |number, received| ReconnectingClient { received, ..bench.new_member(run.clone(), number) };
+        let got_a_duplicate = member(0, vec![1, 2, 2]);
+        let away_and_missed_one = ReconnectingClient { disconnected_at: Some(a_minute_ago), ..member(1, vec![1]) };
+        let in_other_room = member(BENCH_MEMBERS_PER_ROOM, vec![3, 4]);
+        let members = [got_a_duplicate, away_and_missed_one, in_other_room];
 
         let report: serde_json::Value =
             serde_json::from_str(&bench.collect_figures(&run, &members, Duration::ZERO).to_json()).unwrap();

@@ -170,16 +170,13 @@ fn render_node_table(nodes: &NodeList) -> String {
 
 /// Summarizes how many voters there are and how many may fail now. A voter that is down or draining counts as failed.
 fn voter_summary(nodes: &NodeList) -> String {
-    let is_missing = |node: &&ListedNode| node.role == VOTER_ROLE && (node.up == Some(false) || node.draining);
-    let missing: Vec<&str> = nodes.nodes.iter().filter(is_missing).map(|node| node.name.as_str()).collect();
-    let (reason, whom) = if missing.is_empty() {
-        (String::new(), "them")
-    } else {
-        (format!("without {}, ", missing.join(" and ")), "the others")
-    };
-    let may_fail = match nodes.voters.saturating_sub(majority(nodes.voters) + missing.len()) {
-        0 => format!("{reason}none of {whom} may fail"),
-        count => format!("{reason}can tolerate losing {count} of {whom}"),
+    let has_failed = |node: &&ListedNode| node.role == VOTER_ROLE && (node.up == Some(false) || node.draining);
+    let failed: Vec<&str> = nodes.nodes.iter().filter(has_failed).map(|node| node.name.as_str()).collect();
+    let without = if failed.is_empty() { String::new() } else { format!("without {}, ", failed.join(" and ")) };
+    let whom = if failed.is_empty() { "them" } else { "the others" };
+    let may_fail = match nodes.voters.saturating_sub(majority(nodes.voters) + failed.len()) {
+        0 => format!("{without}none of {whom} may fail"),
+        count => format!("{without}can tolerate losing {count} of {whom}"),
     };
     let voters = if nodes.voters == 1 { "1 voter".to_owned() } else { format!("{} voters", nodes.voters) };
     match nodes.expected.filter(|expected| *expected != nodes.voters as u64) {
@@ -224,13 +221,24 @@ async fn add_node(admin: &AdminClient, name: &str, must_vote: bool, wait: Durati
         wait.as_secs()
     ));
 
+    wait_for_added_node(admin, name, &known_ids, must_vote, wait).await
+}
+
+/// Polls until the node has joined. With `must_vote`, also requests its promotion until it is a voter.
+async fn wait_for_added_node(
+    admin: &AdminClient,
+    name: &str,
+    known_ids: &[String],
+    must_vote: bool,
+    wait: Duration,
+) -> Result<(), CliError> {
     let deadline = Instant::now() + wait;
     let mut has_joined = false;
     let mut reported_at = Instant::now();
     let mut why = format!("{name} has not joined; its log says what it is waiting for");
     loop {
         let nodes = fetch_node_list(admin).await?;
-        if let Some(node) = find_added_node(&nodes, name, &known_ids) {
+        if let Some(node) = find_added_node(&nodes, name, known_ids) {
             if !has_joined {
                 print_wrapped(&format!("{name} has joined (id {}).\n", node.id));
             }
@@ -265,21 +273,24 @@ async fn add_node(admin: &AdminClient, name: &str, must_vote: bool, wait: Durati
 async fn promote_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     let before = fetch_node_list(admin).await?;
     let changed = request_promotion(admin, json!({ "name": name })).await?;
-    print_wrapped(&format!("{} votes: {}.\n", changed.name, voter_summary(&mark_node_as_voter(before, &changed.id))));
+    let after = mark_node_as_voter(before, &changed.id);
+    print_wrapped(&format!("{} votes: {}.\n", changed.name, voter_summary(&after)));
     Ok(())
 }
 
 async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), CliError> {
     let before = fetch_node_list(admin).await?;
     let request = request_promotion(admin, json!({ "name": by, "replace": old }));
-    let changed = retire_node(admin, find_replaced_voter(&before, old, by), request).await?;
-    let is_old = |node: &&ListedNode| node.id != changed.id && is_called(node, old);
+    let promoted = retire_node(admin, find_replaced_voter(&before, old, by), request).await?;
+    // The two nodes may have the same name.
+    let is_old = |node: &&ListedNode| node.id != promoted.id && is_called(node, old);
     let old_id = before.nodes.iter().find(is_old).map(|node| node.id.clone()).unwrap_or_default();
+    let after = mark_node_as_voter(drop_node_from_list(before, &old_id), &promoted.id);
     print_wrapped(&format!(
         "{} (id {}) is now a voter in place of {old}, which was removed for good: {}.\n",
-        changed.name,
-        changed.id,
-        voter_summary(&mark_node_as_voter(drop_node_from_list(before, &old_id), &changed.id))
+        promoted.name,
+        promoted.id,
+        voter_summary(&after)
     ));
     Ok(())
 }
@@ -368,22 +379,21 @@ mod tests {
 
     #[test]
     fn a_node_that_had_just_joined_counts_as_added_when_it_is_up() {
-        let nodes = |up: Value| -> NodeList {
+        let is_added = |up: Option<bool>, known_ids: &[String]| {
             let node =
                 json!({ "id": "44", "name": "node4", "peer": "d:1", "role": "learner", "leader": false, "up": up });
-            serde_json::from_value(json!({ "voters": 3, "nodes": [node] })).expect("a response")
+            let nodes: NodeList = serde_json::from_value(json!({ "voters": 3, "nodes": [node] })).expect("a response");
+            find_added_node(&nodes, "node4", known_ids).is_some()
         };
         let known_ids = ["44".to_owned()];
-        let added =
-            |nodes: NodeList, known_ids: &[String]| super::find_added_node(&nodes, "node4", known_ids).is_some();
-        assert!(!added(nodes(json!(false)), &known_ids) && !added(nodes(Value::Null), &known_ids));
-        assert!(added(nodes(json!(true)), &known_ids));
-        assert!(added(nodes(json!(false)), &[]), "a new node has joined, even if it is not up yet");
+        assert!(!is_added(Some(false), &known_ids));
+        assert!(!is_added(None, &known_ids));
+        assert!(is_added(Some(true), &known_ids));
+        assert!(is_added(Some(false), &[]), "a new node has joined, even if it is not up yet");
     }
 
-    #[test]
-    fn node_list_shows_voters_and_what_a_learner_waits_for() {
-        let nodes: NodeList = serde_json::from_value(json!({
+    fn list_with_a_dead_voter_and_its_replacement() -> NodeList {
+        serde_json::from_value(json!({
             "applied": 7, "consistency": "local", "expected": 3, "voters": 3,
             "nodes": [
                 { "id": "11", "name": "a", "peer": "a:1", "role": "voter", "leader": true, "up": true, "lag": 0, "note": null },
@@ -392,7 +402,11 @@ mod tests {
                   "note": "it waits" },
             ],
         }))
-        .expect("a response");
+        .expect("a response")
+    }
+
+    #[test]
+    fn node_list_shows_voters_and_what_a_learner_waits_for() {
         let expected = "\
 NAME  ROLE     LEADER  UP   LAG  PEER  ID
 a     voter    *       yes  0    a:1   11
@@ -401,23 +415,34 @@ b     learner          -    -    b:1   33
 b (learner): it waits
 3 voters; without b, none of the others may fail
 ";
-        assert_eq!(render_node_table(&nodes), expected);
+        assert_eq!(render_node_table(&list_with_a_dead_voter_and_its_replacement()), expected);
+    }
 
-        let remaining = drop_node_from_list(NodeList { nodes: nodes.nodes.clone(), ..nodes }, "22");
-        assert_eq!(super::voter_summary(&remaining), "1 voter, 3 were expected; none of them may fail");
-        assert_eq!(
-            super::voter_summary(&mark_node_as_voter(remaining, "33")),
-            "2 voters, 3 were expected; none of them may fail"
-        );
+    #[test]
+    fn voters_are_recounted_after_a_removal_and_a_promotion() {
+        let after_removal = drop_node_from_list(list_with_a_dead_voter_and_its_replacement(), "22");
+        assert_eq!(voter_summary(&after_removal), "1 voter, 3 were expected; none of them may fail");
+        let after_promotion = mark_node_as_voter(after_removal, "33");
+        assert_eq!(voter_summary(&after_promotion), "2 voters, 3 were expected; none of them may fail");
+    }
 
-        let leaderless = nodes.nodes.iter().map(|node| ListedNode { leader: false, ..node.clone() }).collect();
-        let text = render_node_table(&NodeList { nodes: leaderless, ..nodes });
+    #[test]
+    fn node_list_without_a_leader_omits_the_voter_summary() {
+        let mut nodes = list_with_a_dead_voter_and_its_replacement();
+        nodes.nodes.iter_mut().for_each(|node| node.leader = false);
+        let text = render_node_table(&nodes);
         assert!(text.contains("\nthere is no leader with a quorum now: ") && !text.contains("3 voters"), "{text}");
+    }
 
+    #[test]
+    fn node_list_without_voters_says_that_the_node_has_not_joined() {
         let text = render_node_table(&NodeList { expected: None, voters: 0, nodes: Vec::new() });
         assert!(text.contains("\nthis node has not joined a cluster yet") && !text.contains("leader"), "{text}");
+    }
 
-        let summary = |voters, expected| super::voter_summary(&NodeList { expected, voters, nodes: Vec::new() });
+    #[test]
+    fn voter_summary_says_how_many_voters_may_fail() {
+        let summary = |voters, expected| voter_summary(&NodeList { expected, voters, nodes: Vec::new() });
         assert_eq!(summary(2, Some(3)), "2 voters, 3 were expected; none of them may fail");
         assert_eq!(summary(5, None), "5 voters; can tolerate losing 2 of them");
         assert_eq!(summary(1, Some(1)), "1 voter; none of them may fail");

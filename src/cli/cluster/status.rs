@@ -292,7 +292,9 @@ mod tests {
             text.lines().find(|line| line.starts_with("hint: ")).map(str::to_owned)
         };
         assert!(hint(100, 60).is_some_and(|hint| hint.starts_with("hint: 120 clients are proxied")));
-        assert_eq!([hint(4, 4), hint(1000, 60), hint(0, 0)], [None, None, None]);
+        assert_eq!(hint(4, 4), None, "too few clients are proxied");
+        assert_eq!(hint(1000, 60), None, "too small a percentage is proxied");
+        assert_eq!(hint(0, 0), None);
     }
 
     #[test]

@@ -65,7 +65,8 @@ impl CompactCommand {
         } else {
             admin.send_change_request(Method::POST, "/v1/compact", None).await?
         };
-        if report.position == 0 {
+        let was_never_compacted = report.position == 0;
+        if was_never_compacted {
             return Err(CliError::failed("this cluster has never been compacted; run \"moim compact\""));
         }
 

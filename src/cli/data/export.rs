@@ -93,7 +93,7 @@ impl ExportCommand {
         }
         Err(CliError::failed(format!(
             "nothing is stored for {}, so nothing was written; check the name",
-            self.subject()
+            self.describe_selection()
         )))
     }
 
@@ -136,8 +136,7 @@ impl ExportCommand {
         if typed == normalized { vec![typed] } else { vec![typed, normalized] }
     }
 
-    /// Describes the selection for an error message.
-    fn subject(&self) -> String {
+    fn describe_selection(&self) -> String {
         let parts = [
             self.user.as_ref().map(|user| format!("the user {:?}", user.as_str())),
             self.room.as_ref().map(|room| format!("the room {:?}", room.as_str())),

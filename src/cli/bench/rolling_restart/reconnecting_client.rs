@@ -99,39 +99,40 @@ impl ReconnectingClient {
         format!("\"bench-{}-{}\"", std::process::id(), self.room_number())
     }
 
-    pub async fn run(mut self, mut client: BenchClient) -> Self {
+    /// Chats until the bench finishes. `connection` must already have joined the room.
+    pub async fn run(mut self, mut connection: BenchClient) -> Self {
         let finished = self.run.finished.clone();
-        // If the session was not recovered, the client must join its room again.
-        let mut joined = true;
+        let mut must_rejoin = false;
         loop {
-            let connected = async {
-                if !joined && client.emit_and_await_ok("join", &self.room_name_json()).await.is_err() {
+            let chat_until_disconnected = async {
+                if must_rejoin && connection.emit_and_await_ok("join", &self.room_name_json()).await.is_err() {
                     return;
                 }
-                self.exchange_messages(&mut client).await;
+                self.exchange_messages(&mut connection).await;
             };
-            if finished.run_until_cancelled(connected).await.is_none() {
+            if finished.run_until_cancelled(chat_until_disconnected).await.is_none() {
                 return self;
             }
             self.disconnected_at = Some(Instant::now());
-            self.recovery = client.recovery_state(self.recovery.take().and_then(|last| last.offset));
+            let last_offset = self.recovery.take().and_then(|last| last.offset);
+            self.recovery = connection.recovery_state(last_offset);
             // Close our side too, because the server waits for that.
-            drop(client);
-            let Some((new_client, is_recovered)) = finished.run_until_cancelled(self.reconnect()).await else {
+            drop(connection);
+            let Some((new_connection, is_recovered)) = finished.run_until_cancelled(self.reconnect()).await else {
                 return self;
             };
-            client = new_client;
-            joined = is_recovered;
+            connection = new_connection;
+            must_rejoin = !is_recovered;
         }
     }
 
     /// Sends and receives messages until the connection ends.
-    async fn exchange_messages(&mut self, client: &mut BenchClient) {
+    async fn exchange_messages(&mut self, connection: &mut BenchClient) {
         let run = self.run.clone();
         let mut unacked: HashMap<u64, (u32, Instant)> = HashMap::new();
         loop {
             tokio::select! {
-                packet = client.next_packet() => match packet {
+                packet = connection.next_packet() => match packet {
                     Ok(ReceivedBenchPacket::Event(body)) => self.record_event(&body),
                     Ok(ReceivedBenchPacket::Ack { id, body }) => {
                         if let Some((message, sent_at)) = unacked.remove(&id) && is_ok_ack(&body) {
@@ -145,7 +146,7 @@ impl ReconnectingClient {
                 () = run.wait_for_send_time(self.next_send) => {
                     self.next_send += self.send_interval;
                     let message = run.emitted.fetch_add(1, Ordering::Relaxed);
-                    let Ok(id) = client.emit("message", &self.message_json(message)).await else { return };
+                    let Ok(id) = connection.emit("message", &self.message_json(message)).await else { return };
                     unacked.insert(id, (message, Instant::now()));
                 }
             }
@@ -176,14 +177,14 @@ impl ReconnectingClient {
             sleep(backoff.mul_f64(jitter)).await;
             let target = self.targets[attempt % self.targets.len()].clone();
             match BenchClient::connect(target, self.recovery.clone()).await {
-                Ok((client, timing)) => {
+                Ok((connection, timing)) => {
                     if let Some(disconnected_at) = self.disconnected_at.take() {
                         self.run.gaps.record(disconnected_at.elapsed());
                     }
                     if !timing.recovered {
                         self.run.new_sessions.fetch_add(1, Ordering::Relaxed);
                     }
-                    return (client, timing.recovered);
+                    return (connection, timing.recovered);
                 }
                 Err(_) => {
                     self.run.refused_connects.fetch_add(1, Ordering::Relaxed);

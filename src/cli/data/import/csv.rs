@@ -61,26 +61,30 @@ impl Csv {
 
     pub fn next_object(&mut self) -> io::Result<Option<Object>> {
         while let Some(Row { line, cells, has_quotes }) = self.rows.next_row()? {
-            // Concatenated files repeat the header.
-            let is_blank_or_header = cells.as_ref().is_ok_and(|cells| {
-                cells.iter().all(|cell| cell.trim().is_empty()) || column_names(cells).eq(&self.header.names)
-            });
-            if line > self.header.line && !is_blank_or_header {
-                let cells = match cells {
-                    Ok(cells) if has_quotes && self.header.may_be_unquoted => self.check_quotes(line, cells),
-                    cells => cells,
-                };
-                return Ok(Some((line, cells.and_then(|cells| self.to_json(cells)))));
+            let is_after_header = line > self.header.line;
+            if !is_after_header || cells.as_ref().is_ok_and(|cells| self.is_blank_or_repeated_header(cells)) {
+                continue;
             }
+            let cells = match cells {
+                Ok(cells) if has_quotes && self.header.may_be_unquoted => self.check_quotes(line, cells),
+                cells => cells,
+            };
+            return Ok(Some((line, cells.and_then(|cells| self.to_json(cells)))));
         }
         Ok(None)
+    }
+
+    /// Concatenated files repeat the header.
+    fn is_blank_or_repeated_header(&self, cells: &[String]) -> bool {
+        cells.iter().all(|cell| cell.trim().is_empty()) || column_names(cells).eq(&self.header.names)
     }
 
     /// Warns about quotes that may be part of the text, and rejects them if they merge several complete rows.
     fn check_quotes(&mut self, line: u64, cells: Vec<String>) -> Result<Vec<String>, String> {
         let delimiter = char::from(self.header.delimiter).to_string();
         let row = cells.join(&delimiter);
-        if row.lines().count() > 1 && row.lines().all(|line| line.split(&delimiter).count() == self.keys.len()) {
+        let is_complete_row = |line: &str| line.split(&delimiter).count() == self.keys.len();
+        if row.lines().count() > 1 && row.lines().all(is_complete_row) {
             return Err(format!(
                 "a quote at the start of a cell would merge later rows into that cell; {UNQUOTED_ADVICE}"
             ));
@@ -123,20 +127,17 @@ impl Header {
             _ => &DELIMITERS,
         };
         let candidates = || delimiters.iter().flat_map(|delimiter| Self::candidates(start, *delimiter));
-        if let Some(header) = candidates().filter(|row| row.missing(map).is_empty()).min_by_key(|row| row.line) {
+        let complete_headers = candidates().filter(|row| row.missing_fields(map).is_empty());
+        if let Some(header) = complete_headers.min_by_key(|row| row.line) {
             return Ok(header);
         }
 
-        let closest = candidates().min_by_key(|row| (row.missing(map).len(), row.line, Reverse(row.names.len())));
-        // A header in a legacy encoding is never a candidate, so report the encoding instead. Ignore a character that
-        // is merely cut off at the end of `start`.
-        if let Err(error) = str::from_utf8(start)
-            && error.error_len().is_some()
-        {
-            text(start.to_vec())?;
-        }
+        // There is no header, so the rest only chooses the most helpful error.
+        reject_legacy_encoding(start)?;
+        let closest =
+            candidates().min_by_key(|row| (row.missing_fields(map).len(), row.line, Reverse(row.names.len())));
         let closest = closest.ok_or("it is not JSON or CSV with a header")?;
-        let flags: Vec<_> = closest.missing(map).iter().map(|field| format!("--map {field}=COLUMN")).collect();
+        let flags: Vec<_> = closest.missing_fields(map).iter().map(|field| format!("--map {field}=COLUMN")).collect();
         Err(format!(
             "as CSV, it needs a header with user, text and time, but line {} has {:.300}; add a header, or name the \
              columns with {}",
@@ -159,7 +160,7 @@ impl Header {
         })
     }
 
-    fn missing(&self, map: &FieldMap) -> Vec<Field> {
+    fn missing_fields(&self, map: &FieldMap) -> Vec<Field> {
         HEADER_FIELDS.into_iter().filter(|field| !self.names.iter().any(|name| map.matches(*field, name))).collect()
     }
 
@@ -174,6 +175,15 @@ impl Header {
             }
         };
         (1..).zip(&self.names).map(key).collect()
+    }
+}
+
+/// Fails if `start` is not UTF-8, which would keep its header from being a candidate.
+fn reject_legacy_encoding(start: &[u8]) -> Result<(), String> {
+    match str::from_utf8(start) {
+        // An error without a length is merely a character that is cut off at the end.
+        Err(error) if error.error_len().is_some() => text(start.to_vec()).map(drop),
+        _ => Ok(()),
     }
 }
 
@@ -198,14 +208,19 @@ struct Rows<R> {
 impl<R: BufRead> Rows<R> {
     fn new(input: R, delimiter: u8) -> Self {
         let parser = Box::new(ReaderBuilder::new().delimiter(delimiter).build());
-        Self { input, parser, lines: LineCounter { line: 1, previous: 0 } }
+        Self { input, parser, lines: LineCounter { line: 1, previous_byte: 0 } }
     }
 
-    fn next_row(&mut self) -> io::Result<Option<Row>> {
+    fn skip_line_ends(&mut self) -> io::Result<()> {
         while let Some(&line_end @ (b'\r' | b'\n')) = self.input.fill_buf()?.first() {
             self.lines.count(&[line_end]);
             self.input.consume(1);
         }
+        Ok(())
+    }
+
+    fn next_row(&mut self) -> io::Result<Option<Row>> {
+        self.skip_line_ends()?;
 
         let line = self.lines.line;
         let mut cells = Vec::new();
@@ -266,16 +281,16 @@ fn checked_cell(raw: &[u8], cell: Vec<u8>) -> Result<String, String> {
 /// Counts lines that end with LF, CRLF or CR.
 struct LineCounter {
     line: u64,
-    previous: u8,
+    previous_byte: u8,
 }
 
 impl LineCounter {
     fn count(&mut self, bytes: &[u8]) {
         for &byte in bytes {
-            if byte == b'\r' || (byte == b'\n' && self.previous != b'\r') {
+            if byte == b'\r' || (byte == b'\n' && self.previous_byte != b'\r') {
                 self.line += 1;
             }
-            self.previous = byte;
+            self.previous_byte = byte;
         }
     }
 }

@@ -27,7 +27,8 @@ impl DeletionCheck {
                 continue;
             }
 
-            let Self { imported, .. } = std::mem::take(self);
+            let imported = self.imported;
+            *self = Self::default();
             // Ignore errors, so that a restarting node does not fail the import.
             if spans_batches
                 && let Ok(entries) = room_entries(admin, ns.as_deref().unwrap_or("/"), room).await

@@ -65,7 +65,7 @@ pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Res
     for record in sorted {
         let record = record.map_err(sort_error)?;
         if let Some(room) = current.take_if(|room| room.name != record.room) {
-            run.check_room(&room).await?;
+            run.list_and_check_room(&room).await?;
         }
         current.get_or_insert_with(|| RoomSummary::starting_at(&record)).add(&record);
         if has_node_check {
@@ -73,7 +73,7 @@ pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Res
         }
     }
     if let Some(room) = current {
-        run.check_room(&room).await?;
+        run.list_and_check_room(&room).await?;
     }
     run.finish()
 }
@@ -112,7 +112,7 @@ impl DryRun<'_> {
         Ok(())
     }
 
-    async fn check_room(&mut self, room: &RoomSummary) -> Result<(), CliError> {
+    async fn list_and_check_room(&mut self, room: &RoomSummary) -> Result<(), CliError> {
         self.rooms += 1;
         self.messages += room.messages;
         let (ns, name) = &room.name;

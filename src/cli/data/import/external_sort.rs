@@ -102,7 +102,8 @@ mod tests {
         for bytes_max in [1, 7, 50, 1000] {
             let mut sort = ExternalSort::new(bytes_max);
             (0..100_u32).for_each(|n| sort.push(1, n * 37 % 50).unwrap());
-            assert!(sort.into_sorted().unwrap().map(Result::unwrap).eq((0..100).map(|n| n / 2)));
+            let each_number_twice = (0..100).map(|n| n / 2);
+            assert!(sort.into_sorted().unwrap().map(Result::unwrap).eq(each_number_twice));
         }
     }
 }

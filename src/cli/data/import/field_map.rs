@@ -98,25 +98,34 @@ fn find_path<'a>(object: &'a RawJsonObject, path: &str) -> Option<Member<'a>> {
         return Some(Member { name: Some(name), json, case });
     }
     let (first, rest) = path.split_once('.')?;
-    let child = |object: &RawJsonObject<'a>, name| {
-        find_member(object, name).filter(|(_, _, case)| *case != Case::Ambiguous).map(|(_, json, _)| json)
-    };
-    let json = rest.split('.').try_fold(child(object, first)?, |json, name| match json {
-        "null" => Some(json),
-        _ => child(&RawJsonObject::read(json)?, name),
-    })?;
+    let mut json = find_unambiguous(object, first)?;
+    for name in rest.split('.') {
+        // Every path below a `null` is `null` too.
+        if json == "null" {
+            break;
+        }
+        json = find_unambiguous(&RawJsonObject::read(json)?, name)?;
+    }
     Some(Member { name: None, json, case: Case::Exact })
+}
+
+fn find_unambiguous<'json>(object: &RawJsonObject<'json>, wanted: &str) -> Option<&'json str> {
+    let (_, json, case) = find_member(object, wanted)?;
+    (case != Case::Ambiguous).then_some(json)
 }
 
 /// Returns a member's name, its JSON and how its case matched. Among duplicates the last one wins, as in `JSON.parse`.
 fn find_member<'a, 'json>(object: &'a RawJsonObject<'json>, wanted: &str) -> Option<(&'a str, &'json str, Case)> {
     let mut best = None;
     for (name, json) in object.members().filter(|(name, _)| name.eq_ignore_ascii_case(wanted)) {
-        let case = match best {
-            _ if name == wanted => Case::Exact,
-            Some((_, _, Case::Exact)) => continue,
-            Some(_) => Case::Ambiguous,
-            None => Case::Other,
+        let case = if name == wanted {
+            Case::Exact
+        } else {
+            match best {
+                None => Case::Other,
+                Some((_, _, Case::Exact)) => continue,
+                Some(_) => Case::Ambiguous,
+            }
         };
         best = Some((name, json, case));
     }

@@ -49,14 +49,15 @@ impl JsonStream {
         let mut scanner = ValueScanner::default();
         loop {
             let buffer = self.input.fill_buf()?;
-            let end = buffer.iter().position(|byte| !scanner.accept(*byte));
-            let length = end.unwrap_or(buffer.len());
+            let is_end_of_input = buffer.is_empty();
+            let value_end = buffer.iter().position(|byte| !scanner.accept(*byte));
+            let length = value_end.unwrap_or(buffer.len());
             bytes.extend_from_slice(&buffer[..length]);
             self.input.consume(length);
             if bytes.len() >= OBJECT_BYTES_MAX {
                 return Err(too_large("the value in line", line, SPLIT_ADVICE));
             }
-            if end.is_some() || length == 0 {
+            if value_end.is_some() || is_end_of_input {
                 break;
             }
         }
@@ -89,12 +90,15 @@ struct ValueScanner {
 impl ValueScanner {
     /// Returns false for the first byte that is not part of the value.
     fn accept(&mut self, byte: u8) -> bool {
+        if self.has_ended {
+            return false;
+        }
+        if self.is_in_string {
+            return self.accept_in_string(byte);
+        }
         match byte {
-            _ if self.has_ended => return false,
-            b'\n' if self.is_in_string => return false,
-            _ if self.is_escaped => self.is_escaped = false,
-            b'"' => self.is_in_string = !self.is_in_string,
-            _ if self.is_in_string => self.is_escaped = byte == b'\\',
+            b'"' => self.is_in_string = true,
+            // A value without brackets, such as a number, ends at the next separator.
             b',' | b']' | b'\n' if self.depth == 0 && self.has_begun => return false,
             b'\n' => self.line_feeds += 1,
             b'{' | b'[' => self.depth += 1,
@@ -105,6 +109,17 @@ impl ValueScanner {
             _ => {}
         }
         self.has_begun = true;
+        true
+    }
+
+    fn accept_in_string(&mut self, byte: u8) -> bool {
+        match byte {
+            b'\n' => return false,
+            _ if self.is_escaped => self.is_escaped = false,
+            b'\\' => self.is_escaped = true,
+            b'"' => self.is_in_string = false,
+            _ => {}
+        }
         true
     }
 }

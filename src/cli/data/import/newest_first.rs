@@ -44,15 +44,19 @@ impl Steps {
 /// The direction of a file, and of each of its rooms.
 #[derive(Default)]
 pub struct FileOrder {
-    /// Each room's last timestamp and steps.
-    rooms: HashMap<RoomName, (u64, Steps)>,
+    rooms: HashMap<RoomName, RoomOrder>,
     file: Steps,
     has_forgotten_rooms: bool,
 }
 
+struct RoomOrder {
+    last_micros: u64,
+    steps: Steps,
+}
+
 impl FileOrder {
     pub fn add(&mut self, record: &Record) {
-        if let Some((last_micros, steps)) = self.rooms.get_mut(&record.room) {
+        if let Some(RoomOrder { last_micros, steps }) = self.rooms.get_mut(&record.room) {
             let step = record.micros.cmp(last_micros);
             *last_micros = record.micros;
             steps.add(step);
@@ -63,18 +67,18 @@ impl FileOrder {
             self.rooms.clear();
             self.has_forgotten_rooms = true;
         }
-        self.rooms.insert(record.room.clone(), (record.micros, Steps::default()));
+        self.rooms.insert(record.room.clone(), RoomOrder { last_micros: record.micros, steps: Steps::default() });
     }
 
     /// Returns the steps that decide a room's direction. If all its timestamps are equal, the whole file decides.
     fn steps_of(&self, room: &RoomName) -> Steps {
-        let room_steps = self.rooms.get(room).map(|(_, steps)| *steps);
+        let room_steps = self.rooms.get(room).map(|order| order.steps);
         room_steps.filter(|steps| steps.rises + steps.falls > 0).unwrap_or(self.file)
     }
 
     /// Yields the deciding steps for each room that has ties. The whole file's steps stand in for forgotten rooms.
     fn steps_of_ties(&self) -> impl Iterator<Item = Steps> {
-        let tracked = self.rooms.iter().filter(|(_, (_, steps))| steps.ties > 0).map(|(room, _)| self.steps_of(room));
+        let tracked = self.rooms.iter().filter(|(_, order)| order.steps.ties > 0).map(|(room, _)| self.steps_of(room));
         let forgotten = (self.has_forgotten_rooms && self.file.ties > 0).then_some(self.file);
         tracked.chain(forgotten)
     }
@@ -131,20 +135,32 @@ mod tests {
         order.order_ties(records.into_iter().map(Ok), bytes_max).unwrap().map(|record| record.unwrap().line).collect()
     }
 
+    #[track_caller]
+    fn assert_import_order(file: &[(&str, u64)], expected_lines: &[u64]) {
+        assert_eq!(imported_lines(file, 1), expected_lines, "sorted on disk");
+        assert_eq!(imported_lines(file, 100_000), expected_lines, "sorted in memory");
+    }
+
     #[test]
     fn ties_are_reversed_only_if_the_times_within_rooms_fall() {
-        for (file, expected) in [
-            (&[("a", 2), ("a", 2), ("a", 1), ("a", 1)][..], &[4, 3, 2, 1][..]),
-            (&[("a", 2), ("b", 2), ("a", 2), ("b", 2), ("a", 1)], &[5, 3, 1, 4, 2]),
-            (&[("a", 2), ("a", 1), ("a", 1), ("b", 9), ("b", 9)], &[3, 2, 1, 5, 4]),
-            (&[("a", 1), ("a", 1), ("a", 2), ("a", 2)], &[1, 2, 3, 4]),
-            (&[("a", 1), ("a", 1), ("a", 2), ("b", 2), ("b", 1), ("b", 1)], &[1, 2, 3, 6, 5, 4]),
-            (&[("a", 9), ("a", 9), ("b", 1), ("b", 1)], &[1, 2, 3, 4]),
-            (&[("a", 3), ("a", 3), ("a", 1), ("a", 4), ("a", 2)], &[3, 5, 1, 2, 4]),
-        ] {
-            for bytes_max in [1, 100_000] {
-                assert_eq!(imported_lines(file, bytes_max), expected, "{file:?}");
-            }
-        }
+        assert_import_order(&[("a", 2), ("a", 2), ("a", 1), ("a", 1)], &[4, 3, 2, 1]);
+        assert_import_order(&[("a", 1), ("a", 1), ("a", 2), ("a", 2)], &[1, 2, 3, 4]);
+        assert_import_order(&[("a", 9), ("a", 9), ("b", 1), ("b", 1)], &[1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn room_whose_times_are_all_equal_follows_the_whole_file() {
+        assert_import_order(&[("a", 2), ("b", 2), ("a", 2), ("b", 2), ("a", 1)], &[5, 3, 1, 4, 2]);
+        assert_import_order(&[("a", 2), ("a", 1), ("a", 1), ("b", 9), ("b", 9)], &[3, 2, 1, 5, 4]);
+    }
+
+    #[test]
+    fn each_room_has_its_own_direction() {
+        assert_import_order(&[("a", 1), ("a", 1), ("a", 2), ("b", 2), ("b", 1), ("b", 1)], &[1, 2, 3, 6, 5, 4]);
+    }
+
+    #[test]
+    fn ties_of_a_partly_falling_room_keep_the_file_order() {
+        assert_import_order(&[("a", 3), ("a", 3), ("a", 1), ("a", 4), ("a", 2)], &[3, 5, 1, 2, 4]);
     }
 }

@@ -156,13 +156,23 @@ mod tests {
 
     #[test]
     fn csv_is_read_as_spreadsheets_save_it() {
+        // The template has commas and line feeds, which each case replaces with its own delimiter and line end.
+        let template = [
+            "",
+            "User ,text,time,",
+            "ada,\"é,\n\"\"\",1,", // Lines 4 and 5: the text contains a delimiter, a line end and a quote.
+            ",,,",
+            "\u{feff}User,text,time,", // The header of a concatenated file.
+            "007,,2,\"x\"",
+        ]
+        .join("\n");
         for (title, delimiter) in [("[Draft] Chat", ","), ("Chat, 2024;;", ";"), ("\"Chat\"", "\t"), ("sep=^", "^")] {
-            for end in ["\n", "\r\n", "\r"] {
-                let rows = "\n\nUser ,text,time,\nada,\"é,\n\"\"\",1,\n,,,\n\u{feff}User,text,time,\n007,,2,\"x\"";
-                let text = Value::from(format!("é{delimiter}{end}\""));
+            for line_end in ["\n", "\r\n", "\r"] {
+                let rows = template.replace(',', delimiter).replace('\n', line_end);
+                let text = Value::from(format!("é{delimiter}{line_end}\""));
                 let first = format!(r#"4 {{"User":"ada","text":{text},"time":"1","column_4":null}}"#);
                 let second = r#"8 {"User":"007","text":null,"time":"2","column_4":"x"}"#;
-                assert_reads(&(title.to_owned() + &rows.replace(',', delimiter).replace('\n', end)), &[&first, second]);
+                assert_reads(&format!("{title}{line_end}{rows}"), &[&first, second]);
             }
         }
     }

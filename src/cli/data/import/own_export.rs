@@ -85,6 +85,12 @@ async fn post_records(
     admin.send_idempotent(Method::POST, RECORDS_PATH, body.into()).await
 }
 
+enum Action {
+    Import,
+    /// Change nothing, but list the rooms that exist, and fail if the cluster's limits do not meet these needs.
+    Check(ImportNeeds),
+}
+
 pub struct ExportImporter<'a> {
     pub admin: &'a mut AdminClient,
     pub export: CheckedExport,
@@ -108,7 +114,7 @@ impl ExportImporter<'_> {
 
     /// Fails if the cluster would not accept or keep all records.
     async fn check_cluster(&mut self) -> Result<(), CliError> {
-        let ExportOptions { allow_expired, skip_existing, replace } = self.options;
+        let ExportOptions { allow_expired, replace, .. } = self.options;
         let is_single_user = self.export.header.selection.user.is_some();
         if replace && is_single_user {
             let why = "a single user's export would replace everyone else's messages; leave --replace out";
@@ -126,12 +132,23 @@ impl ExportImporter<'_> {
         let mut existing = BTreeSet::new();
         let mut incomplete = BTreeSet::new();
         for batch in self.export.outline.take_batches().map_err(spool_error)? {
-            let response = self.post(&batch.map_err(spool_error)?, Some(needs)).await?;
+            let response = self.post(&batch.map_err(spool_error)?, Action::Check(needs)).await?;
             existing.extend(response.result.existing);
             incomplete.extend(response.incomplete);
         }
 
-        for room in &existing {
+        self.report_existing_rooms(&existing, &incomplete, is_single_user)
+    }
+
+    /// Lists the rooms that the cluster already has. Fails unless an option says what to do with them.
+    fn report_existing_rooms(
+        &self,
+        existing: &BTreeSet<ExistingRoom>,
+        incomplete: &BTreeSet<ExistingRoom>,
+        is_single_user: bool,
+    ) -> Result<(), CliError> {
+        let ExportOptions { skip_existing, replace, .. } = self.options;
+        for room in existing {
             let name = describe_room(room);
             print_error(&if replace {
                 format!("{name} already exists")
@@ -173,7 +190,8 @@ impl ExportImporter<'_> {
         if records.is_empty() {
             return Ok(());
         }
-        let response = self.post(&Batch { records, ..Batch::default() }, Some(ImportNeeds::default())).await?;
+        let room_lines = Batch { records, ..Batch::default() };
+        let response = self.post(&room_lines, Action::Check(ImportNeeds::default())).await?;
         for existing in response.result.existing {
             let ExistingRoom { ns, room, .. } = &existing;
             let path = format!("/v1/rooms/{}?ns={}", percent_encode(room.as_str()), percent_encode(ns.as_str()));
@@ -192,17 +210,19 @@ impl ExportImporter<'_> {
             let batch = batch.map_err(spool_error)?;
             let Batch { records_so_far: done, newest_entry, .. } = batch;
             let mut deleted = Vec::new();
-            let result = async {
+            let replace_and_import = async {
                 if self.options.replace {
                     self.delete_rooms_of(&batch, &mut deleted).await?;
                 }
                 self.import_batch(batch, newest_sent).await
             };
-            imported += result.await.inspect_err(|_| {
+            let result = replace_and_import.await;
+            if result.is_err() {
                 for room in &deleted {
                     print_error(&format!("{} was deleted and may not have been imported yet", describe_room(room)));
                 }
-            })?;
+            }
+            imported += result?;
             newest_sent = newest_entry;
             progress.show(|| format!("{done} of {total} records ({}%)", done * 100 / total));
         }
@@ -214,7 +234,7 @@ impl ExportImporter<'_> {
     /// The cluster refuses to resume a room that is gone, whether it was deleted or has expired. The import continues
     /// only if all the entries sent so far have expired, because then nothing is lost.
     async fn import_batch(&mut self, batch: Batch, newest_sent: Option<Stamp>) -> Result<ExportCounts, CliError> {
-        let error = match self.post(&batch, None).await {
+        let error = match self.post(&batch, Action::Import).await {
             Ok(response) => return Ok(response.result.imported),
             Err(error) => error,
         };
@@ -224,21 +244,22 @@ impl ExportImporter<'_> {
             return Err(error);
         }
         print_error(&format!("warning: {error}; continuing, because all of its messages so far had expired"));
-        let imported = self.post(&Batch { resumes: false, ..batch }, None).await?.result.imported;
+        let recreating = Batch { resumes: false, ..batch };
+        let imported = self.post(&recreating, Action::Import).await?.result.imported;
         // The room was counted when it was first created.
         Ok(ExportCounts { rooms: imported.rooms.saturating_sub(1), ..imported })
     }
 
     /// True if a time is older than `history.ttl` by the cluster's clock.
     async fn has_expired(&mut self, at: Option<Stamp>) -> Result<bool, CliError> {
-        match self.post(&Batch::default(), Some(ImportNeeds { oldest: at, ..ImportNeeds::default() })).await {
+        let needs = ImportNeeds { oldest: at, ..ImportNeeds::default() };
+        match self.post(&Batch::default(), Action::Check(needs)).await {
             Err(CliError::Unsafe(_)) => Ok(true),
             result => result.map(|_| false),
         }
     }
 
-    /// With `check`, this is only a dry run.
-    async fn post(&mut self, batch: &Batch, check: Option<ImportNeeds>) -> Result<RecordImportResponse, CliError> {
+    async fn post(&mut self, batch: &Batch, action: Action) -> Result<RecordImportResponse, CliError> {
         let mut records = batch.records.clone();
         for record in &mut records {
             record.digest = self.export.rooms.digest_at(record.line);
@@ -250,7 +271,10 @@ impl ExportImporter<'_> {
             continues: batch.continues,
             skip_existing: self.options.skip_existing,
             all_existing: self.options.replace,
-            check,
+            check: match action {
+                Action::Import => None,
+                Action::Check(needs) => Some(needs),
+            },
         };
         post_records(self.admin, &request).await
     }

@@ -49,7 +49,7 @@ impl CheckedExport {
 
         let mut survey = Survey::default();
         let mut rooms = RoomIndexer::new();
-        let mut last_ns = None;
+        let mut last_user_record_ns = None;
         let mut lines = Spool::new().map_err(CliError::failed)?;
         let mut outline = Spool::new().map_err(CliError::failed)?;
         let mut restrictions = RestrictionFilter::new(&header, is_superseded);
@@ -60,10 +60,11 @@ impl CheckedExport {
             let numbered = NumberedRecord { line, record: RawValue::from_string(json)?, digest: None };
             let is_in_outline = match &record {
                 ExportRecord::OfUser { ns, .. } => {
-                    let previous_ns = last_ns.replace(ns.clone());
+                    let previous_ns = last_user_record_ns.replace(ns.clone());
                     previous_ns.as_ref() != Some(ns)
                 }
-                other => matches!(other, ExportRecord::Room { .. }),
+                ExportRecord::Room { .. } => true,
+                ExportRecord::InRoom { .. } | ExportRecord::Ban { .. } => false,
             };
             if is_in_outline {
                 outline.push(&record, numbered.clone())?;
@@ -93,7 +94,8 @@ impl CheckedExport {
             progress.show(|| format!("read up to line {line}"));
         }
 
-        if !bad_lines.are_too_many() && !survey.has_ended() {
+        let has_read_all = !bad_lines.are_too_many();
+        if has_read_all && !survey.has_ended() {
             return Err(refuse("the export is cut short: its final \"end\" line is missing".to_owned()));
         }
         let rooms = rooms.finish(&mut bad_lines).map_err(spool_error)?;

@@ -36,33 +36,54 @@ pub struct Batch {
 
 pub struct Spool {
     file: File,
-    /// Length of each batch in the file.
-    lengths: Vec<usize>,
-    /// The batch being filled.
-    open: Vec<NumberedRecord>,
-    open_bytes: usize,
-    open_resumes: bool,
+    batch_lengths: Vec<usize>,
+    open: OpenBatch,
+    room: CurrentRoom,
     pushed: u64,
-    /// The line that started the current room.
-    room: Option<NumberedRecord>,
-    items_in_room: usize,
-    members_in_room: usize,
-    newest_in_room: Stamp,
+}
+
+/// The batch being filled.
+#[derive(Default)]
+struct OpenBatch {
+    records: Vec<NumberedRecord>,
+    bytes: usize,
+    resumes: bool,
+}
+
+#[derive(Default)]
+struct CurrentRoom {
+    first_line: Option<NumberedRecord>,
+    items: usize,
+    members: usize,
+    newest_entry: Stamp,
+}
+
+impl CurrentRoom {
+    fn add_item(&mut self, item: &RoomItem) {
+        self.items += 1;
+        match item {
+            RoomItem::Message(message) => self.newest_entry = self.newest_entry.max(message.at),
+            RoomItem::Deletion { at, .. } => self.newest_entry = self.newest_entry.max(*at),
+            RoomItem::Member { .. } => self.members += 1,
+            RoomItem::Reaction { .. } | RoomItem::ImportKeys(_) => {}
+        }
+    }
+}
+
+#[derive(PartialEq)]
+enum BatchEnd {
+    InsideRoom,
+    AfterRoom,
 }
 
 impl Spool {
     pub fn new() -> io::Result<Self> {
         Ok(Self {
             file: temporary_file()?,
-            lengths: Vec::new(),
-            open: Vec::new(),
-            open_bytes: 0,
-            open_resumes: false,
+            batch_lengths: Vec::new(),
+            open: OpenBatch::default(),
+            room: CurrentRoom::default(),
             pushed: 0,
-            room: None,
-            items_in_room: 0,
-            members_in_room: 0,
-            newest_in_room: 0,
         })
     }
 
@@ -71,72 +92,68 @@ impl Spool {
     }
 
     pub fn push(&mut self, record: &ExportRecord, line: NumberedRecord) -> io::Result<()> {
-        let is_item = matches!(record, ExportRecord::InRoom { .. });
-        let is_member = matches!(record, ExportRecord::InRoom { item: RoomItem::Member { .. }, .. });
         let bytes = line.record.get().len();
-
-        let is_full =
-            self.open.len() + INSEPARABLE_MEMBERS >= IMPORT_MESSAGES_MAX || self.open_bytes + bytes > REQUEST_BYTES_MAX;
-        let is_inseparable = is_member && self.members_in_room < INSEPARABLE_MEMBERS;
+        let is_full = self.open.records.len() + INSEPARABLE_MEMBERS >= IMPORT_MESSAGES_MAX
+            || self.open.bytes + bytes > REQUEST_BYTES_MAX;
+        let is_member = matches!(record, ExportRecord::InRoom { item: RoomItem::Member { .. }, .. });
+        let is_inseparable = is_member && self.room.members < INSEPARABLE_MEMBERS;
         if is_full && !is_inseparable {
-            if is_item && self.items_in_room == 0 {
-                // A room without items would be deleted immediately, so move its line to the next batch.
-                self.open.pop();
-            }
-            let continues = is_item && self.items_in_room > 0;
-            self.close_batch(continues)?;
-            if is_item {
-                self.open.extend(self.room.clone());
-            }
+            self.start_batch_for(record)?;
         }
 
-        if let ExportRecord::Room { .. } = record {
-            self.room = Some(line.clone());
-            self.items_in_room = 0;
-            self.members_in_room = 0;
+        match record {
+            ExportRecord::Room { .. } => {
+                self.room = CurrentRoom { first_line: Some(line.clone()), ..CurrentRoom::default() };
+            }
+            ExportRecord::InRoom { item, .. } => self.room.add_item(item),
+            ExportRecord::OfUser { .. } | ExportRecord::Ban { .. } => self.room.newest_entry = 0,
         }
-        self.newest_in_room = match record {
-            ExportRecord::InRoom { item: RoomItem::Message(message), .. } => self.newest_in_room.max(message.at),
-            ExportRecord::InRoom { item: RoomItem::Deletion { at, .. }, .. } => self.newest_in_room.max(*at),
-            ExportRecord::InRoom { .. } => self.newest_in_room,
-            _ => 0,
-        };
-        if is_item {
-            self.items_in_room += 1;
-        }
-        if is_member {
-            self.members_in_room += 1;
-        }
-
-        self.open.push(line);
-        self.open_bytes += bytes;
+        self.open.records.push(line);
+        self.open.bytes += bytes;
         self.pushed += 1;
         Ok(())
     }
 
-    fn close_batch(&mut self, continues: bool) -> io::Result<()> {
-        self.open_bytes = 0;
-        if self.open.is_empty() {
+    /// Closes the open batch. If `next` is an item, the new batch begins with its room's first line.
+    fn start_batch_for(&mut self, next: &ExportRecord) -> io::Result<()> {
+        if !matches!(next, ExportRecord::InRoom { .. }) {
+            return self.close_batch(BatchEnd::AfterRoom);
+        }
+        if self.room.items == 0 {
+            // A room without items would be deleted immediately, so move its line to the next batch.
+            self.open.records.pop();
+            self.close_batch(BatchEnd::AfterRoom)?;
+        } else {
+            self.close_batch(BatchEnd::InsideRoom)?;
+        }
+        self.open.records.extend(self.room.first_line.clone());
+        Ok(())
+    }
+
+    fn close_batch(&mut self, end: BatchEnd) -> io::Result<()> {
+        self.open.bytes = 0;
+        if self.open.records.is_empty() {
             return Ok(());
         }
+        let splits_room = end == BatchEnd::InsideRoom;
+        let closed = mem::replace(&mut self.open, OpenBatch { resumes: splits_room, ..OpenBatch::default() });
         let json = serde_json::to_vec(&Batch {
-            records: mem::take(&mut self.open),
-            resumes: mem::replace(&mut self.open_resumes, continues),
-            continues,
-            newest_entry: (self.members_in_room == 0).then_some(self.newest_in_room),
+            records: closed.records,
+            resumes: closed.resumes,
+            continues: splits_room,
+            newest_entry: (self.room.members == 0).then_some(self.room.newest_entry),
             records_so_far: self.pushed,
         })?;
-        self.lengths.push(json.len());
+        self.batch_lengths.push(json.len());
         self.file.write_all(&json)
     }
 
     /// Reads back all batches. Call this after pushing the last line.
     pub fn take_batches(&mut self) -> io::Result<impl Iterator<Item = io::Result<Batch>> + use<>> {
-        let continues = false;
-        self.close_batch(continues)?;
+        self.close_batch(BatchEnd::AfterRoom)?;
         self.file.rewind()?;
         let mut file = self.file.try_clone()?;
-        Ok(mem::take(&mut self.lengths).into_iter().map(move |length| {
+        Ok(mem::take(&mut self.batch_lengths).into_iter().map(move |length| {
             let mut json = vec![0; length];
             file.read_exact(&mut json)?;
             Ok(serde_json::from_slice(&json)?)
@@ -179,10 +196,10 @@ mod tests {
 
     #[test]
     fn each_batch_has_its_room_and_survives_a_sweep() {
-        assert_eq!(batches("riiii"), ["rii+", "+rii"]);
-        assert_eq!(batches("riiri"), ["rii", "ri"]);
-        assert_eq!(batches("riri"), ["ri", "ri"]);
-        assert_eq!(batches("riimmm"), ["riimm+", "+rm"]);
-        assert_eq!(batches(""), [""; 0]);
+        assert_eq!(batches("riiii"), ["rii+", "+rii"], "a split room repeats its line");
+        assert_eq!(batches("riiri"), ["rii", "ri"], "a batch may end between rooms");
+        assert_eq!(batches("riri"), ["ri", "ri"], "a room's line stays with its first item");
+        assert_eq!(batches("riimmm"), ["riimm+", "+rm"], "the first two members stay in a full batch");
+        assert!(batches("").is_empty());
     }
 }

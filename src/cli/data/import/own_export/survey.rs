@@ -53,8 +53,10 @@ impl Survey {
 
     /// Accepts the next line, or explains why it is not allowed here.
     pub fn add(&mut self, line: &ExportLine) -> Result<(), &'static str> {
+        if self.has_ended() {
+            return Err("this line comes after the end of the export");
+        }
         let record = match line {
-            _ if self.has_ended() => return Err("this line comes after the end of the export"),
             ExportLine::Record(record) => record,
             ExportLine::End { records } => {
                 self.end_room();
@@ -100,7 +102,8 @@ impl Survey {
         if room.messages > 1 {
             needs.room_bytes = needs.room_bytes.max(room.unedited_bytes).max(room.bytes.div_ceil(2));
         }
-        if room.missing_members > 0 {
+        let can_last_message_expire = room.missing_members > 0;
+        if can_last_message_expire {
             needs.oldest = earlier(needs.oldest, room.last_message_at);
         }
     }
