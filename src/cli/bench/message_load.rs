@@ -28,7 +28,6 @@ use crate::cli::{CliError, pad_right};
 
 /// How long to wait for outstanding deliveries after the run ends.
 const DELIVERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// How often to check whether all deliveries have arrived.
 const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Surrounds the timestamp in a message's text.
 const TIMESTAMP_DELIMITER: char = '~';

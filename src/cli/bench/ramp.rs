@@ -124,7 +124,7 @@ mod tests {
             }
             search.sustained_rate
         };
-        // Each step is (p99 in ms, missing deliveries).
+        // Each step is (p99 in ms, missing deliveries). The steps have the rates 1, 2, 3 and so on.
         let fast = (100, 0);
         let slow = (101, 0);
         let incomplete = (1, 1);

@@ -28,7 +28,6 @@ impl BenchFigures {
         self.figures.push((name.into(), value));
     }
 
-    /// Appends another report's figures, prefixing their names.
     pub fn append_with_prefix(&mut self, prefix: &str, other: Self) {
         self.figures.extend(other.figures.into_iter().map(|(name, value)| (format!("{prefix}{name}"), value)));
     }

@@ -66,7 +66,8 @@ enum Restarter {
 
 impl RollingRestartBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
-        // A running deploy also receives the signal, and must first put its node back into service.
+        // A running deploy receives the signal too, and must put its node back into service before the bench exits.
+        // It holds `deploying` while it runs, so the signal's branch waits for that lock.
         let signal = catch_stop_signal()?;
         let deploying = Mutex::new(());
         tokio::select! {
@@ -104,7 +105,7 @@ impl RollingRestartBench {
         }
     }
 
-    /// Runs fresh clients while every node is restarted, by `methods` or else by the operator.
+    /// Runs fresh clients while every node is restarted.
     async fn measure_restart_round(
         &self,
         restarter: Restarter,
@@ -204,7 +205,7 @@ impl RollingRestartBench {
         let reconnects = gaps.count() as f64;
         let new_sessions = run.new_sessions.load(Ordering::Relaxed) as f64;
 
-        // For a client that is still disconnected, the gap and the silence last until now.
+        // For a client that is still disconnected, the gap lasts until now, and so does its wait for messages.
         let mut still_away = 0.0;
         for gap in members.iter().filter_map(|member| Some(member.disconnected_at?.elapsed())) {
             still_away += 1.0;
@@ -248,8 +249,10 @@ mod tests {
     fn lost_duplicate_and_unacknowledged_messages_are_counted() {
         let bench = <BenchArgsTestParser as clap::Parser>::parse_from(["bench"]).bench;
         let run = Arc::new(RestartBenchState::new());
+        // Messages 1 and 2 went to room 0, and message 3 to room 1. Message 4 has no ack, so it is not due.
         run.emitted.store(4, Ordering::Relaxed);
         run.acked.lock().extend([(0, vec![1, 2]), (1, vec![3])]);
+        // Of five disconnects, three end in a recovery, one ends in a new session, and one has not ended.
         run.new_sessions.store(1, Ordering::Relaxed);
         (0..4).for_each(|_| run.gaps.record(Duration::from_secs(2)));
         let a_minute_ago = Instant::now() - Duration::from_secs(60);
@@ -263,7 +266,6 @@ mod tests {
         let report: serde_json::Value =
             serde_json::from_str(&bench.collect_figures(&run, &members, Duration::ZERO).to_json()).unwrap();
 
-        // Message 2 did not reach the first room's second member. Message 4 was never acknowledged, so it is not due.
         let expected = [
             ("acked", 3.0),
             ("deliveries_due", 5.0),

@@ -59,7 +59,6 @@ pub async fn print_json(admin: &AdminClient, path: &str) -> Result<(), CliError>
     admin.get_json::<Box<RawValue>>(path).await.map(|json| print_stdout(&format!("{json}\n")))
 }
 
-/// Says how to get the next page, if there is one.
 pub fn print_next_page_hint(next: Option<String>) {
     if let Some(name) = next {
         print_error(&format!("there are more; continue with --after {}", shell_quote(&sanitize_for_terminal(name))));
@@ -83,7 +82,6 @@ pub fn path_of(kind: &str, name: &str) -> Result<String, CliError> {
     }
 }
 
-/// Percent-encodes a name, which may contain any character.
 pub fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

@@ -123,7 +123,7 @@ impl SocketCommand {
     }
 }
 
-/// Formats sockets as a table. A worker's socket has no user, so the API puts its sid in that field.
+/// A worker's socket has no user, so the API puts its sid in that field.
 pub(super) fn format_sockets(sockets: Vec<ListedSocket>) -> String {
     let has_users = sockets.iter().any(|socket| socket.user != socket.sid);
     let row = |ListedSocket { sid, user, node, worker, attached }| {

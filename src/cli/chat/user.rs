@@ -98,7 +98,6 @@ struct RoomMembershipArgs {
     admin: AdminConnectionArgs,
 }
 
-/// The fields that this command prints from the admin API's response.
 #[derive(Deserialize)]
 struct UserActionResponse {
     #[serde(default)]

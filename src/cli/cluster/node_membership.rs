@@ -29,7 +29,6 @@ use crate::{
 };
 
 const NODE_LIST_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How often `add` prints why it is still waiting.
 const WAIT_REASON_PRINT_INTERVAL: Duration = Duration::from_secs(10);
 const VOTER_ROLE: &str = "voter";
 
@@ -101,7 +100,6 @@ enum NodeSubcommand {
     Recover(RecoverClusterCommand),
 }
 
-/// Identifies the node that a request changed.
 #[derive(Deserialize)]
 struct NodeChangeResponse {
     id: String,
@@ -185,8 +183,10 @@ fn voter_summary(nodes: &NodeList) -> String {
     }
 }
 
-/// Finds the node called `name` once it has joined. `known_ids` were listed before the command started. Such a node is
-/// usually the dead one being replaced, so it counts only once it is up, which means that it had only just joined.
+/// Finds the node called `name` once it has joined.
+///
+/// `known_ids` were listed before the command started. A known node of that name is usually the dead one being
+/// replaced, but may be the new one, listed just before it came up. It therefore counts only once it is up.
 fn find_added_node<'a>(nodes: &'a NodeList, name: &str, known_ids: &[String]) -> Option<&'a ListedNode> {
     nodes.nodes.iter().find(|node| node.name == name && (node.up == Some(true) || !known_ids.contains(&node.id)))
 }
@@ -198,7 +198,6 @@ fn drop_node_from_list(mut nodes: NodeList, id: &str) -> NodeList {
     nodes
 }
 
-/// Returns the list with this node as a voter.
 fn mark_node_as_voter(mut nodes: NodeList, id: &str) -> NodeList {
     nodes.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.role = VOTER_ROLE.into());
     nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
@@ -299,7 +298,7 @@ fn is_called(node: &ListedNode, name_or_id: &str) -> bool {
     node.id == name_or_id || node.name == name_or_id
 }
 
-/// Finds the voter `old`. Returns `None` if `by` is not a running learner, since the leader will then refuse anyway.
+/// Finds the voter to drain. Returns `None` if `by` is not a running learner, since the leader will then refuse anyway.
 fn find_replaced_voter<'a>(nodes: &'a NodeList, old: &str, by: &str) -> Option<&'a ListedNode> {
     let has_learner =
         nodes.nodes.iter().any(|node| is_called(node, by) && node.role != VOTER_ROLE && node.up != Some(false));
@@ -329,6 +328,7 @@ async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
 }
 
 /// Drains `node` and then sends `request`, which removes it. Warns first if the removal would rule out a rollback.
+/// If there is no such node, the request is still sent, and the leader decides.
 async fn retire_node(
     admin: &AdminClient,
     node: Option<&ListedNode>,

@@ -96,7 +96,6 @@ impl RecoverClusterCommand {
     }
 }
 
-/// Describes the surviving node, its peers, and what may be lost.
 fn describe_surviving_node(node: &SurvivingNode, reachable: &[OldClusterPeer]) -> String {
     let (index, at) = node.last;
     #[expect(clippy::disallowed_methods, reason = "the age is only shown")]

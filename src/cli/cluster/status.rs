@@ -34,7 +34,6 @@ use crate::{
     limits::outcomes::{NodeOutcomes, Outcomes},
 };
 
-/// How often `--watch` refreshes.
 const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A hint is printed once proxied WebSockets reach both this count and this percentage of all sockets.
 const PROXY_HINT_WEBSOCKETS_MIN: usize = 10;
@@ -111,7 +110,6 @@ impl StatusCommand {
     }
 }
 
-/// Prints the table, in colour if the output is a terminal.
 fn print_cluster_status(cluster: &ClusterStatus) {
     if stdout().is_terminal() {
         let table = wrap_lines(&render_status_table(cluster), terminal_line_width());
@@ -205,7 +203,6 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
     text + &worker_table::render_worker_table(cluster)
 }
 
-/// Explains how to avoid proxied WebSockets, if there are many.
 fn proxy_hint(nodes: &[NodeStatus]) -> Option<String> {
     let proxied: usize = nodes.iter().filter_map(|node| node.relayed).sum();
     let sockets: usize = nodes.iter().filter_map(|node| node.sockets).sum();

@@ -114,7 +114,6 @@ async fn report_stored_backup(admin: &mut AdminClient) {
     }
 }
 
-/// Refuses to overwrite a file that is not a backup.
 fn refuse_non_backup(file: &Path) -> io::Result<()> {
     Backup::open(file).map(drop).map_err(|_| io::Error::other("it exists and is not a backup, so choose another file"))
 }

@@ -202,7 +202,6 @@ fn progress_line(done: u64, total: Option<u64>) -> String {
     }
 }
 
-/// Refuses to overwrite a file that is not an export.
 fn refuse_non_export(file: &Path) -> io::Result<()> {
     let mut first_line = Vec::new();
     open_input(file)?.take(HEADER_BYTES_MAX).read_until(b'\n', &mut first_line)?;

@@ -163,7 +163,7 @@ impl ImportCommand {
 }
 
 impl ImportSource {
-    /// Reads all messages, and reports each bad line.
+    /// Reads all messages, and prints each bad line and warning.
     fn read(&self, mut objects: Objects) -> Result<(RecordSort, FileOrder, RoomTotals), CliError> {
         let mut records = RecordSort::new(SORT_BUFFER_BYTES);
         let mut counter = RoomCounter::new();

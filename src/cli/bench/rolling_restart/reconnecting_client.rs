@@ -45,7 +45,6 @@ pub struct RestartBenchState {
     /// Ack latencies. An emit whose connection was lost has none.
     pub acks: LatencyHistogram,
     pub sending_began: SetOnce<Instant>,
-    /// Cancelled when clients must stop sending.
     pub stop_sending: CancellationToken,
     pub finished: CancellationToken,
 }
@@ -79,6 +78,7 @@ impl RestartBenchState {
 pub struct ReconnectingClient {
     pub run: Arc<RestartBenchState>,
     pub number: usize,
+    /// The servers to try in turn. The first connection used index 0.
     pub targets: Vec<BenchConnectTarget>,
     /// When the next message is due, relative to when sending began.
     pub next_send: Duration,
@@ -160,6 +160,7 @@ impl ReconnectingClient {
 
     fn record_event(&mut self, body: &str) {
         if let Some(offset) = event_recovery_offset(body) {
+            // Only the offset matters here. The `pid` is taken from the connection when it ends.
             let pid = self.recovery.take().map(|last| last.pid).unwrap_or_default();
             self.recovery = Some(ClientResumeState { pid, offset: Some(offset) });
         }

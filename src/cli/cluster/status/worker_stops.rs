@@ -116,6 +116,7 @@ mod tests {
     fn last_deploy_has_one_stop_for_each_ready_worker_and_at_least_one() {
         use WorkerPhase::{EmitOnly, Ready, Starting, Stopping};
         let names = |phases: &[WorkerPhase]| {
+            // By the newest report of each, w3 stopped first, then w2, then w1.
             let one = report(phases, &[stop(1, 90_000, &[]), stop(3, 9000, &[]), stop(2, 2000, &[])]);
             let two = report(phases, &[stop(2, 2001, &[]), stop(1, 1000, &[])]);
             Vec::from_iter(last_deploy(&[&one, &two]).into_iter().map(|stop| stop.name))

@@ -22,7 +22,6 @@ impl BadLines {
         self.count >= BAD_LINES_MAX
     }
 
-    /// Fails if any line was reported.
     pub fn into_result(self) -> Result<(), CliError> {
         if self.count == 0 {
             return Ok(());

@@ -122,6 +122,7 @@ struct Header {
 impl Header {
     /// Finds the first row that names the [`HEADER_FIELDS`], trying each delimiter. Rows above it count as titles.
     fn find(start: &[u8], map: &FieldMap) -> Result<Self, String> {
+        // Excel lets a file name its delimiter in a first line such as `sep=;`.
         let delimiters = match start.strip_prefix(BYTE_ORDER_MARK.as_bytes()).unwrap_or(start) {
             [b's', b'e', b'p', b'=', delimiter, ..] => &[*delimiter][..],
             _ => &DELIMITERS,
@@ -268,6 +269,7 @@ impl<R: BufRead> Rows<R> {
 
 /// Rejects malformed quoting. The parser accepts it, but would drop quotes from the text or swallow later rows.
 fn checked_cell(raw: &[u8], cell: Vec<u8>) -> Result<String, String> {
+    // Correct quoting doubles each quote in the cell, and adds one at each end.
     let quoted_length = || cell.len() + cell.iter().filter(|byte| **byte == b'"').count() + 2;
     let is_well_quoted = || raw.ends_with(b"\"") && raw.len() == quoted_length();
     if raw.starts_with(b"\"") && !is_well_quoted() {

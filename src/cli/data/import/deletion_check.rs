@@ -17,6 +17,7 @@ pub struct DeletionCheck {
 }
 
 impl DeletionCheck {
+    /// Counts a batch, and checks each room that it completes. `skipped` is the count for the whole batch.
     pub async fn after_batch(&mut self, admin: &AdminClient, batch: &ImportRequest, skipped: u64) {
         for ImportRoom { ns, room, total, messages } in &batch.rooms {
             let spans_batches = self.sent > 0;

@@ -106,6 +106,7 @@ impl DryRun<'_> {
         ] });
         match self.admin.send_idempotent::<IgnoredAny>(Method::POST, "/v1/import", body.to_string().into()).await {
             Ok(_) => self.accepted = Some((ns.clone(), bytes)),
+            // A refusal of the message names its line. Any other error means that the check itself failed.
             Err(refusal) if refusal.to_string().contains(&format!("line {line}: ")) => self.refusals.push(refusal),
             Err(error) => return Err(error),
         }
@@ -169,7 +170,6 @@ impl DryRun<'_> {
     }
 }
 
-/// A summary of the file's messages for one room.
 struct RoomSummary {
     name: RoomName,
     messages: u64,

@@ -55,7 +55,6 @@ impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
         Ok(())
     }
 
-    /// Merges the runs into one sorted stream.
     pub fn into_sorted(self) -> io::Result<impl Iterator<Item = io::Result<T>>> {
         let Self { mut buffer, mut runs, .. } = self;
         buffer.sort_unstable();
@@ -100,6 +99,7 @@ mod tests {
     #[test]
     fn result_is_sorted_with_any_number_of_runs() {
         for bytes_max in [1, 7, 50, 1000] {
+            // Multiplying by 37, which is coprime to 50, shuffles the numbers below 50.
             let mut sort = ExternalSort::new(bytes_max);
             (0..100_u32).for_each(|n| sort.push(1, n * 37 % 50).unwrap());
             let each_number_twice = (0..100).map(|n| n / 2);

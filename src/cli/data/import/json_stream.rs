@@ -88,7 +88,7 @@ struct ValueScanner {
 }
 
 impl ValueScanner {
-    /// Returns false for the first byte that is not part of the value.
+    /// Advances by one byte. Returns false for the first byte that is not part of the value.
     fn accept(&mut self, byte: u8) -> bool {
         if self.has_ended {
             return false;

@@ -41,7 +41,6 @@ impl Steps {
     }
 }
 
-/// The direction of a file, and of each of its rooms.
 #[derive(Default)]
 pub struct FileOrder {
     rooms: HashMap<RoomName, RoomOrder>,
@@ -107,6 +106,7 @@ impl FileOrder {
         let mut sort = ExternalSort::new(bytes_max);
         for record in records {
             let record = record?;
+            // In other rooms this is `None`, so the record's own ordering keeps ties in line order.
             let tie_breaker = self.steps_of(&record.room).is_newest_first().then(|| Reverse(record.location()));
             sort.push(record.bytes(), (record.room.clone(), record.micros, tie_breaker, record))?;
         }

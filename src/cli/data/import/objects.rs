@@ -71,7 +71,6 @@ impl Objects {
         matches!(self.reader, Reader::Csv(_))
     }
 
-    /// See [`Csv::notices`].
     pub fn notices(&self) -> Vec<String> {
         if let Reader::Csv(csv) = &self.reader { csv.notices() } else { Vec::new() }
     }

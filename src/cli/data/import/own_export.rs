@@ -181,6 +181,7 @@ impl ExportImporter<'_> {
     }
 
     /// Deletes the rooms that begin in this batch. Doing that just before the batch keeps each room's absence short.
+    /// Each one is added to `deleted`, so that the caller knows of it even after a failure.
     async fn delete_rooms_of(&mut self, batch: &Batch, deleted: &mut Vec<ExistingRoom>) -> Result<(), CliError> {
         // A batch that resumes a room repeats that room's line first.
         let new_lines = batch.records.iter().skip(if batch.resumes { 1 } else { 0 });
@@ -250,7 +251,7 @@ impl ExportImporter<'_> {
         Ok(ExportCounts { rooms: imported.rooms.saturating_sub(1), ..imported })
     }
 
-    /// True if a time is older than `history.ttl` by the cluster's clock.
+    /// True if a time is older than `history.ttl` by the cluster's clock, in which case a check for it is refused.
     async fn has_expired(&mut self, at: Option<Stamp>) -> Result<bool, CliError> {
         let needs = ImportNeeds { oldest: at, ..ImportNeeds::default() };
         match self.post(&Batch::default(), Action::Check(needs)).await {

@@ -31,7 +31,7 @@ pub struct CheckedExport {
     pub survey: Survey,
     pub rooms: RoomIndex,
     pub lines: Spool,
-    /// The lines that the cluster checks in advance: each room's first line, and the first line of each namespace.
+    /// What the cluster checks in advance: each room's first line, and each namespace's first per-user record.
     pub outline: Spool,
 }
 

@@ -16,8 +16,8 @@ use crate::{
     cli::data::{file_argument::temporary_file, import::batches::REQUEST_BYTES_MAX},
 };
 
-/// This many members stay in the same batch as their room's last message. Otherwise a retention sweep between two
-/// batches would delete an old last message, or an empty conversation.
+/// A room's first members stay in the same batch as its last message, even if the batch is full. Otherwise a retention
+/// sweep between two batches would delete an old last message, or an empty conversation.
 const INSEPARABLE_MEMBERS: usize = 2;
 
 /// The lines of one request.

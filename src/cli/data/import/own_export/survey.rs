@@ -98,7 +98,8 @@ impl Survey {
         let Some(room) = self.room.take() else { return };
         let needs = &mut self.needs;
         needs.room_messages = needs.room_messages.max(room.messages);
-        // A room always keeps one message of any size, and edits may grow the room to twice the limit.
+        // A room always keeps one message of any size. Edits may grow a room to twice the limit, so the limit must
+        // cover the unedited bytes in full, but only half of the total.
         if room.messages > 1 {
             needs.room_bytes = needs.room_bytes.max(room.unedited_bytes).max(room.bytes.div_ceil(2));
         }
@@ -161,7 +162,7 @@ impl RoomSurvey {
                 self.bytes += HISTORY_ENTRY_OVERHEAD_BYTES + content_bytes as u64;
                 self.unedited_bytes += HISTORY_ENTRY_OVERHEAD_BYTES + unedited_content_bytes;
                 needs.message_bytes = needs.message_bytes.max(content_bytes);
-                // The last message may be exempt from expiry, so each one counts only once another follows.
+                // The previous message is no longer the room's last, so it is not exempt from expiry.
                 needs.oldest = earlier(needs.oldest, self.last_message_at);
                 self.last_message_at = Some(message.at);
             }
