@@ -23,7 +23,6 @@ use std::{
 
 use clap::Args;
 use futures_util::future::{OptionFuture, join};
-use tempfile::TempDir;
 use tokio::{
     net::TcpListener,
     signal::unix::{Signal, SignalKind, signal},
@@ -34,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::registry::{RunningDevCluster, running_dev_clusters};
 use self::{
-    balancer::ProgramRoute,
+    balancer::AppRoute,
     cluster::{DevCluster, NodePlan, check_ports},
     generation::{Generation, node_ports},
     node::{DevNode, READY_POLL_INTERVAL, admin_addresses, is_node_ready},
@@ -103,23 +102,16 @@ impl DevClusterCommand {
             Some(data) => data_directory::current_generation(data, self.nodes)?,
             None => Generation::first(self.nodes.unwrap_or(NODES_DEFAULT)),
         };
-        let dashboards = generation.numbers().map(|number| {
-            let [_, admin_port, _] = node_ports(self.port, number);
-            admin_port
-        });
-        for port in iter::once(self.port).chain(dashboards).filter(|port| is_browser_blocked_port(*port)) {
-            print_stdout(&format!(
-                "Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"
-            ));
-        }
+        warn_of_browser_blocked_ports(self.port, generation);
 
         let listener = bind_loopback_port(self.port).await?;
         check_ports(self.port, generation).await?;
         let _lock = self.data.as_deref().map(|data| data_directory::lock(data, generation)).transpose()?;
-        let directory = tempfile::Builder::new().prefix(registry::DEV_DIRECTORY_PREFIX).tempdir();
-        let directory = directory
+        let temp_dir = tempfile::Builder::new()
+            .prefix(registry::DEV_DIRECTORY_PREFIX)
+            .tempdir()
             .map_err(|error| CliError::failed(format!("cannot create a temporary directory: {error}; see TMPDIR")))?;
-        let cluster = DevCluster::new(self.plan_nodes(&config, directory.path())?, generation)?;
+        let cluster = DevCluster::new(self.plan_nodes(&config, temp_dir.path())?, generation)?;
         let mut worker = match &self.worker {
             Some(path) => tokio::select! {
                 worker = DevWorker::prepare(path, self.deploy, cluster.clone()) => Some(worker?),
@@ -130,15 +122,15 @@ impl DevClusterCommand {
 
         let stop_balancer = CancellationToken::new();
         let buttons = page_buttons::dev_node_control_routes(cluster.clone(), self.port);
-        let path = self.path.as_ref().unwrap_or(&config.path);
+        let client_path = self.path.as_ref().unwrap_or(&config.path);
         let app_route =
-            worker.as_ref().map(|worker| ProgramRoute { state: worker.state(), except: ClientPath::new(path) });
+            worker.as_ref().map(|worker| AppRoute { state: worker.state(), client_path: ClientPath::new(client_path) });
         let backends = cluster.client_addresses();
         let balancer_task =
             tokio::spawn(balancer::run_balancer(listener, backends, app_route, buttons, stop_balancer.clone()));
 
         let outcome = tokio::select! {
-            outcome = run_dev_until_stopped(&cluster, worker.as_mut(), self.port, directory.path()) => outcome,
+            outcome = run_dev_until_stopped(&cluster, worker.as_mut(), self.port, temp_dir.path()) => outcome,
             () = stop.recv() => Ok(()),
         };
 
@@ -154,7 +146,12 @@ impl DevClusterCommand {
         }
         stop_balancer.cancel();
         let _ = balancer_task.await;
-        remove_dev_data_directory(directory, outcome.is_err());
+        if outcome.is_err() {
+            // The cluster never became ready, so keep its logs.
+            let _ = temp_dir.keep();
+        } else if let Err(error) = temp_dir.close() {
+            print_stdout(&format!("The temporary directory could not be removed: {error}\n"));
+        }
         outcome
     }
 
@@ -193,6 +190,18 @@ impl DevClusterCommand {
             shared_flags,
             has_history_grace: !config.history_grace.is_zero(),
         })
+    }
+}
+
+fn warn_of_browser_blocked_ports(balancer_port: u16, generation: Generation) {
+    let dashboard_ports = generation.numbers().map(|number| {
+        let [_, admin_port, _] = node_ports(balancer_port, number);
+        admin_port
+    });
+    for port in iter::once(balancer_port).chain(dashboard_ports).filter(|port| is_browser_blocked_port(*port)) {
+        print_stdout(&format!(
+            "Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"
+        ));
     }
 }
 
@@ -242,18 +251,18 @@ async fn run_dev_until_stopped(
 ) -> Result<(), CliError> {
     let started = Instant::now();
     cluster.start().await?;
-    let (enter, replace) = keyboard::watch_keys().map(|keys| (keys.enter, keys.replace)).unzip();
-    let has_keys = enter.is_some();
+    let (enter_presses, replace_presses) = keyboard::watch_keys().map(|keys| (keys.enter, keys.replace)).unzip();
+    let has_keys = enter_presses.is_some();
     let replacements = async {
-        let Some(mut replace) = replace else { return };
-        while replace.recv().await.is_some() {
+        let Some(mut presses) = replace_presses else { return };
+        while presses.recv().await.is_some() {
             // The replacement prints its own outcome.
             _ = cluster.replace_all_nodes().await;
         }
     };
     if let Some(worker) = worker {
         print_stdout(&dev_worker_instructions(&cluster.nodes(), worker, port, directory, has_keys));
-        join(worker.supervise(enter), replacements).await;
+        join(worker.supervise(enter_presses), replacements).await;
         return Ok(());
     }
 
@@ -262,7 +271,9 @@ async fn run_dev_until_stopped(
         sleep(READY_POLL_INTERVAL).await;
     }
     print_stdout(&dev_cluster_instructions(cluster, started.elapsed(), port, directory, has_keys).await);
-    join(OptionFuture::from(enter.map(|enter| upgrade_at_each_enter(cluster, enter))), replacements).await;
+    let upgrades = OptionFuture::from(enter_presses.map(|presses| upgrade_at_each_enter(cluster, presses)));
+    join(upgrades, replacements).await;
+    // Without a keyboard, the cluster keeps running until a signal arrives.
     std::future::pending().await
 }
 
@@ -401,13 +412,4 @@ Logs: {directory}/*.log (deleted on exit). Ctrl-C stops everything.
         nodes.len(),
         took.as_secs_f64()
     )
-}
-
-/// Deletes the temporary directory. `keep` is set if the cluster never became ready, so that its logs survive.
-fn remove_dev_data_directory(directory: TempDir, keep: bool) {
-    if keep {
-        let _ = directory.keep();
-    } else if let Err(error) = directory.close() {
-        print_stdout(&format!("The temporary directory could not be removed: {error}\n"));
-    }
 }

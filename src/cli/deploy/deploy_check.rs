@@ -54,14 +54,17 @@ pub async fn check_all_nodes(
         let moves = before.as_ref().map(|before| moves_since(before, now)).unwrap_or_default();
         gate.judge(&cluster, Step { moves, ..Step::of_cluster(Phase::End) }, at)
     };
-    let Some(why) = wait_for_gate(&mut poller, GATE_TIMEOUT, judge).await? else {
-        warn_of_stopped_learners(poller.latest());
-        return missing_votes(poller.latest()).map_or(Ok(()), |why| Err(CliError::failed(why)));
-    };
+    if let Some(objection) = wait_for_gate(&mut poller, GATE_TIMEOUT, judge).await? {
+        let are_ready = poller.latest().nodes.iter().all(|node| node.ready == Some(true) || is_stopped_learner(node));
+        let expected_state = if are_ready { "well" } else { "ready" };
+        return Err(CliError::failed(format!("not every node is {expected_state} ({objection})")));
+    }
 
-    let are_ready = poller.latest().nodes.iter().all(|node| node.ready == Some(true) || is_stopped_learner(node));
-    let expected_state = if are_ready { "well" } else { "ready" };
-    Err(CliError::failed(format!("not every node is {expected_state} ({why})")))
+    warn_of_stopped_learners(poller.latest());
+    match promotion_advice(poller.latest()) {
+        Some(advice) => Err(CliError::failed(advice)),
+        None => Ok(()),
+    }
 }
 
 /// Returns a warning for each stopped learner, which a deploy skips.
@@ -78,7 +81,7 @@ pub fn warn_of_stopped_learners(cluster: &ClusterStatus) {
 }
 
 /// Explains which learners to promote if the cluster has enough nodes to spare one, but too few voters.
-pub fn missing_votes(cluster: &ClusterStatus) -> Option<String> {
+pub fn promotion_advice(cluster: &ClusterStatus) -> Option<String> {
     let nodes = cluster.nodes.iter().filter(|node| !is_stopped_learner(node));
     let (voters, learners): (Vec<_>, Vec<_>) = nodes.partition(|node| node.is_voter());
     let count = voters.len() + learners.len();
@@ -151,10 +154,7 @@ impl UpgradeGate {
             self.gate.record_restart(&node.into());
         }
         let judge = |now: &ClusterStatus, at| {
-            let [old, new] =
-                [&self.before, now].map(|status| status.node_by_id(&self.id).and_then(|node| node.service.as_ref()));
-            let may_refuse_clients = old.zip(new).is_some_and(|(old, new)| !old.can_admit() || old.rules != new.rules);
-            let awaits_verdict = may_refuse_clients && at < FIRST_VERDICT_DELAY;
+            let awaits_verdict = self.may_refuse_new_clients(now) && at < FIRST_VERDICT_DELAY;
             let awaits_clients = moves_since(&self.before, now).returned < closed && at < RETURN_TIMEOUT;
             match self.gate.judge(&now.into(), Step::of_cluster(Phase::End), at) {
                 Decision::Continue if awaits_verdict || awaits_clients => Decision::Wait(String::new()),
@@ -162,5 +162,11 @@ impl UpgradeGate {
             }
         };
         wait_for_gate(poller, GATE_TIMEOUT, judge).await
+    }
+
+    fn may_refuse_new_clients(&self, now: &ClusterStatus) -> bool {
+        let old = self.before.node_by_id(&self.id).and_then(|node| node.service.as_ref());
+        let new = now.node_by_id(&self.id).and_then(|node| node.service.as_ref());
+        old.zip(new).is_some_and(|(old, new)| !old.can_admit() || old.rules != new.rules)
     }
 }

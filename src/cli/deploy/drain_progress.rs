@@ -26,15 +26,14 @@ pub struct DrainProgress {
 }
 
 impl DrainProgress {
-    /// `node` is the status before the drain.
-    pub fn new(node: &NodeStatus, timeout: Option<Duration>, now: Instant) -> Self {
+    pub fn new(before_drain: &NodeStatus, timeout: Option<Duration>, now: Instant) -> Self {
         Self {
             timeout,
             started: now,
-            fewest: connections(node).unwrap_or(usize::MAX),
+            fewest: connections(before_drain).unwrap_or(usize::MAX),
             fewest_at: now,
             throttle: Progress::delayed(),
-            known_warnings: node.warnings.clone().unwrap_or_default(),
+            known_warnings: before_drain.warnings.clone().unwrap_or_default(),
         }
     }
 

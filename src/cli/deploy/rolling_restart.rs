@@ -31,7 +31,7 @@ use self::{
     restart_one_node::CurrentStep,
     unrecovered::UnrecoveredCursor,
 };
-use super::deploy_check::{missing_votes, stopped_learner_warnings, wait_for_gate};
+use super::deploy_check::{promotion_advice, stopped_learner_warnings, wait_for_gate};
 use crate::{
     cli::{
         CliError,
@@ -156,7 +156,7 @@ or --in-place, where the new binary has replaced the old one on disk already.
 A running \"moim dev\" needs neither";
 
 /// Checks that there is a way to restart nodes. For a `moim dev` cluster, it fills in the restart command.
-fn complete_methods(admin: &AdminClient, options: &mut DeployOptions) -> Result<(), CliError> {
+fn resolve_restart_methods(admin: &AdminClient, options: &mut DeployOptions) -> Result<(), CliError> {
     let RestartMethods { command, in_place } = &mut options.methods;
     if command.is_none() && !*in_place {
         let dev = running_dev_clusters().into_iter().find(|dev| admin.has_only_addresses_of(&dev.admin_addresses));
@@ -175,7 +175,7 @@ fn complete_methods(admin: &AdminClient, options: &mut DeployOptions) -> Result<
 
 /// Runs a deploy, filling in `report` as far as it gets.
 async fn run_deploy(admin: AdminClient, mut options: DeployOptions, report: &mut DeployReport) -> Result<(), CliError> {
-    complete_methods(&admin, &mut options)?;
+    resolve_restart_methods(&admin, &mut options)?;
     let mut interrupt = pin!(catch_stop_signal()?);
     let (mut deploy, plan) = tokio::select! {
         prepared = Deploy::prepare(admin, options) => prepared?,
@@ -210,7 +210,7 @@ struct Deploy {
     reports: Vec<NodeRestartReport>,
     unrecovered: UnrecoveredCursor,
     /// True if the gate stopped the deploy only because clients were refused, which the operator may have intended.
-    may_be_intended: bool,
+    was_stopped_by_refusals: bool,
 }
 
 impl Deploy {
@@ -234,7 +234,7 @@ impl Deploy {
                 began,
                 done: Vec::new(),
                 reports: Vec::new(),
-                may_be_intended: false,
+                was_stopped_by_refusals: false,
             },
             plan,
         ))
@@ -310,8 +310,8 @@ fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), CliError> {
     if can_spare_voter(voters) {
         return Ok(());
     }
-    if let Some(why) = missing_votes(cluster) {
-        return Err(CliError::Unsafe(why));
+    if let Some(advice) = promotion_advice(cluster) {
+        return Err(CliError::Unsafe(advice));
     }
     Err(CliError::Unsafe(format!(
         "with {voters} voters, stopping any of them loses the quorum; upgrade them with --in-place, or restart them by \
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn node_misconfigured_by_an_aborted_deploy_comes_first() {
+    fn node_that_admits_nobody_comes_first_and_then_one_with_changed_rules() {
         let mut before = sample_status_with_leader("a");
         before.nodes[2].uptime = Some(1);
         before.nodes[2].service.as_mut().expect("a report").rules = "wrong".to_owned();

@@ -189,6 +189,14 @@ pub async fn upgrade_node(
     wait_for_upgrade(poller, node, timeout, request_error).await
 }
 
+#[derive(Clone, Copy)]
+enum UpgradeWait {
+    /// For the new process to become ready, or for the clients that it disconnects to leave.
+    ForProgress { since: Instant },
+    /// For the ready process to report an outcome. It never does if it was restarted instead of upgraded.
+    ForOutcome { since: Instant },
+}
+
 /// Polls for the upgrade's outcome. `request_error` is set if the request failed but may still have arrived.
 async fn wait_for_upgrade(
     poller: &mut ClusterPoller,
@@ -197,60 +205,63 @@ async fn wait_for_upgrade(
     request_error: Option<String>,
 ) -> Result<(String, UpgradeClientImpact), CliError> {
     let name = &node.name;
-    let mut progress_at = Instant::now();
-    // Set while the new process is ready but has reported no outcome.
-    let mut ready_since = None;
+    let mut wait = UpgradeWait::ForProgress { since: Instant::now() };
     loop {
         // Polls may fail briefly, because the polled node may be the one being replaced. Look it up by id, since its
         // name may have changed with its settings.
         let polled = poller.poll().await.map(|cluster| cluster.node_by_id(&node.id).cloned().unwrap_or_default());
-        if let Ok(now) = &polled
-            && now.is_operational()
-        {
-            if now.incarnation > node.incarnation {
-                match &now.upgraded {
-                    Some(upgraded @ UpgradeClientImpact { failed: Some(why), .. }) => {
-                        return Err(CliError::Unsafe(format!(
-                            "{name}: the new binary could not start, and the previous one continues with its settings: \
-                             {why} ({})",
-                            describe_upgrade_outcome(upgraded)
-                        )));
-                    }
-                    Some(upgraded) if upgraded.leaving == 0 => {
-                        return Ok((now.version.clone().unwrap_or_default(), upgraded.clone()));
-                    }
-                    // Some clients are still leaving. The node enforces a deadline for them.
-                    Some(_) => {
-                        progress_at = Instant::now();
-                        ready_since = None;
-                    }
-                    None => _ = ready_since.get_or_insert_with(Instant::now),
+        match &polled {
+            Ok(now) if now.is_operational() && now.incarnation > node.incarnation => match &now.upgraded {
+                Some(upgraded @ UpgradeClientImpact { failed: Some(why), .. }) => {
+                    return Err(CliError::Unsafe(format!(
+                        "{name}: the new binary could not start, and the previous one continues with its settings: \
+                         {why} ({})",
+                        describe_upgrade_outcome(upgraded)
+                    )));
                 }
-            } else if let Some(why) = &request_error {
-                // The old process is still serving, so the request really failed.
+                Some(upgraded) if upgraded.leaving == 0 => {
+                    return Ok((now.version.clone().unwrap_or_default(), upgraded.clone()));
+                }
+                // Some clients are still leaving. The node enforces a deadline for them, so the timeout starts over.
+                Some(_) => wait = UpgradeWait::ForProgress { since: Instant::now() },
+                None if matches!(wait, UpgradeWait::ForOutcome { .. }) => {}
+                None => wait = UpgradeWait::ForOutcome { since: Instant::now() },
+            },
+            // The old process is still serving, so the request really failed.
+            Ok(now)
+                if now.is_operational()
+                    && let Some(why) = &request_error =>
+            {
                 return Err(CliError::failed(why));
             }
+            _ => {}
         }
 
-        if ready_since.is_some_and(|since: Instant| since.elapsed() > UPGRADE_OUTCOME_TIMEOUT) {
-            return Err(CliError::failed(format!(
-                "{name} is ready again, but its process was restarted: its clients have reconnected. See its log for \
-                 the reason"
-            )));
+        match wait {
+            UpgradeWait::ForOutcome { since } if since.elapsed() > UPGRADE_OUTCOME_TIMEOUT => {
+                return Err(CliError::failed(format!(
+                    "{name} is ready again, but its process was restarted: its clients have reconnected. See its log \
+                     for the reason"
+                )));
+            }
+            UpgradeWait::ForProgress { since } if since.elapsed() > timeout => {
+                return Err(CliError::failed(describe_timeout(name, timeout, polled)));
+            }
+            _ => sleep(STATUS_POLL_INTERVAL).await,
         }
-        if progress_at.elapsed() > timeout && ready_since.is_none() {
-            let seconds = timeout.as_secs();
-            return Err(CliError::failed(match polled {
-                Ok(now) => format!(
-                    "{name} is not ready {seconds} s after its process was replaced ({}): see its log, and start it if it is down",
-                    node_readiness(&now).err().unwrap_or_else(|| "its old process is still running".to_owned())
-                ),
-                Err(why) => format!(
-                    "{name} cannot be reached {seconds} s after its process was replaced, but may be running: {why}"
-                ),
-            }));
+    }
+}
+
+fn describe_timeout(name: &str, timeout: Duration, last_poll: Result<NodeStatus, CliError>) -> String {
+    let seconds = timeout.as_secs();
+    match last_poll {
+        Ok(now) => format!(
+            "{name} is not ready {seconds} s after its process was replaced ({}): see its log, and start it if it is down",
+            node_readiness(&now).err().unwrap_or_else(|| "its old process is still running".to_owned())
+        ),
+        Err(why) => {
+            format!("{name} cannot be reached {seconds} s after its process was replaced, but may be running: {why}")
         }
-        sleep(STATUS_POLL_INTERVAL).await;
     }
 }
 

@@ -58,14 +58,14 @@ static VIA_HEADER_VALUE: LazyLock<HeaderValue> = LazyLock::new(|| {
 
 /// Routes requests to the `--worker` app.
 #[derive(Clone)]
-pub struct ProgramRoute {
-    pub state: watch::Receiver<ProgramState>,
-    /// The requests that go to the nodes instead.
-    pub except: ClientPath,
+pub struct AppRoute {
+    pub state: watch::Receiver<AppState>,
+    /// Socket.IO's path, whose requests go to the nodes instead.
+    pub client_path: ClientPath,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum ProgramState {
+pub enum AppState {
     /// A deploy is about to start the app. Requests wait for the outcome.
     Starting,
     Running(SocketAddr),
@@ -73,21 +73,21 @@ pub enum ProgramState {
     Down,
 }
 
-impl ProgramRoute {
+impl AppRoute {
     /// Waits while the app is starting, and returns its address if it is running.
-    async fn address(&self) -> Option<SocketAddr> {
+    async fn wait_for_address(&self) -> Option<SocketAddr> {
         let mut state = self.state.clone();
-        match *state.wait_for(|state| *state != ProgramState::Starting).await.ok()? {
-            ProgramState::Running(address) => Some(address),
-            ProgramState::Starting | ProgramState::Down => None,
+        match *state.wait_for(|state| *state != AppState::Starting).await.ok()? {
+            AppState::Running(address) => Some(address),
+            AppState::Starting | AppState::Down => None,
         }
     }
 }
 
 struct BalancerBackend {
     address: SocketAddr,
-    /// The node's id, learned from its latest handshake.
-    node: Mutex<Option<u64>>,
+    /// Learned from the node's latest handshake.
+    node_id: Mutex<Option<u64>>,
     is_ready: AtomicBool,
     websockets: AtomicUsize,
     /// Stops the readiness checks.
@@ -96,14 +96,14 @@ struct BalancerBackend {
 
 impl BalancerBackend {
     fn new(address: SocketAddr, removed: CancellationToken) -> Self {
-        Self { address, node: Mutex::default(), is_ready: false.into(), websockets: 0.into(), removed }
+        Self { address, node_id: Mutex::default(), is_ready: false.into(), websockets: 0.into(), removed }
     }
 }
 
 #[derive(Clone)]
 struct DevLoadBalancer {
     backends: Arc<Mutex<Vec<Arc<BalancerBackend>>>>,
-    program: Option<ProgramRoute>,
+    app: Option<AppRoute>,
     round_robin: Arc<AtomicUsize>,
     /// Tracks backend connections and WebSocket tunnels.
     tasks: TaskTracker,
@@ -114,17 +114,17 @@ struct DevLoadBalancer {
 pub async fn run_balancer(
     listener: TcpListener,
     backends: watch::Receiver<Vec<SocketAddr>>,
-    program: Option<ProgramRoute>,
+    app: Option<AppRoute>,
     local_routes: Router,
     shutdown: CancellationToken,
 ) {
-    let balancer = DevLoadBalancer::new(program, shutdown.clone());
-    balancer.tasks.spawn(shutdown.clone().run_until_cancelled_owned(balancer.clone().follow_backends(backends)));
+    let balancer = DevLoadBalancer::new(app, shutdown.clone());
+    balancer.spawn_until(&shutdown, balancer.clone().follow_backends(backends));
     let tasks = balancer.tasks.clone();
-    let app = local_routes.fallback_service(Router::new().fallback(forward_to_backend).with_state(balancer));
+    let router = local_routes.fallback_service(Router::new().fallback(route_request).with_state(balancer));
     let listener = listener.tap_io(|client| _ = client.set_nodelay(true));
     // `serve` only returns an error if the listener fails permanently.
-    _ = axum::serve(listener, app).with_graceful_shutdown(shutdown.cancelled_owned()).await;
+    _ = axum::serve(listener, router).with_graceful_shutdown(shutdown.cancelled_owned()).await;
     tasks.close();
     tasks.wait().await;
 }
@@ -139,10 +139,12 @@ async fn poll_backend_readiness(backend: Arc<BalancerBackend>) {
     }
 }
 
-async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Request) -> Response {
-    if let Some(program) = balancer.program.as_ref().filter(|program| !program.except.matches(request.uri())) {
-        let address = program.address().await;
-        return balancer.forward_to_program(address, request).await.unwrap_or_else(|| {
+async fn route_request(State(balancer): State<DevLoadBalancer>, request: Request) -> Response {
+    if let Some(app) = &balancer.app
+        && !app.client_path.matches(request.uri())
+    {
+        let address = app.wait_for_address().await;
+        return balancer.forward_to_app(address, request).await.unwrap_or_else(|| {
             let why = "The app is not responding. See the \"moim dev\" terminal for the reason.";
             (StatusCode::SERVICE_UNAVAILABLE, [(REFRESH, "1")], why).into_response()
         });
@@ -172,8 +174,12 @@ fn responding_node(handshake: &[u8]) -> Option<u64> {
 }
 
 impl DevLoadBalancer {
-    fn new(program: Option<ProgramRoute>, shutdown: CancellationToken) -> Self {
-        Self { backends: Arc::default(), program, round_robin: Arc::default(), tasks: TaskTracker::new(), shutdown }
+    fn new(app: Option<AppRoute>, shutdown: CancellationToken) -> Self {
+        Self { backends: Arc::default(), app, round_robin: Arc::default(), tasks: TaskTracker::new(), shutdown }
+    }
+
+    fn spawn_until(&self, cancel: &CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(cancel.clone().run_until_cancelled_owned(task));
     }
 
     async fn follow_backends(self, mut addresses: watch::Receiver<Vec<SocketAddr>>) {
@@ -194,24 +200,23 @@ impl DevLoadBalancer {
         for address in addresses {
             if backends.iter().all(|backend| backend.address != *address) {
                 let backend = Arc::new(BalancerBackend::new(*address, self.shutdown.child_token()));
-                self.tasks
-                    .spawn(backend.removed.clone().run_until_cancelled_owned(poll_backend_readiness(backend.clone())));
+                self.spawn_until(&backend.removed, poll_backend_readiness(backend.clone()));
                 backends.push(backend);
             }
         }
     }
 
-    /// Connects to a ready backend, preferring `node` and then the one with the fewest WebSockets.
-    async fn connect_to_backend(&self, node: Option<u64>) -> Option<(Arc<BalancerBackend>, TcpStream)> {
-        let mut order = self.backends.lock().clone();
-        let first = self.round_robin.fetch_add(1, Ordering::Relaxed).checked_rem(order.len())?;
-        order.rotate_left(first);
+    /// Connects to a ready backend, preferring `node_id` and then the one with the fewest WebSockets.
+    async fn connect_to_backend(&self, node_id: Option<u64>) -> Option<(Arc<BalancerBackend>, TcpStream)> {
+        let mut candidates = self.backends.lock().clone();
+        let first = self.round_robin.fetch_add(1, Ordering::Relaxed).checked_rem(candidates.len())?;
+        candidates.rotate_left(first);
         // The sort is stable, so ties stay round-robin.
-        order.sort_by_cached_key(|backend| {
-            let is_requested = node.is_some() && *backend.node.lock() == node;
+        candidates.sort_by_cached_key(|backend| {
+            let is_requested = node_id.is_some() && *backend.node_id.lock() == node_id;
             (!is_requested, backend.websockets.load(Ordering::Relaxed))
         });
-        for backend in order {
+        for backend in candidates {
             if !backend.is_ready.load(Ordering::Relaxed) {
                 continue;
             }
@@ -238,13 +243,13 @@ impl DevLoadBalancer {
         }
         let (head, body) = response.into_parts();
         let body = to_bytes(body, HANDSHAKE_BYTES_MAX).await?;
-        if let Some(node) = responding_node(&body) {
-            *backend.node.lock() = Some(node);
+        if let Some(node_id) = responding_node(&body) {
+            *backend.node_id.lock() = Some(node_id);
         }
         Ok(Response::from_parts(head, body.into()))
     }
 
-    async fn forward_to_program(&self, address: Option<SocketAddr>, request: Request) -> Option<Response> {
+    async fn forward_to_app(&self, address: Option<SocketAddr>, request: Request) -> Option<Response> {
         let stream = timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(address?)).await.ok()?.ok()?;
         self.proxy_request(None, stream, request).await.ok()
     }
@@ -329,11 +334,11 @@ mod tests {
     }
 
     impl BalancerFixture {
-        async fn new(words: &[&'static str], extra: &[SocketAddr]) -> Self {
+        async fn new(words: &[&'static str], dead_backends: &[SocketAddr]) -> Self {
             let tasks = TaskTracker::new();
             let stop = CancellationToken::new();
             let ready: Vec<_> = words.iter().map(|_| Arc::new(AtomicBool::new(true))).collect();
-            let mut backends = extra.to_vec();
+            let mut backends = dead_backends.to_vec();
             for (word, ready) in words.iter().zip(&ready) {
                 backends.push(spawn_mock_backend(word, ready.clone(), &tasks, &stop).await);
             }
@@ -353,7 +358,7 @@ mod tests {
         /// Repeats the request until `holds` is true, because the balancer checks its backends only periodically.
         async fn poll_until(&self, holds: impl Fn(&(u16, String)) -> bool) {
             let requested = async { while !holds(&self.get().await) {} };
-            timeout(Duration::from_secs(5), requested).await.expect("within 25 checks");
+            timeout(Duration::from_secs(5), requested).await.expect("the balancer notices the change");
         }
 
         async fn shut_down(self) {
@@ -394,17 +399,24 @@ mod tests {
         fixture.shut_down().await;
     }
 
+    async fn closed_port() -> SocketAddr {
+        TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound")
+    }
+
     #[tokio::test]
-    async fn node_that_refuses_connections_is_skipped() {
-        let gone = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound");
+    async fn node_that_refuses_a_connection_becomes_unready() {
+        let gone = closed_port().await;
         let balancer = DevLoadBalancer::new(None, CancellationToken::new());
         let backend = Arc::new(BalancerBackend::new(gone, CancellationToken::new()));
         balancer.backends.lock().push(backend.clone());
         backend.is_ready.store(true, Ordering::Relaxed);
         assert!(balancer.connect_to_backend(None).await.is_none());
-        assert!(!backend.is_ready.load(Ordering::Relaxed), "and not retried before the next check");
+        assert!(!backend.is_ready.load(Ordering::Relaxed), "it is not retried before the next check");
+    }
 
-        let fixture = BalancerFixture::new(&["a"], &[gone]).await;
+    #[tokio::test]
+    async fn node_that_refuses_connections_is_skipped() {
+        let fixture = BalancerFixture::new(&["a"], &[closed_port().await]).await;
         fixture.poll_until(|(status, _)| *status == 200).await;
         for _ in 0..4 {
             assert_eq!(fixture.get().await, (200, "a".into()));

@@ -70,20 +70,21 @@ pub struct DevCluster {
 }
 
 pub struct Generations {
-    current: RunningGeneration,
+    current: NodeGroup,
     /// The new nodes of an unfinished replacement.
-    next: Option<RunningGeneration>,
+    next: Option<NodeGroup>,
 }
 
-struct RunningGeneration {
+/// The nodes of one generation, and their supervisor tasks while they run.
+struct NodeGroup {
     generation: Generation,
     nodes: Vec<DevNode>,
-    stop: CancellationToken,
+    stop_token: CancellationToken,
     supervisors: Vec<JoinHandle<()>>,
 }
 
 impl NodePlan {
-    fn nodes(&self, generation: Generation) -> Vec<DevNode> {
+    fn generation_flags(&self, generation: Generation) -> Vec<OsString> {
         let peers = generation.previous().into_iter().chain([generation]).flat_map(Generation::numbers);
         let peer_address = |number| {
             let [_, _, peer_port] = node_ports(self.port, number);
@@ -100,7 +101,11 @@ impl NodePlan {
             }
         }
         flags.extend(self.shared_flags.iter().cloned());
+        flags
+    }
 
+    fn nodes(&self, generation: Generation) -> Vec<DevNode> {
+        let flags = self.generation_flags(generation);
         let node = |number| {
             let [client_port, admin_port, peer_port] = node_ports(self.port, number);
             DevNode {
@@ -131,9 +136,14 @@ pub async fn check_ports(base: u16, generation: Generation) -> Result<(), CliErr
     Ok(())
 }
 
-impl RunningGeneration {
+impl NodeGroup {
     fn new(plan: &NodePlan, generation: Generation) -> Self {
-        Self { generation, nodes: plan.nodes(generation), stop: CancellationToken::new(), supervisors: Vec::new() }
+        Self {
+            generation,
+            nodes: plan.nodes(generation),
+            stop_token: CancellationToken::new(),
+            supervisors: Vec::new(),
+        }
     }
 
     fn names(&self) -> String {
@@ -146,7 +156,7 @@ impl RunningGeneration {
 
     /// Stops all nodes at once, as SIGTERM would, and waits for them to exit.
     async fn stop(&mut self) {
-        self.stop.cancel();
+        self.stop_token.cancel();
         join_all(self.supervisors.drain(..)).await;
     }
 
@@ -166,7 +176,7 @@ impl RunningGeneration {
 impl DevCluster {
     /// Prepares a generation's nodes without starting them.
     pub fn new(plan: NodePlan, generation: Generation) -> Result<Arc<Self>, CliError> {
-        let current = RunningGeneration::new(&plan, generation);
+        let current = NodeGroup::new(&plan, generation);
         let registration = Registration::new(&plan.directory, &admin_addresses(&current.nodes))
             .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", plan.directory.display())))?;
         Ok(Arc::new(Self {
@@ -206,7 +216,7 @@ impl DevCluster {
     /// Starts the nodes, finishes any replacement left over from the last run, and waits until they are ready.
     pub async fn start(&self) -> Result<(), CliError> {
         let mut generations = self.lock().await;
-        self.supervise(&mut generations.current);
+        self.start_supervisors(&mut generations.current);
         let generation = generations.current.generation;
         if data_directory::has_any_node(&self.plan.data, generation.next()) {
             print_stdout("The last run has left a replacement of all nodes unfinished.\n");
@@ -243,7 +253,7 @@ impl DevCluster {
             return Err(CliError::failed("Votes move only in a cluster of three or more nodes."));
         }
         let new = match next {
-            Some(new) => new,
+            Some(unfinished) => unfinished,
             None => next.insert(self.start_generation_after(old.generation).await?),
         };
         self.publish([&old.nodes[..], &new.nodes].concat())?;
@@ -254,12 +264,13 @@ impl DevCluster {
         print_stdout(&format!("Stopping {}, which hand over their votes and clients.\n", old.names()));
         old.stop().await;
         let votes_moved = timeout(VOTES_TIMEOUT, new.wait_for_all_votes()).await;
-        let switched = match votes_moved {
+        // Saving the new generation commits the replacement. Without that, the old nodes have to run again.
+        let committed = match votes_moved {
             Ok(()) => data_directory::save_generation(&self.plan.data, new.generation),
             Err(_) => Err(CliError::failed(format!("not all votes have moved, so {} run again", old.names()))),
         };
-        if let Err(failure) = switched {
-            self.supervise(old);
+        if let Err(failure) = committed {
+            self.start_supervisors(old);
             return Err(failure);
         }
 
@@ -277,20 +288,20 @@ impl DevCluster {
         Ok(summary)
     }
 
-    async fn start_generation_after(&self, current: Generation) -> Result<RunningGeneration, CliError> {
+    async fn start_generation_after(&self, current: Generation) -> Result<NodeGroup, CliError> {
         check_ports(self.plan.port, current.next()).await?;
         // Save the current generation before the new nodes create their directories. Without that file, the next run
         // infers the cluster's size from the node directories, and would count both generations as one cluster.
         data_directory::save_generation(&self.plan.data, current)?;
-        let mut next = RunningGeneration::new(&self.plan, current.next());
-        self.supervise(&mut next);
+        let mut next = NodeGroup::new(&self.plan, current.next());
+        self.start_supervisors(&mut next);
         Ok(next)
     }
 
-    fn supervise(&self, generation: &mut RunningGeneration) {
-        generation.stop = self.shutdown.child_token();
-        for node in generation.nodes.clone() {
-            generation.supervisors.push(self.tasks.spawn(node.supervise(generation.stop.clone())));
+    fn start_supervisors(&self, group: &mut NodeGroup) {
+        group.stop_token = self.shutdown.child_token();
+        for node in group.nodes.clone() {
+            group.supervisors.push(self.tasks.spawn(node.supervise(group.stop_token.clone())));
         }
     }
 
@@ -304,7 +315,7 @@ impl DevCluster {
     }
 
     /// Removes the previous generation's nodes from the cluster and deletes their data. Idempotent.
-    async fn remove_predecessors(&self, current: &RunningGeneration) -> Result<(), CliError> {
+    async fn remove_predecessors(&self, current: &NodeGroup) -> Result<(), CliError> {
         let mut admin = current.admin();
         let nodes = current.generation.previous().map(|previous| self.plan.nodes(previous)).unwrap_or_default();
         for node in nodes.iter().filter(|node| node.data.exists()) {

@@ -10,7 +10,10 @@ use axum::{
     response::Redirect,
     routing::{get, post},
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 
 use super::{
     cluster::DevCluster,
@@ -30,12 +33,17 @@ struct NodeControlButtons {
     port: u16,
 }
 
+enum NodeAction<'a> {
+    Stop { trigger: &'a Notify },
+    Upgrade,
+}
+
 type ButtonResult = Result<String, (StatusCode, String)>;
 
 /// Returns the routes for the buttons. The POST routes accept requests only from pages served on `port`.
 pub fn dev_node_control_routes(cluster: Arc<DevCluster>, port: u16) -> Router {
     Router::new()
-        .route("/dev/nodes/{name}/{what}", post(handle_node_control_button))
+        .route("/dev/nodes/{name}/{action}", post(handle_node_control_button))
         .route("/dev/replace", post(handle_replace_button))
         .route("/dev/dashboard", get(redirect_to_dashboard))
         .with_state(NodeControlButtons { cluster, port })
@@ -71,10 +79,10 @@ async fn handle_node_control_button(
     let Some(node) = nodes.iter().find(|node| node.name == name) else {
         return error(StatusCode::NOT_FOUND, "there is no such node");
     };
-    let stop_trigger = match action.as_str() {
-        "restart" => Some(&node.stop.graceful),
-        "kill" => Some(&node.stop.kill),
-        "upgrade" => None,
+    let action = match action.as_str() {
+        "restart" => NodeAction::Stop { trigger: &node.stop.graceful },
+        "kill" => NodeAction::Stop { trigger: &node.stop.kill },
+        "upgrade" => NodeAction::Upgrade,
         _ => return error(StatusCode::NOT_FOUND, "restart, kill or upgrade?"),
     };
 
@@ -87,14 +95,18 @@ async fn handle_node_control_button(
         return error(StatusCode::SERVICE_UNAVAILABLE, "another node is not back yet; its log says why");
     }
 
-    let Some(stop_trigger) = stop_trigger else {
-        let upgraded = upgrade_at_address(format!("127.0.0.1:{}", node.admin_port)).await;
-        return upgraded.map_err(|failure| (StatusCode::CONFLICT, failure.to_string()));
-    };
-    stop_trigger.notify_waiters();
-    // Keep the lock until the node is unready, so that the next button press waits for it to return.
-    _ = timeout(STOPPED_NODE_UNREADY_TIMEOUT, wait_for_readiness(node, false)).await;
-    Ok(String::new())
+    match action {
+        NodeAction::Stop { trigger } => {
+            trigger.notify_waiters();
+            // Keep the lock until the node is unready, so that the next button press waits for it to return.
+            _ = timeout(STOPPED_NODE_UNREADY_TIMEOUT, wait_for_readiness(node, false)).await;
+            Ok(String::new())
+        }
+        NodeAction::Upgrade => {
+            let upgraded = upgrade_at_address(format!("127.0.0.1:{}", node.admin_port)).await;
+            upgraded.map_err(|failure| (StatusCode::CONFLICT, failure.to_string()))
+        }
+    }
 }
 
 async fn wait_for_readiness(node: &DevNode, ready: bool) {

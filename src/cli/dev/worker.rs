@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use self::{deploy_trigger::DeployTrigger, process_group::ProcessGroup, program::WorkerProgram};
-use super::{balancer::ProgramState, bind_loopback_port, cluster::DevCluster, node::describe_exit_status};
+use super::{balancer::AppState, bind_loopback_port, cluster::DevCluster, node::describe_exit_status};
 use crate::{
     cli::{CliError, ClientCounts, print_stdout},
     config::value::duration,
@@ -69,9 +69,9 @@ pub struct DevWorker {
     /// The process that was sent SIGTERM. It is kept here so that Ctrl-C during a deploy does not kill it at once.
     stopping: Option<WorkerProcess>,
     /// The name of the process that last exited, until a deploy has reported what happened to its clients.
-    predecessor: Option<String>,
+    last_exited: Option<String>,
     /// Publishes the app's state to the balancer.
-    state: watch::Sender<ProgramState>,
+    state: watch::Sender<AppState>,
     start_count: u64,
     totals: DeployTotals,
 }
@@ -101,14 +101,14 @@ impl DevWorker {
             cluster,
             current: None,
             stopping: None,
-            predecessor: None,
-            state: watch::Sender::new(ProgramState::Starting),
+            last_exited: None,
+            state: watch::Sender::new(AppState::Starting),
             start_count: 0,
             totals: DeployTotals::default(),
         })
     }
 
-    pub fn state(&self) -> watch::Receiver<ProgramState> {
+    pub fn state(&self) -> watch::Receiver<AppState> {
         self.state.subscribe()
     }
 
@@ -130,7 +130,7 @@ impl DevWorker {
                 tokio::select! {
                     () = trigger.due(deploy_end) => break,
                     Some(()) = async { enter.as_mut()?.recv().await } => break,
-                    () = self.report_exit() => {}
+                    () = self.watch_for_crash() => {}
                 }
             }
         }
@@ -156,17 +156,17 @@ impl DevWorker {
         _ = timeout(LAST_WORKER_STOP_TIMEOUT, exits).await;
     }
 
-    /// Waits for the current process to exit unexpectedly, and reports it.
-    async fn report_exit(&mut self) {
+    /// Waits for the current process to exit by itself, then marks the app as down and reports it.
+    async fn watch_for_crash(&mut self) {
         let Some(process) = &mut self.current else { return pending().await };
         let ended = describe_exit_status(&process.group.wait().await);
         let until = match self.options.deploy_every {
             Some(_) => "the next deploy",
             None => "you change a file, or press Enter",
         };
-        self.state.send_replace(ProgramState::Down);
+        self.state.send_replace(AppState::Down);
         print_stdout(&format!("{} {ended}. Clients wait until {until}.\n", process.name));
-        self.predecessor = self.current.take().map(|process| process.name);
+        self.last_exited = self.current.take().map(|process| process.name);
     }
 
     async fn deploy(&mut self) {
@@ -174,14 +174,13 @@ impl DevWorker {
         let name = format!("worker{}", self.start_count);
         let started = Instant::now();
         if self.options.stop_first || self.current.is_none() {
-            self.state.send_replace(ProgramState::Starting);
-            self.stopping = self.current.take();
-            self.stop_old_process().await;
+            self.state.send_replace(AppState::Starting);
+            self.replace_current(None).await;
         }
 
         let new = match self.start_process(&name).await {
             Ok(new) => new,
-            Err(why) => return self.report_failure(&name, &why),
+            Err(why) => return self.record_failure(&name, &why),
         };
         if TcpStream::connect(new.address).await.is_err() {
             print_stdout(&format!(
@@ -189,11 +188,10 @@ impl DevWorker {
             ));
         }
 
-        self.state.send_replace(ProgramState::Running(new.address));
-        self.stopping = self.current.replace(new);
-        self.stop_old_process().await;
+        self.state.send_replace(AppState::Running(new.address));
+        self.replace_current(Some(new)).await;
 
-        let Some(old) = self.predecessor.take() else {
+        let Some(old) = self.last_exited.take() else {
             print_stdout(&format!("{name} is ready.\n"));
             return;
         };
@@ -203,12 +201,12 @@ impl DevWorker {
         print_stdout(&format!("Deployed in {seconds:.1} s: {name} has replaced {old}. {outcome}"));
     }
 
-    fn report_failure(&mut self, name: &str, why: &str) {
+    fn record_failure(&mut self, name: &str, why: &str) {
         self.totals.failed += 1;
         let meanwhile = match &self.current {
             Some(old) => format!("{} keeps running.", old.name),
             None => {
-                self.state.send_replace(ProgramState::Down);
+                self.state.send_replace(AppState::Down);
                 "No process runs, so clients wait.".to_owned()
             }
         };
@@ -221,7 +219,7 @@ impl DevWorker {
 
     /// Adds an exited process's clients to the totals, and returns lines that describe them.
     async fn count_clients_of(&mut self, name: &str) -> String {
-        let Some(stops) = self.wait_for_moves(name).await else {
+        let Some(stops) = self.wait_for_stop_reports(name).await else {
             return "The nodes did not report what happened to its clients.\n".to_owned();
         };
         let mut clients = ClientCounts::default();
@@ -235,20 +233,21 @@ impl DevWorker {
 
     /// Waits until all nodes know the outcome for each of a process's clients, and returns their reports. After
     /// [`MOVES_TIMEOUT`], returns the latest reports instead.
-    async fn wait_for_moves(&self, name: &str) -> Option<Vec<WorkerStop>> {
+    async fn wait_for_stop_reports(&self, name: &str) -> Option<Vec<WorkerStop>> {
         let mut latest_stops = None;
         let polling = async {
             loop {
                 if let Ok(cluster) = self.cluster.admin().cluster_status().await {
-                    let reports: Vec<_> = cluster.nodes.iter().flat_map(|node| &node.workers).collect();
+                    let statuses: Vec<_> = cluster.nodes.iter().flat_map(|node| &node.workers).collect();
+                    let all_nodes_responded = statuses.len() == cluster.nodes.len();
                     let is_connected =
-                        reports.iter().flat_map(|report| &report.connected).any(|link| link.name == name);
+                        statuses.iter().flat_map(|status| &status.connected).any(|link| link.name == name);
                     // An app that forks has several workers with this name.
-                    let stops = reports.iter().flat_map(|report| &report.stops).filter(|stop| stop.name == name);
-                    let stops: &Vec<_> = latest_stops.insert(stops.cloned().collect());
-                    let all_nodes_reported = reports.len() == cluster.nodes.len();
+                    let all_stops = statuses.iter().flat_map(|status| &status.stops);
+                    let stops: Vec<_> = all_stops.filter(|stop| stop.name == name).cloned().collect();
                     let all_clients_settled = stops.iter().all(|stop| stop.moving == 0);
-                    if all_nodes_reported && !is_connected && all_clients_settled {
+                    latest_stops = Some(stops);
+                    if all_nodes_responded && !is_connected && all_clients_settled {
                         return;
                     }
                 }
@@ -282,18 +281,20 @@ impl DevWorker {
         }
     }
 
-    /// Stops the process in `stopping`, if there is one.
-    async fn stop_old_process(&mut self) {
+    /// Makes `new` the current process, and then stops the previous one, if there is one.
+    async fn replace_current(&mut self, new: Option<WorkerProcess>) {
+        self.stopping = std::mem::replace(&mut self.current, new);
         let Some(old) = &mut self.stopping else { return };
         let exit = async {
             old.group.terminate().await;
             // A wrapper such as npx may exit while the app is still moving its clients.
-            wait_for_phase(&self.cluster, &old.name, None).await;
+            let disconnected = None;
+            wait_for_phase(&self.cluster, &old.name, disconnected).await;
         };
         if timeout(WORKER_STOP_TIMEOUT, exit).await.is_err() {
             print_stdout(&format!("{} did not exit after SIGTERM; killing it.\n", old.name));
         }
-        self.predecessor = self.stopping.take().map(|process| process.name);
+        self.last_exited = self.stopping.take().map(|process| process.name);
     }
 }
 

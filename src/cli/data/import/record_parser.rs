@@ -50,62 +50,54 @@ pub struct RecordParser<'a> {
     options: &'a ParseOptions,
     is_csv: bool,
     /// Required fields that no object has contained yet: the text, and those given with `--map`.
-    unmatched: Vec<Field>,
+    unmatched_fields: Vec<Field>,
     backslashes: Backslashes,
     warnings: Warnings,
 }
 
 impl<'a> RecordParser<'a> {
     pub fn new(options: &'a ParseOptions, is_csv: bool) -> Self {
-        let unmatched = options.map.mapped_fields().chain([Field::Text]).collect();
-        Self { options, is_csv, unmatched, backslashes: Backslashes::Absent, warnings: Warnings::default() }
+        let unmatched_fields = options.map.mapped_fields().chain([Field::Text]).collect();
+        Self { options, is_csv, unmatched_fields, backslashes: Backslashes::Absent, warnings: Warnings::default() }
     }
 
     pub fn parse(&mut self, Location { line, index }: Location, json: &str) -> Result<Record, String> {
         let object: RawJsonObject =
             serde_json::from_str(json).map_err(|error| describe_bad_json(line, json, &error))?;
         self.backslashes.observe(line, json, self.is_csv);
-        let options = self.options;
-        let is_csv = self.is_csv;
 
-        let ns = self.find(Field::Ns, line, &object)?;
-        let room = self.find(Field::Room, line, &object)?;
-        let user = self.find(Field::User, line, &object)?;
-        let text = self.find(Field::Text, line, &object)?;
-        let time = self.find(Field::Time, line, &object)?;
-        let id = self.find(Field::Id, line, &object)?;
+        let ns = self.match_field(Field::Ns, line, &object)?;
+        let room = self.match_field(Field::Room, line, &object)?;
+        let user = self.match_field(Field::User, line, &object)?;
+        let text = self.match_field(Field::Text, line, &object)?;
+        let time = self.match_field(Field::Time, line, &object)?;
+        let id = self.match_field(Field::Id, line, &object)?;
 
-        let missing = |field| describe_missing(field, &options.map, &object);
-        let name_of = |field, member, default: Option<&str>| match non_null_json(member) {
-            Some(json) if is_csv && let Some(id) = cells::object_id(json) => Ok(id.to_owned()),
-            Some(json) => parse_name(field, json),
-            None => default.map(str::to_owned).ok_or_else(|| missing(field)),
-        };
-        let ns = ns.filter(|ns| ns.json != "null" || ns.name == Some("ns"));
         // Unused members become extra fields. So do ids, including Slack's `ts`, because replies refer to them.
+        let used_ns = ns.filter(|ns| ns.json != "null" || ns.name == Some("ns"));
         let used_time = time.filter(|time| time.name != Some("ts"));
-        let used_names = [ns, room, user, text, used_time].map(|member| member?.name);
+        let used_names = [used_ns, room, user, text, used_time].map(|member| member?.name);
 
+        let ns = self.parse_name(Field::Ns, ns, &object, Namespace::new)?;
+        let room = self.parse_name(Field::Room, room, &object, Room::new)?;
+        let user = match user {
+            Some(Member { json: "null", .. }) => User::SERVER,
+            _ => self.parse_name(Field::User, user, &object, User::new)?,
+        };
+        let time = non_null_json(time).ok_or_else(|| describe_missing(Field::Time, &self.options.map, &object))?;
+        let micros = self.parse_time(line, time)?;
+        let is_empty_cell = |json: &str| self.is_csv && json == "null";
         let record = Record {
-            room: (
-                checked_name(Field::Ns, name_of(Field::Ns, ns, Some(&options.ns))?, Namespace::new)?,
-                checked_name(Field::Room, name_of(Field::Room, room, options.room.as_deref())?, Room::new)?,
-            ),
-            user: match user {
-                Some(Member { json: "null", .. }) => User::SERVER,
-                _ => checked_name(Field::User, name_of(Field::User, user, None)?, User::new)?,
-            },
+            room: (ns, room),
+            user,
             text: minify_json(non_null_json(text).unwrap_or("\"\"")),
-            micros: self.parse_time(line, non_null_json(time).ok_or_else(|| missing(Field::Time))?)?,
+            micros,
             line,
             index,
-            id: match non_null_json(id) {
-                Some(json) if is_csv && let Some(id) = cells::plain_id(json) => Some(id.to_owned()),
-                json => json.and_then(parse_source_id),
-            },
-            fields: other_fields(&object, |name, json| used_names.contains(&Some(name)) || (is_csv && json == "null")),
+            id: non_null_json(id).and_then(|json| self.parse_id(json)),
+            fields: extra_fields(&object, |name, json| used_names.contains(&Some(name)) || is_empty_cell(json)),
         };
-        if !is_csv && non_null_json(text).is_none() {
+        if !self.is_csv && non_null_json(text).is_none() {
             self.warnings.add(line, "the message has no text, so it is imported with an empty one");
         }
         check_record(&record)?;
@@ -114,7 +106,7 @@ impl<'a> RecordParser<'a> {
 
     /// Fails if no object contained the text or a `--map` field, because the name is then probably wrong.
     pub fn check_fields_matched(&self) -> Result<(), String> {
-        let Some(&field) = self.unmatched.first() else { return Ok(()) };
+        let Some(&field) = self.unmatched_fields.first() else { return Ok(()) };
         if !self.options.map.is_mapped(field) {
             return Err(format!("\"{field}\" is missing from every line; name its field with --map {field}=NAME"));
         }
@@ -130,19 +122,26 @@ impl<'a> RecordParser<'a> {
         self.warnings
     }
 
-    /// Finds the member that supplies `field`, and warns if it looks suspicious.
-    fn find<'o>(&mut self, field: Field, line: u64, object: &'o RawJsonObject) -> Result<Option<Member<'o>>, String> {
+    /// Finds the member that supplies `field`, records the field as matched, and warns if the member looks suspicious.
+    fn match_field<'o>(
+        &mut self,
+        field: Field,
+        line: u64,
+        object: &'o RawJsonObject,
+    ) -> Result<Option<Member<'o>>, String> {
         let Some(member) = self.options.map.find(field, object) else { return Ok(None) };
-        self.unmatched.retain(|unmatched| *unmatched != field);
+        self.unmatched_fields.retain(|unmatched| *unmatched != field);
 
-        let has_default = field == Field::Ns || (field == Field::Room && self.options.room.is_some());
-        if has_default && !self.options.map.is_mapped(field) {
-            // Slack's `room` describes a call.
-            if field == Field::Room && unwrap_scalar(member.json).starts_with('{') {
+        if self.default_name(field).is_some() && !self.options.map.is_mapped(field) {
+            // In a Slack export, `room` is an object that describes a call, so the default applies.
+            let is_room_object = field == Field::Room && member.json.starts_with('{');
+            if is_room_object && unwrap_scalar(member.json).starts_with('{') {
                 return Ok(None);
             }
-            let is_inexact_match = member.case != Case::Exact || (field == Field::Room && member.json.starts_with('{'));
-            if is_inexact_match && self.is_complete_with_exact_names(object) {
+            // Older releases ignored a name in another case, or a room in Extended JSON, and used the default. A line
+            // that they could import must still go to the same room, or a second import would duplicate it.
+            let was_ignored = member.case != Case::Exact || is_room_object;
+            if was_ignored && self.is_complete_with_exact_names(object) {
                 let name = member.name.unwrap_or_default();
                 let advice = format!("to use it in place of --{field}, add --map {field}={name}");
                 self.warnings.add(line, &format!("\"{name}\" is only kept as a field; {advice}"));
@@ -181,6 +180,47 @@ impl<'a> RecordParser<'a> {
         !self.is_csv && has_room && is_plain(Field::User) && is_plain(Field::Time) && is_text_exact
     }
 
+    fn default_name(&self, field: Field) -> Option<&str> {
+        match field {
+            Field::Ns => Some(self.options.ns.as_str()),
+            Field::Room => self.options.room.as_deref(),
+            _ => None,
+        }
+    }
+
+    fn parse_name<T>(
+        &self,
+        field: Field,
+        member: Option<Member<'_>>,
+        object: &RawJsonObject,
+        new_if_valid: fn(String) -> Option<T>,
+    ) -> Result<T, String> {
+        let name = match non_null_json(member) {
+            Some(json)
+                if self.is_csv
+                    && let Some(id) = cells::object_id(json) =>
+            {
+                id.to_owned()
+            }
+            Some(json) => decode_name(field, json)?,
+            None => {
+                let missing = || describe_missing(field, &self.options.map, object);
+                self.default_name(field).ok_or_else(missing)?.to_owned()
+            }
+        };
+        let name = normalize_name(&name).unwrap_or(name);
+        new_if_valid(name.clone()).ok_or_else(|| invalid_name_message(&format!("\"{field}\""), &name))
+    }
+
+    fn parse_id(&self, json: &str) -> Option<String> {
+        if self.is_csv
+            && let Some(id) = cells::plain_id(json)
+        {
+            return Some(id.to_owned());
+        }
+        parse_source_id(json)
+    }
+
     fn parse_time(&mut self, line: u64, json: &str) -> Result<u64, String> {
         let time = self.options.time.parse(json)?;
         if time.is_ambiguous {
@@ -209,7 +249,7 @@ fn check_record(record: &Record) -> Result<(), &'static str> {
     }
 }
 
-fn parse_name(field: Field, json: &str) -> Result<String, String> {
+fn decode_name(field: Field, json: &str) -> Result<String, String> {
     match unwrap_scalar(json) {
         // Database ids may have more digits than a JavaScript number can hold.
         digits if digits.bytes().all(|byte| byte.is_ascii_digit()) => Ok(digits.to_owned()),
@@ -220,14 +260,9 @@ fn parse_name(field: Field, json: &str) -> Result<String, String> {
     }
 }
 
-fn checked_name<T>(field: Field, name: String, new: fn(String) -> Option<T>) -> Result<T, String> {
-    let name = normalize_name(&name).unwrap_or(name);
-    new(name.clone()).ok_or_else(|| invalid_name_message(&format!("\"{field}\""), &name))
-}
-
 /// Collects the members that are not omitted into a JSON object with unique keys. A nested `fields` object is
 /// flattened, because the admin API writes messages in that form.
-fn other_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool) -> Option<String> {
+fn extra_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool) -> Option<String> {
     let nested = object.get("fields").and_then(RawJsonObject::read);
     let mut members = distinct_members(object);
     members.retain(|(name, json)| !is_omitted(name, json) && (*name != "fields" || nested.is_none()));
@@ -272,11 +307,15 @@ fn describe_missing(field: Field, map: &FieldMap, object: &RawJsonObject) -> Str
     format!("\"{field}\" is missing; {advice}")
 }
 
-fn describe_bad_json(line: u64, json: &str, error: &serde_json::Error) -> String {
+fn describe_serde_error(first_line: u64, error: &serde_json::Error) -> String {
     let position = match error.line() as u64 {
         0 | 1 => " at ".to_owned(),
-        inner => format!(" at line {} ", line + inner - 1),
+        line_in_object => format!(" at line {} ", first_line + line_in_object - 1),
     };
+    error.to_string().replace(&format!(" at line {} ", error.line()), &position)
+}
+
+fn describe_bad_json(line: u64, json: &str, error: &serde_json::Error) -> String {
     let cause = if json.starts_with('[') {
         "it is a JSON array; write one object for each message".to_owned()
     } else if !json.starts_with('{') {
@@ -288,7 +327,7 @@ fn describe_bad_json(line: u64, json: &str, error: &serde_json::Error) -> String
     } else if error.is_eof() {
         "the line is cut short".to_owned()
     } else {
-        error.to_string().replace(&format!(" at line {} ", error.line()), &position)
+        describe_serde_error(line, error)
     };
     format!("this is not a JSON object: {cause:.200}")
 }
@@ -341,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_of_database_tools_are_understood_or_named() {
+    fn csv_ids_lose_their_decoration_and_doubtful_cells_get_warnings() {
         let options = options("");
         let mut parser = RecordParser::new(&options, true);
         for id in ["7.0", "ObjectId(7)"] {
@@ -361,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn rounded_number_identifies_nothing() {
+    fn rounded_number_is_refused_in_csv_and_is_not_an_id_in_json() {
         let json = |member| format!(r#"{{"room":"r","user":"u","text":"1.2E+18","at":1512085950,{member}}}"#);
         let as_csv = |member| RecordParser::new(&options(""), true).parse(Location::default(), &json(member));
         for member in [r#""id":"1.2E+18""#, r#""user":"1,2E+18""#, r#""at":"1.71456E+12""#] {
@@ -381,11 +420,15 @@ mod tests {
     }
 
     #[test]
-    fn no_field_of_an_export_is_lost() {
+    fn slack_call_and_name_that_looks_escaped_are_kept_as_fields() {
         let json = r#"{"user":1234567890123456789,"text":"","time":1512085950,"room":{},"id":1,"original_id":2}"#;
         let record = parse("--room general", json).unwrap();
         assert_eq!((record.room.1.as_str(), record.user.as_str()), ("general", "1234567890123456789"));
         assert_eq!(record.fields.unwrap(), r#"{"original_room":{},"original_original_id":1,"original_id":2}"#);
+    }
+
+    #[test]
+    fn null_namespace_is_kept_as_a_field() {
         let json = r#"{"room":"r","user":"u","text":"","time":1512085950,"namespace":null}"#;
         assert_eq!(parse("", json).unwrap().fields.unwrap(), r#"{"namespace":null}"#);
     }

@@ -29,7 +29,7 @@ impl RoomCounter {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.recent.drain().try_for_each(|(room, count)| self.partial.push(count_bytes(&room), (room, count)))
+        self.recent.drain().try_for_each(|(room, count)| self.partial.push(entry_bytes(&room), (room, count)))
     }
 
     pub fn finish(mut self) -> io::Result<RoomTotals> {
@@ -45,14 +45,14 @@ impl RoomCounter {
             }
             rooms += 1;
             messages += total;
-            totals.push(count_bytes(&room), (room, total))?;
+            totals.push(entry_bytes(&room), (room, total))?;
         }
         let mut remaining = Box::new(totals.into_sorted()?);
         Ok(RoomTotals { rooms, messages, current: remaining.next().transpose()?, remaining })
     }
 }
 
-fn count_bytes((ns, room): &RoomName) -> usize {
+fn entry_bytes((ns, room): &RoomName) -> usize {
     size_of::<Count>() + ns.as_str().len() + room.as_str().len()
 }
 

@@ -22,10 +22,9 @@ const ID_BUFFER_DIVISOR: usize = 4;
 /// One occurrence of an id. The derived ordering puts occurrences of the same id next to each other.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct IdUse {
-    /// Hash of the room and the id.
-    id: u64,
-    /// Hash of the user, text and fields.
-    content: u64,
+    /// Covers the room as well as the id.
+    id_hash: u64,
+    content_hash: u64,
     micros: u64,
     location: Location,
     room: RoomName,
@@ -35,6 +34,11 @@ impl IdUse {
     fn bytes(&self) -> usize {
         let (ns, room) = &self.room;
         size_of::<Self>() + ns.as_str().len() + room.as_str().len()
+    }
+
+    fn conflicts_with(&self, other: &Self) -> bool {
+        let is_same_message = self.content_hash == other.content_hash && self.micros == other.micros;
+        self.id_hash == other.id_hash && !is_same_message
     }
 }
 
@@ -59,10 +63,14 @@ impl RecordSort {
 
     /// Adds a record that occupies `bytes` of memory.
     pub fn push(&mut self, bytes: usize, record: Record) -> io::Result<()> {
-        if let Some(id) = id_hash(&record) {
-            let content = hash((&record.user, &record.text, &record.fields));
-            let id_use =
-                IdUse { id, content, micros: record.micros, location: record.location(), room: record.room.clone() };
+        if let Some(id_hash) = id_hash(&record) {
+            let id_use = IdUse {
+                id_hash,
+                content_hash: hash((&record.user, &record.text, &record.fields)),
+                micros: record.micros,
+                location: record.location(),
+                room: record.room.clone(),
+            };
             self.uses.push(id_use.bytes(), id_use)?;
         }
         self.records.push(bytes, record)
@@ -71,24 +79,24 @@ impl RecordSort {
     /// Returns the sorted records with shared ids removed, and a warning if there were any.
     pub fn into_sorted(self) -> io::Result<(impl Iterator<Item = io::Result<Record>>, Option<String>)> {
         let Self { records, uses, mut shared } = self;
-        let mut previous = None::<IdUse>;
-        let mut first_lines = None;
+        let mut last_use = None::<IdUse>;
+        let mut earliest_conflict = None;
         for current in uses.into_sorted()? {
             let current = current?;
-            if let Some(other) = &previous
-                && other.id == current.id
-                && (other.content, other.micros) != (current.content, current.micros)
+            // Comparing neighbours is enough. Copies of a message have one timestamp, so one `SharedId` covers them.
+            if let Some(previous) = &last_use
+                && previous.conflicts_with(&current)
             {
-                for id_use in [other, &current] {
-                    shared.push(id_use.bytes(), (id_use.room.clone(), id_use.micros, id_use.id))?;
+                for id_use in [previous, &current] {
+                    shared.push(id_use.bytes(), (id_use.room.clone(), id_use.micros, id_use.id_hash))?;
                 }
-                let lines = (other.location.min(current.location), other.location.max(current.location));
-                first_lines = Some(first_lines.map_or(lines, |first| lines.min(first)));
+                let conflict = (previous.location.min(current.location), previous.location.max(current.location));
+                earliest_conflict = Some(earliest_conflict.map_or(conflict, |earliest| conflict.min(earliest)));
             }
-            previous = Some(current);
+            last_use = Some(current);
         }
 
-        let warning = first_lines.map(|(first, second)| {
+        let warning = earliest_conflict.map(|(first, second)| {
             format!(
                 "different messages in one room have the same id, such as {first} and {second}; such messages are \
                  all imported, and are compared by time, user and text"
@@ -104,8 +112,9 @@ fn remove_ids(
     shared: impl Iterator<Item = io::Result<SharedId>>,
 ) -> impl Iterator<Item = io::Result<Record>> {
     let mut shared = shared.peekable();
-    // The sorted shared ids of the latest room and timestamp that had any.
-    let mut ids = Vec::new();
+    // The first record with a given room and timestamp takes all their entries from `shared`. The sorted hashes are
+    // kept here for further records with the same room and timestamp.
+    let mut shared_hashes = Vec::new();
     records.map(move |record| {
         let mut record = record?;
         // An error also matches, so that the loop below returns it.
@@ -114,12 +123,12 @@ fn remove_ids(
             Err(_) => true,
         };
         if shared.peek().is_some_and(matches_record) {
-            ids.clear();
+            shared_hashes.clear();
         }
-        while let Some((_, _, id)) = shared.next_if(matches_record).transpose()? {
-            ids.push(id);
+        while let Some((_, _, id_hash)) = shared.next_if(matches_record).transpose()? {
+            shared_hashes.push(id_hash);
         }
-        if id_hash(&record).is_some_and(|id| ids.binary_search(&id).is_ok()) {
+        if id_hash(&record).is_some_and(|id_hash| shared_hashes.binary_search(&id_hash).is_ok()) {
             record.id = None;
         }
         Ok(record)
@@ -163,9 +172,9 @@ mod tests {
             }
 
             let (records, warning) = sort.into_sorted().unwrap();
-            let with_id: Vec<_> =
+            let lines_with_id: Vec<_> =
                 records.map(Result::unwrap).filter(|record| record.id.is_some()).map(|record| record.line).collect();
-            assert_eq!(with_id, [1, 8, 3]);
+            assert_eq!(lines_with_id, [1, 8, 3], "the two exact copies, and the only message in room b");
             assert!(warning.unwrap().contains("line 2 and line 5"));
         }
     }

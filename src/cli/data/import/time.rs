@@ -31,10 +31,10 @@ pub struct Time {
 
 impl TimeOptions {
     pub fn parse(&self, json: &str) -> Result<Time, String> {
-        let date = unwrap_date(json);
-        let json = date.unwrap_or_else(|| unwrap_scalar(json));
+        let mongo_date = unwrap_date(json);
+        let json = mongo_date.unwrap_or_else(|| unwrap_scalar(json));
         let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
-        let time = if date.is_some()
+        let time = if mongo_date.is_some()
             && let Ok(millis) = text.parse::<i64>()
         {
             from_micros(millis.saturating_mul(1000))
@@ -48,38 +48,44 @@ impl TimeOptions {
         if let Some(format) = &self.time_format
             && let Ok(local) = NaiveDateTime::parse_from_str(text, format)
         {
+            if (0..100).contains(&local.year()) {
+                return Err("has a two-digit year; write %y for it in --time-format");
+            }
             return match DateTime::parse_from_str(text, format) {
-                _ if (0..100).contains(&local.year()) => Err("has a two-digit year; write %y for it in --time-format"),
-                Ok(date) => from_micros(date.timestamp_micros()),
-                Err(_) => self.resolve(local),
+                Ok(with_offset) => from_micros(with_offset.timestamp_micros()),
+                Err(_) => self.apply_time_zone(local),
             };
         }
-        if let Some(micros) = epoch_micros(text).or_else(|| date_micros(text)) {
+        if let Some(micros) = epoch_micros(text).or_else(|| date_with_offset_micros(text)) {
             return from_micros(micros);
         }
 
-        let leading_digits = text.bytes().take_while(u8::is_ascii_digit).count();
+        let begins_with_year = count_leading_digits(text) == 4;
         match LOCAL_FORMATS.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok()) {
-            Some(local) if leading_digits == 4 => self.resolve(local),
-            _ if self.time_format.is_some() => {
-                Err("does not match --time-format, which needs a date and a time of day")
-            }
-            _ if matches!(leading_digits, 1 | 2) && text[leading_digits..].starts_with(['/', '.', '-']) => {
-                Err("does not begin with the year; specify the order of day and month, as in --time-format \
-                     \"%d/%m/%Y %H:%M\" or \"%m/%d/%Y %I:%M %p\"")
-            }
-            _ if leading_digits == 5 => Err(
-                "is not a valid time; if it is a spreadsheet's serial date, format the column as yyyy-mm-dd hh:mm:ss",
-            ),
-            _ => Err(
-                "is not a valid time; use one such as \"2024-05-01T09:30:00Z\", or seconds or milliseconds since 1970, \
-                      or describe it with --time-format",
-            ),
+            Some(local) if begins_with_year => self.apply_time_zone(local),
+            _ => Err(self.describe_unrecognized(text)),
         }
     }
 
-    /// Applies `--time-zone`.
-    fn resolve(&self, local: NaiveDateTime) -> Result<Time, &'static str> {
+    fn describe_unrecognized(&self, text: &str) -> &'static str {
+        if self.time_format.is_some() {
+            return "does not match --time-format, which needs a date and a time of day";
+        }
+        let leading_digits = count_leading_digits(text);
+        match leading_digits {
+            1 | 2 if text[leading_digits..].starts_with(['/', '.', '-']) => {
+                "does not begin with the year; specify the order of day and month, as in --time-format \
+                 \"%d/%m/%Y %H:%M\" or \"%m/%d/%Y %I:%M %p\""
+            }
+            5 => "is not a valid time; if it is a spreadsheet's serial date, format the column as yyyy-mm-dd hh:mm:ss",
+            _ => {
+                "is not a valid time; use one such as \"2024-05-01T09:30:00Z\", or seconds or milliseconds since 1970, \
+                 or describe it with --time-format"
+            }
+        }
+    }
+
+    fn apply_time_zone(&self, local: NaiveDateTime) -> Result<Time, &'static str> {
         let zone = self.time_zone.as_ref().ok_or("has no time zone; specify one, as in --time-zone UTC")?;
         let instants = zone.instants(local);
         let earliest = instants
@@ -101,6 +107,10 @@ fn parse_format(format: &str) -> Result<String, &'static str> {
     Ok(format.to_owned())
 }
 
+fn count_leading_digits(text: &str) -> usize {
+    text.bytes().take_while(u8::is_ascii_digit).count()
+}
+
 fn from_micros(micros: i64) -> Result<Time, &'static str> {
     Ok(Time { micros: micros.try_into().map_err(|_| "is before 1970")?, is_ambiguous: false })
 }
@@ -118,7 +128,7 @@ fn epoch_micros(text: &str) -> Option<i64> {
     Some(micros.round() as i64)
 }
 
-fn date_micros(text: &str) -> Option<i64> {
+fn date_with_offset_micros(text: &str) -> Option<i64> {
     // PostgreSQL omits the minutes of an offset.
     let date = text.parse::<DateTime<FixedOffset>>().or_else(|_| DateTime::parse_from_str(text, "%F %T%.f%#z"));
     Some(date.ok()?.timestamp_micros())
@@ -153,9 +163,17 @@ mod tests {
         ] {
             assert_eq!(parse_in(zone, format, text).unwrap(), from_micros(1_714_555_800_000_000).unwrap(), "{text}");
         }
+    }
+
+    #[test]
+    fn malformed_time_zone_is_refused() {
         for zone in ["UTC+9", "Berlin", "+", "+130", "+1:5", "+09:60", ""] {
             assert!(zone.parse::<TimeZone>().is_err(), "{zone}");
         }
+    }
+
+    #[test]
+    fn order_of_day_and_month_is_never_guessed() {
         assert!(parse_in("UTC", None, "01/02/24 09:30").unwrap_err().contains("order of day and month"));
     }
 
@@ -231,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_time_is_refused() {
+    fn time_without_a_zone_or_a_plausible_value_is_refused() {
         for json in [r#""2017-11-30 23:52:30""#, r#""01/02/2024""#, r#""NaN""#, "20240102", "-1", "0", "1e30", "{}"] {
             assert!(parse_micros(json).is_err(), "{json}");
         }

@@ -10,11 +10,12 @@ use crate::cli::{
 impl Deploy {
     /// Cleans up after `failure`, and returns it extended with the node's state and advice on what to do next.
     pub(super) async fn clean_up(&mut self, step: &CurrentStep, failure: CliError) -> CliError {
-        let was_refused = matches!(failure, CliError::Unsafe(_) | CliError::NeedsRestart(_));
-        if was_refused && self.done.is_empty() {
+        let was_refused_at_first_node =
+            self.done.is_empty() && matches!(failure, CliError::Unsafe(_) | CliError::NeedsRestart(_));
+        if was_refused_at_first_node {
             return failure;
         }
-        let state = self.restore_node(step).await;
+        let state = self.undrain_and_describe_node(step).await;
         CliError::failed(format!(
             "stopped at {}: {failure}. {state}. {}",
             step.node.name,
@@ -22,8 +23,7 @@ impl Deploy {
         ))
     }
 
-    /// Undrains the node if its old process is still running. Returns a sentence describing its state.
-    async fn restore_node(&mut self, step: &CurrentStep) -> String {
+    async fn undrain_and_describe_node(&mut self, step: &CurrentStep) -> String {
         let before = &step.node;
         let Ok(cluster) = self.poller.poll().await else {
             return format!(
@@ -37,7 +37,8 @@ impl Deploy {
         };
         let name = &now.name;
         let is_old_process = now.incarnation == before.incarnation;
-        if step.may_be_draining && is_old_process && !now.is_down() {
+        let needs_undrain = step.may_be_draining && is_old_process && !now.is_down();
+        if needs_undrain {
             let admin = self.poller.client();
             return match self.poller.send_node_action(name, "undrain").await {
                 Ok(()) => format!("{name} is in service again"),
@@ -49,60 +50,63 @@ impl Deploy {
                 ),
             };
         }
+        let is_responding = now.ready.is_some();
         match node_readiness(&now) {
             Ok(()) if step.may_be_stopped && is_old_process => {
                 format!("{name} is in service, and its upgrade may still be under way")
             }
             Ok(()) => format!("{name} is in service"),
             Err(_) if now.is_operational() => format!("{name} keeps its clients, and leaves new ones to the others"),
-            Err(why) if now.ready.is_some() => format!("{name} is running but is not ready: {why}"),
+            Err(why) if is_responding => format!("{name} is running but is not ready: {why}"),
             Err(_) => not_in_service(name),
         }
     }
 
     fn describe_next_steps(&self, step: &CurrentStep) -> String {
-        let has_restarted = |before: &&NodeStatus| {
-            self.poller.latest().node_by_id(&before.id).is_some_and(|now| now.incarnation > before.incarnation)
-        };
-        let is_touched =
-            |before: &&NodeStatus| self.done.contains(&before.id) || (before.id == step.node.id && step.may_be_stopped);
-        let names =
-            |nodes: Vec<&NodeStatus>| nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
-        let restarted = names(self.before.nodes.iter().filter(is_touched).filter(has_restarted).collect());
-        let untouched = names(self.before.nodes.iter().filter(|node| !is_touched(node)).collect());
+        let current_status = |node: &NodeStatus| self.poller.latest().node_by_id(&node.id);
+        let mut restarted = Vec::new();
+        let mut untouched = Vec::new();
+        // A node whose restart was attempted, but has not happened, is in neither list.
+        for node in &self.before.nodes {
+            let was_attempted = self.done.contains(&node.id) || (node.id == step.node.id && step.may_be_stopped);
+            if !was_attempted {
+                untouched.push(node);
+            } else if current_status(node).is_some_and(|now| now.incarnation > node.incarnation) {
+                restarted.push(node);
+            }
+        }
 
         let mut sentences = Vec::new();
         if !restarted.is_empty() {
-            sentences.push(format!("Restarted: {restarted}"));
+            sentences.push(format!("Restarted: {}", join_names(&restarted)));
         }
         if !untouched.is_empty() {
-            sentences.push(format!("Not restarted by this command: {untouched}"));
+            sentences.push(format!("Not restarted by this command: {}", join_names(&untouched)));
         }
-        sentences.push(if restarted.is_empty() {
-            "Remove the cause, and run this command again".to_owned()
+        let advice = if restarted.is_empty() {
+            "Remove the cause, and run this command again"
         } else {
-            "Remove the cause, or restore the previous settings and binary to roll back, and run this command \
-                 again"
-                .to_owned()
-        });
-
-        let takes_clients = |before: &&NodeStatus| {
-            self.poller.latest().node_by_id(&before.id).is_some_and(|now| now.ready == Some(true))
+            "Remove the cause, or restore the previous settings and binary to roll back, and run this command again"
         };
-        let suspect = self.before.nodes.iter().filter(is_touched).filter(has_restarted).find(takes_clients);
-        if self.may_be_intended
-            && !untouched.is_empty()
-            && let Some(NodeStatus { name, .. }) = suspect
-        {
-            sentences.push(format!(
-                "\"moim drain {name}\" keeps clients away from {name} meanwhile; undrain it before the next run"
-            ));
-        }
-        if self.may_be_intended {
+        sentences.push(advice.to_owned());
+
+        if self.was_stopped_by_refusals {
+            let is_ready = |node: &NodeStatus| current_status(node).is_some_and(|now| now.ready == Some(true));
+            if !untouched.is_empty()
+                && let Some(NodeStatus { name, .. }) = restarted.into_iter().find(|node| is_ready(node))
+            {
+                sentences.push(format!(
+                    "\"moim drain {name}\" keeps clients away from {name} meanwhile; undrain it before the next run"
+                ));
+            }
             sentences.push("If this is intended, add --allow-refusals".to_owned());
         }
         sentences.join(". ")
     }
+}
+
+fn join_names(nodes: &[&NodeStatus]) -> String {
+    nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 fn not_in_service(name: &str) -> String {

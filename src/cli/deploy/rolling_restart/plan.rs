@@ -37,7 +37,8 @@ pub struct DeployPlan {
 struct PlannedNode {
     #[serde(skip)]
     id: String,
-    node: String,
+    #[serde(rename = "node")]
+    name: String,
     /// The version currently running.
     version: Option<String>,
     next: NodePlan,
@@ -66,15 +67,13 @@ impl DeployPlan {
                 }
                 plan => plan?,
             };
-            let unknown = || NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() }.into();
-            let plan = plan.unwrap_or_else(unknown);
+            let unknown_plan = || NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() }.into();
+            let plan = plan.unwrap_or_else(unknown_plan);
             if !allows_refusals {
                 check_certificate(name, &plan)?;
             }
-            if methods.in_place
-                && methods.command.is_none()
-                && let Some(why) = &plan.base.needs_restart
-            {
+            let has_no_fallback = methods.in_place && methods.command.is_none();
+            if has_no_fallback && let Some(why) = &plan.base.needs_restart {
                 return Err(CliError::NeedsRestart(format!("{name}: {why}")));
             }
             plans.push(plan);
@@ -86,7 +85,7 @@ impl DeployPlan {
     fn new(cluster: &ClusterStatus, plans: Vec<FullNodePlan>, in_place: bool) -> Self {
         let planned = |(node, next): (&NodeStatus, FullNodePlan)| PlannedNode {
             id: node.id.clone(),
-            node: node.name.clone(),
+            name: node.name.clone(),
             version: node.version.clone(),
             next: next.base,
             warnings: next.warnings,
@@ -113,9 +112,10 @@ impl DeployPlan {
     /// The highest format level that a node's next binary supports, if known.
     pub fn next_level(&self, id: &str, cluster: &ClusterStatus) -> Option<Level> {
         // A restart can bring in a binary that no preflight has seen, such as a new image, which invalidates the plan.
-        let is_newer_than_planned = |PlannedNode { id, next, .. }: &PlannedNode| {
-            let now = cluster.node_by_id(id).and_then(|node| node.max_level);
-            !next.is_other_build && next.max_level.is_some() && now > next.max_level
+        let is_newer_than_planned = |planned: &PlannedNode| {
+            let running_level = cluster.node_by_id(&planned.id).and_then(|node| node.max_level);
+            let planned_level = planned.next.max_level;
+            !planned.next.is_other_build && planned_level.is_some() && running_level > planned_level
         };
         if self.nodes.iter().any(is_newer_than_planned) {
             return None;
@@ -143,8 +143,9 @@ fn running_nodes(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
 /// Warns if the cluster's format level will rise. An unknown binary is assumed to be the one running this command.
 fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<String> {
     let level = cluster.level?;
-    let stopped = cluster.nodes.iter().filter(|node| is_stopped_learner(node)).filter_map(|node| node.max_level);
-    let next = nodes.iter().map(|node| node.next.max_level.unwrap_or(KNOWN.max)).chain(stopped).min()?;
+    let stopped_levels = cluster.nodes.iter().filter(|node| is_stopped_learner(node)).filter_map(|node| node.max_level);
+    let planned_levels = nodes.iter().map(|node| node.next.max_level.unwrap_or(KNOWN.max));
+    let next = planned_levels.chain(stopped_levels).min()?;
     let condition = if nodes.iter().all(|node| node.next.max_level.is_some()) {
         String::new()
     } else {
@@ -161,18 +162,18 @@ fn config_warnings(nodes: &[PlannedNode]) -> Vec<String> {
     let mut names_by_warning = BTreeMap::<_, Vec<_>>::new();
     for node in nodes {
         for warning in &node.warnings {
-            names_by_warning.entry(warning).or_default().push(node.node.as_str());
+            names_by_warning.entry(warning).or_default().push(node.name.as_str());
         }
     }
     names_by_warning.into_iter().map(|(warning, names)| format!("{}: {warning}", names.join(", "))).collect()
 }
 
 fn mixed_versions_warning(nodes: &[PlannedNode]) -> Option<String> {
-    let is_new = |node: &&PlannedNode| node.next.version.is_some() && node.next.version != node.version;
-    let new = nodes.iter().find(is_new)?.next.version.as_ref()?;
-    let behind = nodes.iter().filter(|node| node.next.version.as_ref().is_some_and(|next| next != new));
-    let names: Vec<_> = behind.map(|node| node.node.as_str()).collect();
-    (!names.is_empty()).then(|| format!("the binary on the disk of {} is not {new}", names.join(" and ")))
+    let changes_version = |node: &&PlannedNode| node.next.version.is_some() && node.next.version != node.version;
+    let new_version = nodes.iter().find(changes_version)?.next.version.as_ref()?;
+    let behind = nodes.iter().filter(|node| node.next.version.as_ref().is_some_and(|next| next != new_version));
+    let names: Vec<_> = behind.map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| format!("the binary on the disk of {} is not {new_version}", names.join(" and ")))
 }
 
 fn admin_tls_warning(nodes: &[PlannedNode]) -> Option<String> {
@@ -197,14 +198,9 @@ impl fmt::Display for DeployPlan {
         } else {
             format!("plan: restart {nodes}")
         }];
-        for PlannedNode { node, version, next, .. } in &self.nodes {
-            let version = version.as_deref().unwrap_or("?");
-            lines.push(match next.version.as_deref() {
-                Some(same) if same == version && next.is_other_build => format!("  {node}: {version}, different build"),
-                Some(same) if same == version && next.changes.is_empty() => format!("  {node}: {version}, unchanged"),
-                Some(same) if same == version => format!("  {node}: {version}, with changed settings"),
-                other => format!("  {node}: {version} -> {}", other.unwrap_or("?")),
-            });
+        for node in &self.nodes {
+            let next = &node.next;
+            lines.push(format!("  {}: {}", node.name, describe_versions(node)));
             let keeps_connections = self.in_place && next.needs_restart.is_none();
             for change in &next.changes {
                 let effect = if keeps_connections { effect_note(change) } else { "" };
@@ -220,6 +216,19 @@ impl fmt::Display for DeployPlan {
         }
         lines.extend(self.warnings.iter().map(|warning| format!("  warning: {warning}")));
         f.write_str(&lines.iter().map(sanitize_for_terminal).collect::<Vec<_>>().join("\n"))
+    }
+}
+
+fn describe_versions(PlannedNode { version, next, .. }: &PlannedNode) -> String {
+    let version = version.as_deref().unwrap_or("?");
+    if next.version.as_deref() != Some(version) {
+        format!("{version} -> {}", next.version.as_deref().unwrap_or("?"))
+    } else if next.is_other_build {
+        format!("{version}, different build")
+    } else if next.changes.is_empty() {
+        format!("{version}, unchanged")
+    } else {
+        format!("{version}, with changed settings")
     }
 }
 

@@ -40,11 +40,11 @@ impl NodeRestartReport {
     }
 
     /// Records an upgrade in place, if any. The moved clients are then those whose connections could not be kept.
-    pub fn in_place(self, upgraded: Option<UpgradeClientImpact>) -> Self {
+    pub fn with_upgrade(self, upgraded: Option<UpgradeClientImpact>) -> Self {
         Self { in_place: upgraded, ..self }
     }
 
-    fn moved(&self) -> u64 {
+    fn total_moved(&self) -> u64 {
         self.moves.moved + self.unrecovered.moved_without_recovery
     }
 
@@ -52,7 +52,7 @@ impl NodeRestartReport {
     fn totals_json(&self) -> Value {
         let Self { moves, unrecovered, took_ms, .. } = self;
         json!({
-            "moved": self.moved(), "recovered": moves.recovered, "lost": moves.lost, "away": moves.away(),
+            "moved": self.total_moved(), "recovered": moves.recovered, "lost": moves.lost, "away": moves.away(),
             "replays_refused": unrecovered.replays_refused, "without_recovery": unrecovered.moved_without_recovery,
             "gap_ms": reconnect_gap_percentiles(moves), "took_ms": took_ms,
         })
@@ -74,10 +74,11 @@ impl fmt::Display for NodeRestartReport {
         write!(f, "{node}: ")?;
         if let Some(upgraded) = in_place {
             f.write_str(&describe_upgrade_outcome(upgraded))?;
-        } else if moves.moved == 0 && self.moved() > 0 {
-            write!(f, "{} moved (all on workers without recovery, not tracked)", pluralize(self.moved(), "client"))?;
+        } else if moves.moved == 0 && unrecovered.moved_without_recovery > 0 {
+            let clients = pluralize(self.total_moved(), "client");
+            write!(f, "{clients} moved (all on workers without recovery, not tracked)")?;
         } else {
-            write!(f, "{} moved", pluralize(self.moved(), "client"))?;
+            write!(f, "{} moved", pluralize(self.total_moved(), "client"))?;
             if unrecovered.moved_without_recovery > 0 {
                 write!(f, " ({} on workers without recovery, not tracked)", unrecovered.moved_without_recovery)?;
             }
@@ -117,10 +118,10 @@ impl NodeVersions {
         let nodes_with_same_version =
             |node: &NodeStatus| now.nodes.iter().filter(|other| other.version == node.version).count();
         // Infer the deployed version. Prefer one that changed, then the highest format level, then the most common.
-        let newest =
+        let deployed =
             now.nodes.iter().max_by_key(|node| (has_changed(node), node.max_level, nodes_with_same_version(node)));
         let is_behind = |node: &&NodeStatus| {
-            restarted.contains(&node.id) && newest.is_some_and(|newest| newest.version != node.version)
+            restarted.contains(&node.id) && deployed.is_some_and(|deployed| deployed.version != node.version)
         };
         let version = |node: &NodeStatus| (node.name.clone(), node.version.clone().unwrap_or_else(|| "?".to_owned()));
         Self {
@@ -232,8 +233,11 @@ mod tests {
         );
         let json = all.totals_json();
         assert_eq!(["moved", "recovered", "replays_refused", "without_recovery"].map(|name| &json[name]), [7, 3, 2, 4]);
+    }
 
-        let unrecovered = Unrecovered { replays_refused: 0, ..unrecovered };
+    #[test]
+    fn report_omits_reconnects_if_no_client_was_tracked() {
+        let unrecovered = Unrecovered { replays_refused: 0, moved_without_recovery: 4 };
         let untracked = NodeRestartReport { unrecovered, ..report(ClientMoves::default()) };
         assert_eq!(
             untracked.to_string(),
@@ -245,7 +249,7 @@ mod tests {
     fn restart_report_shows_the_longest_pause_of_all_nodes() {
         let upgraded = |kept, silence_ms| {
             let impact = UpgradeClientImpact { kept, closed: 1, silence_ms, ..Default::default() };
-            report(moves([1, 1, 0], &[9])).in_place(Some(impact))
+            report(moves([1, 1, 0], &[9])).with_upgrade(Some(impact))
         };
         let text = sum_restart_reports("all", &[upgraded(7, 300), upgraded(8, 200)]).to_string();
         assert_eq!(text, "all: 15 connections kept, 2 closed, silent for 300 ms, took 2.0 s");

@@ -45,33 +45,32 @@ pub struct CurrentStep {
     /// True once the node's process may have been stopped or replaced.
     pub may_be_stopped: bool,
     began: Instant,
-    /// Number of clients that are expected to move.
-    expected: u64,
-    /// The clients that moved between `start` and `end`.
+    expected_clients: u64,
+    /// The clients that moved between the two cursors.
     moves: ClientMoves,
-    start: MoveCursor,
-    end: MoveCursor,
+    start_cursor: MoveCursor,
+    end_cursor: MoveCursor,
     unrecovered: Unrecovered,
 }
 
 impl CurrentStep {
-    pub fn new(node: NodeStatus, start: MoveCursor) -> Self {
+    pub fn new(node: NodeStatus, start_cursor: MoveCursor) -> Self {
         Self {
             node,
             may_be_draining: false,
             may_be_stopped: false,
             began: Instant::now(),
-            expected: 0,
+            expected_clients: 0,
             moves: ClientMoves::default(),
-            end: start.clone(),
-            start,
+            end_cursor: start_cursor.clone(),
+            start_cursor,
             unrecovered: Unrecovered::default(),
         }
     }
 
     /// Where the next step starts measuring.
     pub fn end_cursor(&self) -> MoveCursor {
-        self.end.clone()
+        self.end_cursor.clone()
     }
 }
 
@@ -96,12 +95,13 @@ impl Deploy {
             self.print_progress(&format!("{}: now serves clients at {address}; update the load balancer", node.name));
         }
 
-        let watched = self.watch(step).await;
+        // The node has restarted, so it gets a report even if the watch fails.
+        let watch_result = self.watch(step).await;
         let report =
-            NodeRestartReport::new(&node.name, step.moves.clone(), step.unrecovered, took_ms).in_place(upgraded);
+            NodeRestartReport::new(&node.name, step.moves.clone(), step.unrecovered, took_ms).with_upgrade(upgraded);
         self.print_progress(&report.to_string());
         self.reports.push(report);
-        watched
+        watch_result
     }
 
     /// Upgrades a node in place. Returns `None` if it has to be restarted instead.
@@ -112,10 +112,11 @@ impl Deploy {
         // Set first, because a signal may cancel the request.
         step.may_be_stopped = true;
         let result = upgrade_node(&mut self.poller, &step.node, self.options.timeout).await;
-        step.may_be_stopped = !matches!(result, Err(CliError::NeedsRestart(_) | CliError::Unsafe(_)));
+        let was_refused = matches!(result, Err(CliError::NeedsRestart(_) | CliError::Unsafe(_)));
+        step.may_be_stopped = !was_refused;
         match result {
-            Ok((_, upgraded)) => {
-                step.expected = upgraded.closed as u64;
+            Ok((_version, upgraded)) => {
+                step.expected_clients = upgraded.closed as u64;
                 Ok(Some(upgraded))
             }
             Err(CliError::NeedsRestart(why)) if self.options.methods.command.is_some() => {
@@ -128,10 +129,19 @@ impl Deploy {
 
     async fn drain_and_restart(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
         let name = step.node.name.clone();
-        let timeout = self.options.timeout;
         let command = shell_command_for(self.options.methods.command.as_deref().unwrap_or_default(), &name)?;
         self.wait_until_safe(step, Phase::BeforeDrain).await?;
+        self.drain(step).await?;
+        self.wait_until_safe(step, Phase::BeforeStop).await?;
 
+        self.print_progress(&format!("{name}: restarting"));
+        step.may_be_stopped = true;
+        run_shell_command(&command, self.options.timeout, self.options.is_json).await?;
+        self.wait_for_return(&step.node).await
+    }
+
+    async fn drain(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
+        let name = step.node.name.clone();
         let node = self.poller.latest().node_by_id(&step.node.id).unwrap_or(&step.node);
         let sockets = node.sockets.unwrap_or(0) as u64;
         let mut progress = DrainProgress::new(node, self.options.drain_timeout, Instant::now());
@@ -140,22 +150,18 @@ impl Deploy {
             pluralize(connections(node).unwrap_or(0) as u64, "socket")
         ));
         step.began = Instant::now();
-        step.expected = sockets;
+        step.expected_clients = sockets;
         step.may_be_draining = true;
-        let drained = self.poller.send_node_action(&name, "drain").await;
-        step.may_be_draining = !matches!(drained, Err(CliError::Unsafe(_)));
-        if let Err(failure) = drained {
+        let response = self.poller.send_node_action(&name, "drain").await;
+        let was_refused = matches!(response, Err(CliError::Unsafe(_)));
+        step.may_be_draining = !was_refused;
+        if let Err(failure) = response {
             return Err(self.find_cause(step, Phase::Draining, failure).await);
         }
-        let report = self.options.progress;
-        self.wait_until_done_and_safe(step, Phase::Draining, |node, _| progress.observe(node, Instant::now(), report))
-            .await?;
-        self.wait_until_safe(step, Phase::BeforeStop).await?;
 
-        self.print_progress(&format!("{name}: restarting"));
-        step.may_be_stopped = true;
-        run_shell_command(&command, timeout, self.options.is_json).await?;
-        self.wait_for_return(&step.node).await
+        let print_progress = self.options.progress;
+        let is_drained = |node: &NodeStatus, _: &ClientMoves| progress.observe(node, Instant::now(), print_progress);
+        self.wait_until_done_and_safe(step, Phase::Draining, is_drained).await
     }
 
     /// Waits until a new incarnation of the node is ready. Its role may have changed, because a spare can take its
@@ -195,11 +201,11 @@ impl Deploy {
     async fn watch(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
         self.poller.prefer_newer_version().await;
         let began = Instant::now();
-        let watch = self.options.watch;
-        let expected = step.expected;
+        let watch_time = self.options.watch;
+        let expected_clients = step.expected_clients;
         let is_done = |_: &NodeStatus, moves: &ClientMoves| {
-            let are_back = moves.away() == 0 && moves.moved >= expected;
-            let duration = if are_back { watch } else { watch.max(LATE_RETURN_TIMEOUT) };
+            let are_clients_back = moves.away() == 0 && moves.moved >= expected_clients;
+            let duration = if are_clients_back { watch_time } else { watch_time.max(LATE_RETURN_TIMEOUT) };
             Ok(began.elapsed() >= duration)
         };
         let is_last = next_node_to_restart(&self.before, self.poller.latest(), &self.done).is_none();
@@ -216,13 +222,13 @@ impl Deploy {
         &mut self,
         step: &mut CurrentStep,
         phase: Phase,
-        mut is_done: impl FnMut(&NodeStatus, &ClientMoves) -> Result<bool, CliError>,
+        mut check_done: impl FnMut(&NodeStatus, &ClientMoves) -> Result<bool, CliError>,
     ) -> Result<(), CliError> {
         let mut responded_at = Instant::now();
         let mut gate_last_open_at = Instant::now();
         let mut has_printed_reason = false;
         loop {
-            if let Err(failure) = self.poll_moves(step).await {
+            if let Err(failure) = self.poll_and_count_moves(step).await {
                 // A node may briefly stop responding, for example during a leadership transfer.
                 if responded_at.elapsed() >= self.options.timeout {
                     return Err(failure);
@@ -234,12 +240,12 @@ impl Deploy {
 
             let decision = self.judge(step, phase);
             let is_done = match self.poller.latest().node_by_id(&step.node.id) {
-                Some(node) if !matches!(decision, Decision::Stop { .. }) => is_done(node, &step.moves)?,
+                Some(node) if !matches!(decision, Decision::Stop { .. }) => check_done(node, &step.moves)?,
                 _ => false,
             };
             match decision {
                 Decision::Stop { why, may_be_intended } => {
-                    self.may_be_intended = may_be_intended;
+                    self.was_stopped_by_refusals = may_be_intended;
                     return Err(CliError::Failed(why));
                 }
                 Decision::Continue if is_done => return Ok(()),
@@ -268,7 +274,7 @@ impl Deploy {
             return failure;
         }
         let began = Instant::now();
-        while began.elapsed() < CAUSE_TIMEOUT && self.poll_moves(step).await.is_ok() {
+        while began.elapsed() < CAUSE_TIMEOUT && self.poll_and_count_moves(step).await.is_ok() {
             let node = self.poller.latest().node_by_id(&step.node.id);
             let is_old_process_up =
                 node.is_some_and(|node| node.ready.is_some() && node.incarnation == step.node.incarnation);
@@ -284,10 +290,12 @@ impl Deploy {
         failure
     }
 
-    async fn poll_moves(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
-        step.unrecovered.add(self.unrecovered.advance(self.poller.poll().await?));
-        if let Some((moves, end)) = step.start.read(&self.poller, step.expected).await? {
-            step.end = end;
+    async fn poll_and_count_moves(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
+        let cluster = self.poller.poll().await?;
+        step.unrecovered.add(self.unrecovered.advance(cluster));
+        // Moves are always measured from the start of the step, so they replace the previous count.
+        if let Some((moves, end_cursor)) = step.start_cursor.read(&self.poller, step.expected_clients).await? {
+            step.end_cursor = end_cursor;
             step.moves = moves;
         }
         Ok(())
