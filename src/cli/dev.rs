@@ -321,7 +321,6 @@ fn program_name() -> String {
     typed.or_else(path).unwrap_or_else(|| "moim".to_owned())
 }
 
-/// Returns instructions for the key that replaces all nodes, if it is available.
 fn replace_key_instructions(nodes: &[DevNode], has_keys: bool) -> &'static str {
     if has_keys && can_spare_voter(nodes.len()) {
         "Type r and press Enter to replace all nodes with new, empty ones, as in a blue-green deploy.\n"

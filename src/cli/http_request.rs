@@ -34,7 +34,6 @@ pub async fn fetch_http_response(
 pub struct HttpRequestOptions {
     /// JSON body, or empty.
     pub body: Bytes,
-    /// The `Authorization` header.
     pub authorization: Option<HeaderValue>,
 }
 

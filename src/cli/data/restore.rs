@@ -89,7 +89,6 @@ pub fn undone_changes_warning(since: Stamp) -> String {
     )
 }
 
-/// Opens a backup from a file or stream.
 pub fn open_backup(file: &Path) -> Result<Backup, CliError> {
     let name = input_name(file);
     let unreadable = |error: io::Error| CliError::Unsafe(format!("cannot read {}: {error}", name.display()));

@@ -104,9 +104,6 @@ pub fn promotion_advice(cluster: &ClusterStatus) -> Option<String> {
 }
 
 /// Polls until the gate decides or `timeout` passes. Returns the gate's objections, or `None` if it has none.
-///
-/// # Errors
-/// If a poll fails.
 pub async fn wait_for_gate(
     poller: &mut ClusterPoller,
     timeout: Duration,
@@ -157,6 +154,7 @@ impl UpgradeGate {
             let awaits_verdict = self.may_refuse_new_clients(now) && at < FIRST_VERDICT_DELAY;
             let awaits_clients = moves_since(&self.before, now).returned < closed && at < RETURN_TIMEOUT;
             match self.gate.judge(&now.into(), Step::of_cluster(Phase::End), at) {
+                // No reason is needed, because both waits end before the gate's timeout.
                 Decision::Continue if awaits_verdict || awaits_clients => Decision::Wait(String::new()),
                 decision => decision,
             }

@@ -86,7 +86,7 @@ pub async fn wait_until_drained(
     let name = &before.name;
     let mut progress = DrainProgress::new(before, timeout, Instant::now());
     loop {
-        // A node may briefly stop responding, for example during a leadership transfer.
+        // A poll may fail briefly, as during a leadership transfer. That must not look as if the node had exited.
         let node = match poller.poll().await {
             Ok(cluster) => cluster.node_by_id(&before.id).cloned().unwrap_or_default(),
             Err(_) => NodeStatus { live: Some(true), ..NodeStatus::default() },

@@ -197,7 +197,6 @@ async fn run_deploy(admin: AdminClient, mut options: DeployOptions, report: &mut
     result
 }
 
-/// A deploy in progress.
 struct Deploy {
     options: DeployOptions,
     poller: ClusterPoller,

@@ -1,4 +1,5 @@
 //! `moim upgrade`: replaces a node's process with the binary currently on its disk, while its clients stay connected.
+//! It also provides the warning before a step that rules out a rollback, including the removal of a node.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,6 @@ use crate::{
     node::upgrade::FullNodePlan,
 };
 
-/// Timeout for the new process to become ready.
 const UPGRADE_READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a ready node to report the impact on its clients. It first resumes its tunnels, each with a handshake.
 const UPGRADE_OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);

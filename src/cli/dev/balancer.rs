@@ -5,7 +5,7 @@
 //! with ties broken round-robin. A node is ready if its last `GET /readyz` returned 200. A WebSocket stays on its node
 //! until either end closes it, as drains expect.
 //!
-//! With `--worker`, only Socket.IO requests go to the nodes, and all others go to the user's app (the *program*).
+//! With `--worker`, only Socket.IO requests go to the nodes, and all others go to the user's app.
 
 use std::{
     net::SocketAddr,
@@ -48,7 +48,6 @@ const READY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A backend that responds more slowly counts as unready.
 const READY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 const BACKEND_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Size limit for a handshake response.
 const HANDSHAKE_BYTES_MAX: usize = 1 << 20;
 /// The `Via` header tells the chat page that it runs behind `moim dev`, which can restart nodes for it, and whether
 /// upgrades in place are available.
@@ -159,7 +158,6 @@ async fn route_request(State(balancer): State<DevLoadBalancer>, request: Request
     response
 }
 
-/// Extracts the node id from a request's sid.
 fn requested_node(uri: &Uri) -> Option<u64> {
     let (node, _secret) = parse_polling_id(query_param(uri, "sid")?)?;
     Some(node)

@@ -51,7 +51,6 @@ pub struct NodePlan {
     pub directory: PathBuf,
     /// The directory that contains the nodes' data directories.
     pub data: PathBuf,
-    /// The flags that all nodes get.
     pub shared_flags: Vec<OsString>,
     /// True if `history.grace` is nonzero, which a node requires in order to take over a vote.
     pub has_history_grace: bool,
@@ -128,7 +127,6 @@ fn client_addresses(nodes: &[DevNode]) -> Vec<SocketAddr> {
     nodes.iter().map(|node| (Ipv4Addr::LOCALHOST, node.client_port).into()).collect()
 }
 
-/// Checks that the ports of a generation are free.
 pub async fn check_ports(base: u16, generation: Generation) -> Result<(), CliError> {
     for port in generation.numbers().flat_map(|number| node_ports(base, number)) {
         bind_loopback_port(port).await?;
@@ -198,7 +196,6 @@ impl DevCluster {
         self.client_addresses.subscribe()
     }
 
-    /// Returns an admin client for the running nodes.
     pub fn admin(&self) -> AdminClient {
         AdminClient::for_addresses(admin_addresses(&self.nodes.lock()))
     }
@@ -226,7 +223,6 @@ impl DevCluster {
         self.remove_predecessors(&generations.current).await
     }
 
-    /// Stops all nodes and waits for them to exit.
     pub async fn stop(&self) {
         self.shutdown.cancel();
         self.tasks.close();
@@ -281,6 +277,7 @@ impl DevCluster {
             started.elapsed().as_secs_f64(),
             admin_addresses(&new.nodes)[0]
         );
+        // The new nodes become `generations.current`, and the old ones are dropped.
         std::mem::swap(old, new);
         *next = None;
         self.publish(generations.current.nodes.clone())?;

@@ -70,6 +70,7 @@ impl<'a> Failover<'a> {
             if self.untried.is_empty() {
                 self.untried = self.addresses.next()?.resolve().await;
             }
+            // With only one candidate there is nothing to choose, so the caller's request serves as the probe.
             if self.untried.len() == 1 {
                 return self.untried.pop();
             }

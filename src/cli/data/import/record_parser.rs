@@ -168,9 +168,7 @@ impl<'a> RecordParser<'a> {
         }
     }
 
-    /// True if a JSON line is a complete message without case-insensitive matching or Extended JSON. Releases that
-    /// lacked those features could already import such a line. It must still go to the same room, or a second import
-    /// would duplicate it.
+    /// True if a JSON line is a complete message without case-insensitive matching or Extended JSON.
     fn is_complete_with_exact_names(&self, object: &RawJsonObject) -> bool {
         let exact = |field| self.options.map.find(field, object).filter(|member| member.case == Case::Exact);
         let is_plain = |field| exact(field).is_some_and(|member| !member.json.starts_with('{'));

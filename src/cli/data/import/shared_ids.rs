@@ -151,6 +151,7 @@ mod tests {
 
     #[test]
     fn only_different_messages_of_one_room_lose_their_id() {
+        // Room, id, time and text.
         let lines = [
             ("a", "copied", 5, "x"),
             ("a", "other time", 9, "x"),

@@ -56,6 +56,7 @@ impl Deploy {
                 format!("{name} is in service, and its upgrade may still be under way")
             }
             Ok(()) => format!("{name} is in service"),
+            // A node that is unready but operational has withdrawn.
             Err(_) if now.is_operational() => format!("{name} keeps its clients, and leaves new ones to the others"),
             Err(why) if is_responding => format!("{name} is running but is not ready: {why}"),
             Err(_) => not_in_service(name),

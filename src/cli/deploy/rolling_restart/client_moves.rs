@@ -54,6 +54,7 @@ impl ClientMoves {
             .iter()
             .flat_map(|&[ms, clients]| iter::repeat_n(ms, clients.saturating_sub(clients_before(ms)) as usize))
             .collect();
+        // The record's exact maximum belongs to these moves only if it has grown. Otherwise, use the highest bucket.
         let new_longest = now.longest_gap_ms().filter(|ms| Some(*ms) > before.and_then(DeploySummary::longest_gap_ms));
         Self {
             moved: growth(|deploy| deploy.moved),

@@ -41,6 +41,7 @@ struct PlannedNode {
     name: String,
     /// The version currently running.
     version: Option<String>,
+    /// The result of the preflight check, which describes the node after its restart.
     next: NodePlan,
     #[serde(skip)]
     warnings: Vec<String>,
@@ -251,6 +252,7 @@ fn describe_change(SettingChange { setting, from, to, .. }: &SettingChange) -> S
         "tls.cert" => from.is_empty() || to.is_empty(),
         _ => false,
     };
+    // A change can show the same value twice: the cluster overrides it, or it differs only in a masked secret.
     let note = if concerns_balancer {
         " (update the load balancer)"
     } else if from != to {

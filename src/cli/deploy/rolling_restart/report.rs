@@ -144,7 +144,6 @@ impl fmt::Display for NodeVersions {
     }
 }
 
-/// A deploy's plan and results.
 #[derive(Default)]
 pub struct DeployReport {
     pub plan: Option<DeployPlan>,

@@ -33,10 +33,8 @@ use crate::{
 const LATE_RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the gate gets to explain a failed request. This is enough for the cluster to declare a killed node down.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait before printing the reason for the wait.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
-/// The state of the step in progress.
 pub struct CurrentStep {
     /// The node's status before the step.
     pub node: NodeStatus,
@@ -109,7 +107,7 @@ impl Deploy {
         self.wait_until_safe(step, Phase::BeforeUpgrade).await?;
         self.print_progress(&format!("{}: upgrading in place", step.node.name));
         step.began = Instant::now();
-        // Set first, because a signal may cancel the request.
+        // A signal may cancel this future during the request, so assume that it takes effect until it is refused.
         step.may_be_stopped = true;
         let result = upgrade_node(&mut self.poller, &step.node, self.options.timeout).await;
         let was_refused = matches!(result, Err(CliError::NeedsRestart(_) | CliError::Unsafe(_)));
@@ -216,8 +214,8 @@ impl Deploy {
         self.wait_until_done_and_safe(step, phase, |_, _| Ok(true)).await
     }
 
-    /// Polls the cluster until `is_done` returns true and the gate lets the deploy continue. A finished drain does not
-    /// wait for the gate, which is asked again before the node is stopped.
+    /// Polls the cluster until `check_done` returns true and the gate lets the deploy continue. A finished drain does
+    /// not wait for the gate, which is asked again before the node is stopped.
     async fn wait_until_done_and_safe(
         &mut self,
         step: &mut CurrentStep,
