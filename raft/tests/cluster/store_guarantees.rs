@@ -450,9 +450,9 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
         proposers.push(tokio::spawn(propose_numbered_messages(store, session, i, PROPOSALS_PER_NODE, outcomes)));
     }
 
-    for _ in 0..2 {
+    for transfer in 1..=2 {
         let leader = c.leader_index().await;
-        wait_until(|| outcomes.lock().unwrap().len() > 300).await;
+        wait_until(|| outcomes.lock().unwrap().len() > 300 * transfer).await;
         c.store(leader).transfer_leadership().await;
         let statuses = c.running_nodes().map(|node| node.store.status());
         let status: Vec<_> = statuses.map(|status| (status.node, status.leader, status.term)).collect();

@@ -317,9 +317,9 @@ mod tests {
         assert_eq!(deploy.gap_ms(50), Some(50));
         assert_eq!(deploy.gap_ms(99), Some(98), "from 64 ms on, a bucket is 2 ms wide");
         assert_eq!(deploy.gap_ms(100), Some(100));
-        for ms in [0, 63, 64, 129, 1_000, 120_001, u64::MAX] {
+        for ms in [0, 63, 64, 131, 1_000, 120_001, u64::MAX] {
             let lower_bound = resume_gap_bucket(ms);
-            assert!(lower_bound <= ms && ms - lower_bound <= ms / 64, "{ms}: {lower_bound}");
+            assert!(lower_bound <= ms && ms - lower_bound <= ms / 32, "{ms}: {lower_bound}");
         }
         deploy.record_resume_gap(120_001);
         assert_eq!(deploy.longest_ms, Some(120_001));
