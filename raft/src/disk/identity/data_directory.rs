@@ -28,11 +28,12 @@ const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// The names allowed in a directory without an identity file: a node's own files, and a file system's `lost+found`.
-const DATA_DIRECTORY_ALLOWED_NAMES: [&str; 12] = [
+const DATA_DIRECTORY_ALLOWED_NAMES: [&str; 13] = [
     DATA_DIRECTORY_LOCK_FILE,
     disk::address_file::ADDRESS_FILE,
     disk::last_backup_file::LAST_BACKUP_FILE,
     "reserve",
+    "reserve-2",
     "compacted",
     "events",
     "log",
@@ -192,7 +193,8 @@ fn refuse_foreign_directory(dir: &Path) -> Result<()> {
 
 fn is_allowed_name(name: &str) -> bool {
     let is_hidden = name.starts_with('.');
-    is_hidden || name.starts_with(IDENTITY_FILE) || DATA_DIRECTORY_ALLOWED_NAMES.contains(&name)
+    let has_allowed_prefix = name.starts_with(IDENTITY_FILE) || name.starts_with("went-back-");
+    is_hidden || has_allowed_prefix || DATA_DIRECTORY_ALLOWED_NAMES.contains(&name)
 }
 
 fn directory_has_files(dir: &Path) -> bool {

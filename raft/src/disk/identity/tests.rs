@@ -190,6 +190,9 @@ fn directory_with_data_but_no_identity_file_is_refused() {
     let dir = temp.path().join("n1");
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
+    for own_file in ["reserve", "reserve-2", "went-back-00000000000000ab"] {
+        fs::write(dir.join(own_file), "").unwrap();
+    }
     for name in DATA_SUBDIRECTORIES {
         let data_file = dir.join(name).join("1");
         fs::create_dir_all(dir.join(name).join(LOST_AND_FOUND)).unwrap();
