@@ -165,6 +165,10 @@ mod tests {
             resolve_client_address(&TrustedProxies::default(), "127.0.0.1", "x-forwarded-for", &["1.1.1.1"]),
             "127.0.0.1:7"
         );
+    }
+
+    #[test]
+    fn invalid_settings_are_refused() {
         assert!(TrustedProxies::new(&[], "x-forwarded-for", true).unwrap_err().contains("--trusted-proxies"));
         assert!(TrustedProxies::new(&[], "x forwarded", false).unwrap_err().contains("forwarded-header"));
     }

@@ -159,13 +159,17 @@ mod tests {
         assert!(acquire(&limit, "203.0.113.8", &proxies).is_ok());
         drop(first);
         assert!(acquire(&limit, "203.0.113.9", &proxies).is_ok());
+    }
 
-        // The addresses of one IPv6 network share a limit.
+    #[test]
+    fn addresses_of_one_ipv6_network_share_a_limit() {
+        let limit = AddressConnectionLimit::new(2, LimitHits::default());
+        let proxies = TrustedProxies::default();
         let _same_network =
             ["2001:db8::1", "2001:db8::ffff:2"].map(|client| acquire(&limit, client, &proxies).unwrap());
         assert!(acquire(&limit, "2001:db8::3", &proxies).is_err());
         assert!(acquire(&limit, "2001:db8:0:1::3", &proxies).is_ok());
-        assert_eq!(limit.0.lock().len(), 2, "addresses without connections are removed");
+        assert_eq!(limit.0.lock().len(), 1, "the second network's slot was dropped, so its entry is removed");
     }
 
     #[test]

@@ -78,13 +78,13 @@ pub(super) struct Overloaded;
 /// Counts a polling handshake as in progress, until it expires or its last clone is dropped.
 #[derive(Clone)]
 pub(super) struct HandshakePermit {
-    is_connected: watch::Sender<bool>,
+    connected_tx: watch::Sender<bool>,
 }
 
 impl HandshakePermit {
     /// Records that the client's CONNECT has been accepted or refused.
     pub fn set_connected(&self) {
-        self.is_connected.send_replace(true);
+        self.connected_tx.send_replace(true);
     }
 }
 
@@ -113,13 +113,14 @@ impl AdmissionControl {
 
     /// Waits until a client may open a session with long-polling.
     pub(super) async fn admit_polling(&self, client: IpAddr) -> Result<HandshakePermit, Overloaded> {
-        let permit = timeout(QUEUE_TIMEOUT, self.polling_permits.acquire(client)).await.map_err(|_| self.shed())?;
-        let (is_connected, progress) = watch::channel(false);
+        let quota_permit =
+            timeout(QUEUE_TIMEOUT, self.polling_permits.acquire(client)).await.map_err(|_| self.shed())?;
+        let (connected_tx, connected_rx) = watch::channel(false);
         let handshake_time = self.handshake_time.clone();
         let began = Instant::now();
         self.handshakes.spawn(async move {
-            _ = timeout(PERMIT_TTL, wait_for_handshake(progress)).await;
-            drop(permit);
+            _ = timeout(PERMIT_TTL, wait_for_handshake(connected_rx)).await;
+            drop(quota_permit);
             let mut average = handshake_time.lock();
             let held_for = began.elapsed().min(PERMIT_TTL);
             *average = (*average * (AVERAGED_HANDSHAKES - 1) + held_for) / AVERAGED_HANDSHAKES;
@@ -127,7 +128,7 @@ impl AdmissionControl {
         if self.is_crowded() {
             self.crowded.notify_one();
         }
-        Ok(HandshakePermit { is_connected })
+        Ok(HandshakePermit { connected_tx })
     }
 
     /// Keeps adapting the polling permits to the load, and sleeps on a quiet node. `store` is the store's runtime.
@@ -167,12 +168,14 @@ impl AdmissionControl {
     }
 }
 
-/// Waits until the [`HandshakePermit`] is dropped, or until its client has connected and is evidently not upgrading.
-async fn wait_for_handshake(mut is_connected: watch::Receiver<bool>) {
+/// Waits until the [`HandshakePermit`] is dropped, which happens when its client upgrades or its transport ends, or
+/// until the client has connected and is evidently not upgrading.
+async fn wait_for_handshake(mut connected_rx: watch::Receiver<bool>) {
     let began = Instant::now();
-    if is_connected.changed().await.is_ok() {
+    let has_connected = connected_rx.changed().await.is_ok();
+    if has_connected {
         // No value satisfies the predicate, so this completes only when the permit is dropped.
-        let dropped = is_connected.wait_for(|_| false);
+        let dropped = connected_rx.wait_for(|_| false);
         _ = timeout(began.elapsed() * UPGRADE_TIME_FACTOR, dropped).await;
     }
 }

@@ -162,49 +162,31 @@ where
 
         // Find the session. Without one on this node, the request is forwarded or refused.
         let proxied = parts.extensions.get::<ProxiedMarker>().is_some();
-        let is_remote = node != self.proxy.node_id();
-        let session =
-            self.transports.find_polling_session(secret).filter(|(_, transport)| !is_remote && !transport.is_closed());
-        // A request that another node forwarded is never forwarded again.
-        let may_forward = is_remote && !proxied;
-        if session.is_none() && !may_forward {
-            return UNKNOWN_SID_ERROR.response();
-        }
-        if let Some((_, transport)) = &session {
-            if operation == EngineIoOperation::Wait {
-                transport.wait_until_unpaused().await;
-            } else {
-                transport.wait_until_restored().await;
+        if node != self.proxy.node_id() {
+            // A request that another node forwarded is never forwarded again.
+            if proxied {
+                return UNKNOWN_SID_ERROR.response();
             }
+            let body = if operation == EngineIoOperation::Post {
+                match read_post_to_forward(body, self.max_payload, client).await {
+                    Ok(body) => body,
+                    Err(why) => return why.response(self.max_payload),
+                }
+            } else {
+                Bytes::new()
+            };
+            return self.proxy.forward(node, &id, Request::from_parts(parts, Full::new(body)), client).await;
         }
 
-        // This guard marks the session as busy until the post has been answered.
-        let _posting = match &session {
-            Some((_, transport)) if operation == EngineIoOperation::Post => match transport.begin_post() {
-                Ok(posting) => Some(posting),
-                Err(why) => return refuse_post(transport, why, proxied),
-            },
-            _ => None,
-        };
-        let bytes_max = session.as_ref().map_or(self.max_payload, |(_, transport)| transport.packet_bytes_max());
-        let body = match operation {
-            EngineIoOperation::Post => match post_body::read_post_body(body, bytes_max, POST_TIMEOUTS).await {
-                Ok(body) => body,
-                Err(why) => {
-                    end_transport_after_failed_post(session.map(|(_, transport)| transport), &why, client, bytes_max)
-                        .await;
-                    return why.response(bytes_max);
-                }
-            },
-            EngineIoOperation::Poll
-            | EngineIoOperation::Upgrade
-            | EngineIoOperation::Release
-            | EngineIoOperation::Wait => Bytes::new(),
-        };
-
-        let Some((internal_sid, transport)) = session else {
-            return self.proxy.forward(node, &id, Request::from_parts(parts, Full::new(body)), client).await;
-        };
+        let session = self.transports.find_polling_session(secret).filter(|(_, transport)| !transport.is_closed());
+        let Some((internal_sid, transport)) = session else { return UNKNOWN_SID_ERROR.response() };
+        // In an upgrade in place, every request waits for an inherited session to be restored. Only `Wait` also waits
+        // for a session that is leaving this process.
+        if operation == EngineIoOperation::Wait {
+            transport.wait_until_unpaused().await;
+        } else {
+            transport.wait_until_restored().await;
+        }
 
         let is_upgrade = operation == EngineIoOperation::Upgrade;
         if is_upgrade && !transport.is_websocket() {
@@ -215,7 +197,20 @@ where
             EngineIoOperation::Poll => {
                 self.handle_poll(transport, Request::from_parts(parts, Full::default()), &connection, proxied).await
             }
-            EngineIoOperation::Post => self.handle_post(transport, parts, body).await,
+            EngineIoOperation::Post => {
+                let _post_in_progress = match transport.begin_post() {
+                    Ok(guard) => guard,
+                    Err(why) => return refuse_post(&transport, why, proxied),
+                };
+                let bytes_max = transport.packet_bytes_max();
+                match post_body::read_post_body(body, bytes_max, POST_TIMEOUTS).await {
+                    Ok(body) => self.handle_post(transport, parts, body).await,
+                    Err(why) => {
+                        end_transport_after_failed_post(&transport, &why).await;
+                        why.response(bytes_max)
+                    }
+                }
+            }
             EngineIoOperation::Upgrade => self.handle_websocket_upgrade(
                 transport,
                 Request::from_parts(parts, Full::default()),
@@ -326,22 +321,27 @@ fn refuse_post(transport: &Transport, why: PollingError, proxied: bool) -> Respo
     if is_paused { UNKNOWN_SID_ERROR.response() } else { empty_response(StatusCode::BAD_REQUEST) }
 }
 
-/// Ends the transport, because later packets would follow a gap. `transport` is `None` if another node holds it.
-async fn end_transport_after_failed_post(
-    transport: Option<Transport>,
-    why: &PostError,
-    client: SocketAddr,
-    bytes_max: usize,
-) {
-    match (why, transport) {
-        (&PostError::TooLong(bytes), Some(transport)) => {
+/// Reads a post for another node's session.
+async fn read_post_to_forward<R>(body: R, bytes_max: usize, client: SocketAddr) -> Result<Bytes, PostError>
+where
+    R: http_body::Body<Data = Bytes>,
+{
+    let result = post_body::read_post_body(body, bytes_max, POST_TIMEOUTS).await;
+    if let Err(PostError::TooLong(bytes)) = &result {
+        transport::log_oversized_packet("unknown", client, *bytes, bytes_max);
+    }
+    result
+}
+
+/// Ends the transport, because later packets would follow a gap.
+async fn end_transport_after_failed_post(transport: &Transport, why: &PostError) {
+    match *why {
+        PostError::TooLong(bytes) => {
             transport.record_oversized(bytes);
             // A poll on its way must get the reason too, rather than "session unknown".
             transport.close_gracefully().await;
         }
-        (&PostError::TooLong(bytes), None) => transport::log_oversized_packet("unknown", client, bytes, bytes_max),
-        (_, Some(transport)) => transport.cut(),
-        (_, None) => {}
+        PostError::TimedOut | PostError::Broken => transport.cut(),
     }
 }
 

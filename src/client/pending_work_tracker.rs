@@ -35,7 +35,10 @@ struct RunningJobs {
 }
 
 /// Counts a job as running until dropped.
-pub struct JobGuard(JobTracker, u64);
+pub struct JobGuard {
+    tracker: JobTracker,
+    number: u64,
+}
 
 impl JobTracker {
     pub fn begin(&self) -> JobGuard {
@@ -44,7 +47,7 @@ impl JobTracker {
         jobs.next_number += 1;
         jobs.running.insert(number);
         self.0.is_busy.store(true, Release);
-        JobGuard(self.clone(), number)
+        JobGuard { tracker: self.clone(), number }
     }
 
     pub fn is_idle(&self) -> bool {
@@ -74,7 +77,7 @@ impl JobTracker {
 
 impl Drop for JobGuard {
     fn drop(&mut self) {
-        let Self(JobTracker(tracker), number) = self;
+        let Self { tracker: JobTracker(tracker), number } = self;
         let mut jobs = tracker.jobs.lock();
         jobs.running.remove(number);
         tracker.is_busy.store(!jobs.running.is_empty(), Release);
@@ -153,7 +156,8 @@ mod tests {
         drop(second);
         assert_eq!((&mut running).now_or_never(), None);
         drop(first);
-        assert_eq!((running.now_or_never(), work.wait_until_idle().now_or_never()), (Some(()), None));
+        assert_eq!(running.now_or_never(), Some(()));
+        assert_eq!(work.wait_until_idle().now_or_never(), None, "the later job is still running");
     }
 
     #[test]
@@ -163,7 +167,7 @@ mod tests {
         [HOUR * 3, HOUR].into_iter().for_each(|timeout| work.expect_ack(timeout));
         work.record_acks(1);
         work.expire_acks(Instant::now() + HOUR * 2);
-        assert!(!work.handlers.is_idle());
+        assert!(!work.handlers.is_idle(), "the ack was matched to the nearer deadline, so the later one remains");
         work.expire_acks(Instant::now() + HOUR * 3);
         assert!(work.handlers.is_idle());
     }

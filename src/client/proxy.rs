@@ -86,7 +86,7 @@ struct ProxyInner {
     /// Indexed by a key from `next_key`.
     in_flight: Mutex<HashMap<u64, ProxiedRequest>>,
     /// Indexed by node id.
-    watched: Mutex<HashMap<u64, WatchedProxyTarget>>,
+    watched: Mutex<HashMap<u64, NodeWatch>>,
     next_key: AtomicU64,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -100,8 +100,8 @@ struct ProxyInner {
     detached_tx: OnceLock<mpsc::UnboundedSender<DetachedProxiedWebSocket<DetachedConnection>>>,
 }
 
-/// A node that is being probed because requests or WebSockets are in flight to it.
-struct WatchedProxyTarget {
+/// Probes one node, for as long as requests or WebSockets are in flight to it.
+struct NodeWatch {
     in_flight_count: usize,
     /// Cancelled when the node stops responding, or nothing is in flight to it anymore.
     watch_ended: CancellationToken,
@@ -181,7 +181,7 @@ impl Proxy {
     }
 
     fn count_in_flight_by_kind(&self, is_counted: impl Fn(ProxiedTrafficKind) -> bool) -> usize {
-        self.0.in_flight.lock().values().filter(|in_flight| is_counted(in_flight.kind)).count()
+        self.0.in_flight.lock().values().filter(|request| is_counted(request.kind)).count()
     }
 
     /// True if the cluster considers a node down, unless it is upgrading in place and so keeps its sessions.
@@ -217,7 +217,7 @@ impl Proxy {
     ) -> Result<Response<Body>, axum::BoxError> {
         let to = in_flight.target_node;
         let mut tunnel = self.0.tunnels.get(to).await?;
-        let downstream = request.extensions_mut().remove::<OnUpgrade>();
+        let client_upgrade = request.extensions_mut().remove::<OnUpgrade>();
         let is_plain = request.extensions().get().is_some_and(Connection::is_unencrypted);
         let mut response = tokio::select! {
             response = tunnel.send_request(prepare_tunnel_request(request, client)) => response?,
@@ -229,9 +229,8 @@ impl Proxy {
             return Ok(Response::from_parts(strip_tunnel_headers(parts), Body::new(body)));
         }
 
-        // The node has accepted a WebSocket. `downstream` is the client's side, and `upstream` the tunnel.
-        let downstream = downstream.ok_or("it was not an upgrade")?;
-        let upstream = hyper::upgrade::on(&mut response);
+        let client_upgrade = client_upgrade.ok_or("it was not an upgrade")?;
+        let tunnel_upgrade = hyper::upgrade::on(&mut response);
         let proxy = self.clone();
         let stop = self.0.stop.clone();
         in_flight.set_kind(if is_plain {
@@ -240,8 +239,8 @@ impl Proxy {
             ProxiedTrafficKind::TlsWebSocket
         });
         let proxying = async move {
-            if let (Ok(downstream), Ok(upstream)) = tokio::join!(downstream, upstream)
-                && let Err(error) = proxy.serve_upgraded_websocket(downstream, upstream, in_flight).await
+            if let (Ok(client_side), Ok(tunnel_side)) = tokio::join!(client_upgrade, tunnel_upgrade)
+                && let Err(error) = proxy.serve_upgraded_websocket(client_side, tunnel_side, in_flight).await
             {
                 tracing::debug!(%error, "a proxied WebSocket ended during setup");
             }
@@ -289,17 +288,17 @@ impl Proxy {
     }
 
     /// Adds a request to the table, and starts probing its node unless that is already watched.
-    fn register_in_flight(&self, in_flight: ProxiedRequest) -> ProxiedRequestGuard {
+    fn register_in_flight(&self, request: ProxiedRequest) -> ProxiedRequestGuard {
         let key = self.0.next_key.fetch_add(1, Relaxed);
-        let to = in_flight.target_node;
-        self.0.in_flight.lock().insert(key, in_flight);
+        let to = request.target_node;
+        self.0.in_flight.lock().insert(key, request);
         let mut watched = self.0.watched.lock();
         let watch = watched.entry(to).or_insert_with(|| {
             let watch_ended = CancellationToken::new();
             let stop = self.0.stop.clone();
             let probing = self.clone().watch_node_liveness(to, watch_ended.clone());
             self.0.tasks.spawn(stop.run_until_cancelled_owned(probing));
-            WatchedProxyTarget { in_flight_count: 0, watch_ended }
+            NodeWatch { in_flight_count: 0, watch_ended }
         });
         watch.in_flight_count += 1;
         ProxiedRequestGuard { proxy: self.clone(), key, target_node: to, watch_ended: watch.watch_ended.clone() }
@@ -316,13 +315,13 @@ struct ProxiedRequestGuard {
 
 impl ProxiedRequestGuard {
     fn set_kind(&self, kind: ProxiedTrafficKind) {
-        if let Some(in_flight) = self.proxy.0.in_flight.lock().get_mut(&self.key) {
-            in_flight.kind = kind;
+        if let Some(request) = self.proxy.0.in_flight.lock().get_mut(&self.key) {
+            request.kind = kind;
         }
     }
 
     fn session_id(&self) -> String {
-        self.proxy.0.in_flight.lock().get(&self.key).map(|in_flight| in_flight.id.clone()).unwrap_or_default()
+        self.proxy.0.in_flight.lock().get(&self.key).map(|request| request.id.clone()).unwrap_or_default()
     }
 }
 

@@ -108,25 +108,36 @@ impl ClientRateLimiter {
 mod tests {
     use super::*;
 
+    const EVENTS_PER_SECOND: usize = 10;
+    const BYTES_PER_SECOND: usize = 1000;
+
+    fn limiter() -> ClientRateLimiter {
+        ClientRateLimiter::new(ClientRateLimits::new(EVENTS_PER_SECOND, BYTES_PER_SECOND, LimitHits::default()))
+    }
+
     #[test]
     fn reads_are_throttled_before_events_are_refused() {
-        let limiter = ClientRateLimiter::new(ClientRateLimits::new(10, 1000, LimitHits::default()));
+        let limiter = limiter();
         let now = Instant::now();
-        let delay = |limiter: &ClientRateLimiter, packets, bytes| {
-            limiter.record_read(packets, bytes, now).map(|delay| delay.as_millis())
-        };
-        assert_eq!(
-            [delay(&limiter, 500, 0), delay(&limiter, 40, 0)],
-            [None, Some(1000)],
-            "40 per second after the burst"
-        );
+        let read_packets = |packets| limiter.record_read(packets, 0, now).map(|delay| delay.as_millis());
+        assert_eq!(read_packets(500), None, "half of the minimum event burst");
+        assert_eq!(read_packets(40), Some(1000), "after the burst, packets are read at four times the event rate");
+
         let admitted = (0..1100).map(|_| limiter.admit_event(now)).filter(|is_admitted| *is_admitted).count();
         assert_eq!(admitted, 1000, "the minimum burst");
-        assert!(!limiter.admit_event(now + Duration::from_millis(99)));
+        assert!(!limiter.admit_event(now + Duration::from_millis(99)), "one event is allowed every 100 ms");
         assert!(limiter.admit_event(now + Duration::from_millis(200)));
-        let limiter = ClientRateLimiter::new(limiter.rates);
-        assert_eq!([delay(&limiter, 0, 900), delay(&limiter, 0, 600)], [None, Some(500)]);
-        assert_eq!(limiter.record_read(0, 1 << 30, now), Some(READ_THROTTLE_DELAY_MAX), "the delay is capped");
-        assert_eq!(limiter.rates.0.limit_hits.prometheus_counter().with_label_values(&["bytes"]).get(), 2);
+    }
+
+    #[test]
+    fn bytes_beyond_one_seconds_worth_delay_the_next_read() {
+        let limiter = limiter();
+        let now = Instant::now();
+        let read_bytes = |bytes| limiter.record_read(0, bytes, now).map(|delay| delay.as_millis());
+        assert_eq!(read_bytes(900), None);
+        assert_eq!(read_bytes(600), Some(500), "500 bytes beyond the burst");
+        assert_eq!(read_bytes(1 << 30), Some(READ_THROTTLE_DELAY_MAX.as_millis()), "the delay is capped");
+        let limit_hits = limiter.rates.0.limit_hits.prometheus_counter().with_label_values(&["bytes"]).get();
+        assert_eq!(limit_hits, 2, "each delayed read counts");
     }
 }

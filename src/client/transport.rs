@@ -115,7 +115,7 @@ struct TransportInner {
 }
 
 impl TransportInner {
-    fn close(&self) {
+    fn signal_closed(&self) {
         self.is_closed.store(true, Release);
         self.closed.cancel();
     }
@@ -262,7 +262,8 @@ impl Transport {
 
     /// Length of the oversized packet that ended the transport, if any.
     pub(crate) fn oversized_packet_bytes(&self) -> Option<u64> {
-        Some(self.0.oversized_bytes.load(Relaxed)).filter(|bytes| *bytes > 0)
+        let bytes = self.0.oversized_bytes.load(Relaxed);
+        (bytes > 0).then_some(bytes)
     }
 
     /// Reports a malformed packet, if that is why socketioxide has ended one of the client's sockets.
@@ -336,10 +337,10 @@ impl Transport {
     /// Ends the transport immediately, in a way that makes the client reconnect: see the module docs. Idempotent.
     pub fn cut(&self) {
         let is_first_caller = self.mark_ended_and_unregister();
-        // Another caller may have begun to end the transport without getting this far, and every caller relies on
-        // nothing going out after `cut` returns. For example, a client's CONNECTs to two namespaces may fail at once,
-        // and one of them then writes its CONNECT_ERROR.
-        self.0.close();
+        // Another caller may have set `ended` but not yet signalled `closed`, and nothing may go out once `cut` has
+        // returned. Every caller therefore signals it. For example, a client's CONNECTs to two namespaces may fail at
+        // once, and the second caller goes on to write its CONNECT_ERROR.
+        self.0.signal_closed();
         let (ids, websocket) = {
             let state = self.lock();
             (state.ids, state.websocket.as_ref().and_then(WeakConnection::upgrade))
@@ -484,7 +485,7 @@ impl Transport {
         if let Some(tables) = self.0.tables.upgrade() {
             tables.lock().remove(self.0.id, ids);
         }
-        self.0.close();
+        self.0.signal_closed();
         self.0.progress.notify_waiters();
         true
     }

@@ -144,7 +144,8 @@ mod tests {
     #[test]
     fn a_table_has_cells_of_any_width() {
         let table = format_table(["A", "B"], &[["모".repeat(70_000), "b".to_owned()]]);
-        assert_eq!(Vec::from_iter(table.lines().map(str::width)), [140_003; 2]);
+        let row_width = 70_000 * 2 + "  b".len();
+        assert_eq!(Vec::from_iter(table.lines().map(str::width)), [row_width; 2], "a Hangul letter has two columns");
     }
 
     #[test]

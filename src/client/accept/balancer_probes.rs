@@ -62,7 +62,8 @@ impl BalancerProbes {
 
     /// Records that a drain rejected a client whose balancer does not retry. Warns once if no balancer probes either.
     pub(super) fn record_rejection(&self) {
-        if !self.time_to_detect_unready().is_zero() {
+        let is_any_balancer_probing = !self.time_to_detect_unready().is_zero();
+        if is_any_balancer_probing {
             return;
         }
         let rejections = self.rejections.fetch_add(1, Relaxed) + 1;
@@ -127,7 +128,7 @@ mod tests {
             // This address probes too rarely to be a balancer.
             balancers.record_probe_at(monitor, at(n * 30_000));
         }
-        assert_eq!(balancers.time_to_detect_unready_at(at(18_500)).as_millis(), 6200);
+        assert_eq!(balancers.time_to_detect_unready_at(at(18_500)).as_millis(), 6200, "3.1 intervals of 2 s");
         (0..100).for_each(|n| balancers.record_probe_at(fast, at(18_500 + n * 10)));
         assert_eq!(balancers.time_to_detect_unready_at(at(19_500)).as_millis(), 6200, "the slower one counts");
         assert_eq!(balancers.time_to_detect_unready_at(at(60_000)), Duration::ZERO, "all stopped probing");
@@ -143,7 +144,7 @@ mod tests {
             now += Duration::from_millis(interval);
             balancers.record_probe_at(from, now);
         }
-        assert_eq!(balancers.time_to_detect_unready_at(now).as_millis(), 620);
+        assert_eq!(balancers.time_to_detect_unready_at(now).as_millis(), 620, "3.1 intervals of 200 ms");
     }
 
     #[test]
@@ -154,6 +155,6 @@ mod tests {
             balancers.record_probe_at(IpAddr::from(n.to_be_bytes()), start);
         }
         balancers.record_probe_at(IpAddr::from([10, 0, 0, 1]), start + BALANCER_PROBE_INTERVAL_MAX * 2);
-        assert_eq!(balancers.probes.lock().len(), 1);
+        assert_eq!(balancers.probes.lock().len(), 1, "a full table evicts the addresses that stopped probing");
     }
 }

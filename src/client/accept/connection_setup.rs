@@ -6,7 +6,7 @@
 
 use std::{
     io::{self, ErrorKind::InvalidData},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
 };
 
 use bytes::{Bytes, BytesMut};
@@ -29,7 +29,11 @@ use crate::{
         protocol_mismatch_warnings::warn_if_proxy_header,
         transport::{stream::ClientStream, tls_stream::MaybeTlsSocket},
     },
-    limits::{outcomes::ClientCause, usual_handshake::HandshakeProperty},
+    limits::{
+        outcomes::{ClientCause, OutcomeCounters},
+        usual_handshake::HandshakeProperty,
+    },
+    tls::PortTls,
 };
 
 /// Maximum length of a PROXY header. Version 2 may carry many fields that moim ignores.
@@ -37,7 +41,7 @@ const PROXY_HEADER_BYTES_MAX: usize = 4096;
 
 /// Who opened a connection, as far as is known before the first request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ConnectionOpenerKind {
+pub(super) enum PeerKind {
     /// A client, or a balancer that connects for its clients.
     Client,
     /// A trusted balancer that sent no PROXY header, so its client is unknown.
@@ -49,8 +53,7 @@ pub(super) enum ConnectionOpenerKind {
 /// A connection that is ready for its first request.
 pub(super) struct ReadyConnection {
     pub stream: ClientStream,
-    pub peer_kind: ConnectionOpenerKind,
-    /// This connection's slot in the per-address limit.
+    pub peer_kind: PeerKind,
     pub address_slot: Option<AddressSlot>,
     /// Counts the connection as new until its first request gets a response.
     pub setup_token: TaskTrackerToken,
@@ -74,16 +77,11 @@ pub(super) async fn accept_proxy_header_and_tls(
         ByteStream::Tcp(tcp) if !is_tunnel => tcp,
         tunnel => {
             let stream = ClientStream::new(MaybeTlsSocket::plain(tunnel), peer, Bytes::new(), capacity_slot)?;
-            return Ok(ReadyConnection {
-                stream,
-                peer_kind: ConnectionOpenerKind::Node,
-                address_slot: None,
-                setup_token,
-            });
+            return Ok(ReadyConnection { stream, peer_kind: PeerKind::Node, address_slot: None, setup_token });
         }
     };
 
-    let mut peer_kind = ConnectionOpenerKind::Client;
+    let mut peer_kind = PeerKind::Client;
     // Bytes that were read from `tcp`, but belong to the next layer.
     let mut read_ahead = Bytes::new();
     if proxies.proxy_protocol && proxies.trusts(peer.ip()) {
@@ -95,12 +93,12 @@ pub(super) async fn accept_proxy_header_and_tls(
                 outcomes.handshakes().dismiss(&HandshakeProperty::NoProxyHeader);
                 peer = client.unwrap_or(peer);
             }
-            Preamble::Missing => peer_kind = ConnectionOpenerKind::HeaderlessBalancer,
+            Preamble::Missing => peer_kind = PeerKind::HeaderlessBalancer,
         }
     }
 
     let address_slot = match peer_kind {
-        ConnectionOpenerKind::Client => match address_limit.try_acquire(peer.ip(), proxies) {
+        PeerKind::Client => match address_limit.try_acquire(peer.ip(), proxies) {
             Ok(slot) => Some(slot),
             Err(AddressLimitReached) => {
                 outcomes.count_refused_client(ClientCause::AddressLimit);
@@ -110,49 +108,62 @@ pub(super) async fn accept_proxy_header_and_tls(
                 return Err(io::Error::other("its address has too many"));
             }
         },
-        ConnectionOpenerKind::HeaderlessBalancer | ConnectionOpenerKind::Node => None,
+        PeerKind::HeaderlessBalancer | PeerKind::Node => None,
     };
 
-    let socket = match tls {
+    let stream = match tls {
         Some(tls) => {
-            // Only invalid data counts, because a connection that closes without a byte is a balancer's check.
-            let count_refusal = |error: &io::Error| {
-                if error.kind() == InvalidData {
-                    outcomes.count_refused_client(ClientCause::Tls);
-                    outcomes.handshakes().count_refusal(&HandshakeProperty::NoTls);
-                }
-            };
-            reject_plain_http(&tcp, &read_ahead).await.inspect_err(count_refusal)?;
-            tls_queue.wait(peer.ip()).await;
-            // The client may have given up meanwhile. A new connection is writable, so this does not wait.
-            if tcp.ready(Interest::READABLE | Interest::WRITABLE).await?.is_read_closed() {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            let socket =
-                MaybeTlsSocket::accept_tls(tcp, &read_ahead, tls.config.clone()).await.inspect_err(count_refusal)?;
-            outcomes.handshakes().dismiss(&HandshakeProperty::NoTls);
-            // TLS has consumed them.
-            read_ahead = Bytes::new();
-            socket
+            let socket = run_tls_handshake(tcp, read_ahead, peer.ip(), tls, tls_queue, outcomes).await?;
+            ClientStream::new(socket, peer, Bytes::new(), capacity_slot)?
         }
-        None => MaybeTlsSocket::plain(tcp),
+        None => ClientStream::new(MaybeTlsSocket::plain(tcp), peer, read_ahead, capacity_slot)?,
     };
-    let stream = ClientStream::new(socket, peer, read_ahead, capacity_slot)?;
     Ok(ReadyConnection { stream, peer_kind, address_slot, setup_token })
+}
+
+/// Waits in `queue`, then runs the handshake, whose first bytes may be in `read_ahead`.
+async fn run_tls_handshake(
+    tcp: TcpStream,
+    read_ahead: Bytes,
+    peer: IpAddr,
+    tls: &PortTls,
+    queue: &TlsQueue,
+    outcomes: &OutcomeCounters,
+) -> io::Result<MaybeTlsSocket> {
+    // Only invalid data counts, because a connection that closes without a byte is a balancer's check.
+    let count_refusal = |error: &io::Error| {
+        if error.kind() == InvalidData {
+            outcomes.count_refused_client(ClientCause::Tls);
+            outcomes.handshakes().count_refusal(&HandshakeProperty::NoTls);
+        }
+    };
+    reject_plain_http(&tcp, &read_ahead).await.inspect_err(count_refusal)?;
+
+    queue.wait(peer).await;
+    // A new connection is writable, so this does not wait.
+    let client_gave_up = tcp.ready(Interest::READABLE | Interest::WRITABLE).await?.is_read_closed();
+    if client_gave_up {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+
+    let socket = MaybeTlsSocket::accept_tls(tcp, &read_ahead, tls.config.clone()).await.inspect_err(count_refusal)?;
+    outcomes.handshakes().dismiss(&HandshakeProperty::NoTls);
+    Ok(socket)
 }
 
 /// Rejects a client that speaks plain HTTP on a TLS port. The response says why, as other servers do.
 async fn reject_plain_http(tcp: &TcpStream, read_ahead: &[u8]) -> io::Result<()> {
-    let mut first = [0; 8];
-    match read_ahead.first() {
-        Some(byte) => first[0] = *byte,
+    let first_byte = match read_ahead.first() {
+        Some(byte) => *byte,
         None => {
-            tcp.peek(&mut first).await?;
-            warn_if_proxy_header(tcp.peer_addr()?, &first);
+            let mut peeked = [0; 8];
+            tcp.peek(&mut peeked).await?;
+            warn_if_proxy_header(tcp.peer_addr()?, &peeked);
+            peeked[0]
         }
-    }
+    };
     // An HTTP method begins with a capital letter, and a TLS record never does.
-    if first[0].is_ascii_uppercase() {
+    if first_byte.is_ascii_uppercase() {
         tcp.try_write(TLS_REQUIRED_RESPONSE).ok();
         return Err(io::Error::new(InvalidData, "it speaks HTTP on a port with TLS"));
     }
@@ -217,13 +228,14 @@ mod tests {
     #[test]
     fn v1_and_v2_headers_are_parsed_once_complete() {
         let client = "203.0.113.9:50123".parse().ok();
-        let address = [203, 0, 113, 9, 10, 0, 0, 1, 0xc3, 0xcb, 0x0b, 0xb8];
+        let addresses_and_ports = [203, 0, 113, 9, 10, 0, 0, 1, 0xc3, 0xcb, 0x0b, 0xb8];
+        let skipped_field = [4, 0, 1, 0];
+        // In version 2, the signature is followed by the command, the protocol and a 16-bit length.
         let headers = [
             (b"PROXY TCP4 203.0.113.9 10.0.0.1 50123 3000\r\n".to_vec(), client),
             (b"PROXY UNKNOWN\r\n".to_vec(), None),
-            ([PROXY_V2_SIGNATURE, &[0x21, 0x11, 0, 12], &address].concat(), client),
-            // This header has a field after the address, which is skipped.
-            ([PROXY_V2_SIGNATURE, &[0x21, 0x11, 0, 16], &address, &[4, 0, 1, 0]].concat(), client),
+            ([PROXY_V2_SIGNATURE, &[0x21, 0x11, 0, 12], &addresses_and_ports].concat(), client),
+            ([PROXY_V2_SIGNATURE, &[0x21, 0x11, 0, 16], &addresses_and_ports, &skipped_field].concat(), client),
             ([PROXY_V2_SIGNATURE, &[0x20, 0, 0, 0]].concat(), None),
         ];
         for (header, client) in headers {
@@ -236,13 +248,16 @@ mod tests {
     }
 
     #[test]
-    fn invalid_header_is_rejected_without_panic() {
+    fn invalid_header_is_rejected() {
         for wrong in [&b"GET / HTTP/1.1\r\n"[..], b"PROXY TCP5 1.1.1.1 2.2.2.2 1 2\r\n", b"\x16\x03\x01", &[b'P'; 200]]
         {
             assert_eq!(parse_proxy_header(wrong), ParsedHeader::Invalid, "{wrong:?}");
         }
+    }
 
-        // Fuzz the parser with valid beginnings followed by pseudo-random bytes.
+    #[test]
+    fn valid_start_followed_by_random_bytes_causes_no_panic() {
+        const HEADER_CHARACTERS: &[u8] = b"0123456789abcdef:. \r\n";
         let mut seed = 7_u32;
         let starts = [
             b"PROXY TCP4 ".as_slice(),
@@ -256,9 +271,9 @@ mod tests {
             let mut bytes = starts[n % starts.len()].clone();
             for _ in 0..n % 40 {
                 seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-                // Half of the bytes are characters that occur in headers.
-                bytes.push(if seed >> 31 == 0 {
-                    b"0123456789abcdef:. \r\n"[(seed >> 8) as usize % 21]
+                let use_header_character = seed >> 31 == 0;
+                bytes.push(if use_header_character {
+                    HEADER_CHARACTERS[(seed >> 8) as usize % HEADER_CHARACTERS.len()]
                 } else {
                     (seed >> 24) as u8
                 });

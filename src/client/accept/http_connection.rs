@@ -2,7 +2,13 @@
 //!
 //! Paths other than Socket.IO's and the health probes belong to the *application*, which may add its own routes.
 
-use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    net::{IpAddr, SocketAddr},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use axum::body::Body;
 use http::{
@@ -24,7 +30,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tower::Service;
 
 use super::{
-    connection_setup::{ConnectionOpenerKind, ReadyConnection},
+    connection_setup::{PeerKind, ReadyConnection},
     health_and_admission::{AdmissionGate, is_health_probe, session_rejection_response},
     idle_connections::ConnectionIdleState,
     listener::ClientPortLimits,
@@ -159,7 +165,7 @@ fn log_connection_error(error: &hyper::Error, peer: SocketAddr, limits: &ClientP
 /// Checks the requests of one connection, and passes those that it admits to `service`.
 struct RequestHandler<'a, S> {
     connection: &'a Connection,
-    peer_kind: ConnectionOpenerKind,
+    peer_kind: PeerKind,
     limits: &'a ClientPortLimits,
     /// Counts the connection as new. The first request takes it.
     setup_token: &'a Mutex<Option<TaskTrackerToken>>,
@@ -191,19 +197,19 @@ where
         self.idle_state.mark_busy();
         let client = self.identify_client(&mut request);
         *self.app_request.lock() = is_for_application(&request).then(|| self.app_requests.begin());
-        let verdict = self.check_origin(&request);
-        let early_response = self.respond_early(&mut request, client, &verdict);
+        let origin_verdict = self.check_origin(&request);
+        let early_response = self.respond_early(&mut request, client, &origin_verdict);
 
         let service = self.service.clone();
         let idle_state = self.idle_state.clone();
-        let is_from_node = self.peer_kind == ConnectionOpenerKind::Node;
+        let is_from_node = self.peer_kind == PeerKind::Node;
         async move {
             let mut response = match early_response {
                 Some(response) => response,
                 None => service.call(request).await?,
             };
             drop(setup_token);
-            if let OriginVerdict::Allowed(headers) = verdict {
+            if let OriginVerdict::Allowed(headers) = origin_verdict {
                 add_cors_headers(&mut response, headers);
             }
             if !is_from_node && response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -226,7 +232,7 @@ where
         let client =
             client_address(self.peer_kind, self.connection.peer(), &self.limits.proxies, request.headers_mut());
         request.extensions_mut().insert(ClientAddress(client));
-        if self.peer_kind == ConnectionOpenerKind::Node {
+        if self.peer_kind == PeerKind::Node {
             request.extensions_mut().insert(ProxiedMarker);
         }
         client
@@ -234,7 +240,7 @@ where
 
     fn check_origin(&self, request: &Request<Incoming>) -> OriginVerdict {
         // The other node has already checked a proxied request, and the application's routes set their own policy.
-        if self.peer_kind == ConnectionOpenerKind::Node || is_for_application(request) {
+        if self.peer_kind == PeerKind::Node || is_for_application(request) {
             return OriginVerdict::Allowed(HeaderMap::new());
         }
         let context = SameOriginCheckContext {
@@ -249,23 +255,15 @@ where
         &self,
         request: &mut Request<Incoming>,
         client: SocketAddr,
-        verdict: &OriginVerdict,
+        origin_verdict: &OriginVerdict,
     ) -> Option<Response<Body>> {
         let peer = self.connection.peer().ip();
-        if self.peer_kind == ConnectionOpenerKind::HeaderlessBalancer && !is_health_probe(request.uri()) {
-            if BALANCER_LOG_THROTTLE.is_due("no header") {
-                tracing::warn!("{peer} is refused: {NO_PROXY_HEADER_MESSAGE}");
-            }
-            self.limits.outcomes.count_refused_client(ClientCause::ProxyHeader);
-            self.limits.outcomes.handshakes().count_refusal(&HandshakeProperty::NoProxyHeader);
+        if self.peer_kind == PeerKind::HeaderlessBalancer && !is_health_probe(request.uri()) {
+            self.report_missing_proxy_header(peer);
             return Some(error_response(StatusCode::BAD_REQUEST, NO_PROXY_HEADER_MESSAGE));
         }
-        if matches!(verdict, OriginVerdict::Refused) && request.uri().path().starts_with(SOCKET_IO_PATH) {
-            origins::log_refused_origin(request.headers());
-            self.limits.outcomes.count_refused_client(ClientCause::Origin);
-            if let Some(origin) = origin_of(request.headers()) {
-                self.limits.outcomes.handshakes().count_refusal(&HandshakeProperty::Origin(origin));
-            }
+        if matches!(origin_verdict, OriginVerdict::Refused) && request.uri().path().starts_with(SOCKET_IO_PATH) {
+            self.report_refused_origin(request.headers());
             return Some(error_response(StatusCode::FORBIDDEN, ORIGIN_REFUSED_MESSAGE));
         }
         if !is_for_application(request)
@@ -281,6 +279,22 @@ where
             return session_rejection_response(request, "full");
         }
         None
+    }
+
+    fn report_missing_proxy_header(&self, peer: IpAddr) {
+        if BALANCER_LOG_THROTTLE.is_due("no header") {
+            tracing::warn!("{peer} is refused: {NO_PROXY_HEADER_MESSAGE}");
+        }
+        self.limits.outcomes.count_refused_client(ClientCause::ProxyHeader);
+        self.limits.outcomes.handshakes().count_refusal(&HandshakeProperty::NoProxyHeader);
+    }
+
+    fn report_refused_origin(&self, headers: &HeaderMap) {
+        origins::log_refused_origin(headers);
+        self.limits.outcomes.count_refused_client(ClientCause::Origin);
+        if let Some(origin) = origin_of(headers) {
+            self.limits.outcomes.handshakes().count_refusal(&HandshakeProperty::Origin(origin));
+        }
     }
 
     /// Acquires a per-address slot for a session opened through a balancer. Direct clients got theirs on connecting.
@@ -323,19 +337,15 @@ fn mark_idle_after(response: &mut Response<Body>, idle_state: &ConnectionIdleSta
 /// Determines a request's client address; no other code does this. A node that forwards a request passes the address in
 /// a header, which is stripped and ignored if anyone else sends it.
 fn client_address(
-    peer_kind: ConnectionOpenerKind,
+    peer_kind: PeerKind,
     peer: SocketAddr,
     proxies: &TrustedProxies,
     headers: &mut HeaderMap,
 ) -> SocketAddr {
     let reported = headers.remove(tunnel::CLIENT_ADDRESS_HEADER);
     match peer_kind {
-        ConnectionOpenerKind::Node => {
-            reported.and_then(|reported| reported.to_str().ok()?.parse().ok()).unwrap_or(peer)
-        }
-        ConnectionOpenerKind::Client | ConnectionOpenerKind::HeaderlessBalancer => {
-            proxies.client_address(peer, headers)
-        }
+        PeerKind::Node => reported.and_then(|reported| reported.to_str().ok()?.parse().ok()).unwrap_or(peer),
+        PeerKind::Client | PeerKind::HeaderlessBalancer => proxies.client_address(peer, headers),
     }
 }
 

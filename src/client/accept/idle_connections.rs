@@ -38,9 +38,9 @@ struct IdleConnection {
 }
 
 impl IdleConnections {
-    /// Closes the longest-idle connection, provided it has been idle for `EVICTION_IDLE_TIME_MIN`.
-    pub fn close_oldest(&self) {
-        self.close_oldest_at(Instant::now());
+    /// Evicts the longest-idle connection, provided it has been idle for `EVICTION_IDLE_TIME_MIN`.
+    pub fn evict_oldest(&self) {
+        self.evict_oldest_at(Instant::now());
     }
 
     /// While set, every connection is closed as soon as it is idle, including those that already are. Clients open a
@@ -53,7 +53,7 @@ impl IdleConnections {
         }
     }
 
-    fn close_oldest_at(&self, now: Instant) {
+    fn evict_oldest_at(&self, now: Instant) {
         let mut connections = self.0.connections.lock();
         if let Some(oldest) = connections.first_entry()
             && now.saturating_duration_since(oldest.get().since) >= EVICTION_IDLE_TIME_MIN
@@ -113,33 +113,54 @@ mod tests {
 
     use super::*;
 
+    /// Returns three connections, which became idle in this order.
+    fn idle_states(pool: &IdleConnections) -> [ConnectionIdleState; 3] {
+        let states = [(); 3].map(|()| ConnectionIdleState::new(pool.clone()));
+        states.iter().for_each(ConnectionIdleState::mark_idle);
+        states
+    }
+
+    /// Which connections were evicted since the previous call.
+    fn take_evictions(states: &[ConnectionIdleState; 3]) -> [bool; 3] {
+        states.each_ref().map(|state| state.evicted().now_or_never().is_some())
+    }
+
+    fn serve_request(state: &ConnectionIdleState) {
+        state.mark_busy();
+        state.mark_idle();
+    }
+
     #[test]
     fn longest_idle_connection_is_evicted_first() {
-        let idle = IdleConnections::default();
-        let states = [(); 3].map(|()| ConnectionIdleState::new(idle.clone()));
-        states.iter().for_each(ConnectionIdleState::mark_idle);
-        // The first connection gets a request, and is idle again afterwards.
-        states[0].mark_busy();
-        states[0].mark_idle();
-        idle.close_oldest();
-        let evicted = || states.each_ref().map(|state| state.evicted().now_or_never().is_some());
-        assert_eq!(evicted(), [false; 3], "none has been idle long enough");
-        idle.close_oldest_at(Instant::now() + EVICTION_IDLE_TIME_MIN);
-        assert_eq!(evicted(), [false, true, false]);
+        let pool = IdleConnections::default();
+        let states = idle_states(&pool);
+        serve_request(&states[0]);
+        pool.evict_oldest();
+        assert_eq!(take_evictions(&states), [false; 3], "none has been idle long enough");
+        pool.evict_oldest_at(Instant::now() + EVICTION_IDLE_TIME_MIN);
+        assert_eq!(take_evictions(&states), [false, true, false]);
+    }
 
-        // `set_close_all` evicts each connection as soon as it is idle.
+    #[test]
+    fn close_all_evicts_each_connection_as_soon_as_it_is_idle() {
+        let pool = IdleConnections::default();
+        let states = idle_states(&pool);
+        states[1].mark_busy();
         states[2].mark_busy();
-        idle.set_close_all(true);
-        assert_eq!(evicted(), [true, false, false], "the others have a request");
+        pool.set_close_all(true);
+        assert_eq!(take_evictions(&states), [true, false, false], "the others have a request");
         states[2].mark_idle();
-        assert_eq!(evicted(), [false, false, true]);
+        assert_eq!(take_evictions(&states), [false, false, true]);
 
-        idle.set_close_all(false);
-        states[0].mark_busy();
-        states[0].mark_idle();
-        assert_eq!(evicted(), [false; 3]);
+        pool.set_close_all(false);
+        serve_request(&states[0]);
+        assert_eq!(take_evictions(&states), [false; 3], "idle connections stay open again");
+    }
 
-        drop(states);
-        assert!(idle.0.connections.lock().is_empty());
+    #[test]
+    fn dropped_connections_leave_the_pool() {
+        let pool = IdleConnections::default();
+        drop(idle_states(&pool));
+        assert!(pool.0.connections.lock().is_empty());
     }
 }

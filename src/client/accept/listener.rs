@@ -20,7 +20,7 @@ use hyper::body::Incoming;
 use moim_raft::net::{ByteStream, Pipe};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::{mpsc, watch},
+    sync::{OwnedSemaphorePermit, mpsc, watch},
     time::{Instant, sleep, timeout_at},
 };
 use tokio_util::{future::FutureExt as _, sync::CancellationToken, task::TaskTracker};
@@ -30,14 +30,18 @@ use super::{
     client_path::ClientPath,
     connection_setup::accept_proxy_header_and_tls,
     health_and_admission::AdmissionGate,
-    http_connection,
+    http_connection::serve_http_connection,
     idle_connections::{ConnectionIdleState, IdleConnections},
     origins::AllowedOrigins,
     tls_queue::TlsQueue,
 };
 use crate::{
     client::{address::TrustedProxies, address_limit::AddressConnectionLimit, pending_work_tracker::JobTracker},
-    limits::{address_quota::AddressQuota, capacity::ConnectionCapacity, outcomes::OutcomeCounters},
+    limits::{
+        address_quota::{AddressQuota, QuotaPermit},
+        capacity::ConnectionCapacity,
+        outcomes::OutcomeCounters,
+    },
     tls::PortTls,
 };
 
@@ -164,6 +168,13 @@ enum ConnectionKind {
     Tunnel,
 }
 
+enum Admitted {
+    Client(OwnedSemaphorePermit),
+    Tunnel,
+    /// A connection of either kind beyond the capacity: see [`EXCESS_CONNECTIONS_MAX`].
+    Excess(QuotaPermit),
+}
+
 /// Serves `service` on connections from `sources` until `token` is cancelled. It then stops accepting, cuts the open
 /// connections, and returns once all are closed. Each request carries its [`Connection`](crate::client::Connection) in
 /// its extensions.
@@ -180,7 +191,7 @@ pub async fn serve_client_port<S>(
     let ConnectionSources {
         listener,
         localhost,
-        mut accepted,
+        accepted: mut accepted_by_predecessor,
         mut accept_control,
         routes,
         mut tunnels,
@@ -191,7 +202,6 @@ pub async fn serve_client_port<S>(
     let excess_quota = AddressQuota::new(EXCESS_CONNECTIONS_MAX);
     let idle = IdleConnections::default();
     let tls_queue = TlsQueue::new(gate.balancers.clone());
-    let client_limits = limits.clone();
     let excess_limits = ClientPortLimits { header_timeout: EXCESS_CONNECTION_TIMEOUT, ..limits.clone() };
     let tunnel_limits = ClientPortLimits {
         header_timeout: INBOUND_TUNNEL_IDLE_TIMEOUT,
@@ -210,7 +220,9 @@ pub async fn serve_client_port<S>(
                 idle.set_close_all(true);
                 break;
             }
-            Some(tcp) = async { accepted.pop() }, if accepts_clients => (ByteStream::Tcp(tcp), ConnectionKind::Client),
+            Some(tcp) = async { accepted_by_predecessor.pop() }, if accepts_clients => {
+                (ByteStream::Tcp(tcp), ConnectionKind::Client)
+            }
             Ok(()) = accept_control.enabled.changed() => {
                 idle.set_close_all(!*accept_control.enabled.borrow());
                 continue;
@@ -225,70 +237,50 @@ pub async fn serve_client_port<S>(
                 continue;
             }
         };
-        let is_tunnel = kind == ConnectionKind::Tunnel;
 
-        // Admit the connection within the capacity, or else as an excess connection, or refuse it.
-        let slot = if is_tunnel { None } else { stream.tcp().and_then(|tcp| limits.capacity.try_admit(tcp)) };
-        let is_admitted = if is_tunnel { limits.capacity.admit_tunnel(&stream) } else { slot.is_some() };
-        let excess_permit = if is_admitted {
-            None
-        } else {
-            stream.peer_addr().ok().and_then(|peer| excess_quota.try_acquire(peer.ip()))
-        };
-        if !is_admitted && excess_permit.is_none() {
+        let Some(admitted) = try_admit(&stream, kind, &limits.capacity, &excess_quota) else {
             stream.try_write(FULL_RESPONSE).ok();
             continue;
-        }
-
+        };
         // A pipe needs no timeout, because the node that holds the client's connection closes the tunnel.
         if let Some(tcp) = stream.tcp() {
             set_tcp_stall_timeout(tcp, limits.stall_timeout);
         }
-        let limits = match &excess_permit {
-            Some(_) => &excess_limits,
-            None if is_tunnel => &tunnel_limits,
-            None => &client_limits,
-        };
         if limits.capacity.is_over_half_full() {
-            idle.close_oldest();
+            idle.evict_oldest();
         }
 
+        let (limits, slot, excess_permit) = match admitted {
+            Admitted::Client(slot) => (limits.clone(), Some(slot), None),
+            Admitted::Tunnel => (tunnel_limits.clone(), None, None),
+            Admitted::Excess(permit) => (excess_limits.clone(), None, Some(permit)),
+        };
+        let is_tunnel = kind == ConnectionKind::Tunnel;
         let gate = AdmissionGate { is_full: excess_permit.is_some(), ..gate.clone() };
         let service = service.clone();
-        let limits = limits.clone();
         let token = token.clone();
         let idle_state = ConnectionIdleState::new(idle.clone());
         let app_requests = routes.in_flight.clone();
         let tls_queue = tls_queue.clone();
         let setup_token = accept_control.new_connections.token();
         // Boxed, so that its memory is freed after the last request. A WebSocket long outlives its only request.
-        let requests = Box::pin(async move {
+        let serve_requests = Box::pin(async move {
             let deadline = Instant::now() + limits.header_timeout;
             let setup = accept_proxy_header_and_tls(stream, slot, setup_token, is_tunnel, &tls_queue, &limits);
-            match timeout_at(deadline, setup).await.ok()? {
-                Ok(ready) => Some(
-                    http_connection::serve_http_connection(
-                        ready,
-                        deadline,
-                        service,
-                        gate,
-                        limits,
-                        idle_state,
-                        app_requests,
-                    )
-                    .await,
-                ),
-                // The client disconnected, sent invalid data, or has too many connections.
-                Err(error) => {
+            let ready = match timeout_at(deadline, setup).await {
+                Ok(Ok(ready)) => ready,
+                Ok(Err(error)) => {
                     tracing::debug!(%error, "a client connection ended before its first request");
-                    None
+                    return None;
                 }
-            }
+                Err(_elapsed) => return None,
+            };
+            Some(serve_http_connection(ready, deadline, service, gate, limits, idle_state, app_requests).await)
         });
         let connection = async move {
             let _excess_permit = excess_permit;
-            let Some(served) = requests.await else { return };
-            served.ended().await;
+            let Some(maybe_websocket) = serve_requests.await else { return };
+            maybe_websocket.ended().await;
         };
         // This adapter holds the future once. `run_until_cancelled_owned` would reserve memory for three copies.
         tasks.spawn(connection.with_cancellation_token_owned(token));
@@ -296,6 +288,23 @@ pub async fn serve_client_port<S>(
     drop((listener, localhost, tunnels, tunnel_pipes));
     tasks.close();
     tasks.wait().await;
+}
+
+/// Admits a connection within the capacity, or else as an excess connection.
+fn try_admit(
+    stream: &ByteStream,
+    kind: ConnectionKind,
+    capacity: &ConnectionCapacity,
+    excess_quota: &AddressQuota,
+) -> Option<Admitted> {
+    let within_capacity = match kind {
+        ConnectionKind::Client => stream.tcp().and_then(|tcp| capacity.try_admit(tcp)).map(Admitted::Client),
+        ConnectionKind::Tunnel => capacity.admit_tunnel(stream).then_some(Admitted::Tunnel),
+    };
+    within_capacity.or_else(|| {
+        let peer = stream.peer_addr().ok()?;
+        excess_quota.try_acquire(peer.ip()).map(Admitted::Excess)
+    })
 }
 
 /// Accepts the next connection. An error that concerns a single connection is skipped. Any other error (no descriptors

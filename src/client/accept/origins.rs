@@ -270,7 +270,10 @@ mod tests {
         ] {
             assert_eq!(cors_headers_for_origin(&[written], Some(sent)), Some(format!("{sent} true")), "{written}");
         }
-        // Some proxies always write the port into `Host`.
+    }
+
+    #[test]
+    fn default_port_that_a_proxy_writes_into_host_is_ignored() {
         let headers = |host: &'static str| {
             [
                 (header::HOST, HeaderValue::from_static(host)),

@@ -62,12 +62,12 @@ impl Limit {
     pub fn next(self, Load { delay, handshakes, handshake_time, threads }: Load) -> Self {
         // A node that is saturated by other work still admits clients.
         let min = threads as f64 + 1.0;
-        // How many times longer than a nearby client's the handshakes take.
-        let slowness = handshake_time.div_duration_f64(delay * DELAYS_PER_NEARBY_HANDSHAKE);
-        let scaled_min = min * slowness;
+        let nearby_handshake_time = delay * DELAYS_PER_NEARBY_HANDSHAKE;
+        let min_for_slow_handshakes = min * handshake_time.div_duration_f64(nearby_handshake_time);
 
-        // Steer towards the target delay, but not below `scaled_min`.
-        let gradient = TARGET_DELAY.div_duration_f64(delay).max(scaled_min / self.permits);
+        let gradient_to_target_delay = TARGET_DELAY.div_duration_f64(delay);
+        let gradient_to_min = min_for_slow_handshakes / self.permits;
+        let gradient = gradient_to_target_delay.max(gradient_to_min);
         let mut permits = self.permits * gradient.clamp(GRADIENT_MIN, GRADIENT_MAX);
 
         let linear_steps = if delay >= CONGESTED_DELAY { LINEAR_STEPS } else { self.linear_steps.saturating_sub(1) };

@@ -9,6 +9,7 @@ use super::*;
 
 const USER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 8));
 const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 9));
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn admission_control() -> Arc<AdmissionControl> {
     Arc::new(AdmissionControl::new(IntCounter::new("shed", "shed").unwrap()))
@@ -36,32 +37,39 @@ async fn crowd_of_websockets_lets_other_tasks_run() {
 
 #[tokio::test]
 async fn idle_handshakes_lose_their_permits_to_another_address() {
+    // More than the permits that expire within `QUEUE_TIMEOUT`, so without fair sharing the user would be shed.
+    const QUEUED_STRANGERS: usize = 25;
     let admission = admission_control();
     let idle = take_all_permits(&admission);
     assert_eq!(idle.len(), Limit::initial(1).permits as usize);
-    // Without fair sharing, these would hold every permit until the user timed out.
-    let mut queued = pin!(join_all((0..25).map(|_| admission.admit_polling(STRANGER))));
-    assert!(queued.as_mut().now_or_never().is_none());
-    assert!(admission.admit_websocket(USER).await.is_ok());
-    assert!(admission.admit_polling(USER).await.is_ok());
-    assert_eq!(admission.warning(), None);
-    assert!(*admission.handshake_time.lock() >= PERMIT_TTL / AVERAGED_HANDSHAKES);
+    let mut queued = pin!(join_all((0..QUEUED_STRANGERS).map(|_| admission.admit_polling(STRANGER))));
+    assert!(queued.as_mut().now_or_never().is_none(), "the strangers now wait in the queue");
+
+    assert!(admission.admit_websocket(USER).await.is_ok(), "WebSockets have separate permits");
+    assert!(admission.admit_polling(USER).await.is_ok(), "the user overtakes the strangers");
+    assert_eq!(admission.warning(), None, "nobody was shed");
+    let average = *admission.handshake_time.lock();
+    assert!(average >= PERMIT_TTL / AVERAGED_HANDSHAKES, "an expired permit counts towards the average");
 }
 
 #[tokio::test]
-async fn handshake_ends_with_its_permit_or_soon_after_its_connect() {
-    for keeps_polling in [false, true] {
-        let (is_connected, progress) = watch::channel(false);
-        let permit = HandshakePermit { is_connected };
-        let mut handshake = pin!(wait_for_handshake(progress));
-        assert!(handshake.as_mut().now_or_never().is_none());
-        if keeps_polling {
-            permit.set_connected();
-        } else {
-            drop(permit);
-        }
-        timeout(Duration::from_secs(60), handshake).await.unwrap();
-    }
+async fn handshake_ends_when_its_permit_is_dropped() {
+    let (connected_tx, connected_rx) = watch::channel(false);
+    let permit = HandshakePermit { connected_tx };
+    let mut handshake = pin!(wait_for_handshake(connected_rx));
+    assert!(handshake.as_mut().now_or_never().is_none());
+    drop(permit);
+    timeout(HANG_TIMEOUT, handshake).await.unwrap();
+}
+
+#[tokio::test]
+async fn handshake_of_a_client_that_keeps_polling_ends_soon_after_its_connect() {
+    let (connected_tx, connected_rx) = watch::channel(false);
+    let permit = HandshakePermit { connected_tx };
+    let mut handshake = pin!(wait_for_handshake(connected_rx));
+    assert!(handshake.as_mut().now_or_never().is_none());
+    permit.set_connected();
+    timeout(HANG_TIMEOUT, handshake).await.unwrap();
 }
 
 #[tokio::test]

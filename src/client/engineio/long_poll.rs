@@ -69,10 +69,7 @@ where
                     return cut_transport_and_respond(guard);
                 }
             }
-            // socketioxide ends a session with a close packet or an empty body. It responds to a cut with a noop, which
-            // gets here if another thread cut the transport after the check above.
-            let is_end = |body: &Bytes| body.is_empty() || (body == polling_body::NOOP_PACKET && transport.is_closed());
-            match strip_close_packet(body).filter(|body| !is_end(body)) {
+            match packets_unless_session_ended(body, &transport) {
                 Some(body) => poll_response_with_packets(guard, body, accepts_gzip),
                 None => cut_transport_and_respond(guard),
             }
@@ -83,6 +80,14 @@ where
             guarded_poll_response(guard, Bytes::from_static(polling_body::NOOP_PACKET))
         }
     }
+}
+
+/// socketioxide ends a session with a close packet or an empty body. It responds to a cut with a noop, which gets here
+/// if another thread cut the transport after the caller checked. Packets that accompany a close packet are kept.
+fn packets_unless_session_ended(body: Bytes, transport: &Transport) -> Option<Bytes> {
+    let body = strip_close_packet(body)?;
+    let has_ended = body.is_empty() || (body == polling_body::NOOP_PACKET && transport.is_closed());
+    (!has_ended).then_some(body)
 }
 
 fn poll_response_with_packets(guard: PollGuard, body: Bytes, accepts_gzip: bool) -> Response<Body> {

@@ -6,7 +6,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, request::Parts};
 use http_body_util::Full;
-use hyper::upgrade::OnUpgrade;
+use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use socketioxide::socket::Sid;
 use tokio::time::timeout;
@@ -27,6 +27,7 @@ use crate::{
     },
     workarounds::{
         connect_tracker::packet_start_for_tracker, event_name_escapes, synthetic_client::engineio_session_uri,
+        upgrade_probe_replay::ProbeReplayingWebSocket,
     },
 };
 
@@ -75,14 +76,7 @@ where
             return UNKNOWN_SID_ERROR.response();
         }
 
-        let is_binary = |packet: &[u8]| packet.starts_with(b"b");
-        if is_binary(&body) && transport.outbound_editor().connects.is_empty() {
-            protocol_mismatch_warnings::warn_wrong_socketio_parser(transport.client_address());
-        }
-        if polling_body::body_packets(&body).any(|packet| !is_binary(packet) && is_foreign_packet(packet)) {
-            transport.report_malformed_packet(MalformedPacket::Protocol);
-        }
-
+        report_protocol_mismatches(&transport, &body);
         if !transport.is_websocket() {
             for packet in polling_body::body_packets(&body) {
                 let is_allowed = transport.record_inbound(packet_start_for_tracker(packet));
@@ -94,11 +88,11 @@ where
         }
 
         let has_close = polling_body::body_packets(&body).any(|packet| packet == polling_body::CLOSE_PACKET);
-        let delay = transport.count_received(polling_body::body_packets(&body).count(), body.len());
-        let acks = polling_body::body_packets(&body).filter(|packet| is_ack_packet(packet)).count();
+        let throttle_delay = transport.count_received(polling_body::body_packets(&body).count(), body.len());
+        let ack_count = polling_body::body_packets(&body).filter(|packet| is_ack_packet(packet)).count();
         let body = event_name_escapes::rewrite_event_names_in_post(body);
         let Ok(response) = self.inner.call(Request::from_parts(parts, Full::new(body))).await;
-        transport.app_work().record_acks(acks);
+        transport.app_work().record_acks(ack_count);
         if has_close {
             transport.set_final_poll_packet(polling_body::NOOP_PACKET);
             transport.mark_ended();
@@ -107,7 +101,7 @@ where
         match response.status() {
             StatusCode::OK => {
                 // Backpressure: the client posts again only after this response, so a delay slows it down.
-                if let Some(delay) = delay {
+                if let Some(delay) = throttle_delay {
                     _ = timeout(delay, transport.closed()).await;
                 }
                 long_poll::uncached_text_response(Body::from("ok"), "ok".len())
@@ -146,21 +140,7 @@ where
         let mut inner = self.inner.clone();
         let probe_guard = self.transports.begin_websocket_probe();
         self.transports.spawn_websocket_upgrade(async move {
-            let websocket = async {
-                let io = tokio::select! {
-                    biased;
-                    () = transport.wait_until_ending() => return None,
-                    io = upgrade => io.ok()?,
-                };
-                let probed = websocket_upgrade::wait_for_websocket_upgrade(TokioIo::new(io), &transport).await.ok()?;
-                if transport.is_ending() {
-                    transport.cut();
-                    return None;
-                }
-                // The transport must know about the WebSocket before socketioxide writes to it.
-                transport.attach_websocket(&connection, client, proxied).then_some(probed)
-            }
-            .await;
+            let websocket = attach_once_switched(upgrade, &transport, &connection, client, proxied).await;
             drop((upgrade_guard, probe_guard));
             if let Some(websocket) = websocket {
                 let mut request = Request::new(());
@@ -172,4 +152,37 @@ where
         });
         response
     }
+}
+
+fn report_protocol_mismatches(transport: &Transport, post: &[u8]) {
+    let is_binary = |packet: &[u8]| packet.starts_with(b"b");
+    if is_binary(post) && transport.outbound_editor().connects.is_empty() {
+        protocol_mismatch_warnings::warn_wrong_socketio_parser(transport.client_address());
+    }
+    if polling_body::body_packets(post).any(|packet| !is_binary(packet) && is_foreign_packet(packet)) {
+        transport.report_malformed_packet(MalformedPacket::Protocol);
+    }
+}
+
+/// Waits for the client to switch to its WebSocket. Returns `None` if the upgrade fails or the transport ends first.
+async fn attach_once_switched(
+    upgrade: OnUpgrade,
+    transport: &Transport,
+    connection: &Connection,
+    client: SocketAddr,
+    proxied: bool,
+) -> Option<ProbeReplayingWebSocket<TokioIo<Upgraded>>> {
+    let io = tokio::select! {
+        biased;
+        () = transport.wait_until_ending() => return None,
+        io = upgrade => io.ok()?,
+    };
+    let websocket = websocket_upgrade::wait_for_websocket_upgrade(TokioIo::new(io), transport).await.ok()?;
+    if transport.is_ending() {
+        transport.cut();
+        return None;
+    }
+    // The transport must know about the WebSocket before socketioxide writes to it.
+    let is_attached = transport.attach_websocket(connection, client, proxied);
+    is_attached.then_some(websocket)
 }

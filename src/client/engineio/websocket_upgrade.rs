@@ -59,9 +59,8 @@ pub(super) async fn wait_for_websocket_upgrade<I>(
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
-    // The number of the poll that was next to get a response halfway to the timeout. If that is unchanged at the
-    // timeout, the client has stopped polling.
-    let mut late_poll = None;
+    // Polls are numbered. A client that completes none in the second half of the timeout has stopped polling.
+    let mut next_poll_at_halftime = None;
     let upgrade = timeout(WEBSOCKET_UPGRADE_TIMEOUT, async {
         let first = read_first_packet(&mut io, transport).await?;
         if first == UPGRADE_PACKET {
@@ -69,41 +68,40 @@ where
             return Ok(());
         }
 
-        let record_late_poll = async {
+        let record_halftime = async {
             sleep(WEBSOCKET_UPGRADE_TIMEOUT / 2).await;
-            late_poll = Some(transport.next_poll_to_respond());
+            next_poll_at_halftime = Some(transport.next_poll_to_respond());
             pending().await
         };
-        let session_ended = async {
+        let session_ended_a_while_ago = async {
             transport.wait_until_ending().await;
             sleep(GRACEFUL_CLOSE_TIMEOUT).await;
         };
         let switched = tokio::select! {
             result = answer_probe(&mut io, transport) => result,
-            never = record_late_poll => never,
-            // The client may be about to switch: see the module docs.
-            () = session_ended => Err(io::ErrorKind::TimedOut.into()),
+            never = record_halftime => never,
+            () = session_ended_a_while_ago => Err(io::ErrorKind::TimedOut.into()),
         };
-        // The client may be waiting for its poll to end: see the module docs.
-        if let Err(error) = &switched
-            && error.kind() != io::ErrorKind::InvalidData
-            && transport.has_waiting_poll()
-        {
+        // `InvalidData` means that the WebSocket works, but the client sent an unexpected packet.
+        let is_websocket_lost = switched.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::InvalidData);
+        if is_websocket_lost && transport.has_waiting_poll() {
             transport.cut();
         }
         switched
     });
 
     let Ok(result) = upgrade.await else {
-        if late_poll == Some(transport.next_poll_to_respond()) {
+        let has_stopped_polling = next_poll_at_halftime == Some(transport.next_poll_to_respond());
+        if has_stopped_polling {
             transport.cut();
         }
         return Err(io::ErrorKind::TimedOut.into());
     };
     result?;
 
-    let received = [UPGRADE_PROBE_PING, UPGRADE_PACKET].map(frame::masked_text_frame).concat();
-    Ok(ProbeReplayingWebSocket::new(io, received.into(), frame::text_frame(UPGRADE_PROBE_PONG).len()))
+    let replayed = [UPGRADE_PROBE_PING, UPGRADE_PACKET].map(frame::masked_text_frame).concat();
+    let pong_bytes_to_discard = frame::text_frame(UPGRADE_PROBE_PONG).len();
+    Ok(ProbeReplayingWebSocket::new(io, replayed.into(), pong_bytes_to_discard))
 }
 
 /// Reads the probe or the upgrade packet, unless the session ends first.

@@ -35,16 +35,23 @@ pub(crate) struct DetachedProxiedWebSocket<C> {
     pub id: String,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CopyEnd {
+    /// The detach signal stopped the copy, and everything that was read has been written.
+    Detachable,
+    Closed,
+}
+
 impl Proxy {
     /// Proxies a WebSocket that hyper has upgraded on both sides.
     pub(super) async fn serve_upgraded_websocket(
         &self,
-        downstream: Upgraded,
-        upstream: Upgraded,
+        client_side: Upgraded,
+        tunnel_side: Upgraded,
         in_flight: ProxiedRequestGuard,
     ) -> io::Result<()> {
-        let (mut client, from_client) = downcast_upgraded::<ClientStream>(downstream)?;
-        let (mut tunnel, from_node) = downcast_upgraded::<ByteStream>(upstream)?;
+        let (mut client, from_client) = downcast_upgraded::<ClientStream>(client_side)?;
+        let (mut tunnel, from_node) = downcast_upgraded::<ByteStream>(tunnel_side)?;
         tunnel.write_all(&from_client).await?;
         client.write_all(&from_node).await?;
         client.flush().await?;
@@ -96,12 +103,12 @@ impl Proxy {
     }
 
     async fn serve_websocket(&self, mut client: ClientStream, tunnel: ByteStream, in_flight: ProxiedRequestGuard) {
-        let stopped_for_detach = tokio::select! {
-            has_stopped = copy_both_ways(&mut client, &tunnel, &self.0.detach_signal) => has_stopped,
-            () = in_flight.watch_ended.cancelled() => false,
+        let end = tokio::select! {
+            end = copy_both_ways(&mut client, &tunnel, &self.0.detach_signal) => end,
+            () = in_flight.watch_ended.cancelled() => CopyEnd::Closed,
         };
         let connection = client.connection();
-        if stopped_for_detach
+        if end == CopyEnd::Detachable
             && let Some(detached_tx) = self.0.detached_tx.get()
             && let Some(client) = connection.detach_proxied()
         {
@@ -121,15 +128,18 @@ fn downcast_upgraded<T: AsyncRead + AsyncWrite + Unpin + 'static>(upgraded: Upgr
     Ok((io.into_inner(), read_buf))
 }
 
-/// Copies bytes until one direction ends, and gives the other `GRACEFUL_CLOSE_TIMEOUT` to finish. Returns true if
-/// `stop` ended both instead, and everything that was read has been written.
-async fn copy_both_ways(client: &mut ClientStream, tunnel: &ByteStream, stop: &CancellationToken) -> bool {
+/// Copies bytes until one direction ends, and gives the other `GRACEFUL_CLOSE_TIMEOUT` to finish.
+async fn copy_both_ways(client: &mut ClientStream, tunnel: &ByteStream, detach_signal: &CancellationToken) -> CopyEnd {
     let (from_client, to_client) = split(client);
-    let mut up = pin!(copy_one_way(from_client, tunnel, stop));
-    let mut down = pin!(copy_one_way(tunnel, to_client, stop));
-    tokio::select! {
-        has_stopped = &mut up => timeout(GRACEFUL_CLOSE_TIMEOUT, down).await == Ok(true) && has_stopped,
-        has_stopped = &mut down => timeout(GRACEFUL_CLOSE_TIMEOUT, up).await == Ok(true) && has_stopped,
+    let mut up = pin!(copy_one_way(from_client, tunnel, detach_signal));
+    let mut down = pin!(copy_one_way(tunnel, to_client, detach_signal));
+    let ends = tokio::select! {
+        first = &mut up => (first, timeout(GRACEFUL_CLOSE_TIMEOUT, down).await),
+        first = &mut down => (first, timeout(GRACEFUL_CLOSE_TIMEOUT, up).await),
+    };
+    match ends {
+        (CopyEnd::Detachable, Ok(CopyEnd::Detachable)) => CopyEnd::Detachable,
+        _ => CopyEnd::Closed,
     }
 }
 
@@ -137,12 +147,12 @@ async fn copy_both_ways(client: &mut ClientStream, tunnel: &ByteStream, stop: &C
 async fn copy_one_way(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    stop: &CancellationToken,
-) -> bool {
-    let has_stopped = matches!(pump(&mut from, &mut to, stop).await, Ok(StreamCopyEndReason::Stopped));
-    if !has_stopped {
-        // An error means that the other side has ended too.
-        _ = to.shutdown().await;
+    detach_signal: &CancellationToken,
+) -> CopyEnd {
+    if matches!(pump(&mut from, &mut to, detach_signal).await, Ok(StreamCopyEndReason::Stopped)) {
+        return CopyEnd::Detachable;
     }
-    has_stopped
+    // An error means that the other side has ended too.
+    _ = to.shutdown().await;
+    CopyEnd::Closed
 }

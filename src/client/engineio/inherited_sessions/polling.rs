@@ -59,10 +59,10 @@ where
             None => Bytes::new(),
         };
         let body = polling_body::join_packets([&backlog[..], &queued[..]].into_iter());
-        let is_open = !transport.is_closed()
-            && polling_body::body_packets(&body).all(|packet| packet != polling_body::CLOSE_PACKET);
+        let has_ended = transport.is_closed()
+            || polling_body::body_packets(&body).any(|packet| packet == polling_body::CLOSE_PACKET);
         let body = transport.edit_poll_response_body(&body).unwrap_or(body);
-        if is_open { String::from_utf8(body).ok() } else { None }
+        if has_ended { None } else { String::from_utf8(body).ok() }
     }
 
     /// Resumes the session. Calls `on_registered` as soon as requests can find it; they wait until this returns.
@@ -82,14 +82,13 @@ where
             self.close_session.clone(),
         );
         transport.set_address_slot(Some(address_slot));
-        let resumed =
-            timeout(CONNECT_REPLY_TIMEOUT, self.restore_polling_session(&transport, session, on_registered)).await;
-        let resumed = resumed.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        match resumed {
+        let restore = self.restore_polling_session(&transport, session, on_registered);
+        let restored = timeout(CONNECT_REPLY_TIMEOUT, restore).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        match restored {
             Ok(()) => transport.unpause_polling(),
             Err(_) => transport.cut(),
         }
-        resumed.map(|()| transport)
+        restored.map(|()| transport)
     }
 
     async fn restore_polling_session(
