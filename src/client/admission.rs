@@ -118,6 +118,7 @@ impl AdmissionControl {
         let (connected_tx, connected_rx) = watch::channel(false);
         let handshake_time = self.handshake_time.clone();
         let began = Instant::now();
+        // This task, rather than the caller, holds the quota's permit, so that the permit can expire.
         self.handshakes.spawn(async move {
             _ = timeout(PERMIT_TTL, wait_for_handshake(connected_rx)).await;
             drop(quota_permit);

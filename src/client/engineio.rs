@@ -160,7 +160,6 @@ where
             Ok(EngineIoRequest::Existing { id, node, sid, operation }) => (id.to_owned(), node, sid, operation),
         };
 
-        // Find the session. Without one on this node, the request is forwarded or refused.
         let proxied = parts.extensions.get::<ProxiedMarker>().is_some();
         if node != self.proxy.node_id() {
             // A request that another node forwarded is never forwarded again.

@@ -103,7 +103,8 @@ struct ProxyInner {
 /// Probes one node, for as long as requests or WebSockets are in flight to it.
 struct NodeWatch {
     in_flight_count: usize,
-    /// Cancelled when the node stops responding, or nothing is in flight to it anymore.
+    /// Cancelling this stops the probes and ends everything in flight to the node. That happens when the node stops
+    /// responding, in [`Proxy::cut_all`], and when the count reaches zero.
     watch_ended: CancellationToken,
 }
 
@@ -250,7 +251,6 @@ impl Proxy {
         Ok(response.map(|_| Body::empty()))
     }
 
-    /// Sends a request, waits for the whole response, and discards it.
     async fn send_and_discard_response(&self, node: u64, request: Request<Full<Bytes>>) -> Result<(), axum::BoxError> {
         let mut tunnel = self.0.tunnels.get(node).await?;
         let response = tunnel.send_request(request).await?;
@@ -329,8 +329,8 @@ impl Drop for ProxiedRequestGuard {
     fn drop(&mut self) {
         self.proxy.0.in_flight.lock().remove(&self.key);
         let mut watched = self.proxy.0.watched.lock();
-        // This entry's watch was cancelled if its node stopped responding. The table may hold a newer watch by now,
-        // which does not count this entry.
+        // A watch that has ended is no longer in the table. A later request may have started a new one for the same
+        // node, but that does not count this request and must be left alone.
         if let Some(watch) = watched.get_mut(&self.target_node)
             && !self.watch_ended.is_cancelled()
         {

@@ -32,7 +32,7 @@ pub struct ClientRateLimits(Arc<ClientRateLimitsInner>);
 
 #[derive(Debug)]
 struct ClientRateLimitsInner {
-    /// Exceeding this rate throttles reads.
+    /// Exceeding this rate throttles reads. Its burst is half that of `events`, so throttling begins before refusals.
     packets: RateLimit,
     /// Events above this rate are refused.
     events: RateLimit,

@@ -4,6 +4,8 @@
 //! counters, packet substitutions and closing therefore belong to the Engine.IO session, which the layers above hold as
 //! a [`Transport`].
 //!
+//! A graceful close first makes a transport *closing*. Once it has *ended*, by any cause, it is also called *closed*.
+//!
 //! Invariants:
 //! * No packet goes out after `cut`. A waiting poll, and every later request, gets "session unknown".
 //! * `closed` completes however the transport ends, and stays complete: its WebSocket closed, a poll was abandoned
@@ -88,7 +90,6 @@ struct TransportInner {
     was_dropped_open: AtomicBool,
     /// True once the client has sent a CONNECT, to this process or to its predecessor.
     has_arrived: AtomicBool,
-    /// Counts what the client sends, and limits its rate.
     rate_limiter: ClientRateLimiter,
     /// Rewrites outgoing packets, and tracks the client's CONNECTs.
     editor: OutboundEditor,
@@ -150,6 +151,7 @@ struct TransportState {
     proxy_draining: bool,
     /// Set while a polling session moves to another process.
     pause: Option<PollingPauseReason>,
+    /// Set by the first caller that ends the transport, which cleans up and only then signals `closed`.
     ended: bool,
     /// Packets taken from socketioxide that are kept for the next poll.
     backlog: Bytes,
@@ -240,7 +242,6 @@ impl Transport {
         self.lock().handshake_permit = permit;
     }
 
-    /// Sets the client's user, for log lines.
     pub fn set_user(&self, user: &str) {
         self.lock().user = Some(user.into());
     }
@@ -374,7 +375,6 @@ impl Transport {
         self.0.poll_released.notify_waiters();
     }
 
-    /// The application's work in progress for this client.
     pub fn app_work(&self) -> &ClientAppWork {
         &self.0.work
     }
@@ -393,7 +393,6 @@ impl Transport {
         self.0.is_closed.load(Acquire)
     }
 
-    /// True if both handles refer to the same transport.
     pub fn is_same(&self, other: &Transport) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }

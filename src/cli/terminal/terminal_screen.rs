@@ -36,7 +36,7 @@ impl AlternateScreen {
         })
     }
 
-    /// Shows as much of the text as fits.
+    /// Shows as much of the text as fits. `colour` gets the index of each wrapped line.
     pub fn show(&self, text: &str, colour: impl Fn(usize) -> Option<TerminalColour>) {
         let (columns, rows) = terminal_size::terminal_size().map_or((80, 24), |(columns, rows)| (columns.0, rows.0));
         let visible = crop_to_terminal(&wrap_lines(text, terminal_line_width()), columns.into(), rows.into());

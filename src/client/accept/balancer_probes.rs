@@ -37,7 +37,7 @@ pub struct BalancerProbes {
 
 struct ProbeHistory {
     last: Instant,
-    /// Longest recent interval between two probes.
+    /// Longest recent interval between two probes. Zero if the address has probed only once, or too rarely.
     interval: Duration,
 }
 
@@ -89,10 +89,10 @@ impl BalancerProbes {
         if probes.len() < BALANCER_ADDRESSES_MAX {
             let history = probes.entry(from).or_insert(ProbeHistory { last: now, interval: Duration::ZERO });
             let interval = now.saturating_duration_since(history.last);
-            // A single long interval is forgotten after a few probes.
             history.interval = if interval > BALANCER_PROBE_INTERVAL_MAX {
                 Duration::ZERO
             } else {
+                // The old maximum decays, so that one late probe is soon forgotten.
                 interval.max(history.interval * 3 / 4)
             };
             history.last = now;

@@ -50,7 +50,6 @@ pub(super) enum PeerKind {
     Node,
 }
 
-/// A connection that is ready for its first request.
 pub(super) struct ReadyConnection {
     pub stream: ClientStream,
     pub peer_kind: PeerKind,
@@ -89,7 +88,7 @@ pub(super) async fn accept_proxy_header_and_tls(
         read_ahead = rest;
         match preamble {
             Preamble::ProxyHeader { client } => {
-                // The balancer was reconfigured together with this node.
+                // Any earlier refusals for a missing header are obsolete, because the balancer now sends it.
                 outcomes.handshakes().dismiss(&HandshakeProperty::NoProxyHeader);
                 peer = client.unwrap_or(peer);
             }
@@ -208,7 +207,6 @@ enum ParsedHeader {
     Invalid,
 }
 
-/// Parses the PROXY header at the start of `bytes`.
 fn parse_proxy_header(bytes: &[u8]) -> ParsedHeader {
     match ProxyHeader::parse(bytes, ParseConfig { include_tlvs: false, ..ParseConfig::default() }) {
         Ok((header, length)) => {

@@ -87,8 +87,8 @@ fn is_retryable_upgrade<B>(request: &Request<B>) -> bool {
         && request.extensions().get::<ProxiedMarker>().is_none()
 }
 
-/// Rejects a client whose session cannot be opened now. A WebSocket handshake is only marked for `engineio` to reject,
-/// unless its balancer or client library needs a 503 in order to retry.
+/// Rejects a client whose session cannot be opened now. For a WebSocket handshake, it returns `None` and marks the
+/// request for `engineio` to reject, unless the balancer or client library needs a 503 in order to retry.
 pub(super) fn session_rejection_response<B>(request: &mut Request<B>, reason: &'static str) -> Option<Response<Body>> {
     let headers = request.headers();
     if is_websocket_handshake(headers) && !headers.contains_key(BALANCER_RETRY_HEADER) && !needs_http_rejection(headers)

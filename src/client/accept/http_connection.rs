@@ -95,6 +95,7 @@ where
     S::Future: Send + 'static,
 {
     let connection = stream.connection();
+    // Created first, so that its drop cuts the connection if this future is cancelled.
     let finished = FinishedHttpConnection { connection: connection.clone(), _address_slot: address_slot };
     let setup_token = Mutex::new(Some(setup_token));
     let idle_state = Arc::new(idle_state);
@@ -141,7 +142,7 @@ where
     finished
 }
 
-/// Completes at `deadline`, unless a request has taken the setup token by then.
+/// Completes at `deadline` if no request has taken the setup token by then, and otherwise never.
 async fn first_request_timeout(deadline: Instant, setup_token: &Mutex<Option<TaskTrackerToken>>) {
     sleep_until(deadline).await;
     let has_had_request = setup_token.lock().is_none();
@@ -251,6 +252,7 @@ where
     }
 
     /// Responds to a request that must not reach the service: a CORS preflight, a health probe or a refused request.
+    /// Any other request acquires its per-address slot here, if it needs one.
     fn respond_early(
         &self,
         request: &mut Request<Incoming>,

@@ -66,7 +66,7 @@ impl IdleConnections {
 /// The idle state of one connection, which is idle from each response until the next request.
 pub(super) struct ConnectionIdleState {
     pool: IdleConnections,
-    /// This connection's key in `pool` when it was last idle.
+    /// This connection's key in `pool` when it was last idle. Initially 0, which no entry has.
     key: AtomicU64,
     close_signal: Arc<Notify>,
 }
@@ -86,7 +86,6 @@ impl ConnectionIdleState {
         }
     }
 
-    /// True if the connection will be closed as soon as it is idle.
     pub fn closes_when_idle(&self) -> bool {
         self.pool.0.closes_all.load(Relaxed)
     }

@@ -76,7 +76,6 @@ impl AllowedOrigins {
         texts.iter().map(|text| normalize_origin(text)).collect::<Result<_, _>>().map(Self::Listed)
     }
 
-    /// Checks the origin of a request.
     pub fn check(&self, headers: &HeaderMap, context: SameOriginCheckContext) -> OriginVerdict {
         let Some(origin) = headers.get(header::ORIGIN) else { return OriginVerdict::Allowed(HeaderMap::new()) };
         if let Self::Listed(listed) = self {

@@ -28,7 +28,7 @@ const TARGET_DELAY: Duration = Duration::from_millis(8);
 const CONGESTED_DELAY: Duration = Duration::from_millis(16);
 /// For this many steps (about eight per second) after congestion, the limit grows by at most one per thread.
 const LINEAR_STEPS: u32 = 40;
-/// Bounds on the factor that one step applies to the limit.
+/// Bounds on the *gradient*, the factor by which one step multiplies the limit.
 const GRADIENT_MAX: f64 = 1.25;
 const GRADIENT_MIN: f64 = 0.5;
 const INITIAL_LIMIT_PER_THREAD: f64 = 4.0;

@@ -30,6 +30,8 @@ async fn crowd_of_websockets_lets_other_tasks_run() {
         let admission = admission.clone();
         handshakes.spawn(waiting.track_future(async move { admission.admit_websocket(USER).await }));
     }
+    // The test's runtime has one thread and runs tasks in order, so this task runs once each handshake was polled.
+    // Without admission control, all would have finished by then. The threshold below only needs to be far from zero.
     let still_waiting = tokio::spawn(async move { waiting.len() }).await.unwrap();
     assert!(still_waiting > CROWD * 3 / 4, "only {still_waiting} are still waiting");
     assert!(handshakes.join_all().await.iter().all(Result::is_ok));

@@ -12,11 +12,12 @@
 //! anything. Here, polling continues until the client sends `5`, so a WebSocket that fails earlier does no harm.
 //!
 //! The exception is a failure after `3probe`. The stock client then waits for its poll to end, and if it loses the
-//! WebSocket meanwhile, it neither polls nor sends until its ping times out 45 s later. That wait is therefore kept
-//! short, and a poll that is still pending when the WebSocket is lost gets "session unknown", so that the client
-//! reconnects immediately and recovers. (A client that never received `3probe` reconnects too, needlessly.) The poll
-//! may also be stuck in transit, such as on a hung node, so the transport also ends if the upgrade times out and the
-//! client has stopped polling.
+//! WebSocket meanwhile, it neither polls nor sends until its ping times out 45 s later. There are three defences:
+//! - Its polls are released repeatedly, which keeps that wait short.
+//! - If the WebSocket is lost while a poll is waiting, the transport is cut, so that the client reconnects immediately
+//!   and recovers. (A client that never received `3probe` reconnects too, needlessly.)
+//! - The poll may be stuck in transit, such as on a hung node, so the transport is also cut if the upgrade times out
+//!   and the client has stopped polling.
 //!
 //! Similarly, if the session ends after `3probe`, the WebSocket stays open for a while: the client may be waiting for a
 //! post's response, and can notice the end only after it has switched.

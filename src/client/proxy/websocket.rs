@@ -55,7 +55,7 @@ impl Proxy {
         tunnel.write_all(&from_client).await?;
         client.write_all(&from_node).await?;
         client.flush().await?;
-        // Even if they are empty, these keep hyper's read buffers alive.
+        // Drop these now, because even empty ones keep hyper's read buffers alive.
         drop((from_client, from_node));
         self.serve_websocket(client, tunnel, in_flight).await;
         Ok(())
@@ -88,6 +88,7 @@ impl Proxy {
         let mut detached = Vec::new();
         let count = self.count_in_flight_by_kind(|kind| kind == ProxiedTrafficKind::PlainWebSocket);
         self.0.detached_tx.get_or_init(|| detached_tx);
+        // On this signal, each `serve_websocket` stops copying and sends its connections to `detached_tx`.
         self.0.detach_signal.cancel();
         // The count is too high if a client is leaving right now, in which case the timeout ends the wait.
         _ = timeout(time_max, async {
@@ -143,7 +144,6 @@ async fn copy_both_ways(client: &mut ClientStream, tunnel: &ByteStream, detach_s
     }
 }
 
-/// Returns true if `stop` ended the copy. Otherwise shuts `to` down.
 async fn copy_one_way(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,

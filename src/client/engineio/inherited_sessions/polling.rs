@@ -50,7 +50,7 @@ where
     pub(crate) fn take_unpolled_packets(&self, transport: &Transport) -> Option<String> {
         let mut engine = self.inner.clone();
         let internal = transport.socketioxide_sid()?;
-        // The poll completes at once if there are any packets.
+        // The poll completes at once if there are any packets. `unconstrained` keeps tokio's budget from deferring it.
         let poll = synthetic_polling_request(Method::GET, internal, Bytes::new());
         let polled = unconstrained(send_to_socketioxide(&mut engine, poll)).now_or_never();
         let backlog = transport.take_backlog().unwrap_or_default();
@@ -65,7 +65,7 @@ where
         if has_ended { None } else { String::from_utf8(body).ok() }
     }
 
-    /// Resumes the session. Calls `on_registered` as soon as requests can find it; they wait until this returns.
+    /// Restores the session. Calls `on_registered` as soon as requests can find it; they wait until this returns.
     ///
     /// # Errors
     /// Fails if the session has ended, or the CONNECT replies time out.
@@ -102,6 +102,7 @@ where
         // Open a session in socketioxide, and register it under the client's id.
         request.extensions_mut().insert(TransportGuard::new(transport.clone()));
         let open = send_to_socketioxide(&mut self.inner, request.map(|()| Full::default())).await?;
+        // Only the id in the OPEN packet is needed.
         let (internal, _) =
             rewrite_open_packet(&open, self.max_payload, |sid| sid.to_string()).ok_or_else(session_ended_error)?;
         transport.register_inherited_ids(PollingIds { secret, internal });
@@ -122,7 +123,8 @@ where
             if unpolled.is_empty() { 0 } else { polling_body::body_size_as_frames(unpolled.as_bytes()) };
         transport.add_queued_bytes(unpolled_bytes);
 
-        // The CONNECT replies are polled here, and become empty packets. Events may come with them.
+        // Poll until every CONNECT has its reply. The editor blanks the replies, because the client is already
+        // connected. Events that come with them join the backlog, after the predecessor's packets.
         let mut bodies = vec![unpolled.into_bytes()];
         while editor.has_pending_edits() {
             let body =
