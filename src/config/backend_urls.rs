@@ -60,9 +60,7 @@ const BROWSER_CREDENTIAL_HEADERS: [HeaderName; 2] = [header::COOKIE, header::AUT
 
 /// True if the hook receives a header that browsers send automatically.
 pub fn forwards_browser_credentials(config: &Config) -> bool {
-    config
-        .hook
-        .headers
-        .iter()
-        .any(|name| BROWSER_CREDENTIAL_HEADERS.iter().any(|ambient| name.eq_ignore_ascii_case(ambient.as_str())))
+    let is_credential =
+        |name: &String| BROWSER_CREDENTIAL_HEADERS.iter().any(|header| name.eq_ignore_ascii_case(header.as_str()));
+    config.hook.headers.iter().any(is_credential)
 }

@@ -40,7 +40,8 @@ pub(crate) fn limit_keys() -> impl Iterator<Item = (&'static str, LimitKey)> {
 #[derive(Clone, Debug, Default)]
 pub struct ExplicitDefaults {
     limits: Vec<Limit>,
-    has_grace: bool,
+    is_grace_given: bool,
+    /// True if `origins` was given, with any value.
     pub(crate) has_origins: bool,
 }
 
@@ -50,7 +51,7 @@ impl ExplicitDefaults {
         let given = cluster_limits().filter(|(name, limit)| is_given(name) && config.has_default(*limit));
         Self {
             limits: given.map(|(_, limit)| limit).collect(),
-            has_grace: is_given(GRACE_SETTING),
+            is_grace_given: is_given(GRACE_SETTING),
             has_origins: is_given("origins"),
         }
     }
@@ -73,8 +74,9 @@ impl Config {
 
     /// The limits that are explicitly set on this node.
     pub(crate) fn explicit_limits(&self, defaults: &ExplicitDefaults) -> ExplicitLimits {
-        let is_given = |(_, limit): &(&str, Limit)| !self.has_default(*limit) || defaults.limits.contains(limit);
-        cluster_limits().filter(is_given).map(|(_, limit)| (limit, self.limit(limit))).collect()
+        let is_explicit = |limit: &Limit| !self.has_default(*limit) || defaults.limits.contains(limit);
+        let limits = cluster_limits().map(|(_, limit)| limit);
+        limits.filter(is_explicit).map(|limit| (limit, self.limit(limit))).collect()
     }
 
     fn has_default(&self, limit: Limit) -> bool {
@@ -98,10 +100,10 @@ impl Config {
 impl FullConfig {
     /// The limits and grace period that are explicitly set on this node.
     pub(crate) fn limit_settings(&self, defaults: &ExplicitDefaults) -> LimitSettings {
-        let has_grace = defaults.has_grace || !self.history_grace.is_zero();
+        let is_grace_explicit = defaults.is_grace_given || !self.history_grace.is_zero();
         LimitSettings {
             limits: self.explicit_limits(defaults),
-            grace_ms: has_grace.then(|| millis(self.history_grace)),
+            grace_ms: is_grace_explicit.then(|| millis(self.history_grace)),
         }
     }
 
@@ -168,7 +170,8 @@ mod tests {
                 let (config, defaults) = from_variables(&[(name, text)]);
                 config.explicit_limits(&defaults)
             });
-            assert_eq!([empty, written], [[].into(), [(limit, Limits::default().get(limit))].into()]);
+            assert_eq!(empty, ExplicitLimits::from([]), "{name}");
+            assert_eq!(written, ExplicitLimits::from([(limit, Limits::default().get(limit))]), "{name}");
         }
     }
 
@@ -185,9 +188,12 @@ mod tests {
         let (config, defaults) = from_variables(&[("history.size", "5000"), ("history.ttl", "7d")]);
         let config = FullConfig::from(config);
         let schedule = |limits, grace_ms| LimitSchedule { limits, grace_ms, pending: None };
-        assert_eq!(config.limit_differences(&defaults, &schedule(config.initial_limits(&defaults), 0)), [""; 0]);
-        let there = Limits { history_ttl_ms: 60_000, history_bytes: 1 << 20, ..Limits::from_fn(|_| 10) };
-        let differences = config.limit_differences(&defaults, &schedule(there, 10));
+        let same = schedule(config.initial_limits(&defaults), 0);
+        assert_eq!(config.limit_differences(&defaults, &same), Vec::<String>::new());
+
+        let other_limits = Limits { history_ttl_ms: 60_000, history_bytes: 1 << 20, ..Limits::from_fn(|_| 10) };
+        let all_different = schedule(other_limits, 10);
+        let differences = config.limit_differences(&defaults, &all_different);
         assert_eq!(differences.len(), limit_keys().count(), "{differences:?}");
         assert_eq!(
             differences[..3],
@@ -202,7 +208,7 @@ mod tests {
     #[test]
     fn limits_that_contradict_each_other_cause_warnings() {
         let warnings = |(config, defaults): (Config, _)| config.warnings_with(&defaults);
-        assert_eq!(warnings(from_variables(&[("history.size", "100000")])), [""; 0]);
+        assert_eq!(warnings(from_variables(&[("history.size", "100000")])), Vec::<String>::new());
         for pair in [
             [("history.size", "100000"), ("history.bytes", "4MiB")],
             [("history.ttl", "1h"), ("session.ttl", "2h")],

@@ -86,8 +86,8 @@ impl FullConfig {
     /// True if the settings refer to a missing file. Its disk may not be mounted yet.
     pub fn names_missing_file(&self) -> bool {
         let is_missing = |name: &str| !name.is_empty() && !name.contains("://") && !Path::new(name).exists();
-        let files = FULL_KEYS.iter().filter(|key| key.kind.starts_with("FILE")).map(|key| (key.show)(self));
-        files.into_iter().any(|names| names.split(',').any(is_missing))
+        let mut file_lists = FULL_KEYS.iter().filter(|key| key.kind.starts_with("FILE")).map(|key| (key.show)(self));
+        file_lists.any(|names| names.split(',').any(is_missing))
     }
 
     /// Returns all settings as text, by name, to pass to another process of this node.

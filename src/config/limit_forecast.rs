@@ -30,8 +30,12 @@ impl NamedLimits {
         Self(limit_keys().filter_map(|(name, key)| Some((name.to_owned(), value(key)?))).collect())
     }
 
+    fn get(&self, name: &str) -> Option<u64> {
+        self.0.get(name).copied()
+    }
+
     fn by_key(&self) -> BTreeMap<LimitKey, u64> {
-        limit_keys().filter_map(|(name, key)| Some((key, *self.0.get(name)?))).collect()
+        limit_keys().filter_map(|(name, key)| Some((key, self.get(name)?))).collect()
     }
 
     fn settings(&self) -> LimitSettings {
@@ -82,6 +86,10 @@ impl LimitPlan {
         Self { in_force: NamedLimits::of(in_force), next: NamedLimits::of(&next), ..Self::default() }
     }
 
+    fn is_from_older_version(&self) -> bool {
+        self.voters.is_empty()
+    }
+
     /// The schedule before the deploy. Time 0 is the start of the grace period, so the current time is `waited_ms`.
     fn current_schedule(&self) -> LimitSchedule {
         let in_force = self.in_force.by_key();
@@ -102,7 +110,7 @@ impl LimitPlan {
     pub(crate) fn correct_changes(&self, changes: &mut Vec<SettingChange>) {
         let eventual = self.schedule_if_all_agree().after_fall();
         for (name, key) in limit_keys() {
-            let Some(&in_force) = self.in_force.0.get(name) else { continue };
+            let Some(in_force) = self.in_force.get(name) else { continue };
             let was_listed = changes.iter().any(|change| change.setting == name);
             changes.retain(|change| change.setting != name);
             if was_listed || eventual.get(key) != in_force {
@@ -130,9 +138,9 @@ pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
     let voters_after_deploy: Vec<_> = cluster
         .voters
         .iter()
-        .map(|(id, declared)| match plans.get(id.as_str()) {
+        .map(|(id, currently_requested)| match plans.get(id.as_str()) {
             Some(plan) => Some(plan.next.settings()),
-            None => declared.as_ref().map(NamedLimits::settings),
+            None => currently_requested.as_ref().map(NamedLimits::settings),
         })
         .collect();
     let current = cluster.current_schedule();
@@ -160,14 +168,14 @@ pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
 /// Warns about each limit that this node no longer sets, because removing a setting does not restore its default.
 fn removal_warnings(after_grace: &LimitSchedule, id: &str, plan: &LimitPlan) -> Vec<String> {
     let defaults = unset_values(after_grace);
-    let is_from_older_version = plan.voters.is_empty();
     let currently_requested = plan.voters.get(id).and_then(Option::as_ref);
     let warning = |(name, key): (&str, _)| {
-        let next = plan.next.0.get(name).copied();
-        if is_from_older_version && next == Some(LimitSchedule::default().get(key)) {
+        let next = plan.next.get(name);
+        // An older version reports a removed setting as its default.
+        if plan.is_from_older_version() && next == Some(LimitSchedule::default().get(key)) {
             return Some(format!("if {name} was only removed, the cluster keeps its current value"));
         }
-        let is_removed = next.is_none() && currently_requested.is_some_and(|limits| limits.0.contains_key(name));
+        let is_removed = next.is_none() && currently_requested.is_some_and(|limits| limits.get(name).is_some());
         if !is_removed || after_grace.get(key) == defaults.get(key) {
             return None;
         }

@@ -41,18 +41,18 @@ pub(crate) fn effects_of_changes(
     let changed = FULL_KEYS.iter().filter(|key| value_as_set(key, before) != value_as_set(key, now));
     let mut effects: BTreeMap<_, _> = changed.map(|key| (key.name, key.open_connections())).collect();
     let abilities = |config: &FullConfig| Ability::usable_names(&config.can, &config.relay, |_| true);
-    let forces_reconnect = [
-        // Clients learn the packet size and their abilities only on connect, and these settings can affect them.
-        ("limits.text", before.limits.packet_bytes() != now.limits.packet_bytes()),
-        ("relay", abilities(before) != abilities(now)),
-        // Only the default path is still served after a change.
-        ("path", before.path != SOCKET_IO_PATH),
-        // Polling clients have no connection yet, so it is unknown which clients a lower limit would exclude.
-        ("limits.connections", now.limits.connections < before.limits.connections.min(connections)),
-    ];
-    for (setting, _) in forces_reconnect.into_iter().filter(|(_, affects_all)| *affects_all) {
-        effects.entry(setting).and_modify(|effect| *effect = OpenConnections::Reconnect);
-    }
+    let mut reconnect_if = |setting: &'static str, affects_all_clients: bool| {
+        if affects_all_clients && let Some(effect) = effects.get_mut(setting) {
+            *effect = OpenConnections::Reconnect;
+        }
+    };
+    // Clients learn the packet size and their abilities only on connect, and these settings can affect them.
+    reconnect_if("limits.text", before.limits.packet_bytes() != now.limits.packet_bytes());
+    reconnect_if("relay", abilities(before) != abilities(now));
+    // Only the default path is still served after a change.
+    reconnect_if("path", before.path != SOCKET_IO_PATH);
+    // Polling clients have no connection yet, so it is unknown which clients a lower limit would exclude.
+    reconnect_if("limits.connections", now.limits.connections < before.limits.connections.min(connections));
     effects
 }
 

@@ -109,9 +109,13 @@ impl Settings {
             let flag_text = toml_value_to_flag_text(key, value)
                 .map_err(|why| Problem::new(format!("{}: {name}: {why}", at(name_offset))))?;
             let location = at(value.span().start);
-            // Inside a real array, brackets can only be part of a name.
-            let apply = if value.get_ref().is_array() { keys::apply_setting } else { apply_checking_brackets };
-            apply(&mut self.config, key, &flag_text, &format!("{location}: {name}"))?;
+            let error_prefix = format!("{location}: {name}");
+            if value.get_ref().is_array() {
+                // Inside a real array, brackets can only be part of a name.
+                keys::apply_setting(&mut self.config, key, &flag_text, &error_prefix)?;
+            } else {
+                apply_checking_brackets(&mut self.config, key, &flag_text, &error_prefix)?;
+            }
             self.origins.insert(key.name, Origin::File(location));
         }
         Ok(self)
@@ -245,8 +249,10 @@ fn apply_flags<C: 'static>(
 /// Sets `key` from a single string, rejecting a list that was mistakenly put in brackets. `[]` means an empty list,
 /// except where that could allow more than intended.
 fn apply_checking_brackets<C>(config: &mut C, key: &Key<C>, text: &str, origin: &str) -> Result<(), Problem> {
+    if !key.many {
+        return keys::apply_setting(config, key, text, origin);
+    }
     let checked = match text {
-        _ if !key.many => Ok(text),
         "[]" if key.has_role(keys::Role::PermissiveDefault) => {
             Err("[] may mean all or none; give it a value, or leave it out for the default".to_owned())
         }

@@ -79,47 +79,62 @@ fn defaults_are_complete_and_valid() {
     assert_eq!(config.limits.queue_bytes, 1 << 20);
 }
 
+fn base_settings_for(key: &FullKey) -> Settings {
+    match key.name {
+        "node.take-votes" => base_settings().file("group.toml", "join = ['a:1']\nhistory.grace = '1d'").unwrap(),
+        _ => base_settings(),
+    }
+}
+
+fn settings_with_file(key: &FullKey, text: &str) -> Settings {
+    base_settings_for(key).file("moim.toml", &toml_for_setting(key, text)).expect(key.name)
+}
+
+fn value_and_origin(key: &FullKey, settings: Settings) -> (String, Origin) {
+    let (config, origins) = settings.explain_full().expect(key.name);
+    let (_, origin) = origins.into_iter().find(|(other, _)| other.name == key.name).expect("every key has an origin");
+    ((key.show)(&config), origin)
+}
+
 #[test]
-fn every_key_is_set_from_every_source_in_order_of_precedence() {
+fn every_key_is_set_from_every_source() {
     for key in FULL_KEYS {
-        let base_settings = || match key.name {
-            "node.take-votes" => base_settings().file("group.toml", "join = ['a:1']\nhistory.grace = '1d'").unwrap(),
-            _ => base_settings(),
-        };
         let text = non_default_value(key);
-        let default = (key.show)(&FullConfig::default());
-        assert_ne!(text, default, "{}", key.name);
-        let file = || base_settings().file("moim.toml", &toml_for_setting(key, text)).expect(key.name);
-        let variable = |text: &str| [(key.variable(), text.to_string())];
-        let value_and_origin = |settings: Settings| {
-            let (config, origins) = settings.explain_full().expect(key.name);
-            let (_, origin) =
-                origins.into_iter().find(|(other, _)| other.name == key.name).expect("every key has an origin");
-            ((key.show)(&config), origin)
-        };
+        let mut config = FullConfig::default();
+        assert_ne!(text, (key.show)(&config), "{}", key.name);
+        (key.set)(&mut config, text).expect(key.name);
+        let expected = (key.show)(&config);
 
-        let mut expected_config = FullConfig::default();
-        (key.set)(&mut expected_config, text).expect(key.name);
-        let expected = (key.show)(&expected_config);
-        let (from_file, _) = value_and_origin(file());
+        let (from_file, _) = value_and_origin(key, settings_with_file(key, text));
         assert_eq!(from_file, expected, "file: {}", key.name);
-        let by_environment = base_settings().environment(variable(text)).expect(key.name);
-        assert_eq!(value_and_origin(by_environment), (expected.clone(), Origin::Variable(key.variable())));
-        let by_flag = base_settings().full_flags([(key, text.to_string())]).expect(key.name);
-        let (from_flag, _) = value_and_origin(by_flag);
+
+        let by_environment = base_settings_for(key).environment([(key.variable(), text.to_string())]).expect(key.name);
+        assert_eq!(value_and_origin(key, by_environment), (expected.clone(), Origin::Variable(key.variable())));
+
+        let by_flag = base_settings_for(key).full_flags([(key, text.to_string())]).expect(key.name);
+        let (from_flag, _) = value_and_origin(key, by_flag);
         assert_eq!(from_flag, expected);
+    }
+}
 
+/// The earlier sources change each setting, and the last one sets it back to its default, if it has one.
+#[test]
+fn later_sources_override_earlier_ones() {
+    for key in FULL_KEYS {
+        let default = (key.show)(&FullConfig::default());
         if default.is_empty() {
-            continue; // This key has no default to go back to.
+            continue;
         }
+        let changed = non_default_value(key);
+        let variable = |text: &str| [(key.variable(), text.to_string())];
 
-        // Later sources win.
-        let over_file = file().environment(variable(&default)).expect(key.name);
-        let (restored, _) = value_and_origin(over_file);
+        let over_file = settings_with_file(key, changed).environment(variable(&default)).expect(key.name);
+        let (restored, _) = value_and_origin(key, over_file);
         assert_eq!(restored, default, "environment over file: {}", key.name);
-        let over_environment = file().environment(variable(text)).expect(key.name);
-        let over_environment = over_environment.full_flags([(key, default.clone())]).expect(key.name);
-        assert_eq!(value_and_origin(over_environment), (default, Origin::Flag(format!("--{}", key.flag()))));
+
+        let file_and_environment = settings_with_file(key, changed).environment(variable(changed)).expect(key.name);
+        let over_both = file_and_environment.full_flags([(key, default.clone())]).expect(key.name);
+        assert_eq!(value_and_origin(key, over_both), (default, Origin::Flag(format!("--{}", key.flag()))));
     }
 }
 
@@ -190,35 +205,47 @@ fn quotes_and_line_ends_are_stripped_from_variables() {
 }
 
 #[test]
-fn conflicting_settings_are_refused_with_a_remedy() {
-    // Timeouts.
+fn conflicting_timeouts_are_refused_with_a_remedy() {
     assert!(config_error_for_flags([("session.ttl", "29s")]).contains("set it to 30s or more"));
     assert!(config_from_flags([("session.ttl", "30s")]).is_ok());
     assert!(config_error_for_flags([("node.timeout", "10s")]).contains("node.isolation"));
     assert!(config_error_for_flags([("drain.window", "29s")]).contains("shorter than drain.deadline"));
     assert!(config_from_flags([("drain.window", "28s")]).is_ok());
+}
 
-    // The peer address.
+#[test]
+fn reachable_peer_address_needs_a_secret_and_an_address_to_advertise() {
     assert!(config_error_for_flags([("peer", "10.0.0.1:3200")]).contains("--cluster-secret-file"));
     assert!(config_from_flags([("peer", "10.0.0.1:3200"), ("cluster-secret-file", "secret")]).is_ok());
     assert!(
         config_error_for_flags([("peer", "0.0.0.0:3200"), ("cluster-secret-file", "secret")])
             .contains("--advertise-peer")
     );
+}
 
-    // Forming a cluster.
+#[test]
+fn expect_must_be_positive_and_match_the_join_list() {
     assert!(config_error_for_flags([("expect", "3")]).contains("--join"));
     assert!(config_error_for_flags([("expect", "0")]).contains("leave it out"));
     assert!(config_error_for_flags([("expect", "3"), ("join", "a:1")]).contains("list all nodes"));
     assert!(config_from_flags([("expect", "3"), ("join", "a:1,b:1")]).is_ok());
+}
 
-    // The admin address.
+#[test]
+fn admin_address_needs_its_own_port_and_tokens_unless_it_is_loopback() {
     assert!(config_error_for_flags([("admin", "127.0.0.1:3200")]).contains("port 3200"));
     assert!(config_error_for_flags([("admin", "0.0.0.0:3100")]).contains("--admin-tokens-file"));
     assert!(config_from_flags([("admin", "0.0.0.0:3100"), ("admin-tokens-file", "operators")]).is_ok());
     assert!(config_from_flags([("admin", "[::1]:3100")]).is_ok());
+}
 
+#[test]
+fn send_queue_must_hold_one_message() {
     assert!(config_error_for_flags([("limits.queue-bytes", "1KiB")]).contains("limits.text"));
+}
+
+#[test]
+fn namespace_must_begin_with_a_slash() {
     assert!(config_error_for_flags([("namespaces", "chat")]).contains("must begin with"));
 }
 
@@ -231,7 +258,10 @@ fn jwt_auth_needs_keys_and_namespace_patterns_need_rights() {
     assert!(config_error_for_flags([("auth", "jwt"), keys, tenants]).contains("--rights-namespaces"));
     assert!(config_from_flags([("auth", "jwt"), keys, tenants, ("rights.namespaces", "/")]).is_ok());
     assert!(config_from_flags([("auth", "open"), tenants]).is_ok(), "released versions accept this");
+}
 
+#[test]
+fn toml_boolean_is_accepted_only_for_a_switch() {
     let file = |text: &str| Settings::default().file("moim.toml", text).and_then(Settings::finish);
     assert!(file("[jwt]\nguests = true").expect("valid").jwt.guests);
     assert!(file("[jwt]\nguests = \"yes\"").expect_err("not a boolean").to_string().contains("neither true nor false"));
@@ -294,13 +324,21 @@ fn empty_join_flag_is_refused() {
             "{nobody:?}"
         );
     }
+}
+
+#[test]
+fn empty_join_variable_counts_as_unset_but_an_empty_list_is_refused() {
     let file = || Settings::default().file("moim.toml", "join = [\"a:1\"]").expect("valid");
     let variable = |text: &str| [("MOIM_JOIN".to_owned(), text.to_owned())];
     let unset = file().environment(variable("")).expect("as if it were not there").finish().expect("valid");
     assert_eq!(unset.join, ["a:1"]);
     let error = file().environment(variable(",")).expect("a list").finish().expect_err("must be refused").to_string();
     assert!(error.starts_with("environment MOIM_JOIN lists no nodes"), "{error}");
-    // A file shared by all machines may contain an empty list.
+}
+
+/// A file shared by all machines may contain an empty list.
+#[test]
+fn empty_join_list_in_a_file_forms_a_single_node_cluster() {
     assert_eq!(
         Settings::default().file("moim.toml", "join = []").expect("valid").finish().expect("valid").expect,
         Some(1)
@@ -313,7 +351,7 @@ fn join_without_expect_never_forms_a_cluster() {
 }
 
 #[test]
-fn values_round_trip_through_parse_and_show() {
+fn durations_are_parsed_and_shown() {
     for (text, ms) in [("500ms", 500), ("2m", 120_000), ("7d", 604_800_000), ("0s", 0)] {
         let value = value::duration::parse(text).expect(text);
         assert_eq!(value, Duration::from_millis(ms));
@@ -329,7 +367,10 @@ fn values_round_trip_through_parse_and_show() {
     {
         assert!(value::duration::parse(wrong).is_err(), "{wrong}");
     }
+}
 
+#[test]
+fn sizes_are_parsed_and_shown() {
     for (text, bytes) in [("4MiB", 4 << 20), ("64KiB", 64 << 10), ("7B", 7)] {
         assert_eq!(value::bytes::parse(text), Ok(bytes));
         assert_eq!(value::bytes::show(&bytes), text);
@@ -340,7 +381,10 @@ fn values_round_trip_through_parse_and_show() {
     for wrong in ["", "4M", "MiB", "-1", "4.5MB", "99999999999GiB"] {
         assert!(value::bytes::parse(wrong).is_err(), "{wrong}");
     }
+}
 
+#[test]
+fn node_name_that_is_unsafe_in_a_shell_is_refused() {
     for wrong in ["a;b", "-a", "a b", "$(x)"] {
         assert!(value::name::parse(wrong).is_err(), "{wrong}");
     }
@@ -431,6 +475,10 @@ fn risky_settings_cause_warnings() {
             && hook_warnings[1].contains("app.example in clear text"),
         "{hook_warnings:?}"
     );
+}
+
+#[test]
+fn hook_url_with_an_invalid_port_is_refused() {
     assert!(
         config_error_for_flags([("auth", "hook"), ("hook.url", "http://app.example:99999/")]).contains("up to 65535")
     );

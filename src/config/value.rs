@@ -130,21 +130,32 @@ pub mod url_path {
         let text = text.trim();
         let path = format!("/{}", text.strip_prefix('/').unwrap_or(text));
         let path = path.strip_suffix('/').unwrap_or(&path);
+        match find_flaw(text, path) {
+            Some(why) => Err(format!("\"{text}\" {why}; use your clients' path option, such as /ws")),
+            None => Ok(path.to_owned()),
+        }
+    }
+
+    fn find_flaw(typed: &str, path: &str) -> Option<String> {
         // The characters that RFC 3986 allows in a path. Clients disagree on how to send others.
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/-._~!$&'()*+,;=:@%".contains(c);
-        let why = match path.chars().find(|c| !is_allowed(*c)) {
-            _ if text.is_empty() => "is empty",
-            _ if text.contains("://") => "is a whole URL",
-            Some('?') => "has a query",
-            Some('#') => "has a fragment",
-            Some(other) => &format!("has the character {other:?}, which a URL cannot contain"),
-            None if path.split('/').skip(1).any(|segment| ["", ".", ".."].contains(&segment)) => {
-                "has an empty segment, . or .., which browsers and balancers may remove"
-            }
-            None if HEALTH_PROBE_PATHS.contains(&path) => "is the path of a health probe",
-            None => return Ok(path.to_owned()),
-        };
-        Err(format!("\"{text}\" {why}; use your clients' path option, such as /ws"))
+        if typed.is_empty() {
+            Some("is empty".to_owned())
+        } else if typed.contains("://") {
+            Some("is a whole URL".to_owned())
+        } else if let Some(forbidden) = path.chars().find(|c| !is_allowed(*c)) {
+            Some(match forbidden {
+                '?' => "has a query".to_owned(),
+                '#' => "has a fragment".to_owned(),
+                other => format!("has the character {other:?}, which a URL cannot contain"),
+            })
+        } else if path.split('/').skip(1).any(|segment| ["", ".", ".."].contains(&segment)) {
+            Some("has an empty segment, . or .., which browsers and balancers may remove".to_owned())
+        } else if HEALTH_PROBE_PATHS.contains(&path) {
+            Some("is the path of a health probe".to_owned())
+        } else {
+            None
+        }
     }
 
     pub fn show(value: &str) -> String {

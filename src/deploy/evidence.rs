@@ -19,6 +19,8 @@ use crate::limits::outcomes::{BACKEND_EVENT_CAUSE, ClientCause, RECENT_WINDOW};
 /// A process has proven itself once it has served this many users.
 const SERVED_USERS_MAX: usize = 100;
 const REFUSED_USERS_MAX: usize = 1000;
+/// Bounds the quadratic search for the most frequent cause.
+const CAUSE_CANDIDATES_MAX: usize = 100;
 /// Maximum length of each list in a node's report.
 const REPORTED_MAX: usize = 256;
 
@@ -97,10 +99,16 @@ impl MessageCause {
 /// Per-user outcomes for one kind of request. A single success counts a user as served.
 pub struct UserOutcomes<Cause> {
     served: BTreeSet<User>,
-    /// Each refused user's last cause, or `None` once the refusal is acquitted, i.e. no longer held against this node.
-    refused: BTreeMap<User, Option<Cause>>,
+    refused: BTreeMap<User, Refusal<Cause>>,
     /// When each user was last refused. Other nodes need this even after this one has proven itself.
     recent_refusals: BTreeMap<User, Instant>,
+}
+
+enum Refusal<Cause> {
+    /// It counts against this node. Holds the most recent cause.
+    Counted(Cause),
+    /// It no longer counts against this node, and neither do the user's later refusals.
+    Acquitted,
 }
 
 /// A finding that a node has refused more users than it has served.
@@ -130,17 +138,22 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
     /// `cause` is `None` if the refusal is not this node's fault, e.g. for an expired token.
     pub fn record_refused(&mut self, user: &User, cause: Option<Cause>, now: Instant) {
         self.recent_refusals.insert(user.clone(), now);
-        let is_acquitted = self.refused.get(user) == Some(&None);
+        let Some(cause) = cause else { return };
+        let is_acquitted = matches!(self.refused.get(user), Some(Refusal::Acquitted));
         let is_settled = self.is_proven() || self.served.contains(user) || is_acquitted;
-        if cause.is_some() && !is_settled && self.refused.len() < REFUSED_USERS_MAX {
-            self.refused.insert(user.clone(), cause);
+        if !is_settled && self.refused.len() < REFUSED_USERS_MAX {
+            self.refused.insert(user.clone(), Refusal::Counted(cause));
         }
     }
 
     /// Stops counting the selected refusals against this node.
     pub fn acquit(&mut self, is_selected: impl Fn(&User, Cause) -> bool) {
-        for (user, cause) in &mut self.refused {
-            cause.take_if(|cause| is_selected(user, *cause));
+        for (user, refusal) in &mut self.refused {
+            if let Refusal::Counted(cause) = *refusal
+                && is_selected(user, cause)
+            {
+                *refusal = Refusal::Acquitted;
+            }
         }
     }
 
@@ -157,13 +170,17 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
     /// Returns the refused users if they are the majority and number at least `min`, after discounting `excused` of
     /// them.
     pub fn refused_majority(&self, min: usize, excused: usize) -> Option<RefusedUsers<Cause>> {
-        let unacquitted = self.refused.iter().filter_map(|(user, cause)| Some((user.clone(), (*cause)?)));
-        let (refused, causes): (Vec<_>, Vec<_>) = unacquitted.skip(excused).unzip();
+        let counted = self.refused.iter().filter_map(|(user, refusal)| match refusal {
+            Refusal::Counted(cause) => Some((user.clone(), *cause)),
+            Refusal::Acquitted => None,
+        });
+        let (refused, causes): (Vec<_>, Vec<_>) = counted.skip(excused).unzip();
         if self.is_proven() || refused.len() < min || refused.len() <= self.served.len() {
             return None;
         }
         let frequency = |cause: &&Cause| causes.iter().filter(|other| other == cause).count();
-        let cause = *causes.iter().take(SERVED_USERS_MAX).max_by_key(frequency)?;
+        let candidates = causes.iter().take(CAUSE_CANDIDATES_MAX);
+        let cause = *candidates.max_by_key(frequency)?;
         Some(RefusedUsers { refused, served: self.served.len(), cause })
     }
 

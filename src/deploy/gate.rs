@@ -147,7 +147,7 @@ impl Gate {
 
     /// Judges `now`, the cluster's current status. `at` is the time since any fixed moment.
     pub fn judge(&mut self, now: &Cluster, step: Step, at: Duration) -> Decision {
-        let now = &self.without_down_learners(now, step);
+        let now = &self.forget_down_learners(now, step);
         self.history.observe(now);
         let objections = self.find_objections(now, step);
         self.decide(&objections, at)
@@ -199,8 +199,9 @@ impl Gate {
         }
     }
 
-    /// Omits learners that are down, unless this deploy may be the cause.
-    fn without_down_learners(&mut self, now: &Cluster, step: Step) -> Cluster {
+    /// Removes learners that are down from the history, and returns `now` without them. A learner is kept if this
+    /// deploy may be the cause.
+    fn forget_down_learners(&mut self, now: &Cluster, step: Step) -> Cluster {
         let is_ignored = |node: &Member| node.is_down_learner() && !self.history.is_touched(node, step);
         let (ignored, nodes): (Vec<_>, Vec<_>) = now.nodes.iter().cloned().partition(is_ignored);
         for node in ignored {

@@ -47,9 +47,9 @@ const RATE_MIN: f64 = 5.0;
 const SLOW_START_GROWTH: f64 = 2.0;
 const STEADY_GROWTH: f64 = 1.15;
 const DECAY: f64 = 0.25;
-/// The rate that a deadline may force, as a multiple of the even rate that would meet it. This leaves a third of the
-/// time for pauses.
-const FORCED_RATE_FACTOR: f64 = 1.5;
+/// The forcing threshold, as a multiple of the even rate that would meet the deadline. This leaves a third of the time
+/// for pauses.
+const FORCING_THRESHOLD_FACTOR: f64 = 1.5;
 /// How long a report counts. This outlasts the silence of an overloaded node.
 const REPORT_TTL: Duration = Duration::from_secs(2);
 pub const STEP_INTERVAL: Duration = Duration::from_millis(10);
@@ -65,8 +65,9 @@ pub struct Pace {
     rate: f64,
     /// The rate doubles until it reaches this: half of the rate that last caused a backlog.
     slow_start_threshold: f64,
-    /// The deadline forces the pace once the remaining clients need more than this rate. `None` without a deadline.
-    forced_rate: Option<f64>,
+    /// The deadline forces the pace once the remaining clients need more than this rate. It is fixed in the first step
+    /// that has a deadline.
+    forcing_threshold: Option<f64>,
     /// Closes that the rate has allowed but that have not been made yet.
     credit: f64,
     /// Connects in progress earlier in the current pause. `None` if not paused.
@@ -108,7 +109,7 @@ impl Pace {
             rate_max,
             rate: INITIAL_RATE,
             slow_start_threshold: f64::INFINITY,
-            forced_rate: None,
+            forcing_threshold: None,
             // The first client is not kept waiting.
             credit: 1.0,
             pause: None,
@@ -137,8 +138,9 @@ impl Pace {
                 return Closes { count: remaining, limit: Limit::Deadline };
             }
             let needed_rate = (remaining as f64 - self.credit) / time_left.as_secs_f64();
-            let forced_rate = *self.forced_rate.get_or_insert(self.rate_max.min(needed_rate * FORCED_RATE_FACTOR));
-            if needed_rate > forced_rate.max(rate) {
+            let candidate_threshold = self.rate_max.min(needed_rate * FORCING_THRESHOLD_FACTOR);
+            let forcing_threshold = *self.forcing_threshold.get_or_insert(candidate_threshold);
+            if needed_rate > forcing_threshold && needed_rate > rate {
                 rate = needed_rate;
                 limit = Limit::Deadline;
             }

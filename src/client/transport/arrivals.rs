@@ -61,9 +61,8 @@ mod tests {
         silent.cut();
         cut.cut();
 
-        // `cut` counts at once, `waiting` after the timeout, and neither counts again.
-        let counts =
-            [Duration::MAX, Duration::ZERO, Duration::ZERO].map(|timeout| transports.take_unsettled_arrivals(timeout));
-        assert_eq!(counts, [1, 1, 0]);
+        assert_eq!(transports.take_unsettled_arrivals(Duration::MAX), 1, "`cut` counts before the timeout");
+        assert_eq!(transports.take_unsettled_arrivals(Duration::ZERO), 1, "`waiting` counts after the timeout");
+        assert_eq!(transports.take_unsettled_arrivals(Duration::ZERO), 0, "neither counts again");
     }
 }

@@ -63,17 +63,22 @@ pub(super) struct ConnectionWriteState {
     /// Bytes accepted from the writer that the kernel has not taken yet. They always end on a frame boundary.
     pub(super) unsent: Vec<u8>,
     pub(super) handshake: UpgradeResponseState,
-    /// Set while the connection is paused, to the bytes of the next packet that were read but not handled.
-    pub(super) unread: Option<Vec<u8>>,
+    /// Set by the reader once it has obeyed [`ConnectionPhase::PauseRequested`].
+    pub(super) paused_reader: Option<PausedReader>,
     /// True once the connection has ended, a moment before `closed` completes.
     has_ended: bool,
+}
+
+pub(super) struct PausedReader {
+    /// The bytes of the next packet that were read but not handled.
+    pub(super) unread: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConnectionPhase {
     Open,
-    /// Like `Open`, but no further packet is read from the peer.
-    Paused,
+    /// Like `Open`, but the reader pauses when it has finished its current packet.
+    PauseRequested,
     /// `unsent` still goes out. New writes succeed but are dropped, and so is everything that the peer sends.
     Closing,
     /// Nothing goes out anymore, and reads return the end of the stream.
@@ -109,7 +114,7 @@ impl UpgradeResponseState {
 impl ConnectionPhase {
     /// True if bytes are still written to the peer as they come.
     pub(super) fn is_open(self) -> bool {
-        matches!(self, Self::Open | Self::Paused)
+        matches!(self, Self::Open | Self::PauseRequested)
     }
 }
 
@@ -119,7 +124,7 @@ impl Connection {
             phase: ConnectionPhase::Open,
             unsent: Vec::new(),
             handshake: UpgradeResponseState::Done,
-            unread: None,
+            paused_reader: None,
             has_ended: false,
         };
         Self(Arc::new(ConnectionState {

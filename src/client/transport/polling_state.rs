@@ -25,7 +25,8 @@ impl Transport {
     pub(in crate::client) fn begin_websocket_upgrade(&self) -> Result<WebSocketUpgradeGuard, PollingError> {
         let mut state = self.lock();
         state.ensure_polling()?;
-        try_mark_request_in_progress(&mut state.is_websocket_offered).map(|()| WebSocketUpgradeGuard(self.clone()))
+        try_mark_request_in_progress(&mut state.is_websocket_offered)?;
+        Ok(WebSocketUpgradeGuard(self.clone()))
     }
 
     pub(in crate::client) fn begin_poll(&self) -> Result<PollGuard, PollingError> {
@@ -110,7 +111,8 @@ impl Transport {
         if state.pause.is_some() {
             return Err(PollingError::Paused);
         }
-        try_mark_request_in_progress(&mut state.is_posting).map(|()| PollingPostGuard(self.clone()))
+        try_mark_request_in_progress(&mut state.is_posting)?;
+        Ok(PollingPostGuard(self.clone()))
     }
 }
 

@@ -36,8 +36,8 @@ pub struct ClientStream {
     connection: Connection,
     /// Filters the client's frames, once the connection is a WebSocket.
     incoming: InboundFrameFilter,
-    /// True until the first read.
-    is_new: bool,
+    /// True until the peer's first bytes are read. They are checked for an unexpected PROXY header.
+    awaits_first_bytes: bool,
     /// Bytes that the reader gets before anything else.
     buffered: Bytes,
     /// Delay before the next read, because the client exceeds its rate limit.
@@ -61,7 +61,7 @@ impl ClientStream {
     pub(in crate::client) fn new(
         socket: MaybeTlsSocket,
         peer: SocketAddr,
-        read: Bytes,
+        already_read: Bytes,
         permit: Option<OwnedSemaphorePermit>,
     ) -> io::Result<Self> {
         if let Some(tcp) = socket.io.tcp() {
@@ -69,13 +69,12 @@ impl ClientStream {
         }
         let socket = Arc::new(socket);
         let connection = Connection::new(&socket, peer);
-        let is_new = read.is_empty();
         Ok(Self {
             socket,
             connection,
             incoming: InboundFrameFilter::default(),
-            is_new,
-            buffered: read,
+            awaits_first_bytes: already_read.is_empty(),
+            buffered: already_read,
             throttle: None,
             pending_write: None,
             _permit: permit,
@@ -136,21 +135,22 @@ impl ClientStream {
         }
     }
 
-    /// Waits for the commits that precede a write of `bytes` bytes. Returns how many may be sent, which excludes frames
-    /// that the writer added during the wait.
-    fn poll_pending_commits(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<usize> {
+    /// Waits for the commits that were in progress when a write of `offered` bytes was first polled. Returns how many
+    /// bytes may be sent. Frames that the writer added during the wait are left out, as they may need later commits.
+    fn poll_pending_commits(&mut self, cx: &mut Context<'_>, offered: usize) -> Poll<usize> {
         let commits = self.connection.transport().map(|transport| &transport.app_work().commits);
         if self.pending_write.is_none()
             && let Some(commits) = commits
             && !commits.is_idle()
         {
             self.pending_write =
-                Some(WriteAwaitingCommit { bytes, committed: Box::pin(commits.wait_for_current_jobs()) });
+                Some(WriteAwaitingCommit { bytes: offered, committed: Box::pin(commits.wait_for_current_jobs()) });
         }
-        if let Some(write) = &mut self.pending_write {
-            ready!(write.committed.as_mut().poll(cx));
-        }
-        Poll::Ready(self.pending_write.take().map_or(bytes, |write| write.bytes.min(bytes)))
+        let Some(write) = &mut self.pending_write else { return Poll::Ready(offered) };
+        ready!(write.committed.as_mut().poll(cx));
+        let sendable = write.bytes.min(offered);
+        self.pending_write = None;
+        Poll::Ready(sendable)
     }
 
     /// Does the work of `poll_write`. The caller holds the lock.
@@ -201,7 +201,7 @@ impl AsyncWrite for ClientStream {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.connection.lock();
         match state.phase {
-            ConnectionPhase::Open | ConnectionPhase::Paused => self.poll_flush_unsent(cx, &mut state),
+            ConnectionPhase::Open | ConnectionPhase::PauseRequested => self.poll_flush_unsent(cx, &mut state),
             ConnectionPhase::Closing | ConnectionPhase::Cut | ConnectionPhase::Detached => Poll::Ready(Ok(())),
         }
     }

@@ -250,7 +250,7 @@ mod tests {
         let pending: Vec<Transport> = std::iter::from_fn(open).collect();
         assert_eq!(pending.len(), PENDING_POLLING_SESSIONS_MAX / 2, "the other half is for other addresses");
         pending[0].cut();
-        assert!(open().is_some(), "one has ended");
-        assert!(open().is_none());
+        assert!(open().is_some(), "the session that ended has released its permit");
+        assert!(open().is_none(), "the table keeps the new session, and with it the permit");
     }
 }

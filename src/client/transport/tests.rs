@@ -62,11 +62,11 @@ async fn cut_stops_writes_while_another_caller_ends_the_transport() {
 #[tokio::test]
 async fn a_transport_and_its_websocket_do_not_keep_each_other_alive() {
     let (transport, stream, _client) = websocket_transport().await;
-    let record = Arc::downgrade(&transport.0);
+    let shared_state = Arc::downgrade(&transport.0);
     drop(stream);
     assert!(transport.is_closed() && transport.is_websocket());
     drop(transport);
-    assert!(record.upgrade().is_none());
+    assert!(shared_state.upgrade().is_none());
 }
 
 #[tokio::test]

@@ -76,8 +76,8 @@ impl MaybeTlsSocket {
                 // Many clients close without TLS's `close_notify`. The layers above notice if that truncates data,
                 // because frames and bodies have lengths.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
-                Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
-                Err(_) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Err(error) => return Err(error),
             }
             tls.read_tls(&mut TcpIoForRustls(&self.io))?;
             process_tls_records(&mut tls, &self.io)?;
@@ -91,10 +91,8 @@ impl MaybeTlsSocket {
         // Write one record at a time, so that at most one is buffered here.
         flush_tls_records(&mut tls, &self.io)?;
         let taken = tls.writer().write(&bytes[..bytes.len().min(TLS_RECORD_BYTES)])?;
-        match flush_tls_records(&mut tls, &self.io) {
-            Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
-            _ => Ok(taken),
-        }
+        try_send_tls_records(&mut tls, &self.io)?;
+        Ok(taken)
     }
 
     /// Passes all accepted bytes to the kernel.
@@ -119,12 +117,17 @@ impl MaybeTlsSocket {
 
 fn process_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
     let processed = tls.process_new_packets();
-    // Send the response, or an alert with the error. If the kernel's buffer is full, it goes out with the next write.
-    match flush_tls_records(tls, tcp) {
-        Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
-        _ => {}
-    }
+    // Send the response, or an alert with the error.
+    try_send_tls_records(tls, tcp)?;
     processed.map(|_| ()).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
+}
+
+/// Like [`flush_tls_records`], but succeeds if the kernel's buffer is full. The rest goes out with the next write.
+fn try_send_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
+    match flush_tls_records(tls, tcp) {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
+        flushed => flushed,
+    }
 }
 
 /// Passes the encrypted bytes to the kernel.

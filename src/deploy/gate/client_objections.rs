@@ -33,15 +33,16 @@ const RETURN_SAMPLE_MIN: u64 = 20;
 const RETURN_SAMPLE_AFTER_CHANGE_MIN: u64 = 5;
 
 pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
-    let judged: Vec<_> =
+    // Without a history, it is unknown which nodes were restarted, so all are treated as if they were.
+    let restarted: Vec<_> =
         now.nodes.iter().filter(|node| history.before.is_none() || history.is_restarted(node)).collect();
-    let mut objections: Vec<_> = judged.iter().filter_map(|node| verdict(now, node)).collect();
+    let mut objections: Vec<_> = restarted.iter().filter_map(|node| verdict(now, node)).collect();
     if objections.is_empty() {
-        objections.extend(refused_sessions(history, &judged, step));
+        objections.extend(refused_sessions(history, &restarted, step));
     }
-    objections.extend(judged.iter().filter_map(|node| unreached(history, now, node)));
-    objections.extend(judged.iter().filter_map(|node| lost_workers(history, node)));
-    objections.extend(untried_rules(history, &judged, step));
+    objections.extend(restarted.iter().filter_map(|node| unreached(history, now, node)));
+    objections.extend(restarted.iter().filter_map(|node| lost_workers(history, node)));
+    objections.extend(untried_rules(history, &restarted, step));
     objections.extend(last_admitting_node(now, step));
     objections.extend(missing_returns(history, now, step));
     if step.phase == Phase::End {
@@ -126,12 +127,16 @@ fn has_admitted_within(service: &ServiceStatus, time: Duration) -> bool {
 }
 
 fn lost_workers(history: &History, node: &Member) -> Option<Objection> {
+    let needs_worker = match history.at_beginning(node) {
+        Some(before) => before.has_worker,
+        None => node.has_clients_waiting_for_worker,
+    };
+    if !needs_worker || node.service.is_none() || node.has_worker {
+        return None;
+    }
     let why =
         format!("no worker has returned to {}: check workers.namespaces, its admin address and their token", node.name);
-    let needs_worker =
-        history.at_beginning(node).map_or(node.has_clients_waiting_for_worker, |before| before.has_worker);
-    (needs_worker && node.service.is_some() && !node.has_worker)
-        .then(|| refusal(format!("{}/workers", node.id), why, RECONNECT_GRACE))
+    Some(refusal(format!("{}/workers", node.id), why, RECONNECT_GRACE))
 }
 
 /// Raises a doubt if the new rules have judged few clients or events, although the old nodes had more.
@@ -157,10 +162,15 @@ fn untried_rules(history: &History, restarted: &[&Member], step: Step) -> Option
     // The clients that this step has just moved may be the first to try the rules.
     let awaits_first_client = step.moves.moved > 0 && new.iter().all(|service| service.last_admission_ms.is_none());
 
-    // A new key makes the gate wait again.
-    let key = format!("untried/{}", if awaits_first_client { step.node? } else { "" });
-    let why = "few clients have tried the new settings yet".to_owned();
-    (has_little_traffic || awaits_first_client).then(|| doubt(key, why, FIRST_TRAFFIC_GRACE))
+    // The gate waits only once per key. With the node in the key, it waits again in each step that has moved clients.
+    let key = if awaits_first_client {
+        format!("untried/{}", step.node?)
+    } else if has_little_traffic {
+        "untried/".to_owned()
+    } else {
+        return None;
+    };
+    Some(doubt(key, "few clients have tried the new settings yet".to_owned(), FIRST_TRAFFIC_GRACE))
 }
 
 /// Objects to touching the only node that can admit clients.
@@ -184,13 +194,8 @@ fn last_admitting_node(now: &Cluster, step: Step) -> Option<Objection> {
 
 /// Objects if no moved client has returned, and nothing else shows that clients reach the other nodes.
 fn missing_returns(history: &History, now: &Cluster, step: Step) -> Option<Objection> {
-    let StepMoves { moved, returned, returned_earlier, elapsed } = step.moves;
-    let has_changed = |node: &Member| {
-        history.at_beginning(node).is_some_and(|old| {
-            old.version != node.version || old.rules() != node.rules() || old.client_address != node.client_address
-        })
-    };
-    let sample_min = if returned_earlier > 0 && now.nodes.iter().any(has_changed) {
+    let StepMoves { moved, returned, returned_earlier, .. } = step.moves;
+    let sample_min = if returned_earlier > 0 && now.nodes.iter().any(|node| has_changed(history, node)) {
         RETURN_SAMPLE_AFTER_CHANGE_MIN
     } else {
         RETURN_SAMPLE_MIN
@@ -200,21 +205,31 @@ fn missing_returns(history: &History, now: &Cluster, step: Step) -> Option<Objec
     if step.phase == Phase::Draining || has_returned_elsewhere || moved < sample_min {
         return None;
     }
-
-    // The clients may have come back and been refused: without a balancer they retry their own node, and their sessions
-    // may have expired.
-    let accounts_for_clients = |node: &Member| {
-        let Some(service) = &node.service else { return returned > 0 };
-        let is_step_node = step.node == Some(&node.id);
-        let refused = if is_step_node {
-            service.recent.clients.refused_for(ClientCause::NotReady.as_str())
-        } else {
-            service.recent.sessions.refused_for(ClientCause::Expired.as_str())
-        };
-        let has_refused_a_quarter = refused * 4 >= moved;
-        has_refused_a_quarter || (!is_step_node && has_admitted_within(service, elapsed))
-    };
+    if now.nodes.iter().any(|node| accounts_for_moved_clients(node, step)) {
+        return None;
+    }
     let why =
         format!("none of the {moved} moved clients has returned: check that the balancer reaches the other nodes");
-    (!now.nodes.iter().any(accounts_for_clients)).then(|| refusal("returns".to_owned(), why, RECONNECT_GRACE))
+    Some(refusal("returns".to_owned(), why, RECONNECT_GRACE))
+}
+
+fn has_changed(history: &History, node: &Member) -> bool {
+    history.at_beginning(node).is_some_and(|old| {
+        old.version != node.version || old.rules() != node.rules() || old.client_address != node.client_address
+    })
+}
+
+/// True if this node's status suggests that the moved clients have not simply failed to reach the cluster.
+fn accounts_for_moved_clients(node: &Member, step: Step) -> bool {
+    let StepMoves { moved, returned, elapsed, .. } = step.moves;
+    let Some(service) = &node.service else { return returned > 0 };
+    let is_a_quarter_of_moved = |refused: u64| refused * 4 >= moved;
+    if step.node == Some(&node.id) {
+        // Without a balancer, clients retry the node that they were moved from, which refuses them.
+        is_a_quarter_of_moved(service.recent.clients.refused_for(ClientCause::NotReady.as_str()))
+    } else {
+        // Clients do reach this node if it has refused their expired sessions, or admitted anyone during the step.
+        is_a_quarter_of_moved(service.recent.sessions.refused_for(ClientCause::Expired.as_str()))
+            || has_admitted_within(service, elapsed)
+    }
 }

@@ -39,8 +39,8 @@ pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
 
 pub fn find_for_node(history: &History, now: &Cluster, id: &str, step: Step) -> Vec<Objection> {
     let Some(node) = now.node_by_id(id) else { return Vec::new() };
-    let new_problems = node.problems.iter().filter(|problem| is_new(history, now, node, problem));
-    let problems = new_problems.map(|ServiceProblem { kind, why, .. }| {
+    let relevant = node.problems.iter().filter(|problem| counts_against_deploy(history, now, node, problem));
+    let problems = relevant.map(|ServiceProblem { kind, why, .. }| {
         let why = format!("{}: {why}", node.name);
         match kind.as_str() {
             problem_kind::LINK => Objection { kind: ObjectionKind::BrokenLink, ..fault(node, kind, why, LINK_GRACE) },
@@ -68,11 +68,12 @@ fn unplanned_restart(history: &History, node: &Member) -> Option<Objection> {
 /// Objects to a node that could not take over the work of the next one.
 fn unavailability(history: &History, now: &Cluster, node: &Member, step: Step) -> Option<Objection> {
     let name = &node.name;
-    let is_drained = matches!(step.phase, Phase::Draining | Phase::BeforeStop) && step.node == Some(&node.id);
-    let why = match &node.condition {
+    let is_drained_by_step = matches!(step.phase, Phase::Draining | Phase::BeforeStop) && step.node == Some(&node.id);
+    let mut why = match &node.condition {
         Condition::Down => format!("{name} is down"),
         Condition::Unresponsive => format!("{name}: no answer"),
-        _ if is_drained => return None,
+        // The node that this step drains only has to respond.
+        _ if is_drained_by_step => return None,
         Condition::Draining(why) => format!("{name}: {why}; \"moim undrain {name}\" puts it back into service"),
         Condition::Unready(why) => format!("{name}: {why}"),
         Condition::Stalled(cause) => format!("{name} is stalled ({cause})"),
@@ -81,16 +82,15 @@ fn unavailability(history: &History, now: &Cluster, node: &Member, step: Step) -
         Condition::Behind | Condition::Operational => return None,
     };
 
-    let why = if !matches!(step.phase, Phase::Watch | Phase::End)
+    let is_before_restart = !matches!(step.phase, Phase::Watch | Phase::End);
+    if is_before_restart
         && let Some(next) = step.node.and_then(|id| now.node_by_id(id))
         && next.id != node.id
         && node.is_voter
         && would_lose_quorum(now, next)
     {
-        format!("{why}, so stopping {} would lose the quorum", next.name)
-    } else {
-        why
-    };
+        why = format!("{why}, so stopping {} would lose the quorum", next.name);
+    }
 
     Some(match node.condition {
         Condition::Down => fault(node, "down", why, DOWN_GRACE),
@@ -107,8 +107,8 @@ fn would_lose_quorum(now: &Cluster, stopped: &Member) -> bool {
     stopped.is_voter && left.count() < majority(voters().count())
 }
 
-/// True unless the problem predates the deploy.
-fn is_new(history: &History, now: &Cluster, node: &Member, problem: &ServiceProblem) -> bool {
+/// A problem counts unless it predates the deploy. Some kinds are exceptions.
+fn counts_against_deploy(history: &History, now: &Cluster, node: &Member, problem: &ServiceProblem) -> bool {
     let kind = problem.kind.as_str();
     // A broken link can cost the quorum however old it is.
     if kind == problem_kind::LINK {
@@ -155,11 +155,14 @@ fn is_from_earlier_run(history: &History, now: &Cluster, node: &Member, before: 
         return false;
     }
 
-    let is_about_keys = kind == problem_kind::KEYS;
+    let is_healthy_old_node =
+        |other: &&Member| !history.is_restarted(other) && other.problem(kind).is_none() && other.rules().is_some();
+    let mut healthy_old_nodes = now.nodes.iter().filter(is_healthy_old_node);
+    if kind == problem_kind::KEYS {
+        // Whatever their rules, they are healthy only because they fetched their keys earlier.
+        return healthy_old_nodes.next().is_some();
+    }
+    // They are healthy only because they still have the old rules.
     let had_new_rules_already = node.rules() == before.rules();
-    let would_be_affected = |other: &Member| {
-        let is_healthy_old_node = !history.is_restarted(other) && other.problem(kind).is_none();
-        is_healthy_old_node && other.rules().is_some() && (is_about_keys || other.rules() != node.rules())
-    };
-    (is_about_keys || had_new_rules_already) && now.nodes.iter().any(would_be_affected)
+    had_new_rules_already && healthy_old_nodes.any(|other| other.rules() != node.rules())
 }

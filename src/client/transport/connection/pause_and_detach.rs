@@ -28,19 +28,19 @@ impl Connection {
 
     /// Lets the reader finish its current packet, and then read no further. Writing continues.
     pub(crate) fn pause_reading(&self) {
-        self.change_phase(ConnectionPhase::Open, ConnectionPhase::Paused);
+        self.change_phase(ConnectionPhase::Open, ConnectionPhase::PauseRequested);
     }
 
     /// Ends a [`pause_reading`](Self::pause_reading).
     pub(crate) fn resume_reading(&self) {
-        self.change_phase(ConnectionPhase::Paused, ConnectionPhase::Open);
+        self.change_phase(ConnectionPhase::PauseRequested, ConnectionPhase::Open);
     }
 
     fn change_phase(&self, from: ConnectionPhase, to: ConnectionPhase) {
         let mut state = self.lock();
         if state.phase == from {
             state.phase = to;
-            state.unread = None;
+            state.paused_reader = None;
             drop(state);
             self.wake_reader();
         }
@@ -48,15 +48,18 @@ impl Connection {
 
     /// True once [`pause_reading`](Self::pause_reading) has taken effect, and everything read so far is handled.
     pub(crate) fn is_paused(&self) -> bool {
-        self.lock().unread.is_some()
+        self.lock().paused_reader.is_some()
     }
 
     /// Detaches the connection from this process without the peer noticing. Returns `None` if it is not paused, has
     /// unsent bytes, or is encrypted.
     pub(crate) fn detach_from_process(&self) -> Option<DetachedConnection> {
-        self.detach_with_unread_bytes(
-            |state| if state.phase == ConnectionPhase::Paused { state.unread.take() } else { None },
-        )
+        self.detach_with_unread_bytes(|state| {
+            if state.phase != ConnectionPhase::PauseRequested {
+                return None;
+            }
+            state.paused_reader.take().map(|reader| reader.unread)
+        })
     }
 
     /// Like [`detach_from_process`](Self::detach_from_process), for a connection whose bytes are only forwarded. It

@@ -20,7 +20,10 @@ use super::ClientStream;
 use crate::{
     client::{
         protocol_mismatch_warnings::{MalformedPacket, warn_if_proxy_header, warn_wrong_socketio_parser},
-        transport::connection::ConnectionPhase,
+        transport::{
+            Transport,
+            connection::{ConnectionPhase, PausedReader},
+        },
     },
     workarounds::inbound_websocket_filter::FilteredInboundBytes,
 };
@@ -29,8 +32,7 @@ use crate::{
 const WEBSOCKET_READ_BYTES: usize = 4096;
 
 impl ClientStream {
-    /// Reads and discards everything until the peer closes.
-    fn poll_discard(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_discard_until_closed(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut discarded = [0; 4096];
         loop {
             ready!(self.socket.io.poll_read_ready(cx))?;
@@ -48,8 +50,8 @@ impl ClientStream {
             // The phase may have changed while the task slept.
             let phase = self.phase();
             match phase {
-                ConnectionPhase::Open | ConnectionPhase::Paused => {}
-                ConnectionPhase::Closing => return self.poll_discard(cx),
+                ConnectionPhase::Open | ConnectionPhase::PauseRequested => {}
+                ConnectionPhase::Closing => return self.poll_discard_until_closed(cx),
                 ConnectionPhase::Cut => return Poll::Ready(Ok(())),
                 ConnectionPhase::Detached => return Poll::Pending,
             }
@@ -87,14 +89,14 @@ impl ClientStream {
         Poll::Ready(())
     }
 
-    /// Records that the connection has paused, and waits until it is resumed, unless it already is.
-    fn poll_resumed(&self, cx: &mut Context<'_>) -> Poll<()> {
+    /// If a pause is still requested, records and announces that the reader has paused, and waits until it is resumed.
+    fn poll_pause(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.register_waker(cx);
         let mut state = self.connection.lock();
-        if state.phase != ConnectionPhase::Paused {
+        if state.phase != ConnectionPhase::PauseRequested {
             return Poll::Ready(());
         }
-        state.unread = Some(self.incoming.held_bytes().to_vec());
+        state.paused_reader = Some(PausedReader { unread: self.incoming.held_bytes().to_vec() });
         drop(state);
         if let Some(transport) = self.connection.transport() {
             transport.0.progress.notify_waiters();
@@ -120,47 +122,66 @@ impl ClientStream {
     fn process_incoming(&mut self, bytes: &[u8]) -> Option<Bytes> {
         if !bytes.is_empty() {
             self.connection.record_read();
-            if self.is_new {
-                self.is_new = false;
+            if self.awaits_first_bytes {
+                self.awaits_first_bytes = false;
                 warn_if_proxy_header(self.connection.peer(), bytes);
             }
         }
 
         let transport = self.connection.transport()?;
-        let mut is_valid = true;
-        let is_paused = self.phase() == ConnectionPhase::Paused;
-        let is_early = |head: &[u8]| is_paused || transport.outbound_editor().connects.precedes_connect_reply(head);
-        let on_packet = |head: &[u8]| is_valid &= transport.record_inbound(head);
+        let mut may_stay_open = true;
+        let is_pausing = self.phase() == ConnectionPhase::PauseRequested;
+        let is_early = |head: &[u8]| is_pausing || transport.outbound_editor().connects.precedes_connect_reply(head);
+        let on_packet = |head: &[u8]| may_stay_open &= transport.record_inbound(head);
         let filtered = self.incoming.filter_bytes(bytes, transport.packet_bytes_max() as u64, is_early, on_packet);
 
         let delay = transport.count_received(self.incoming.take_packet_count(), bytes.len());
         self.throttle = delay.map(|delay| Box::pin(sleep(delay)));
         transport.app_work().record_acks(self.incoming.take_ack_count());
-        if !is_valid {
+        if !may_stay_open {
             self.connection.cut();
         }
-        if self.incoming.has_stray_binary() && transport.outbound_editor().connects.is_empty() {
-            warn_wrong_socketio_parser(self.connection.peer());
-        }
-        if self.incoming.has_foreign_text() {
-            transport.report_malformed_packet(MalformedPacket::Protocol);
-        }
+        self.report_protocol_mismatch(transport);
 
         match filtered {
             FilteredInboundBytes::Unchanged => None,
             FilteredInboundBytes::Replace(replacement) => Some(replacement.into()),
-            FilteredInboundBytes::TooLong(bytes) => {
-                transport.record_oversized(bytes);
+            FilteredInboundBytes::TooLong(length) => {
+                transport.record_oversized(length);
                 self.connection.reject_oversized(transport.packet_bytes_max());
                 Some(Bytes::new())
             }
         }
     }
 
-    /// Reads the next bytes that have passed the inbound filter. Those that do not fit into `buf` are buffered.
+    fn report_protocol_mismatch(&self, transport: &Transport) {
+        if self.incoming.has_stray_binary() && transport.outbound_editor().connects.is_empty() {
+            warn_wrong_socketio_parser(self.connection.peer());
+        }
+        if self.incoming.has_foreign_text() {
+            transport.report_malformed_packet(MalformedPacket::Protocol);
+        }
+    }
+
+    /// Filters the held bytes again until the packet is no longer early, and buffers what passes. A change of phase
+    /// also ends the wait.
+    fn poll_release_early_packet(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.register_waker(cx);
+        self.buffered = self.process_incoming(&[]).unwrap_or_default();
+        let is_still_held = self.incoming.holds_early_packet() && self.buffered.is_empty();
+        if is_still_held && self.phase() == ConnectionPhase::Open { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    /// Replaces the bytes of `buf` from `start` on with the filter's output. Output that does not fit is buffered.
+    fn filter_in_place(&mut self, buf: &mut ReadBuf<'_>, start: usize) {
+        let Some(replacement) = self.process_incoming(&buf.filled()[start..]) else { return };
+        buf.set_filled(start);
+        self.buffered = replacement;
+        self.copy_buffered(buf);
+    }
+
     fn poll_read_filtered(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
-            let before = buf.filled().len();
             // Buffered bytes are not delayed, because the rate limit applies to reads from the kernel.
             if !self.buffered.is_empty() && self.phase().is_open() {
                 self.copy_buffered(buf);
@@ -169,45 +190,30 @@ impl ClientStream {
 
             ready!(self.poll_rate_limit_delay(cx));
             let phase = self.phase();
-            if phase == ConnectionPhase::Paused && self.incoming.is_between_packets() {
-                ready!(self.poll_resumed(cx));
+            if phase == ConnectionPhase::PauseRequested && self.incoming.is_between_packets() {
+                ready!(self.poll_pause(cx));
                 continue;
             }
-
-            // Filter the held bytes again, because the packet may no longer be early.
             if phase == ConnectionPhase::Open && self.incoming.holds_early_packet() {
-                self.register_waker(cx);
-                self.buffered = self.process_incoming(&[]).unwrap_or_default();
-                let is_still_held = self.incoming.holds_early_packet() && self.buffered.is_empty();
-                if is_still_held && self.phase() == ConnectionPhase::Open {
-                    return Poll::Pending;
-                }
+                ready!(self.poll_release_early_packet(cx));
                 continue;
             }
 
-            let result = match self.phase() {
-                ConnectionPhase::Cut => Ok(()),
-                _ => ready!(self.poll_read_socket(cx, buf)),
-            };
-            if result.is_ok() && buf.filled().len() > before {
-                let Some(replacement) = self.process_incoming(&buf.filled()[before..]) else {
-                    return Poll::Ready(Ok(()));
-                };
-                buf.set_filled(before);
-                self.buffered = replacement;
-                self.copy_buffered(buf);
-                if buf.filled().len() > before {
-                    return Poll::Ready(Ok(()));
+            let start = buf.filled().len();
+            let result = ready!(self.poll_read_socket(cx, buf));
+            if result.is_err() || buf.filled().len() == start {
+                // Reading nothing into a buffer that is not full means that the stream has ended.
+                if result.is_err() || buf.remaining() > 0 {
+                    self.connection.mark_ended();
                 }
-                // The filter has let nothing through, and an empty read would mean the end of the stream.
-                continue;
+                return Poll::Ready(result);
             }
 
-            // Reading nothing into a buffer that is not full means that the stream has ended.
-            if result.is_err() || buf.remaining() > 0 {
-                self.connection.mark_ended();
+            self.filter_in_place(buf, start);
+            // If the filter has let nothing through, read again: an empty read would mean the end of the stream.
+            if buf.filled().len() > start {
+                return Poll::Ready(Ok(()));
             }
-            return Poll::Ready(result);
         }
     }
 }

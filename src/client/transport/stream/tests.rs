@@ -9,12 +9,13 @@ use tokio::{
 
 use super::*;
 use crate::{
-    client::{Transport, Transports},
+    client::{Transport, Transports, transport::connection::DetachedConnection},
     packet::frame::{masked_text_frame, text_frame},
     workarounds::outbound_packet_editor::PacketSubstitution,
 };
 
 const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
+const MORE_THAN_KERNEL_BUFFERS: usize = 8 << 20;
 const NOT_PROXIED: bool = false;
 
 /// Returns the server's end of a WebSocket, the client's end, and the transport.
@@ -39,7 +40,7 @@ async fn bytes_that_were_read_ahead_keep_their_order() {
     client.write_all(&sent).await.unwrap();
     drop(client);
     let mut seen = vec![stream.read_u8().await.unwrap()];
-    assert!(!stream.buffered.is_empty());
+    assert!(!stream.buffered.is_empty(), "reading one byte must have read ahead");
     while let Ok(byte) = stream.read_u8().await {
         seen.push(byte);
     }
@@ -72,10 +73,10 @@ async fn one_frame_of_a_multi_frame_write_is_replaced() {
 #[tokio::test]
 async fn large_write_is_accepted_and_counts_as_queued_until_sent() {
     let (mut stream, mut client, transport) = websocket_pair().await;
-    let payload = vec![7; 8 << 20];
+    let payload = vec![7; MORE_THAN_KERNEL_BUFFERS];
     transport.add_queued_bytes(payload.len());
     assert_eq!(stream.write(&payload).await.unwrap(), payload.len());
-    assert!(transport.queued_bytes() > 0, "more than the kernel's buffers hold");
+    assert!(transport.queued_bytes() > 0);
     let (flushed, read) = tokio::join!(stream.flush(), async {
         let mut seen = vec![0; payload.len()];
         client.read_exact(&mut seen).await.map(|_| seen)
@@ -101,37 +102,50 @@ async fn nothing_is_sent_after_a_cut() {
     assert_eq!(seen, b"before");
 }
 
-#[tokio::test]
-async fn handshake_response_is_sent_with_the_first_frame_or_not_at_all() {
-    type CloseConnectionFn = fn(Connection) -> futures_util::future::BoxFuture<'static, ()>;
-    let cut: CloseConnectionFn = |connection| Box::pin(async move { connection.cut() });
-    let close: CloseConnectionFn = |connection| Box::pin(async move { connection.close_gracefully().await });
-    for (end, has_frame) in [(cut, false), (close, false), (close, true)] {
-        let (mut stream, mut client, _) = websocket_pair().await;
-        let connection = stream.connection();
-        connection.hold_handshake_response();
-        stream.write_all(b"101").await.unwrap();
-        stream.flush().await.unwrap();
-        let mut expected = Vec::new();
-        if has_frame {
-            stream.write_all(&text_frame(b"0{}")).await.unwrap();
-            expected = [b"101", &text_frame(b"0{}")[..]].concat();
-        }
+async fn pair_with_held_response() -> (ClientStream, TcpStream) {
+    let (mut stream, client, _) = websocket_pair().await;
+    stream.connection().hold_handshake_response();
+    stream.write_all(b"101").await.unwrap();
+    stream.flush().await.unwrap();
+    (stream, client)
+}
 
-        let mut seen = Vec::new();
-        let reads = async {
-            client.read_to_end(&mut seen).await.unwrap();
-            drop(client);
-            assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
-            drop(stream);
-        };
-        tokio::join!(end(connection), reads);
-        assert_eq!(seen, expected);
-    }
+/// Returns all that the client receives. It then closes, and the stream reads that, which completes a graceful close.
+async fn receive_until_closed(mut stream: ClientStream, mut client: TcpStream) -> Vec<u8> {
+    let mut seen = Vec::new();
+    client.read_to_end(&mut seen).await.unwrap();
+    drop(client);
+    assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
+    seen
+}
+
+#[tokio::test]
+async fn cut_before_the_first_frame_sends_no_handshake_response() {
+    let (stream, client) = pair_with_held_response().await;
+    stream.connection().cut();
+    assert_eq!(receive_until_closed(stream, client).await, b"");
+}
+
+#[tokio::test]
+async fn graceful_close_before_the_first_frame_sends_no_handshake_response() {
+    let (stream, client) = pair_with_held_response().await;
+    let connection = stream.connection();
+    let ((), seen) = tokio::join!(connection.close_gracefully(), receive_until_closed(stream, client));
+    assert_eq!(seen, b"");
+}
+
+#[tokio::test]
+async fn handshake_response_is_sent_with_the_first_frame() {
+    let (mut stream, client) = pair_with_held_response().await;
+    stream.write_all(&text_frame(b"0{}")).await.unwrap();
+    let connection = stream.connection();
+    let ((), seen) = tokio::join!(connection.close_gracefully(), receive_until_closed(stream, client));
+    assert_eq!(seen, [b"101", &text_frame(b"0{}")[..]].concat());
 }
 
 #[tokio::test]
 async fn a_cut_wakes_a_reader_and_a_writer_that_wait() {
+    const CHUNK_BYTES: usize = 1 << 16;
     let (stream, _client, _) = websocket_pair().await;
     let connection = stream.connection();
     let (mut reads, mut writes) = tokio::io::split(stream);
@@ -140,14 +154,14 @@ async fn a_cut_wakes_a_reader_and_a_writer_that_wait() {
     let writer = tokio::spawn(async move {
         let mut written = 0;
         loop {
-            written += 1 << 16;
-            writes.write_all(&[0; 1 << 16]).await.unwrap();
+            written += CHUNK_BYTES;
+            writes.write_all(&[0; CHUNK_BYTES]).await.unwrap();
             if writes.flush().await.is_err() || connection.is_closed() {
                 return connection;
             }
             if written > 1 << 20 {
-                let cut = connection.clone();
-                tokio::spawn(async move { cut.cut() });
+                let connection = connection.clone();
+                tokio::spawn(async move { connection.cut() });
             }
         }
     });
@@ -163,9 +177,10 @@ async fn graceful_close_writes_accepted_bytes_and_then_1012() {
     let payload = text_frame(&[b'x'; 60_000]).repeat(100);
     assert_eq!(stream.write(&payload).await.unwrap(), payload.len());
     let closing = tokio::spawn(async move { connection.close_gracefully().await });
-    let mut seen = vec![0; payload.len() + 4];
+    let close_frame = crate::packet::frame::CLOSE_RESTART_FRAME;
+    let mut seen = vec![0; payload.len() + close_frame.len()];
     client.read_exact(&mut seen).await.unwrap();
-    assert_eq!(seen[payload.len()..], crate::packet::frame::CLOSE_RESTART_FRAME);
+    assert_eq!(seen[payload.len()..], close_frame);
     assert_eq!(client.read(&mut [0; 8]).await.unwrap(), 0, "the stream ends after the close frame");
     client.write_all(b"too late").await.unwrap();
     drop(client);
@@ -182,6 +197,24 @@ async fn expect_stream_bytes(stream: &mut ClientStream, wanted: &[u8]) {
     assert_eq!(seen, wanted);
 }
 
+/// Keeps reading, because only a running reader notices a pause.
+async fn read_until_detached(stream: &mut ClientStream, transport: &Transport) -> DetachedConnection {
+    let connection = stream.connection();
+    let detach = async {
+        loop {
+            let progress = transport.0.progress.notified();
+            match connection.detach_from_process() {
+                Some(detached) => break detached,
+                None => progress.await,
+            }
+        }
+    };
+    tokio::select! {
+        read = stream.read_u8() => panic!("it reads {read:?} while it is paused"),
+        detached = detach => detached,
+    }
+}
+
 #[tokio::test]
 async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let (mut stream, mut client, transport) = websocket_pair().await;
@@ -189,29 +222,19 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let event = masked_text_frame(br#"451-["file",{"_placeholder":true,"num":0}]"#);
     let mut attachment = masked_text_frame(b"bytes");
     attachment[0] = BINARY_FRAME_FIRST_BYTE;
-    let next = [masked_text_frame(br#"42["a"]"#), masked_text_frame(br#"42["b"]"#)].concat();
+    let later_events = [masked_text_frame(br#"42["a"]"#), masked_text_frame(br#"42["b"]"#)].concat();
+    let (sent_before_detach, sent_after_detach) = later_events.split_at(10);
 
     // The predecessor finishes reading the event and its attachment, and then detaches.
     client.write_all(&event).await.unwrap();
     expect_stream_bytes(&mut stream, &event).await;
     connection.pause_reading();
     assert!(connection.detach_from_process().is_none(), "an attachment is missing");
-    client.write_all(&[&attachment[..], &next[..10]].concat()).await.unwrap();
+    client.write_all(&[&attachment[..], sent_before_detach].concat()).await.unwrap();
     expect_stream_bytes(&mut stream, &attachment).await;
     stream.write_all(&text_frame(b"43[]")).await.unwrap();
-    let detached = tokio::select! {
-        read = stream.read_u8() => panic!("it reads {read:?} while it is paused"),
-        detached = async {
-            loop {
-                let progress = transport.0.progress.notified();
-                match connection.detach_from_process() {
-                    Some(detached) => break detached,
-                    None => progress.await,
-                }
-            }
-        } => detached,
-    };
-    assert_eq!(detached.unread, next[..10]);
+    let detached = read_until_detached(&mut stream, &transport).await;
+    assert_eq!(detached.unread, sent_before_detach);
     stream.write_all(b"nobody gets this").await.unwrap();
     stream.shutdown().await.unwrap();
     let tcp = std::net::TcpStream::from(detached.stream().tcp().unwrap().as_fd().try_clone_to_owned().unwrap());
@@ -222,15 +245,16 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let socket = MaybeTlsSocket::plain(TcpStream::from_std(tcp).unwrap());
     let connects = Bytes::from(masked_text_frame(b"40"));
     let peer = connection.peer();
-    let mut stream = ClientStream::from_inherited(socket, peer, connects.clone(), next[..10].to_vec(), None).unwrap();
+    let unread = sent_before_detach.to_vec();
+    let mut stream = ClientStream::from_inherited(socket, peer, connects.clone(), unread, None).unwrap();
     let connection = stream.connection();
     assert!(transport.attach_websocket(&connection, peer, NOT_PROXIED));
     expect_stream_bytes(&mut stream, &connects).await;
-    client.write_all(&next[10..]).await.unwrap();
+    client.write_all(sent_after_detach).await.unwrap();
     let early = tokio::time::timeout(std::time::Duration::from_millis(20), stream.read_u8()).await;
     assert!(early.is_err(), "nothing may be read before the CONNECT has a reply");
     connection.resume_reading();
-    expect_stream_bytes(&mut stream, &next).await;
+    expect_stream_bytes(&mut stream, &later_events).await;
     stream.write_all(&text_frame(b"42[3]")).await.unwrap();
     drop(stream);
     let mut seen = Vec::new();
@@ -258,7 +282,7 @@ async fn resumed_connection_delivers_the_held_bytes() {
 async fn graceful_close_times_out_if_the_peer_does_not_read() {
     let (mut stream, _client) = stream_pair().await;
     let connection = stream.connection();
-    stream.write_all(&vec![0; 8 << 20]).await.unwrap();
+    stream.write_all(&vec![0; MORE_THAN_KERNEL_BUFFERS]).await.unwrap();
     connection.close_gracefully().await;
     assert!(connection.is_closed());
 }
