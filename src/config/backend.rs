@@ -7,7 +7,6 @@ use moim_raft::command::cluster_event_types;
 use super::{FullConfig, backend_urls::parse_url_setting, value};
 use crate::protocol::reserved_names::is_reserved_event_name;
 
-/// The chat events that the backend can check.
 const CHECKABLE_EVENTS: [&str; 4] = ["message", "edit", "react", "join"];
 
 /// The application's [backend](crate::backend), which checks or handles client events.

@@ -35,10 +35,10 @@ pub(crate) fn limit_keys() -> impl Iterator<Item = (&'static str, LimitKey)> {
     limits.chain([(GRACE_SETTING, LimitKey::Grace)])
 }
 
-/// Records which cluster limits, and whether `origins`, were explicitly set to their default value. A [`Config`] alone
-/// cannot distinguish that from unset.
+/// Records explicitly given settings, because a [`Config`] alone cannot tell an explicit default from an unset value.
 #[derive(Clone, Debug, Default)]
 pub struct ExplicitDefaults {
+    /// The cluster limits that were given their default value.
     limits: Vec<Limit>,
     is_grace_given: bool,
     /// True if `origins` was given, with any value.
@@ -46,7 +46,6 @@ pub struct ExplicitDefaults {
 }
 
 impl ExplicitDefaults {
-    /// Collects the settings that `is_given` accepts and that have their default value in `config`.
     pub(crate) fn of(config: &Config, is_given: impl Fn(&str) -> bool) -> Self {
         let given = cluster_limits().filter(|(name, limit)| is_given(name) && config.has_default(*limit));
         Self {
@@ -72,7 +71,6 @@ impl Config {
         Limits { history_bytes: self.history_bytes(defaults) as u64, ..Limits::from_fn(|limit| self.limit(limit)) }
     }
 
-    /// The limits that are explicitly set on this node.
     pub(crate) fn explicit_limits(&self, defaults: &ExplicitDefaults) -> ExplicitLimits {
         let is_explicit = |limit: &Limit| !self.has_default(*limit) || defaults.limits.contains(limit);
         let limits = cluster_limits().map(|(_, limit)| limit);

@@ -13,7 +13,6 @@ use super::{
     open_connections::{OpenConnections, effects_of_changes},
 };
 
-/// How many bytes of the hash a fingerprint keeps.
 const FINGERPRINT_BYTES: usize = 8;
 
 /// A setting whose value changes.
@@ -138,6 +137,7 @@ mod tests {
         assert_eq!(names, ["can", "hook.url", "jwt.keys", "later.given"]);
         assert_eq!(changes[0].open_connections, Some(OpenConnections::Reconnect));
         assert_eq!(changes[1].to.as_deref(), Some("https://app.example/…"));
+        // The placeholder for a pasted secret contains the word too.
         let text = format!("{changes:?}").replace("the secret itself", "");
         assert!(!text.contains("secret"), "{text}");
     }

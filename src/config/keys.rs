@@ -160,6 +160,8 @@ fn most_similar_name<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) 
     closest.unwrap_or_default()
 }
 
+/// Expands the table below. The first rule selects the rows of each static, and passes them on to the second rule,
+/// which builds the [`PrivateColumns`], or to the third, which builds the [`Key`]s.
 macro_rules! keys {
     ($(in_config { $($base:tt)* } only_in_full_config { $($full_only:tt)* })+) => {
         /// The settings of a [`Config`].

@@ -126,12 +126,11 @@ impl LimitPlan {
     }
 }
 
-/// True for a setting that has one value for the whole cluster.
 pub fn is_cluster_limit(setting: &str) -> bool {
     limit_keys().any(|(name, _)| name == setting)
 }
 
-/// Returns warnings about the cluster's limits, for a deploy to the nodes with these ids.
+/// Returns warnings about the cluster's limits. `plans` holds the plan of each node in the deploy, by node id.
 pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
     // Take the cluster's state from a plan that lists the voters, which those of older versions do not.
     let Some(cluster) = plans.values().max_by_key(|plan| plan.voters.len()) else { return Vec::new() };
@@ -193,7 +192,7 @@ fn possible_fall_warning(after_grace: &LimitSchedule, plan: &LimitPlan) -> Optio
     let current = plan.current_schedule();
     let if_all_agree = plan.schedule_if_all_agree();
     let wanted = if_all_agree.after_fall();
-    // A fall that this deploy causes anyway has its own warning.
+    // `after_grace` includes the falls that this deploy causes anyway. Those have their own warning.
     let awaits_agreement = |key| wanted.get(key) < after_grace.get(key);
     let with_possible_falls =
         LimitSchedule::from_fn(|key| if awaits_agreement(key) { wanted.get(key) } else { current.get(key) });

@@ -202,7 +202,8 @@ impl Settings {
         Ok((config, origins))
     }
 
-    /// Returns the settings without filling in derived defaults or checking their consistency.
+    /// Returns the settings without filling in derived defaults or checking their consistency. It only applies the two
+    /// rules that depend on where a value came from: one for an empty `join`, and one for an unset `origins`.
     pub(crate) fn into_unchecked(mut self) -> Result<FullConfig, Problem> {
         self.refuse_empty_join()?;
         if self.config.auth == Some(Auth::Hook) && !self.origins.contains_key("origins") {
@@ -232,7 +233,6 @@ fn read_settings_file(path: &Path) -> Result<String, Problem> {
     text.map_err(|why| Problem::new(format!("cannot read the configuration {}: {why}", path.display())))
 }
 
-/// Applies flag values and returns their origins.
 fn apply_flags<C: 'static>(
     config: &mut C,
     given: impl IntoIterator<Item = (&'static Key<C>, String)>,
@@ -271,7 +271,6 @@ struct TomlEntry<'a, 'i> {
     value: &'a TomlValue<'i>,
 }
 
-/// Collects every value in a table and its nested tables.
 fn collect_toml_entries<'a, 'i>(section: &str, table: &'a DeTable<'i>, entries: &mut Vec<TomlEntry<'a, 'i>>) {
     for (key, value) in table {
         let name = if section.is_empty() { key.get_ref().to_string() } else { format!("{section}.{}", key.get_ref()) };
@@ -282,7 +281,6 @@ fn collect_toml_entries<'a, 'i>(section: &str, table: &'a DeTable<'i>, entries: 
     }
 }
 
-/// Converts a TOML value to the text that the equivalent flag would take.
 fn toml_value_to_flag_text(key: &FullKey, value: &TomlValue<'_>) -> Result<String, String> {
     match value.get_ref() {
         DeValue::Array(items) if key.many => {

@@ -5,7 +5,6 @@ use super::{
     *,
 };
 
-/// Returns a valid value for `key` that differs from its default.
 fn non_default_value(key: &FullKey) -> &'static str {
     match key.name {
         "client" | "admin" | "peer" => "127.0.0.1:4",
@@ -295,7 +294,6 @@ fn out_of_range_settings_are_refused() {
     assert!(config_error_for_flags([("disk.stop", "100")]).contains("10% to 99%"));
 }
 
-/// Word processors replace plain characters with typographic ones.
 #[test]
 fn typographic_quotes_and_spaces_get_a_hint() {
     let file = |text| Settings::default().file("moim.toml", text).map(|_| ()).expect_err("wrong").to_string();

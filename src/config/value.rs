@@ -163,7 +163,6 @@ pub mod url_path {
     }
 }
 
-/// An optional number.
 pub mod count_or_none {
     pub fn parse(text: &str) -> Result<Option<usize>, String> {
         if text.is_empty() { Ok(None) } else { super::count::parse(text).map(Some) }
@@ -330,7 +329,6 @@ pub mod claim {
     }
 }
 
-/// An optional claim name.
 pub mod claim_or_none {
     pub fn parse(text: &str) -> Result<Option<String>, String> {
         Ok(super::claim::parse(text).ok())

@@ -32,7 +32,6 @@ impl FullConfig {
         all
     }
 
-    /// The chat's namespaces and patterns.
     pub(crate) fn chat_namespaces(&self) -> Vec<String> {
         if !self.has_chat() {
             return Vec::new();

@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 
 use crate::limits::outcomes::{BACKEND_EVENT_CAUSE, ClientCause, RECENT_WINDOW};
 
-/// A process has proven itself once it has served this many users.
+/// A process has *proven* itself once it has served this many users. Refusals no longer count against it then.
 const SERVED_USERS_MAX: usize = 100;
 const REFUSED_USERS_MAX: usize = 1000;
 /// Bounds the quadratic search for the most frequent cause.
@@ -78,7 +78,6 @@ impl Evidence {
     }
 }
 
-/// Why a message was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MessageCause {
     /// moim or the backend refused it. Holds the metrics label.
@@ -135,7 +134,8 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
         }
     }
 
-    /// `cause` is `None` if the refusal is not this node's fault, e.g. for an expired token.
+    /// `cause` is `None` if the refusal is not this node's fault, e.g. for an expired token. It is then only reported
+    /// to other nodes.
     pub fn record_refused(&mut self, user: &User, cause: Option<Cause>, now: Instant) {
         self.recent_refusals.insert(user.clone(), now);
         let Some(cause) = cause else { return };
@@ -167,8 +167,8 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
         !self.served.is_empty()
     }
 
-    /// Returns the refused users if they are the majority and number at least `min`, after discounting `excused` of
-    /// them.
+    /// Returns the refused users if they are the majority and number at least `min`. `excused` is the number of
+    /// acquittals that name no user, so that many arbitrary users are left out.
     pub fn refused_majority(&self, min: usize, excused: usize) -> Option<RefusedUsers<Cause>> {
         let counted = self.refused.iter().filter_map(|(user, refusal)| match refusal {
             Refusal::Counted(cause) => Some((user.clone(), *cause)),

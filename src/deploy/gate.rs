@@ -109,9 +109,9 @@ pub struct Gate {
     allows_refusals: bool,
     /// If set, only the node with this id is judged, rather than the whole cluster.
     only_node: Option<String>,
-    /// When each current objection began.
+    /// When each current objection began, by key. One that clears and returns gets a new grace period.
     objected_since: BTreeMap<String, Duration>,
-    /// When each doubt first arose. Entries are never removed.
+    /// When each doubt first arose. Entries are never removed, so that the deploy waits for a doubt only once.
     doubted_at: BTreeMap<String, Duration>,
 }
 
@@ -135,7 +135,6 @@ impl Gate {
         Self { only_node: Some(id.to_owned()), ..Self::new(Some(before), allows_refusals) }
     }
 
-    /// Records that the deploy has restarted `node`.
     pub fn record_restart(&mut self, node: &Member) {
         self.history.record_restart(node);
     }

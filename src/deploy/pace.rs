@@ -70,7 +70,7 @@ pub struct Pace {
     forcing_threshold: Option<f64>,
     /// Closes that the rate has allowed but that have not been made yet.
     credit: f64,
-    /// Connects in progress earlier in the current pause. `None` if not paused.
+    /// `Some` while closes are paused. Holds the count that a later one is compared with to detect a steady backlog.
     pause: Option<Sample>,
     last_step: Duration,
     nodes: BTreeMap<NodeId, NodeLoad>,
@@ -88,7 +88,6 @@ struct NodeLoad {
     baseline: usize,
 }
 
-/// The closes that are due now.
 pub struct Closes {
     pub count: usize,
     pub limit: Limit,
@@ -118,7 +117,7 @@ impl Pace {
         }
     }
 
-    /// Records the number of connects that a node has in progress.
+    /// Records the number of connects that a node has in progress, and lowers its baseline to match.
     pub fn record(&mut self, node: NodeId, connects: usize, at: Duration) {
         let baseline = self.nodes.get(&node).map_or(connects, |load| load.baseline.min(connects));
         self.nodes.insert(node, NodeLoad { report: Sample { at, connects }, baseline });
@@ -152,7 +151,7 @@ impl Pace {
         Closes { count, limit }
     }
 
-    /// Starts or ends a pause.
+    /// Starts or ends a pause. A backlog that stays steady during a pause becomes the baseline.
     fn update_pause(&mut self, now: Duration) {
         let reporting = || self.nodes.values().filter(|load| now < load.report.at + REPORT_TTL);
         let connects: usize = reporting().map(|load| load.report.connects).sum();

@@ -33,7 +33,6 @@ pub const GRACEFUL_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct Connection(pub(super) Arc<ConnectionState>);
 
-/// A [`Connection`] that does not keep its state alive.
 pub(super) struct WeakConnection(Weak<ConnectionState>);
 
 impl WeakConnection {
@@ -52,12 +51,12 @@ pub(super) struct ConnectionState {
     last_read_ms: AtomicU64,
     /// Set when the connection becomes a WebSocket.
     transport: OnceLock<Transport>,
-    /// Notified when the client has sent a packet that is too long.
+    /// Notified when the client has sent an oversized packet.
     rejected: Notify,
     closed: CancellationToken,
 }
 
-/// The outgoing half of a connection. One lock guards everything that decides whether and how bytes are sent.
+/// One lock guards everything that decides whether and how bytes are sent, and whether the connection can be detached.
 pub(super) struct ConnectionWriteState {
     pub(super) phase: ConnectionPhase,
     /// Bytes accepted from the writer that the kernel has not taken yet. They always end on a frame boundary.
@@ -270,7 +269,6 @@ impl Connection {
         self.0.closed.is_cancelled()
     }
 
-    /// True if both handles belong to the same connection.
     pub fn is_same(&self, other: &Connection) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -287,6 +285,7 @@ impl Connection {
     pub(super) fn set_transport(&self, transport: &Transport) {
         // A connection becomes a WebSocket only once, because no request can follow a 101 response.
         self.0.transport.get_or_init(|| transport.clone());
+        // If the connection ended before the line above, `mark_ended` found no transport to end.
         let has_ended = self.lock().has_ended;
         if has_ended {
             transport.mark_ended();

@@ -11,7 +11,6 @@ use super::{PollingIds, Transport};
 /// How often to check whether the client's requests have finished.
 const PAUSE_IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Why a session accepts no requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::client) enum PollingPauseReason {
     /// The session is leaving this process, and the successor will handle its requests.
@@ -50,18 +49,15 @@ impl Transport {
         self.register_polling_ids(ids);
     }
 
-    /// Accepts requests again.
     pub(crate) fn unpause_polling(&self) {
         self.lock().pause = None;
         self.0.progress.notify_waiters();
     }
 
-    /// Waits while the session is being restored.
     pub(in crate::client) async fn wait_until_restored(&self) {
         self.wait_until(|| self.lock().pause != Some(PollingPauseReason::Restoring)).await;
     }
 
-    /// Waits while the session is paused for either reason.
     pub(in crate::client) async fn wait_until_unpaused(&self) {
         self.wait_until(|| self.lock().pause.is_none()).await;
     }

@@ -78,7 +78,6 @@ impl Transport {
         self.wait_until(|| self.lock().backlog.is_empty()).await;
     }
 
-    /// True if a poll is waiting for its response.
     pub fn has_waiting_poll(&self) -> bool {
         self.lock().is_polling
     }
@@ -101,7 +100,6 @@ impl Transport {
         self.lock().final_packet = Some(packet);
     }
 
-    /// See [`set_final_poll_packet`](Self::set_final_poll_packet).
     pub(in crate::client) fn final_poll_packet(&self) -> Option<&'static [u8]> {
         self.lock().final_packet
     }
@@ -131,7 +129,6 @@ impl TransportState {
     }
 }
 
-/// Marks a request as in progress, unless another one of its kind is.
 fn try_mark_request_in_progress(is_in_progress: &mut bool) -> Result<(), PollingError> {
     if std::mem::replace(is_in_progress, true) { Err(PollingError::Overlapping) } else { Ok(()) }
 }

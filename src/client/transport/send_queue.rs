@@ -32,7 +32,8 @@ impl Transport {
         self.0.queue.bytes.load(Relaxed)
     }
 
-    /// True if a packet of `bytes` may be queued under `limit`. `extra` raises the limit until the queue is next empty.
+    /// True if a packet of `bytes` may be queued under `limit`. As a side effect, `extra` raises the limit for this and
+    /// later calls, until the queue is next empty.
     pub fn has_capacity(&self, bytes: usize, limit: usize, extra: usize) -> bool {
         let queue = &self.0.queue;
         match self.queued_bytes() {

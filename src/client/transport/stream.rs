@@ -30,7 +30,6 @@ use super::{
 };
 use crate::workarounds::inbound_websocket_filter::InboundFrameFilter;
 
-/// The stream that a client connection is served through; see the module docs.
 pub struct ClientStream {
     socket: Arc<MaybeTlsSocket>,
     connection: Connection,
@@ -55,9 +54,8 @@ struct WriteAwaitingCommit {
 }
 
 impl ClientStream {
-    /// Wraps an accepted stream; `read` holds the bytes already read from it. Sets TCP_NODELAY, because the CONNECT
-    /// reply and the first event are two small writes, and the second would otherwise wait 40 ms for the first to be
-    /// acknowledged.
+    /// Wraps an accepted stream. Sets TCP_NODELAY, because the CONNECT reply and the first event are two small writes,
+    /// and the second would otherwise wait 40 ms for the first to be acknowledged.
     pub(in crate::client) fn new(
         socket: MaybeTlsSocket,
         peer: SocketAddr,
@@ -153,7 +151,7 @@ impl ClientStream {
         Poll::Ready(sendable)
     }
 
-    /// Does the work of `poll_write`. The caller holds the lock.
+    /// Accepts all of `bytes` once earlier writes are flushed. They are dropped if the connection is no longer open.
     fn poll_write_locked(
         &self,
         cx: &mut Context<'_>,
@@ -218,6 +216,7 @@ impl AsyncWrite for ClientStream {
 
 impl Drop for ClientStream {
     fn drop(&mut self) {
+        // Recorded before the cut, which closes the transport, so that a refused frame can be told from a lost link.
         if let Some(transport) = self.connection.transport() {
             transport.0.was_dropped_open.store(!transport.is_closed(), Release);
         }

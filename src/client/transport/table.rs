@@ -1,4 +1,5 @@
 //! The table of this node's transports (Engine.IO sessions), with an index of the polling ids that later requests use.
+//! It also tracks connects and WebSocket upgrades in progress, and limits the polling sessions without a namespace.
 //!
 //! Invariant: a transport leaves the table when it ends, so there are never more transports than sessions.
 
@@ -29,7 +30,6 @@ const PENDING_POLLING_SESSIONS_MAX: usize = 10_000;
 /// look like a growing backlog.
 const CONNECT_COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How a client's session begins.
 #[derive(Clone, Copy)]
 pub(in crate::client) enum InitialTransport {
     WebSocket,
@@ -45,7 +45,6 @@ pub struct TransportCounts {
     pub opened: [u64; 2],
     /// Transports open now. An upgraded one counts as a WebSocket.
     pub open: [u64; 2],
-    /// Bytes waiting to be sent to clients.
     pub queued_bytes: u64,
 }
 
@@ -94,7 +93,6 @@ impl Transports {
         Self { rates, ..Self::default() }
     }
 
-    /// Sets the metric for packets that cannot be parsed.
     pub(crate) fn with_malformed_packet_counter(self, counter: IntCounter) -> Self {
         self.lock().malformed_packets = Some(counter);
         self
@@ -128,7 +126,7 @@ impl Transports {
         transport
     }
 
-    /// Runs a connect, and counts it as in progress meanwhile.
+    /// Runs a connect to its end, and counts it as in progress for up to [`CONNECT_COUNT_TIMEOUT`].
     pub(crate) async fn track_connect<T>(&self, mut connect: impl Future<Output = T> + Unpin) -> T {
         if let Ok(outcome) = timeout(CONNECT_COUNT_TIMEOUT, self.connects.track_future(&mut connect)).await {
             return outcome;
@@ -191,7 +189,6 @@ impl Transports {
         self.upgrades.spawn(upgrade);
     }
 
-    /// Counts a WebSocket as being probed, until the guard is dropped.
     pub(in crate::client) fn begin_websocket_probe(&self) -> JobGuard {
         self.probes.begin()
     }
@@ -218,7 +215,6 @@ impl Transports {
     }
 }
 
-/// Reference from a transport to the table that holds it.
 pub(super) type WeakTransportTables = Weak<Mutex<TransportTables>>;
 
 impl TransportTables {

@@ -16,7 +16,6 @@ use tokio::{io::ReadBuf, net::TcpStream};
 /// How many bytes are encrypted at once: the payload of one TLS record.
 const TLS_RECORD_BYTES: usize = 16 << 10;
 
-/// A connection with or without TLS.
 pub(in crate::client) struct MaybeTlsSocket {
     pub io: ByteStream,
     /// Boxed to keep plain connections small, because most nodes sit behind a balancer that terminates TLS.
@@ -138,7 +137,6 @@ fn flush_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result
     Ok(())
 }
 
-/// Adapts a stream to the I/O traits that rustls uses.
 struct TcpIoForRustls<'a>(&'a ByteStream);
 
 impl Read for TcpIoForRustls<'_> {

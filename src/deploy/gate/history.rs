@@ -8,7 +8,7 @@ use super::{
 };
 
 pub struct History {
-    /// The cluster before the deploy.
+    /// The cluster before the deploy, if known.
     pub before: Option<Cluster>,
     /// The last report of each process that was running before the deploy, by node id.
     old_processes: BTreeMap<String, Member>,

@@ -123,8 +123,8 @@ fn counts_against_deploy(history: &History, now: &Cluster, node: &Member, proble
         return false;
     }
     let Some(before) = history.at_beginning(node) else { return true };
-    // An earlier version does not report missing keys. If the node has other keys, its refusals show whether these are
-    // needed.
+    // An earlier version does not report missing keys, so they may have been missing before. If the node has other
+    // keys, its refusals show whether the missing ones are needed.
     if kind == problem_kind::KEYS && before.service.is_none() && !problem.admits_nobody {
         return false;
     }
@@ -148,8 +148,7 @@ fn existed_before(history: &History, before: &Member, kind: &str) -> bool {
     old_nodes.any(|other| is_witness(other) && (other.problem(kind).is_some() || fails_often(other)))
 }
 
-/// True if an earlier run of this deploy gave the node this problem, and would give it to other nodes too. Those are
-/// healthy only because they still have the old rules, or keys that they fetched earlier.
+/// True if an earlier run of this deploy gave the node this problem, and this run would spread it to healthy nodes.
 fn is_from_earlier_run(history: &History, now: &Cluster, node: &Member, before: &Member, kind: &str) -> bool {
     if !history.is_restarted(node) || node.rules().is_none() || before.problem(kind).is_none() {
         return false;

@@ -21,7 +21,6 @@ impl DetachedConnection {
 }
 
 impl Connection {
-    /// True if the connection is not encrypted by this process.
     pub(crate) fn is_unencrypted(&self) -> bool {
         self.0.socket.upgrade().is_some_and(|socket| socket.is_plain())
     }
@@ -31,7 +30,6 @@ impl Connection {
         self.change_phase(ConnectionPhase::Open, ConnectionPhase::PauseRequested);
     }
 
-    /// Ends a [`pause_reading`](Self::pause_reading).
     pub(crate) fn resume_reading(&self) {
         self.change_phase(ConnectionPhase::PauseRequested, ConnectionPhase::Open);
     }

@@ -62,6 +62,7 @@ impl ClientStream {
             }
             if self.socket.io.poll_read_ready(cx)?.is_pending() {
                 self.register_waker(cx);
+                // A change of phase just before the waker was registered has woken nobody.
                 if self.phase() != phase {
                     cx.waker().wake_by_ref();
                 }
@@ -74,7 +75,7 @@ impl ClientStream {
         self.connection.lock().phase
     }
 
-    /// Waits until the delay of the rate limit is over, or the connection is about to end.
+    /// Waits until the delay of the rate limit is over, or the connection leaves the `Open` phase.
     fn poll_rate_limit_delay(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.throttle.is_none() {
             return Poll::Ready(());
@@ -112,13 +113,13 @@ impl ClientStream {
         }
     }
 
-    /// Moves as many buffered bytes into `buf` as fit.
     fn copy_buffered(&mut self, buf: &mut ReadBuf<'_>) {
         let length = self.buffered.len().min(buf.remaining());
         buf.put_slice(&self.buffered.split_to(length));
     }
 
-    /// Processes bytes from the peer. Returns their replacement, or `None` if the reader gets them unchanged.
+    /// Filters bytes from the peer, charges them to its rate limit, and ends the connection if they are unacceptable.
+    /// Returns their replacement, or `None` if the reader gets them unchanged.
     fn process_incoming(&mut self, bytes: &[u8]) -> Option<Bytes> {
         if !bytes.is_empty() {
             self.connection.record_read();
@@ -128,6 +129,7 @@ impl ClientStream {
             }
         }
 
+        // Only a WebSocket is filtered.
         let transport = self.connection.transport()?;
         let mut may_stay_open = true;
         let is_pausing = self.phase() == ConnectionPhase::PauseRequested;
@@ -220,7 +222,8 @@ impl ClientStream {
 
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        // Only an attached WebSocket reads ahead, because bytes read before that would bypass the inbound filter.
+        // A WebSocket reads more than `buf` may hold, and buffers the rest. Other connections must not read ahead,
+        // because bytes that were buffered before an upgrade would bypass the inbound filter.
         if !self.buffered.is_empty() || !self.connection.is_upgraded() {
             return self.poll_read_filtered(cx, buf);
         }
@@ -230,6 +233,7 @@ impl AsyncRead for ClientStream {
         let (taken, ahead) = read.filled().split_at(read.filled().len().min(buf.remaining()));
         buf.put_slice(taken);
         if !ahead.is_empty() {
+            // The filter's output may have overflowed `stack` into `buffered`, and `ahead` precedes that overflow.
             self.buffered = [ahead, &self.buffered].concat().into();
         }
         Poll::Ready(Ok(()))
