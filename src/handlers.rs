@@ -78,8 +78,8 @@ pub struct Handlers {
     app: AppHandlers,
     server_side: ServerSideEmitHandlers,
     cluster: Cluster,
-    /// The `Cluster` handles of merged handlers. The application may still hold any of them.
-    merged: Vec<Cluster>,
+    /// The handles that `merge` has replaced. The application may still hold any of them.
+    merged_clusters: Vec<Cluster>,
     /// The name of a state type that was provided twice.
     duplicate_state: Option<&'static str>,
     /// Each handler's namespace, and the type names of its arguments.
@@ -218,7 +218,7 @@ impl Handlers {
 
     /// Appends other handlers, such as those from another module.
     pub fn merge(mut self, others: Self) -> Self {
-        let Self { app, server_side, cluster, merged, duplicate_state, extractor_types } = others;
+        let Self { app, server_side, cluster, merged_clusters, duplicate_state, extractor_types } = others;
         for (ns, handlers) in app.by_namespace {
             self.namespace_handlers_mut(&ns).append(Arc::unwrap_or_clone(handlers));
         }
@@ -227,8 +227,8 @@ impl Handlers {
         self.server_side.append(server_side);
         // Expose the newest `Cluster` handle, because clones of one builder share the first.
         let previous = std::mem::replace(&mut self.cluster, cluster);
-        self.merged.extend(merged);
-        self.merged.push(previous);
+        self.merged_clusters.extend(merged_clusters);
+        self.merged_clusters.push(previous);
         self.extractor_types.extend(extractor_types);
         self
     }

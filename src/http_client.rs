@@ -71,7 +71,8 @@ impl HttpClient {
     /// If `uri` is an `https://` address and the machine has no certificates.
     pub fn from_env(uri: &Uri) -> Result<Self, String> {
         let proxy = if uri.scheme() == Some(&Scheme::HTTPS) { Matcher::from_env().intercept(uri) } else { None };
-        let dialed = proxy.as_ref().map_or(uri, |proxy| proxy.uri()).host().map(resolver::host);
+        let dialed_uri = proxy.as_ref().map_or(uri, |proxy| proxy.uri());
+        let host = dialed_uri.host().map(resolver::host);
         let tunnel = proxy.map(|proxy| {
             let tunnel = Tunnel::new(proxy.uri().clone(), TcpConnector::default());
             match proxy.basic_auth() {
@@ -79,7 +80,7 @@ impl HttpClient {
                 None => tunnel,
             }
         });
-        Ok(Self { host: dialed, ..Self::new(system_tls_config(uri)?, TcpConnector::default(), tunnel) })
+        Ok(Self { host, ..Self::new(system_tls_config(uri)?, TcpConnector::default(), tunnel) })
     }
 
     fn new(tls: ClientConfig, direct: TcpConnector, tunnel: Option<Tunnel<TcpConnector>>) -> Self {

@@ -156,21 +156,20 @@ fn is_surrogate(unit: u16) -> bool {
 
 /// In minified JSON, replaces the escapes of the matching UTF-16 code units with U+FFFD.
 fn replace_code_units(minified: &str, is_replaced: impl Fn(u16) -> bool) -> String {
-    let mut readable = String::with_capacity(minified.len());
+    let mut replaced = String::with_capacity(minified.len());
     let mut rest = minified;
     while let Some(at) = rest.find('\\') {
-        readable.push_str(&rest[..at]);
-        let is_match = parse_unicode_escape(&rest[at..]).is_some_and(&is_replaced);
-        if is_match {
-            readable.push('\u{fffd}');
+        replaced.push_str(&rest[..at]);
+        if parse_unicode_escape(&rest[at..]).is_some_and(&is_replaced) {
+            replaced.push('\u{fffd}');
             rest = &rest[at + UNICODE_ESCAPE_LENGTH..];
         } else {
             let (escape, after) = rest[at..].split_at(SIMPLE_ESCAPE_LENGTH);
-            readable.push_str(escape);
+            replaced.push_str(escape);
             rest = after;
         }
     }
-    readable + rest
+    replaced + rest
 }
 
 /// Converts JSON to a form that every parser accepts, so that one odd message cannot break a whole page. All other
@@ -211,29 +210,35 @@ pub(crate) fn replace_rejected_values(json: &str) -> Cow<'_, str> {
             replace_rejected_string(token, is_name)
         }
         b'{' | b'}' => None,
-        _ => match token.parse::<f64>() {
-            Ok(value) if value.is_finite() && is_short_number(token) => None,
-            // serde_json writes an infinite number as `null`.
-            value => Some(serde_json::json!(value.ok()).to_string()),
-        },
+        _ => replace_rejected_number(token),
     })
+}
+
+fn replace_rejected_number(number: &str) -> Option<String> {
+    match number.parse::<f64>() {
+        Ok(value) if value.is_finite() && is_short_number(number) => None,
+        // serde_json writes an infinite number as `null`.
+        value => Some(serde_json::json!(value.ok()).to_string()),
+    }
 }
 
 /// Renames the members that [`portable_json`] lists, in minified JSON.
 fn rename_prototype_members(minified: &str) -> Cow<'_, str> {
     // One entry per open object: true if it is the value of a `constructor` member.
-    let mut in_constructor = Vec::new();
-    let mut opens_constructor = false;
+    let mut open_objects = Vec::new();
+    let mut next_object_is_constructor = false;
     replace_tokens(minified, |token, after| {
         match token {
-            "{" => in_constructor.push(opens_constructor),
-            "}" => _ = in_constructor.pop(),
+            "{" => open_objects.push(next_object_is_constructor),
+            "}" => _ = open_objects.pop(),
             _ => {}
         }
-        opens_constructor = token == r#""constructor""# && after.starts_with(":{");
-        let is_rejected =
-            token == r#""__proto__""# || (token == r#""prototype""# && in_constructor.last() == Some(&true));
-        (is_rejected && after.starts_with(':')).then(|| format!("\"{}_\"", strip_quotes(token)))
+        next_object_is_constructor = token == r#""constructor""# && after.starts_with(":{");
+
+        let is_name = after.starts_with(':');
+        let is_in_constructor = open_objects.last() == Some(&true);
+        let is_rejected = token == r#""__proto__""# || (token == r#""prototype""# && is_in_constructor);
+        (is_name && is_rejected).then(|| format!("\"{}_\"", strip_quotes(token)))
     })
 }
 
@@ -253,7 +258,8 @@ fn replace_tokens(json: &str, mut replacement: impl FnMut(&str, &str) -> Option<
         }
         rest = after;
     }
-    if copied_until == 0 { Cow::Borrowed(json) } else { Cow::Owned(replaced + &json[copied_until..]) }
+    let is_unchanged = copied_until == 0;
+    if is_unchanged { Cow::Borrowed(json) } else { Cow::Owned(replaced + &json[copied_until..]) }
 }
 
 /// Length of the string, number or brace at the start of `json`.
@@ -265,7 +271,7 @@ fn token_length(json: &str) -> usize {
         is_closing
     };
     let length = match json.as_bytes()[0] {
-        b'"' => json.bytes().skip(1).position(is_closing_quote).map(|inner| inner + 2),
+        b'"' => json.bytes().skip(1).position(is_closing_quote).map(|between_quotes| between_quotes + 2),
         b'{' | b'}' => Some(1),
         _ => json.bytes().position(|byte| !matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E')),
     };
@@ -283,7 +289,8 @@ fn is_short_number(number: &str) -> bool {
 /// The replacement for a JSON string, if some parser rejects it. `is_name` is true for a member name.
 fn replace_rejected_string(string: &str, is_name: bool) -> Option<String> {
     let is_long_name = |string: &str| is_name && strip_quotes(string).len() > MEMBER_NAME_BYTES_MAX;
-    if !is_long_name(string) && !string.contains(r"\u") {
+    let may_be_rejected = is_long_name(string) || string.contains(r"\u");
+    if !may_be_rejected {
         return None;
     }
     let minified = minify_json(string);
@@ -359,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn portable_json_renames_members_that_some_parser_rejects() {
+    fn portable_json_rewrites_names_and_numbers_that_some_parser_rejects() {
         let kept = r#"{"prototype":"__proto__","constructor":{"a":{"prototype":1}},"b":{"prototype":"\u0000"}}"#;
         assert_eq!(portable_json(kept), kept);
         for (json, portable) in [

@@ -97,7 +97,7 @@ pub struct Judge {
     /// node. `None` stands for a version that reports neither.
     old_deploys: BTreeSet<Option<DeployId>>,
     /// This node's rules when the evidence began. Reloading keys changes them.
-    rules: Option<String>,
+    evidence_rules: Option<String>,
     /// The number of sessions refused by old nodes without a baseline. Each acquits one refusal, whoever the user.
     unnamed_acquittals: usize,
     waits_for_worker: bool,
@@ -150,23 +150,12 @@ impl Judge {
     }
 
     pub fn verdict(&mut self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
-        let rules = &own.service.rules;
-        let former_rules = self.rules.replace(rules.clone());
-        if former_rules.is_some_and(|former| former != *rules) {
-            own.evidence.connects.restart();
-            own.evidence.messages.restart();
-        }
-        self.inherited.take_if(|inherited| match inherited.until {
-            Proof::Admission => own.evidence.connects.has_served_anybody(),
-            Proof::Message => own.evidence.messages.has_served_anybody(),
-            Proof::Worker => !own.lacks_worker,
-        });
+        self.restart_evidence_if_rules_changed(own);
+        self.drop_disproved_inherited_verdict(own);
 
         // The CLI must not take a successor process for healthy just because it has not heard from its peers yet.
-        if others.is_empty()
-            && !own.is_only_member
-            && let Some(InheritedVerdict { until, .. }) = self.inherited
-        {
+        let awaits_peers = others.is_empty() && !own.is_only_member;
+        if awaits_peers && let Some(InheritedVerdict { until, .. }) = self.inherited {
             return self.inherited_verdict(own, until);
         }
 
@@ -181,12 +170,24 @@ impl Judge {
         verdicts.into_iter().flatten().next()
     }
 
-    fn judge_connects(&mut self, own: &mut OwnNode, old: &[&OtherNode]) -> Option<DeployVerdict> {
-        if old.is_empty() {
-            return None;
+    fn restart_evidence_if_rules_changed(&mut self, own: &mut OwnNode) {
+        let rules = &own.service.rules;
+        let former_rules = self.evidence_rules.replace(rules.clone());
+        if former_rules.is_some_and(|former| former != *rules) {
+            own.evidence.connects.restart();
+            own.evidence.messages.restart();
         }
+    }
 
-        // Acquit the refusals that an old node has repeated.
+    fn drop_disproved_inherited_verdict(&mut self, own: &OwnNode) {
+        self.inherited.take_if(|inherited| match inherited.until {
+            Proof::Admission => own.evidence.connects.has_served_anybody(),
+            Proof::Message => own.evidence.messages.has_served_anybody(),
+            Proof::Worker => !own.lacks_worker,
+        });
+    }
+
+    fn acquit_connects_refused_by_old_nodes(&mut self, own: &mut OwnNode, old: &[&OtherNode]) {
         let baselines = || old.iter().filter_map(|node| node.baseline.as_ref());
         own.evidence.connects.acquit(|user, ConnectCause { token_kind, .. }| {
             baselines().any(|baseline| {
@@ -194,10 +195,18 @@ impl Judge {
                     || token_kind.is_some_and(|kind| baseline.refused_token_kinds.contains(&kind))
             })
         });
+
         let without_baseline =
             old.iter().filter(|node| node.baseline.is_none()).filter_map(|node| node.service.as_ref());
         let refused_sessions: u64 = without_baseline.map(|service| service.recent.sessions.refused_count()).sum();
         self.unnamed_acquittals = self.unnamed_acquittals.max(refused_sessions as usize);
+    }
+
+    fn judge_connects(&mut self, own: &mut OwnNode, old: &[&OtherNode]) -> Option<DeployVerdict> {
+        if old.is_empty() {
+            return None;
+        }
+        self.acquit_connects_refused_by_old_nodes(own, old);
 
         if let Some(users) = own.evidence.connects.refused_majority(KNOWN_USERS_MIN, self.unnamed_acquittals) {
             return Some(DeployVerdict::RefusesUsers(users));
@@ -214,18 +223,19 @@ impl Judge {
     /// Judges the node by its users' messages. This includes an unchanged node, because its rules omit the backend's
     /// credentials.
     fn judge_messages(&self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
-        let older: Vec<_> = others.iter().filter(|other| other.is_older).collect();
-        let baselines = || older.iter().filter_map(|node| node.baseline.as_ref());
+        let seniors: Vec<_> = others.iter().filter(|other| other.is_older).collect();
+        let baselines = || seniors.iter().filter_map(|node| node.baseline.as_ref());
         let has_failing_backend = |other: &&OtherNode| other.has_problem(problem_kind::BACKEND);
-        // An outage is not this node's fault.
-        let is_backend_outage = own.has_reached_backend || older.iter().any(has_failing_backend);
+        // If the backend has worked here before, or fails a senior too, then this node's settings are not at fault.
+        let is_backend_outage = own.has_reached_backend || seniors.iter().any(has_failing_backend);
         own.evidence.messages.acquit(|user, cause| match cause {
             MessageCause::BackendFailure => is_backend_outage,
             MessageCause::Refused(_) => baselines().any(|baseline| baseline.refused_writers.contains(user)),
         });
 
-        let serves = |other: &&OtherNode| !has_failing_backend(other) && !other.has_problem(problem_kind::REFUSALS);
-        if !own.is_only_member && !older.iter().any(serves) {
+        let accepts_messages =
+            |other: &&OtherNode| !has_failing_backend(other) && !other.has_problem(problem_kind::REFUSALS);
+        if !own.is_only_member && !seniors.iter().any(accepts_messages) {
             return None;
         }
         let excused = 0;
@@ -236,8 +246,8 @@ impl Judge {
     /// Also judges an unchanged node, because the settings that workers use to reach a node differ on each one.
     fn judge_workers(&mut self, own: &OwnNode, old: &[&OtherNode], others: &[OtherNode]) -> Option<DeployVerdict> {
         let recent = &own.service.recent.clients;
-        let waiting = recent.refused_for(cause::NO_WORKER);
-        let most_clients_wait = waiting >= REFUSALS_MIN as u64 && waiting > recent.accepted;
+        let waiting_clients = recent.refused_for(cause::NO_WORKER);
+        let most_clients_wait = waiting_clients >= REFUSALS_MIN as u64 && waiting_clients > recent.accepted;
         let is_inherited = self.inherited_verdict(own, Proof::Worker).is_some();
         self.waits_for_worker = own.lacks_worker && (self.waits_for_worker || most_clients_wait || is_inherited);
         let is_served_elsewhere = !old.is_empty() || others.iter().any(|other| other.has_worker);
@@ -257,27 +267,29 @@ impl Judge {
 /// too, but only if the settings changed along with the version.
 fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<DeployVerdict> {
     let counts_refusals = old.iter().any(|node| node.baseline.is_none() && node.has_other_settings);
-    let is_lasting = |label: &str| match ClientCause::from_label(label) {
+    let may_be_caused_by_settings = |label: &str| match ClientCause::from_label(label) {
         Some(cause) => !matches!(cause.class(), CauseClass::Unrelated | CauseClass::NoResponse),
         None => label == cause::PATH,
     };
-    let lasting_refusals = own.clients.refused.iter().filter(|(label, _)| counts_refusals && is_lasting(label));
-    let unanswered = own.service.recent.clients.refused.get_key_value(cause::NO_REPLY);
-    let (cause, &refused) = lasting_refusals.chain(unanswered).max_by_key(|(_, count)| **count)?;
-    (refused >= REFUSALS_MIN as u64).then(|| DeployVerdict::AdmitsNobody { refused, cause: cause.clone() })
+    let refusals_since_start =
+        own.clients.refused.iter().filter(|(label, _)| counts_refusals && may_be_caused_by_settings(label));
+    let recently_unanswered = own.service.recent.clients.refused.get_key_value(cause::NO_REPLY);
+    let (top_cause, &refused) = refusals_since_start.chain(recently_unanswered).max_by_key(|(_, count)| **count)?;
+    (refused >= REFUSALS_MIN as u64).then(|| DeployVerdict::AdmitsNobody { refused, cause: top_cause.clone() })
 }
 
 /// Compares the certificates directly, because a client that rejects one sends nothing that could be counted.
 fn judge_certificate(own: &OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
     let certificate = own.certificate?;
-    let older = others.iter().filter(|other| other.is_older && !other.is_faulty());
-    let mut flaw = None;
-    for baseline in older.filter_map(|other| other.baseline.as_ref()) {
-        let Some(older_certificate) = &baseline.certificate else { continue };
-        // If even one older node serves with such a certificate, the change is intended and there is no verdict.
-        flaw = Some(certificate.flaw_compared_to(older_certificate, baseline.shares_name)?);
+    let healthy_seniors = others.iter().filter(|other| other.is_older && !other.is_faulty());
+    let mut verdict = None;
+    for baseline in healthy_seniors.filter_map(|other| other.baseline.as_ref()) {
+        let Some(senior_certificate) = &baseline.certificate else { continue };
+        // If even one senior's certificate is no better, the change is intended, so return without a verdict.
+        let flaw = certificate.flaw_compared_to(senior_certificate, baseline.shares_name)?;
+        verdict = Some(DeployVerdict::HasWorseCertificate(flaw));
     }
-    flaw.map(DeployVerdict::HasWorseCertificate)
+    verdict
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -14,30 +14,36 @@ use crate::observe::service::{Certainty, ServiceProblem, ServiceStatus, WITHDRAW
 pub fn withdrawal_cause<'a>(id: NodeId, own: &'a ServiceStatus, others: &[OtherNode]) -> Option<&'a ServiceProblem> {
     let ready = others.iter().filter(|other| other.is_ready);
     let (faulty, healthy): (Vec<_>, Vec<_>) = ready.partition(|other| other.is_faulty());
-    let has_capacity = |other: &&OtherNode| !other.has_problem(problem_kind::FULL);
-    // Without healthy capacity, faulty nodes take clients again. Only the one with the highest id may stay withdrawn.
-    let may_stay_withdrawn = faulty.iter().any(has_capacity) && faulty.iter().all(|other| other.id < id);
-    if !healthy.iter().any(has_capacity) && !may_stay_withdrawn {
+    if !can_be_spared(id, &healthy, &faulty) {
         return None;
     }
 
-    let does_better = |other: &OtherNode, kind: &str| {
+    // A version that reports no status is assumed to do better.
+    let does_better_with_other_rules = |other: &OtherNode, kind: &str| {
         other.service.as_ref().is_none_or(|service| service.rules != own.rules && !service.fails_often(kind))
     };
-    let is_cause = |problem: &&ServiceProblem| match problem.certainty {
+    let justifies_withdrawal = |problem: &&ServiceProblem| match problem.certainty {
         Certainty::Certain => !healthy.is_empty(),
-        Certainty::IfRulesDiffer => healthy.iter().any(|other| does_better(other, &problem.kind)),
+        Certainty::IfRulesDiffer => healthy.iter().any(|other| does_better_with_other_rules(other, &problem.kind)),
         Certainty::Uncertain => false,
     };
-    own.problems.iter().filter(|problem| problem.admits_nobody).find(is_cause)
+    own.problems.iter().filter(|problem| problem.admits_nobody).find(justifies_withdrawal)
+}
+
+/// Once the healthy nodes are full, the faulty ones take clients again, except for the one with the highest id.
+fn can_be_spared(id: NodeId, healthy: &[&OtherNode], faulty: &[&OtherNode]) -> bool {
+    let has_capacity = |other: &&OtherNode| !other.has_problem(problem_kind::FULL);
+    let has_highest_id = faulty.iter().all(|other| other.id < id);
+    healthy.iter().any(has_capacity) || (has_highest_id && faulty.iter().any(has_capacity))
 }
 
 /// Explains to the operator why the node `name` has withdrawn.
 pub fn describe_withdrawal(name: &str, own: &ServiceStatus, cause: &ServiceProblem) -> String {
     let why = &cause.why;
+    let has_had_clients = || own.last_admission_ms.is_some() || own.recent.events.refused_count() > 0;
     let reason = if cause.kind != problem_kind::REFUSALS {
         format!("{WITHDRAWAL_TEXT}, while another one can: {why}")
-    } else if own.last_admission_ms.is_some() || own.recent.events.refused_count() > 0 {
+    } else if has_had_clients() {
         format!("this node refuses what the old nodes accept: {why}. Compare their settings")
     } else {
         format!("{WITHDRAWAL_TEXT}: {why}. Compare its settings with those of the other nodes")
@@ -73,19 +79,20 @@ mod tests {
         let faulty_report = json!({ "problems": [{ "kind": "keys", "admits_nobody": true }] });
         let own = node(9, faulty_report.clone());
         let faulty = node(1, faulty_report);
-        assert!(withdraws(&own, &[faulty.clone(), node(2, json!({}))]));
-        assert!(withdraws(&own, &[node(2, Value::Null)]), "a released version is assumed to admit");
-        assert!(!withdraws(&own, &[]) && !withdraws(&own, &[faulty]));
-        assert!(!withdraws(&own, &[OtherNode { is_ready: false, ..node(2, json!({})) }]));
+        assert!(withdraws(&own, &[faulty.clone(), node(2, json!({}))]), "node 2 is healthy");
+        assert!(withdraws(&own, &[node(2, Value::Null)]), "a version that reports nothing is assumed to admit");
+        assert!(!withdraws(&own, &[]), "there is no other node");
+        assert!(!withdraws(&own, &[faulty]), "the other node is faulty too");
+        assert!(!withdraws(&own, &[OtherNode { is_ready: false, ..node(2, json!({})) }]), "node 2 is not ready");
     }
 
     #[test]
     fn withdrawals_never_hide_the_last_free_capacity() {
         const NODES: u64 = 4;
         for state in 0..1 << (2 * NODES) {
-            // `state` has two bits per node.
-            let is_faulty = |id: NodeId| state >> (2 * id) & 1 == 1;
-            let is_full = |id: NodeId| state >> (2 * id) & 2 == 2;
+            // Each node has two bits in `state`, so this covers every combination of faulty and full nodes.
+            let is_faulty = |id: NodeId| state >> (2 * id) & 0b01 != 0;
+            let is_full = |id: NodeId| state >> (2 * id) & 0b10 != 0;
             let nodes: Vec<_> = (0..NODES).map(|id| node(id, report(is_faulty(id), is_full(id)))).collect();
             let is_withdrawn = |id: &NodeId| {
                 let others: Vec<_> = nodes.iter().filter(|other| other.id != *id).cloned().collect();
@@ -94,31 +101,36 @@ mod tests {
             let withdrawn: Vec<_> = (0..NODES).filter(is_withdrawn).collect();
             let free: Vec<_> = (0..NODES).filter(|id| !is_full(*id)).collect();
 
-            assert!(free.is_empty() || free.iter().any(|id| !withdrawn.contains(id)), "{state:b}");
+            if !free.is_empty() {
+                assert!(free.iter().any(|id| !withdrawn.contains(id)), "{state:b}: a free node stays in service");
+            }
             let has_healthy_capacity = free.iter().any(|id| !is_faulty(*id));
             if has_healthy_capacity {
-                assert_eq!(withdrawn, (0..NODES).filter(|id| is_faulty(*id)).collect::<Vec<_>>(), "{state:b}");
+                let faulty: Vec<_> = (0..NODES).filter(|id| is_faulty(*id)).collect();
+                assert_eq!(withdrawn, faulty, "{state:b}: exactly the faulty nodes withdraw");
             } else {
+                assert!(withdrawn.len() <= 1, "{state:b}: the other faulty nodes take clients again");
                 let has_healthy_node = (0..NODES).any(|id| !is_faulty(id));
-                assert!(withdrawn.len() <= 1, "{state:b}");
-                assert!(!has_healthy_node || free.len() < 2 || withdrawn.len() == 1, "{state:b}");
+                if has_healthy_node && free.len() >= 2 {
+                    assert_eq!(withdrawn.len(), 1, "{state:b}: one node can be spared to halt a rollout");
+                }
             }
         }
     }
 
     #[test]
     fn failure_that_a_client_may_provoke_counts_only_if_the_rules_differ() {
-        let withdraws = |certainty, other: Value| {
+        let withdraws_next_to = |other: Value, certainty| {
             let hook = ServiceProblem::new(problem_kind::HOOK, String::new());
             let problem = ServiceProblem { admits_nobody: true, certainty, ..hook };
             let own = ServiceStatus { problems: vec![problem], ..ServiceStatus::default() };
             withdrawal_cause(1, &own, &[node(2, other)]).is_some()
         };
-        assert!(!withdraws(Certainty::IfRulesDiffer, json!({})));
-        assert!(withdraws(Certainty::IfRulesDiffer, json!({ "rules": "old" })));
-        assert!(withdraws(Certainty::IfRulesDiffer, Value::Null), "the rules of a released version are not known");
+        assert!(!withdraws_next_to(json!({}), Certainty::IfRulesDiffer), "the rules are the same");
+        assert!(withdraws_next_to(json!({ "rules": "old" }), Certainty::IfRulesDiffer));
+        assert!(withdraws_next_to(Value::Null, Certainty::IfRulesDiffer), "unreported rules may differ");
         let fails_too = json!({ "rules": "old", "clients": { "accepted": 5, "refused": { "hook": 1 } } });
-        assert!(!withdraws(Certainty::IfRulesDiffer, fails_too));
-        assert!(!withdraws(Certainty::Uncertain, json!({ "rules": "old" })));
+        assert!(!withdraws_next_to(fails_too, Certainty::IfRulesDiffer));
+        assert!(!withdraws_next_to(json!({ "rules": "old" }), Certainty::Uncertain));
     }
 }

@@ -57,7 +57,7 @@ impl Handlers {
     }
 
     fn cluster_handles(&self) -> impl Iterator<Item = &Cluster> {
-        self.merged.iter().chain([&self.cluster])
+        self.merged_clusters.iter().chain([&self.cluster])
     }
 }
 

@@ -29,9 +29,9 @@ struct PermitPoolState {
     size: usize,
     in_use: usize,
     by_address: HashMap<IpAddr, AddressPermits>,
-    /// Addresses with waiters, in serving order, which follows the key's fields.
-    next_waiting: BTreeSet<QueueKey>,
-    /// Gives each waiter its *rank*. The lowest is served first.
+    /// The addresses that have waiters, in serving order.
+    waiting_addresses: BTreeSet<QueueKey>,
+    /// Counts the waiters so far, to give each a *rank*. The lowest rank is served first.
     arrivals: u64,
 }
 
@@ -152,19 +152,21 @@ impl PermitPoolState {
             Some(QueueKey { permits_held: entry.held, first_waiter_rank, address })
         };
         if let Some(before) = queue_key(&entry) {
-            self.next_waiting.remove(&before);
+            self.waiting_addresses.remove(&before);
         }
-        let changed = change(&mut entry);
-        self.next_waiting.extend(queue_key(&entry));
+        let result = change(&mut entry);
+        if let Some(after) = queue_key(&entry) {
+            self.waiting_addresses.insert(after);
+        }
         if entry.held > 0 || !entry.waiting.is_empty() {
             self.by_address.insert(address, entry);
         }
-        changed
+        result
     }
 
     /// Pops the first waiter among those whose address holds the fewest permits.
     fn pop_fairest_waiter(&mut self) -> Option<(IpAddr, oneshot::Sender<QuotaPermit>)> {
-        let address = self.next_waiting.first()?.address;
+        let address = self.waiting_addresses.first()?.address;
         let (_, sender) = self.update_address(address, |entry| entry.waiting.pop_first())?;
         Some((address, sender))
     }
@@ -218,7 +220,7 @@ mod tests {
         let second = take("2001:db8::1");
         assert!(pool.try_acquire(parse_ip("2001:db8::2")).is_none(), "it is in the same /64");
         let third = take("203.0.113.8");
-        assert_eq!([greedy.len(), second.len(), third.len()], [50, 25, 13]);
+        assert_eq!([greedy.len(), second.len(), third.len()], [50, 25, 13], "each gets half of what is left");
         drop((greedy, second, third));
         assert!(pool.0.state.lock().by_address.is_empty());
     }
@@ -232,12 +234,15 @@ mod tests {
         let mut greedy_waiter = Box::pin(pool.acquire(greedy));
         let mut cancelled_waiter = Box::pin(pool.acquire(other));
         let mut late_waiter = Box::pin(pool.acquire(other));
-        assert!((&mut greedy_waiter).now_or_never().is_none() && (&mut cancelled_waiter).now_or_never().is_none());
-        assert!((&mut late_waiter).now_or_never().is_none() && pool.is_exhausted());
+        // A waiter joins the queue when it is first polled.
+        for waiter in [&mut greedy_waiter, &mut cancelled_waiter, &mut late_waiter] {
+            assert!(waiter.now_or_never().is_none());
+        }
+        assert!(pool.is_exhausted());
         drop(cancelled_waiter);
 
         held.pop();
-        assert!((&mut greedy_waiter).now_or_never().is_none());
+        assert!((&mut greedy_waiter).now_or_never().is_none(), "it came first, but its address still holds one");
         let late_permit = late_waiter.now_or_never().expect("its address holds none");
 
         held.pop();
@@ -266,7 +271,7 @@ mod tests {
 
         pool.resize(1);
         drop(first);
-        assert!((&mut third).now_or_never().is_none());
+        assert!((&mut third).now_or_never().is_none(), "the shrunken pool is still exhausted");
         drop(second);
         assert!(third.now_or_never().is_some());
     }

@@ -293,13 +293,13 @@ impl OutcomeCounters {
     }
 
     fn totals(&self) -> NodeOutcomes {
-        let events = counts_by_cause(&self.0.refused_events);
+        let refused_events = counts_by_cause(&self.0.refused_events);
         NodeOutcomes {
             clients: self.client_totals(),
             sessions: self.0.sessions.lock().clone(),
             events: Outcomes {
-                accepted: self.0.received_events.get().saturating_sub(events.values().sum()),
-                refused: events,
+                accepted: self.0.received_events.get().saturating_sub(refused_events.values().sum()),
+                refused: refused_events,
             },
         }
     }

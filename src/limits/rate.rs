@@ -51,14 +51,14 @@ impl RateMeter {
     ) -> Option<Duration> {
         let now = nanos_since_epoch(now);
         let cost = rate.cost_nanos(amount);
-        let burst = rate.cost_nanos(rate.burst);
+        let burst_until = now.saturating_add(rate.cost_nanos(rate.burst));
         let mut wait = Duration::ZERO;
-        let spent = self.0.fetch_update(Relaxed, Relaxed, |spent_until| {
-            let next = spent_until.max(now).saturating_add(cost);
-            wait = Duration::from_nanos(next.saturating_sub(now.saturating_add(burst)));
-            (wait <= wait_max).then_some(next)
+        let update = self.0.fetch_update(Relaxed, Relaxed, |spent_until| {
+            let new_spent_until = spent_until.max(now).saturating_add(cost);
+            wait = Duration::from_nanos(new_spent_until.saturating_sub(burst_until));
+            (wait <= wait_max).then_some(new_spent_until)
         });
-        spent.is_ok().then_some(wait)
+        update.is_ok().then_some(wait)
     }
 
     /// Spends `amount` even beyond the burst, for a cost that is only known afterwards.
@@ -104,9 +104,9 @@ mod tests {
             let wait = meter.spend_and_get_delay(amount, rate, wait_max, start + Duration::from_millis(at_ms));
             wait.map(|wait| wait.as_millis())
         };
-        assert_eq!([spend(50, 0), spend(1, 0), spend(1, 0)], [Some(0), Some(10), Some(20)]);
+        assert_eq!([spend(50, 0), spend(1, 0), spend(1, 0)], [Some(0), Some(10), Some(20)], "each unit costs 10 ms");
         assert_eq!(spend(99, 0), None, "too long to wait, so nothing was spent");
         assert_eq!([spend(1, 0), spend(1, 40)], [Some(30), Some(0)]);
-        assert_eq!([spend(50, 60_000), spend(1, 60_000)], [Some(0), Some(10)], "a burst is never more than that");
+        assert_eq!([spend(50, 60_000), spend(1, 60_000)], [Some(0), Some(10)], "idling earns only one burst");
     }
 }

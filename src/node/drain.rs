@@ -79,14 +79,15 @@ pub struct Drainer {
 /// A connection that a drain closes.
 enum DrainedClient {
     Local(Transport),
-    Proxied(ProxiedWebSocket),
+    /// A WebSocket that this node proxies to another.
+    PassingThrough(ProxiedWebSocket),
 }
 
 impl Closable for DrainedClient {
     fn is_closed(&self) -> bool {
         match self {
             Self::Local(transport) => transport.is_closed(),
-            Self::Proxied(websocket) => websocket.is_closed(),
+            Self::PassingThrough(websocket) => websocket.is_closed(),
         }
     }
 }
@@ -124,7 +125,7 @@ impl Drainer {
         self.take_token(force).await?;
         self.health.set_draining(true);
         let drain = self.clone();
-        self.spawn_tracked_task(async move { drain.transfer_and_close_clients().await });
+        self.spawn_tracked_task(async move { drain.transfer_leadership_and_close_clients().await });
         Ok(())
     }
 
@@ -196,9 +197,12 @@ impl Drainer {
         tokio::select! {
             biased;
             () = self.wait_until_isolated() => self.log_isolated_stop(),
-            () = self.transfer_and_close_clients() => {}
+            () = self.transfer_leadership_and_close_clients() => {}
         }
+        self.finish_remaining_work().await;
+    }
 
+    async fn finish_remaining_work(&self) {
         self.sessions.transports.wait_for_websocket_probes().await;
         self.routes.close.cancel();
         self.routes.in_flight.wait_until_idle().await;
@@ -248,7 +252,8 @@ impl Drainer {
 
     fn had_quorum_at_stop(&self) -> bool {
         let since_stop = self.stop_began.get().map_or(Duration::ZERO, Instant::elapsed);
-        self.health.time_since_leader_contact().is_some_and(|silent| silent < since_stop + READY_WITHOUT_LEADER_TIMEOUT)
+        let silence_max = since_stop + READY_WITHOUT_LEADER_TIMEOUT;
+        self.health.time_since_leader_contact().is_some_and(|silence| silence < silence_max)
     }
 
     /// Waits for the disconnect handlers of departed clients, and then for all other running handlers.
@@ -276,8 +281,7 @@ impl Drainer {
         }
     }
 
-    /// Transfers leadership and closes every transport.
-    async fn transfer_and_close_clients(&self) {
+    async fn transfer_leadership_and_close_clients(&self) {
         self.store().transfer_leadership().await;
         self.wait_for_balancers().await;
         if !self.is_still_draining() {
@@ -294,10 +298,10 @@ impl Drainer {
     /// transports.
     async fn wait_for_balancers(&self) {
         let config::Drain { delay, window, deadline } = self.settings;
-        let needed = self.balancers.time_to_detect_unready().min(deadline.saturating_sub(window));
-        let is_within = |time| self.health.draining_since().is_some_and(|since| since.elapsed() < time);
-        while is_within(needed) || (is_within(delay) && !self.sessions.transports.is_empty()) {
-            tokio::time::sleep(DRAIN_POLL_INTERVAL.min(delay.max(needed))).await;
+        let detection_time = self.balancers.time_to_detect_unready().min(deadline.saturating_sub(window));
+        let began_within = |time| self.health.draining_since().is_some_and(|since| since.elapsed() < time);
+        while began_within(detection_time) || (began_within(delay) && !self.sessions.transports.is_empty()) {
+            tokio::time::sleep(DRAIN_POLL_INTERVAL.min(delay.max(detection_time))).await;
         }
     }
 
@@ -321,18 +325,20 @@ impl Drainer {
     async fn close_transports(&self) {
         let _closing_guard = self.closing.lock().await;
         let clients = &self.sessions.clients;
-        let mut closing = JoinSet::new();
+        let mut close_tasks = JoinSet::new();
         let mut begun = HashSet::new();
         // Each transport is closed once, so that its client is notified only once, however long closing takes.
         let mut begin_close = |transport: Transport| {
             if begun.insert(transport.id()) {
-                closing.spawn(self.sessions.close_after_handlers(&self.owners, &transport, self.handler_deadline()));
+                let close = self.sessions.close_after_handlers(&self.owners, &transport, self.handler_deadline());
+                close_tasks.spawn(close);
             }
         };
         let in_order = self.clients_in_close_order();
 
-        // A lone node's clients have nowhere to go and must wait for its next start, so they are all closed at once.
-        if !self.sessions.hub.others().is_empty() {
+        // Only pace the closes if the clients have another node to go to. A lone node closes them all at once below.
+        let has_other_nodes = !self.sessions.hub.others().is_empty();
+        if has_other_nodes {
             self.proxy.release_polls().await;
             let deadline = || self.stop_began.get().map(|began| *began + last_notice_time(&self.settings));
             let due = paced(&self.sessions, in_order, self.settings.window, deadline);
@@ -341,7 +347,7 @@ impl Drainer {
                 match client {
                     _ if client.is_closed() => {}
                     DrainedClient::Local(transport) => begin_close(transport),
-                    DrainedClient::Proxied(websocket) => websocket.release(),
+                    DrainedClient::PassingThrough(websocket) => websocket.release(),
                 }
             }
         }
@@ -353,7 +359,7 @@ impl Drainer {
             }
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
-        while closing.join_next().await.is_some() {}
+        while close_tasks.join_next().await.is_some() {}
         self.wait_for_proxied_clients().await;
     }
 
@@ -363,13 +369,10 @@ impl Drainer {
         shuffle(&mut transports);
         // Proxied transports come first.
         transports.sort_by_key(|transport| !transport.is_proxied());
-        let proxied = self.proxy.websockets();
-        tracing::info!(transports = transports.len(), passing = proxied.len(), "moving all clients to other nodes");
-        proxied
-            .into_iter()
-            .map(DrainedClient::Proxied)
-            .chain(transports.into_iter().map(DrainedClient::Local))
-            .collect()
+        let passing = self.proxy.websockets();
+        tracing::info!(transports = transports.len(), passing = passing.len(), "moving all clients to other nodes");
+        let passing = passing.into_iter().map(DrainedClient::PassingThrough);
+        passing.chain(transports.into_iter().map(DrainedClient::Local)).collect()
     }
 
     /// Waits until this node proxies no more connections. There is a deadline, because a balancer that notices the
@@ -382,7 +385,8 @@ impl Drainer {
             || self.owners.run_application() && self.proxy.websocket_count() > 0 && Instant::now() < handler_deadline;
         let has_time_left = || Instant::now() < deadline || handlers_may_run();
         while self.is_still_draining() && !self.proxy.is_empty() && has_time_left() {
-            self.proxy.drain(iter::repeat_with(Instant::now)).await;
+            let all_at_once = iter::repeat_with(Instant::now);
+            self.proxy.drain(all_at_once).await;
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }

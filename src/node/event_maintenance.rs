@@ -34,17 +34,14 @@ impl Node {
         let mut due_backfill = events.due_backfill();
         let mut compaction = self.store.compaction_status();
         // Backfill again whenever the live peers change, because a node that was down may return with older events.
-        let mut backfilled_from = Vec::new();
+        let mut peers_at_last_backfill = Vec::new();
         loop {
             let due = *due_backfill.borrow_and_update();
             let peers: Vec<_> = peer::live_peers(&self.store).iter().map(|node| (node.id, node.incarnation)).collect();
-            let is_done = if due.is_none() && peers == backfilled_from {
-                true
-            } else {
-                self.backfill(EventScope::All).await && self.backfill(EventScope::Nodes).await
-            };
-            if is_done {
-                backfilled_from = peers;
+            let needs_backfill = due.is_some() || peers != peers_at_last_backfill;
+            let needs_retry = needs_backfill && !self.backfill_both_scopes().await;
+            if !needs_retry {
+                peers_at_last_backfill = peers;
             }
 
             let compacted = compaction.borrow_and_update().position;
@@ -52,7 +49,7 @@ impl Node {
                 self.store.erase_deleted_events(compacted).await;
             }
             if let Some(due) = due
-                && is_done
+                && !needs_retry
             {
                 events.complete_backfill(due);
             }
@@ -60,19 +57,23 @@ impl Node {
             tokio::select! {
                 _ = due_backfill.changed() => {}
                 _ = compaction.changed() => {}
-                () = sleep(BACKFILL_RETRY_DELAY), if !is_done => {}
+                () = sleep(BACKFILL_RETRY_DELAY), if needs_retry => {}
                 () = sleep(PEER_CHECK_INTERVAL), if events.missing_up_to(EventScope::All).is_some() => {}
             }
         }
     }
 
+    async fn backfill_both_scopes(&self) -> bool {
+        self.backfill(EventScope::All).await && self.backfill(EventScope::Nodes).await
+    }
+
     /// Requests older events from each live node. Returns true if all responded, or a fully backfilled one did.
     async fn backfill(&self, scope: EventScope) -> bool {
-        let mut responses = Vec::new();
+        let mut outcomes = Vec::new();
         for node in peer::live_peers(&self.store) {
-            responses.push(self.backfill_from(node.id, scope).await);
+            outcomes.push(self.backfill_from(node.id, scope).await);
         }
-        responses.contains(&Backfill::Complete) || !responses.contains(&Backfill::Retry)
+        outcomes.contains(&Backfill::Complete) || !outcomes.contains(&Backfill::Retry)
     }
 
     /// Fetches all of one node's older events.
@@ -85,10 +86,10 @@ impl Node {
                 // The node runs an earlier version.
                 Some(_) => return Backfill::PeerIncomplete,
             };
-            let is_backfilled = page.is_backfilled;
+            let is_peer_backfilled = page.is_backfilled;
             let has_made_progress = self.store.events().prepend(scope, page);
             if !has_made_progress {
-                return if is_backfilled { Backfill::Complete } else { Backfill::PeerIncomplete };
+                return if is_peer_backfilled { Backfill::Complete } else { Backfill::PeerIncomplete };
             }
         }
         Backfill::Complete

@@ -39,13 +39,13 @@ impl PendingFallStatus {
 /// Logs when a fall is scheduled, cancelled and applied.
 #[derive(Default)]
 pub struct RetentionLogger {
-    logged: Option<LimitSchedule>,
+    last_schedule: Option<LimitSchedule>,
 }
 
 impl RetentionLogger {
     /// Called periodically.
     pub fn log_changes(&mut self, store: &Store) {
-        let Some(before) = self.logged.as_ref().or(internal::limits_at_start(store)) else { return };
+        let Some(before) = self.last_schedule.as_ref().or(internal::limits_at_start(store)) else { return };
         let now = store.time();
         let (after, pending) = store.read(|state| (internal::limit_schedule(state), PendingFallStatus::of(state, now)));
         if let Some(falls) = LimitFalls::cancelled(before, &after) {
@@ -57,10 +57,10 @@ impl RetentionLogger {
             tracing::warn!("{}. Any messages beyond the limits are deleted now", falls.list("has fallen"));
         }
         if let Some(pending) = pending
-            && self.logged.as_ref() != Some(&after)
+            && self.last_schedule.as_ref() != Some(&after)
         {
             tracing::warn!("{}", pending.warning);
         }
-        self.logged = Some(after);
+        self.last_schedule = Some(after);
     }
 }

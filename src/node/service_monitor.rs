@@ -58,12 +58,12 @@ pub struct ServiceMonitor {
     /// The latest reports from the other nodes. Lock this before `judge`.
     others: Mutex<Vec<OtherNode>>,
     is_only_member: AtomicBool,
-    /// True once another node has presented a certificate for the same name.
-    shares_name: AtomicBool,
+    /// Stays true once set.
+    shares_certificate_name: AtomicBool,
     judge: Mutex<Judge>,
     verdict: Mutex<Option<DeployVerdict>>,
     /// The kinds of problems that an operator has overridden for this process.
-    overridden: Mutex<BTreeSet<String>>,
+    overridden_kinds: Mutex<BTreeSet<String>>,
     settings_fingerprint: OnceLock<String>,
 }
 
@@ -105,7 +105,7 @@ impl Node {
             admitted_credentials: evidence.admitted_credentials.iter().copied().collect(),
             handshake,
             certificate: self.client_tls.as_ref().and_then(PortTls::summary),
-            shares_name: self.service.shares_name.load(Relaxed),
+            shares_name: self.service.shares_certificate_name.load(Relaxed),
         }
     }
 
@@ -124,25 +124,20 @@ impl Node {
     /// Records the reports of all other members. `None` stands for a member that did not respond.
     pub(crate) fn update_other_nodes(&self, reports: impl Iterator<Item = (NodeId, Option<OtherNode>)>) {
         let previous = self.service.others.lock().clone();
-        // One late response from the last old node must not end a withdrawal, so its report stands until it is declared
-        // down.
-        let last_report = |id| {
+        // One late response from the last old node must not end a withdrawal. A node's previous report therefore stands
+        // until it is too stale, or the node is declared down.
+        let previous_report = |id| {
             let is_live = self.store.read(|state| state.node(id).is_some_and(|node| node.live));
             if !is_live {
                 return None;
             }
             previous.iter().find(|other| other.id == id)?.after_missed_report()
         };
-        let members: Vec<_> = reports.map(|(id, report)| report.or_else(|| last_report(id))).collect();
-        let have_all_reported = members.iter().all(Option::is_some);
-        self.service.is_only_member.store(members.is_empty(), Relaxed);
-        let others: Vec<_> = members.into_iter().flatten().collect();
-
-        if let Some(own_certificate) = self.client_tls.as_ref().and_then(PortTls::summary) {
-            let mut certificates = others.iter().filter_map(|other| other.baseline.as_ref()?.certificate.as_ref());
-            let shares_name = certificates.any(|other| other.shares_name_with(&own_certificate));
-            self.service.shares_name.fetch_or(shares_name, Relaxed);
-        }
+        let reports: Vec<_> = reports.map(|(id, report)| report.or_else(|| previous_report(id))).collect();
+        let have_all_reported = reports.iter().all(Option::is_some);
+        self.service.is_only_member.store(reports.is_empty(), Relaxed);
+        let others: Vec<_> = reports.into_iter().flatten().collect();
+        self.record_shared_certificate_name(&others);
 
         let own = self.service_status();
         let handshakes = self.sessions.metrics.outcomes.handshakes();
@@ -156,7 +151,14 @@ impl Node {
         *self.service.others.lock() = others;
     }
 
-    /// Compares this node with the others, and updates its readiness. Call it periodically.
+    fn record_shared_certificate_name(&self, others: &[OtherNode]) {
+        let Some(own_certificate) = self.client_tls.as_ref().and_then(PortTls::summary) else { return };
+        let mut certificates = others.iter().filter_map(|other| other.baseline.as_ref()?.certificate.as_ref());
+        let shares_name = certificates.any(|other| other.shares_name_with(&own_certificate));
+        self.service.shares_certificate_name.fetch_or(shares_name, Relaxed);
+    }
+
+    /// Updates this node's verdict and readiness, and whether it delays refusals. Call it periodically.
     pub(crate) fn check_service(&self) {
         let others = self.service.others.lock();
         let lacks_worker = self.workers.status().is_some_and(|workers| !workers.has_ready_worker());
@@ -178,7 +180,7 @@ impl Node {
     pub(crate) fn override_withdrawal(&self) {
         for problem in self.service_problems().into_iter().filter(|problem| problem.admits_nobody) {
             tracing::warn!("an operator has put this node into service, although: {}", problem.why);
-            self.service.overridden.lock().insert(problem.kind);
+            self.service.overridden_kinds.lock().insert(problem.kind);
         }
         self.check_service();
     }
@@ -213,7 +215,7 @@ impl Node {
             judge.verdict(&mut own, others)
         };
 
-        let is_overridden = self.service.overridden.lock().contains(problem_kind::REFUSALS);
+        let is_overridden = self.service.overridden_kinds.lock().contains(problem_kind::REFUSALS);
         let mut verdict = self.service.verdict.lock();
         let had_verdict = verdict.is_some();
         *verdict = if is_overridden { None } else { new_verdict };
@@ -254,12 +256,14 @@ impl Node {
         ];
         let warnings = warnings.into_iter().filter_map(|(kind, why)| Some(ServiceProblem::new(kind, why?)));
         let certificates = self.certificates.iter().filter_map(certificate_problem);
-        let all = self.authentication_problem().into_iter().chain(certificates).chain(warnings);
-        let mut problems: Vec<_> = all.chain(self.service.verdict()).collect();
+        let mut problems: Vec<_> = self.authentication_problem().into_iter().collect();
+        problems.extend(certificates);
+        problems.extend(warnings);
+        problems.extend(self.service.verdict());
 
-        let overridden = self.service.overridden.lock();
+        let overridden_kinds = self.service.overridden_kinds.lock();
         for problem in &mut problems {
-            if overridden.contains(&problem.kind) {
+            if overridden_kinds.contains(&problem.kind) {
                 problem.admits_nobody = false;
             }
         }

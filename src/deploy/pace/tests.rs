@@ -35,8 +35,9 @@ struct PaceRunner {
     peer: Peer,
     now: Duration,
     deadline: Option<Duration>,
-    remaining: usize,
-    delay: f64,
+    remaining_clients: usize,
+    return_delay: f64,
+    /// Set by `busy`.
     step_stride: u32,
     /// Arrival times of the closed clients that the peer has not admitted yet.
     arrivals: VecDeque<f64>,
@@ -47,7 +48,7 @@ struct PaceRunner {
 
 impl PaceRunner {
     /// Lets the peer work for one step. Returns its connects in progress.
-    fn serve(&mut self) -> usize {
+    fn step_peer(&mut self) -> usize {
         let now = self.now.as_secs_f64();
         self.peer_credit = self.peer_credit.min(1.0) + self.peer.capacity * STEP_INTERVAL.as_secs_f64();
         while self.peer_credit >= 1.0
@@ -57,58 +58,67 @@ impl PaceRunner {
             self.longest_wait = self.longest_wait.max(now - arrival);
         }
         let noise = if self.now.as_secs() % 3 == 2 { self.peer.noise } else { 0 };
-        self.peer.others + noise + self.arrivals.partition_point(|arrival| *arrival <= now)
+        let waiting_clients = self.arrivals.partition_point(|arrival| *arrival <= now);
+        self.peer.others + noise + waiting_clients
     }
 
-    /// Runs for a second. Returns the number of closes, with `*` if the deadline forced any.
+    fn close_due_clients(&mut self, pace: &mut Pace) -> Limit {
+        let time_left = self.deadline.map(|deadline| deadline.saturating_sub(self.now));
+        let Closes { count, limit } = pace.step(self.now, self.remaining_clients, time_left);
+        self.remaining_clients -= count;
+        let arrival = self.now.as_secs_f64() + self.return_delay;
+        self.arrivals.extend(std::iter::repeat_n(arrival, count));
+        limit
+    }
+
+    /// Returns the number of closes, with `*` if the deadline forced any.
     fn run_second(&mut self, pace: &mut Pace) -> String {
-        let before = self.remaining;
-        let mut mark = "";
+        let clients_before = self.remaining_clients;
+        let mut deadline_mark = "";
         for step in 0..STEPS_PER_SECOND {
-            if self.remaining == 0 {
+            if self.remaining_clients == 0 {
                 break;
             }
-            let connects = self.serve();
+            let connects = self.step_peer();
             if step % STEPS_PER_REPORT == 0 && !self.peer.is_silent {
                 pace.record(PEER_ID, connects, self.now);
             }
-            if step % self.step_stride != 0 {
-                self.now += STEP_INTERVAL;
-                continue;
+            if step % self.step_stride == 0 {
+                let limit = self.close_due_clients(pace);
+                if let Limit::Deadline = limit {
+                    deadline_mark = "*";
+                }
             }
-            let time_left = self.deadline.map(|deadline| deadline.saturating_sub(self.now));
-            let Closes { count, limit } = pace.step(self.now, self.remaining, time_left);
-            if let Limit::Deadline = limit {
-                mark = "*";
-            }
-            self.remaining -= count;
-            self.arrivals.extend(std::iter::repeat_n(self.now.as_secs_f64() + self.delay, count));
             self.now += STEP_INTERVAL;
         }
-        format!("{}{mark}", before - self.remaining)
+        format!("{}{deadline_mark}", clients_before - self.remaining_clients)
     }
 
     fn run_for(&mut self, seconds: u32) -> Result<String, Box<dyn Error>> {
         let mut pace = self.pace.take().ok_or("no drain is under way")?;
         let mut closes = Vec::new();
         for _ in 0..seconds {
-            if self.remaining == 0 {
+            if self.remaining_clients == 0 {
                 break;
             }
             closes.push(self.run_second(&mut pace));
         }
         let closes = closes.join(" ");
-        if self.remaining > 0 {
+        if self.remaining_clients > 0 {
             self.pace = Some(pace);
-            return Ok(format!("{closes}, {} remain", self.remaining));
+            return Ok(format!("{closes}, {} remain", self.remaining_clients));
         }
 
         let took = self.now.as_secs_f64();
+        self.admit_all_returning_clients();
+        Ok(format!("{closes}\ndone after {took:.1} s, longest wait at the peer {:.1} s", self.longest_wait))
+    }
+
+    fn admit_all_returning_clients(&mut self) {
         while self.peer.capacity > 0.0 && self.arrivals.front().is_some_and(|arrival| arrival.is_finite()) {
-            self.serve();
+            self.step_peer();
             self.now += STEP_INTERVAL;
         }
-        Ok(format!("{closes}\ndone after {took:.1} s, longest wait at the peer {:.1} s", self.longest_wait))
     }
 }
 
@@ -119,11 +129,11 @@ impl goldenscript::Runner for PaceRunner {
         let mut number = |name, default: f64| args.lookup_parse(name).map(|given| given.unwrap_or(default));
         match command.name.as_str() {
             "drain" => {
-                let remaining = word.parse()?;
-                let pace = Some(Pace::new(remaining, Duration::from_secs_f64(number("window", 10.0)?)));
+                let remaining_clients = word.parse()?;
+                let pace = Some(Pace::new(remaining_clients, Duration::from_secs_f64(number("window", 10.0)?)));
                 let peer = Peer { capacity: f64::INFINITY, ..Peer::default() };
-                let delay = number("delay", 0.55)?;
-                *self = Self { pace, peer, remaining, delay, step_stride: 1, ..Self::default() };
+                let return_delay = number("delay", 0.55)?;
+                *self = Self { pace, peer, remaining_clients, return_delay, step_stride: 1, ..Self::default() };
             }
             "peer" => {
                 self.peer = Peer {

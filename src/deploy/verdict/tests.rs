@@ -40,7 +40,7 @@ const USUAL_ORIGIN: &str = "https://chat.example";
 struct VerdictRunner {
     reports: BTreeMap<&'static str, Value>,
     process: Process,
-    last: Option<DeployVerdict>,
+    last_verdict: Option<DeployVerdict>,
 }
 
 /// The state of `new` that is lost when its process is replaced.
@@ -49,8 +49,8 @@ struct Process {
     judge: Judge,
     evidence: Evidence,
     handshakes: HandshakeWatch,
-    clients: Outcomes,
-    recent: Outcomes,
+    clients_since_start: Outcomes,
+    recent_clients: Outcomes,
 }
 
 fn parse<T: DeserializeOwned>(report: &Value) -> T {
@@ -65,6 +65,19 @@ fn users(names: &[&str]) -> Vec<User> {
     names.iter().flat_map(expand).map(|name| User::new(&name).unwrap()).collect()
 }
 
+fn other_node(report: &Value) -> OtherNode {
+    OtherNode {
+        is_older: report["older"] != false,
+        sockets: report["sockets"].as_u64().unwrap_or_default() as usize,
+        has_worker: report["has_worker"] == true,
+        service: Some(parse(report)),
+        // Setting this flag, even to false, makes the node a released version that reports no baseline.
+        baseline: report["released_with_other_settings"].is_null().then(|| parse(report)),
+        has_other_settings: report["released_with_other_settings"] == true,
+        ..OtherNode::default()
+    }
+}
+
 impl VerdictRunner {
     fn deploy(is_changed: bool) -> Self {
         let old =
@@ -77,7 +90,8 @@ impl VerdictRunner {
         let is_selected = |name: &str| name == node || (node == "old" && name != "new");
         for (_, report) in self.reports.iter_mut().filter(|(name, _)| is_selected(name)) {
             for Argument { key, value, .. } in fields {
-                let field = key.as_ref().unwrap().split('.').fold(&mut *report, |parent, name| &mut parent[name]);
+                let path = key.as_ref().unwrap().split('.');
+                let field = path.fold(&mut *report, |parent, name| &mut parent[name]);
                 *field = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
             }
         }
@@ -85,7 +99,7 @@ impl VerdictRunner {
 
     fn admit(&mut self, user: &User) {
         self.process.evidence.connects.record_served(user);
-        self.process.recent.accepted += 1;
+        self.process.recent_clients.accepted += 1;
     }
 
     fn refuse(&mut self, cause: ClientCause, user: &User, token_kind: Option<Fingerprint>) {
@@ -99,7 +113,7 @@ impl VerdictRunner {
     }
 
     fn count_refusals(&mut self, cause: &str, count: u64) {
-        for outcomes in [&mut self.process.clients, &mut self.process.recent] {
+        for outcomes in [&mut self.process.clients_since_start, &mut self.process.recent_clients] {
             *outcomes.refused.entry(cause.to_owned()).or_default() += count;
         }
     }
@@ -111,27 +125,17 @@ impl VerdictRunner {
 
     fn service(&self) -> ServiceStatus {
         let mut service: ServiceStatus = parse(&self.reports["new"]);
-        service.recent.clients = self.process.recent.clone();
+        service.recent.clients = self.process.recent_clients.clone();
         service
     }
 
     fn ask(&mut self) -> Option<DeployVerdict> {
-        let sockets = |report: &Value| report["sockets"].as_u64().unwrap_or_default() as usize;
-        let other = |report: &Value| OtherNode {
-            is_older: report["older"] != false,
-            sockets: sockets(report),
-            has_worker: report["has_worker"] == true,
-            service: Some(parse(report)),
-            baseline: report["released_with_other_settings"].is_null().then(|| parse(report)),
-            has_other_settings: report["released_with_other_settings"] == true,
-            ..OtherNode::default()
-        };
         let responding = [&self.reports["a"], &self.reports["b"]].into_iter().filter(|report| report["down"] != true);
-        let others: Vec<_> = responding.map(other).collect();
+        let others: Vec<_> = responding.map(other_node).collect();
 
         let service = self.service();
         let report = &self.reports["new"];
-        let Process { judge, evidence, handshakes, clients, .. } = &mut self.process;
+        let Process { judge, evidence, handshakes, clients_since_start, .. } = &mut self.process;
         let all_responded = others.len() == 2;
         judge.observe(&service, &others, all_responded, evidence, handshakes);
 
@@ -139,15 +143,15 @@ impl VerdictRunner {
         let mut own = OwnNode {
             service: &service,
             evidence,
-            clients: clients.clone(),
+            clients: clients_since_start.clone(),
             refused_handshakes: handshakes.refusals(),
             certificate: certificate.as_ref(),
             lacks_worker: report["lacks_worker"] == true,
             has_reached_backend: report["has_reached_backend"] == true,
             is_only_member: report["is_only_member"] == true,
         };
-        self.last = judge.verdict(&mut own, &others);
-        self.last.clone()
+        self.last_verdict = judge.verdict(&mut own, &others);
+        self.last_verdict.clone()
     }
 }
 
@@ -181,11 +185,11 @@ impl goldenscript::Runner for VerdictRunner {
             ("set", [node]) => self.set(node, &command.args[1..]),
             ("after", [seconds]) => {
                 if Duration::from_secs(seconds.parse()?) >= RECENT_WINDOW {
-                    self.process.recent = Outcomes::default();
+                    self.process.recent_clients = Outcomes::default();
                 }
             }
             ("reload", []) => {
-                let inherited = self.last.as_ref().and_then(|verdict| verdict.for_successor(&self.service()));
+                let inherited = self.last_verdict.as_ref().and_then(|verdict| verdict.for_successor(&self.service()));
                 self.process = Process { judge: Judge { inherited, ..Judge::default() }, ..Process::default() };
             }
             ("ask", []) => return Ok(self.ask().map_or("passes".to_owned(), |verdict| verdict.to_string())),
@@ -212,7 +216,8 @@ fn strangers_never_cause_a_verdict() {
         HandshakeProperty::Origin("https://other.example".to_owned()),
         HandshakeProperty::Namespace("/other".to_owned()),
     ];
-    let regular_users = users(&["*20"]);
+    let all_users = users(&["*41"]);
+    let (regular_users, wrongly_refused_users) = all_users.split_at(20);
     let bot = User::new("bot").unwrap();
     let other_application = Fingerprint(1);
     let visitors: Vec<_> = (0..1000).map(|nth| User::new(format!("visitor{nth}")).unwrap()).collect();
@@ -220,9 +225,9 @@ fn strangers_never_cause_a_verdict() {
     for seed in 1..=200_u64 {
         // A linear congruential generator.
         let mut state = seed;
-        let mut random = |below: u64| {
+        let mut random = |below: usize| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            ((state >> 33) % below) as usize
+            (state >> 33) as usize % below
         };
         let is_changed = true;
         let mut runner = VerdictRunner::deploy(is_changed);
@@ -233,21 +238,27 @@ fn strangers_never_cause_a_verdict() {
         for second in 0..100 {
             for _ in 0..random(20) {
                 match random(7) {
-                    0 | 1 => runner.count_refusals(STRANGER_CAUSES[random(9)], 1 << random(20)),
-                    2 => runner.refuse_handshake(&foreign_handshakes[random(3)]),
+                    0 | 1 => {
+                        let cause = STRANGER_CAUSES[random(STRANGER_CAUSES.len())];
+                        let strangers = 1 << random(20);
+                        runner.count_refusals(cause, strangers);
+                    }
+                    2 => runner.refuse_handshake(&foreign_handshakes[random(foreign_handshakes.len())]),
                     3 => runner.refuse(ClientCause::Issuer, &bot, None),
-                    4 => runner.refuse(ClientCause::Expired, &regular_users[random(20)], None),
-                    5 => runner.refuse(ClientCause::Audience, &visitors[random(1000)], Some(other_application)),
-                    _ if gets_users && random(20) == 0 => runner.admit(&regular_users[random(20)]),
+                    4 => runner.refuse(ClientCause::Expired, &regular_users[random(regular_users.len())], None),
+                    5 => {
+                        let visitor = &visitors[random(visitors.len())];
+                        runner.refuse(ClientCause::Audience, visitor, Some(other_application));
+                    }
+                    _ if gets_users && random(20) == 0 => runner.admit(&regular_users[random(regular_users.len())]),
                     _ => {}
                 }
             }
             assert_eq!(runner.ask(), None, "seed {seed}, second {second}");
         }
 
-        // The same node still notices when more real users are refused than served.
-        let more_users = users(&["*41"]);
-        for user in &more_users[regular_users.len()..] {
+        // The same node still notices when it refuses more real users (21) than it has served (at most 20).
+        for user in wrongly_refused_users {
             runner.refuse(ClientCause::Issuer, user, None);
         }
         assert!(matches!(runner.ask(), Some(DeployVerdict::RefusesUsers(_))), "seed {seed}");

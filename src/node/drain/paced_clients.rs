@@ -133,7 +133,8 @@ fn poll_connects(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, us
         let response = extension::send(&sessions.store, node, &extension::Request::Connects, PEER_QUERY_TIMEOUT).await;
         response.map(|extension::Response::Connects(connects)| connects)
     };
-    let reports = stream::unfold(Duration::ZERO, move |delay| async move {
+    let first_delay = Duration::ZERO;
+    let reports = stream::unfold(first_delay, move |delay| async move {
         sleep(delay).await;
         let report = request().await.map(|connects| (node, connects));
         Some((report, REPORT_INTERVAL))
