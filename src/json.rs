@@ -5,6 +5,9 @@
 //!
 //! JSON is stored as it arrived, and rewritten only on output. That also covers data stored by earlier versions, and
 //! preserves the hashes that every version uses to recognise a retried or imported message.
+//!
+//! There are three rewrites, each stricter than the last: [`readable_json`] for any parser, [`portable_json`] for a
+//! backend's web framework too, and [`storable_json`] for its database too.
 
 use std::{borrow::Cow, fmt};
 
@@ -164,6 +167,7 @@ fn replace_code_units(minified: &str, is_replaced: impl Fn(u16) -> bool) -> Stri
             replaced.push('\u{fffd}');
             rest = &rest[at + UNICODE_ESCAPE_LENGTH..];
         } else {
+            // Copy the next character too, because it may be an escaped backslash.
             let (escape, after) = rest[at..].split_at(SIMPLE_ESCAPE_LENGTH);
             replaced.push_str(escape);
             rest = after;
@@ -286,7 +290,6 @@ fn is_short_number(number: &str) -> bool {
         && exponent.is_ok_and(|exponent| digits.len().saturating_add(exponent) <= NUMBER_DIGITS_MAX)
 }
 
-/// The replacement for a JSON string, if some parser rejects it. `is_name` is true for a member name.
 fn replace_rejected_string(string: &str, is_name: bool) -> Option<String> {
     let is_long_name = |string: &str| is_name && strip_quotes(string).len() > MEMBER_NAME_BYTES_MAX;
     let may_be_rejected = is_long_name(string) || string.contains(r"\u");
@@ -299,7 +302,7 @@ fn replace_rejected_string(string: &str, is_name: bool) -> Option<String> {
         readable = format!("\"\u{fffd}{rest}");
     }
     if is_long_name(&readable) {
-        // Cut before the first escape, so as not to split one.
+        // Keep the opening quote and a prefix. Cut before the first escape, so as not to split one.
         let kept = &readable[..readable.floor_char_boundary(1 + MEMBER_NAME_BYTES_MAX)];
         let cut = kept.find('\\').unwrap_or(kept.len());
         readable.replace_range(cut.., "…\"");

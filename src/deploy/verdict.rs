@@ -1,7 +1,8 @@
 //! A node's verdict on itself: does it fail users that the old nodes serve? Both readiness and the deploy gate use it.
 //!
 //! A node's *rules* are the keys and settings that admit clients. An *old node* runs the rules or binary that this one
-//! replaces, and reports whom it has refused in its *baseline*.
+//! replaces, and reports whom it has refused in its *baseline*. A *senior node* is any node that started before this
+//! one, even with the same rules and binary.
 //!
 //! The verdict never asks why a client was refused, or which setting changed. The client runs the experiment instead: a
 //! changed node disconnects a known user that it refuses, so the user retries on an old node. If that node also refuses
@@ -74,7 +75,6 @@ enum Proof {
     Worker,
 }
 
-/// The state of the node that judges itself.
 pub struct OwnNode<'a> {
     pub service: &'a ServiceStatus,
     pub evidence: &'a mut Evidence,
@@ -100,13 +100,13 @@ pub struct Judge {
     evidence_rules: Option<String>,
     /// The number of sessions refused by old nodes without a baseline. Each acquits one refusal, whoever the user.
     unnamed_acquittals: usize,
+    /// Set once most clients wait for a worker. It stays set until a worker is ready, even if no more clients come.
     waits_for_worker: bool,
     pub inherited: Option<InheritedVerdict>,
 }
 
 impl Judge {
-    /// Records the nodes that responded, and starts or ends the comparison. `all_responded` is true if no member is
-    /// missing.
+    /// Starts or ends the comparison with the old nodes. `others` are the members that responded.
     pub fn observe(
         &mut self,
         own: &ServiceStatus,
@@ -149,6 +149,7 @@ impl Judge {
         (sockets >= KNOWN_USERS_MIN).then_some(handshake)
     }
 
+    /// Updates the evidence, and returns the first verdict that it supports.
     pub fn verdict(&mut self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
         self.restart_evidence_if_rules_changed(own);
         self.drop_disproved_inherited_verdict(own);
@@ -199,6 +200,7 @@ impl Judge {
         let without_baseline =
             old.iter().filter(|node| node.baseline.is_none()).filter_map(|node| node.service.as_ref());
         let refused_sessions: u64 = without_baseline.map(|service| service.recent.sessions.refused_count()).sum();
+        // Keep the highest count, because the reports cover only the last minute and an acquittal must not expire.
         self.unnamed_acquittals = self.unnamed_acquittals.max(refused_sessions as usize);
     }
 
@@ -220,8 +222,7 @@ impl Judge {
         judge_early_refusals(own, old).or_else(|| self.inherited_verdict(own, Proof::Admission))
     }
 
-    /// Judges the node by its users' messages. This includes an unchanged node, because its rules omit the backend's
-    /// credentials.
+    /// Judges even an unchanged node, against its seniors, because the rules omit the backend's credentials.
     fn judge_messages(&self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
         let seniors: Vec<_> = others.iter().filter(|other| other.is_older).collect();
         let baselines = || seniors.iter().filter_map(|node| node.baseline.as_ref());
@@ -254,6 +255,7 @@ impl Judge {
         (self.waits_for_worker && is_served_elsewhere).then_some(DeployVerdict::LacksWorker)
     }
 
+    /// The inherited verdict, if `until` is the proof that clears it and this node's rules and binary are the same.
     fn inherited_verdict(&self, own: &OwnNode, until: Proof) -> Option<DeployVerdict> {
         let inherited = self.inherited.as_ref()?;
         let is_unchanged = inherited.rules == own.service.rules && inherited.program == own.service.program;

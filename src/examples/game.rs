@@ -69,6 +69,7 @@ async fn on_answer(socket: SocketRef, quiz: Namespace, Data(answer): Data<Answer
 async fn claim_win(player: &str, quiz: &Namespace, Answer { round, answer }: Answer) -> Result<bool, CallError> {
     let Some(mut game) = load_game(quiz).filter(|game| game.round == round) else { return Ok(false) };
     if game.winner.is_some() || answer != game.sum.0 + game.sum.1 {
+        // A winner whose ack was lost sends the answer again, and must get the same result.
         return Ok(game.winner.as_deref() == Some(player));
     }
     game.winner = Some(player.to_owned());

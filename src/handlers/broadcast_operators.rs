@@ -24,6 +24,7 @@ use crate::{
 #[derive(Clone)]
 pub struct BroadcastOperators {
     pub(super) inner: operators::BroadcastOperators<PeerAdapter>,
+    /// `None` if converted from socketioxide's type, or made without a session or started node.
     pub(super) context: Option<SelectionContext>,
 }
 
@@ -40,11 +41,11 @@ pub(super) struct SelectionContext {
 #[derive(Clone)]
 pub struct ConfOperators<'a> {
     pub(super) inner: operators::ConfOperators<'a, PeerAdapter>,
+    /// `None` if converted from socketioxide's type.
     pub(super) socket: Option<&'a SocketRef>,
     pub(super) ack_timeout: Duration,
 }
 
-/// Defines the methods that select sockets. Each delegates to socketioxide.
 macro_rules! selector_methods {
     () => {
         /// Selects the sockets in any of these rooms, except the sender.

@@ -151,7 +151,7 @@ impl Cluster {
         }
     }
 
-    /// The node's chat, or `None` if the node has not joined its cluster yet.
+    /// The node's chat, or `None` if the node has not joined its cluster yet or is gone.
     pub(super) fn chat_if_started(&self) -> Option<Chat> {
         self.0.borrow().chat.upgrade().map(Chat)
     }

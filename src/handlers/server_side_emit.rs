@@ -12,7 +12,6 @@ use crate::{
     socketio::TargetNodes,
 };
 
-/// How long to wait for the other nodes' responses.
 const SERVER_SIDE_EMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const SERVER_SIDE_EMIT_BYTES_MAX: usize = 1 << 20;
 

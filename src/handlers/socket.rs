@@ -139,7 +139,7 @@ impl SocketRef {
 
     fn change_rooms(&self, rooms: Vec<Room>, change: RoomChange) {
         let saver = SocketStateSaver::of(self);
-        // Skip a closed socket, because socketioxide would keep its rooms forever.
+        // Skip a closed socket, because socketioxide would keep its rooms forever. The saver still records the change.
         if saver.is_none() || self.connected() {
             match change {
                 RoomChange::Join => self.socket.join(rooms.clone()),
@@ -194,7 +194,7 @@ impl SocketRef {
         self.except_self(self.socket.broadcast())
     }
 
-    /// Excludes this socket's client from a selection. If this socket is closed, the client may already have a new one.
+    /// socketioxide already excludes this socket. If it is closed, this also excludes its client's new socket.
     fn except_self(&self, selected: operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
         let inner = if self.connected() { selected } else { selected.except(self.id) };
         BroadcastOperators { inner, context: self.selection_context() }

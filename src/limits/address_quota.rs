@@ -3,7 +3,8 @@
 //!
 //! - [`AddressQuota::try_acquire`] refuses an address that already holds as many permits as are free, so one address
 //!   can get half of them, and two a third each.
-//! - A waiter in [`AddressQuota::acquire`] is served before all waiters whose address holds more permits.
+//! - [`AddressQuota::acquire`] takes any free permit, or else waits. A waiter is served before all waiters whose
+//!   address holds more permits.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -35,6 +36,7 @@ struct PermitPoolState {
     arrivals: u64,
 }
 
+/// Sorts by its fields, in this order.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct QueueKey {
     permits_held: usize,
@@ -66,14 +68,13 @@ impl AddressQuota {
         Self(Arc::new(PermitPool { is_newest_first: true, ..PermitPool::new(size) }))
     }
 
-    /// Changes the number of permits. Permits in use stay valid.
+    /// Changes the number of permits, and hands any new ones to waiters. Permits in use stay valid.
     pub(crate) fn resize(&self, size: usize) {
         self.0.state.lock().size = size;
         while self.0.serve_waiter(self.0.state.lock()) {}
     }
 
-    /// Acquires a permit for a client at `address`. Returns `None` if none is free, or the address has reached its
-    /// quota.
+    /// Returns `None` if no permit is free, or the address has reached its quota.
     pub fn try_acquire(&self, address: IpAddr) -> Option<QuotaPermit> {
         let address = ip_to_quota_network(address);
         let mut state = self.0.state.lock();
@@ -82,7 +83,6 @@ impl AddressQuota {
         (held < free).then(|| self.0.grant(&mut state, address))
     }
 
-    /// Waits for a permit for a client at `address`.
     pub async fn acquire(&self, address: IpAddr) -> QuotaPermit {
         let address = ip_to_quota_network(address);
         let (receiver, rank) = {
@@ -144,7 +144,7 @@ impl PermitPoolState {
         self.by_address.get(&address).map_or(0, |entry| entry.held)
     }
 
-    /// Updates an address's state, and its position in `next_waiting`.
+    /// Updates an address's state, and its position in `waiting_addresses`.
     fn update_address<T>(&mut self, address: IpAddr, change: impl FnOnce(&mut AddressPermits) -> T) -> T {
         let mut entry = self.by_address.remove(&address).unwrap_or_default();
         let queue_key = |entry: &AddressPermits| {
@@ -164,7 +164,6 @@ impl PermitPoolState {
         result
     }
 
-    /// Pops the first waiter among those whose address holds the fewest permits.
     fn pop_fairest_waiter(&mut self) -> Option<(IpAddr, oneshot::Sender<QuotaPermit>)> {
         let address = self.waiting_addresses.first()?.address;
         let (_, sender) = self.update_address(address, |entry| entry.waiting.pop_first())?;

@@ -60,7 +60,7 @@ impl ConnectionCapacity {
         None
     }
 
-    /// True if there is capacity for a new tunnel, which needs a descriptor but no slot. Records a rejection.
+    /// True if there is capacity for a new tunnel, which needs a descriptor but no slot. If not, records a rejection.
     pub(crate) fn admit_tunnel(&self, tunnel: &ByteStream) -> bool {
         let lacks_files = file_descriptors::tunnel_uses_reserved_fd(tunnel);
         if lacks_files {
@@ -82,12 +82,11 @@ impl ConnectionCapacity {
         self.0.slots.clone().try_acquire_owned().ok()
     }
 
-    /// True if more than half of the slots are taken.
     pub fn is_over_half_full(&self) -> bool {
         self.0.slots.available_permits() < self.0.size / 2
     }
 
-    /// Why the next client would be rejected, or `None` if there is capacity.
+    /// Why the next client would be rejected, or `None` if there is capacity. Also updates the record of being full.
     pub fn full_reason(&self) -> Option<String> {
         if self.0.slots.available_permits() == 0 {
             *self.0.last_full.lock() = Some((Instant::now(), ClientLimit::Connections));

@@ -39,7 +39,6 @@ pub fn raise_file_limit(clients: usize) {
     }
 }
 
-/// True if a connection has one of the reserved descriptors.
 pub fn uses_reserved_fd(connection: &impl AsRawFd) -> bool {
     let limit = open_file_limit();
     connection.as_raw_fd() as u64 >= limit - RESERVED_FD_COUNT.min(limit / 2)
@@ -55,7 +54,6 @@ pub fn are_client_fds_exhausted() -> bool {
     UnixDatagram::unbound().map_or(true, |next| uses_reserved_fd(&next))
 }
 
-/// Number of files that this process may have open.
 pub fn open_file_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }

@@ -280,6 +280,7 @@ impl OutcomeCounters {
         if samples.back().is_none_or(|(at, _)| now.duration_since(*at) >= SAMPLE_INTERVAL) {
             samples.push_back((now, totals.clone()));
         }
+        // Keep the newest sample that is at least one window old. The recent outcomes are the growth since then.
         while samples.get(1).is_some_and(|(at, _)| now.duration_since(*at) >= RECENT_WINDOW) {
             samples.pop_front();
         }

@@ -75,7 +75,7 @@ impl fmt::Display for HandshakeProperty {
     }
 }
 
-/// Counts refusals for the usual properties only, so that other ones take no memory.
+/// Counts refusals for the usual properties only, so that other ones take no memory. Holds `None` while not watching.
 #[derive(Debug, Default)]
 pub struct HandshakeWatch(Mutex<Option<BTreeMap<HandshakeProperty, u64>>>);
 

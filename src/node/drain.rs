@@ -58,7 +58,6 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct DrainRefused(pub String);
 
-/// Drains this node, and returns it to service.
 pub struct Drainer {
     pub(crate) sessions: Arc<Sessions>,
     pub chat: Chat,
@@ -76,7 +75,6 @@ pub struct Drainer {
     pub(crate) quorum_warning: Once,
 }
 
-/// A connection that a drain closes.
 enum DrainedClient {
     Local(Transport),
     /// A WebSocket that this node proxies to another.
@@ -137,7 +135,7 @@ impl Drainer {
         self.tasks.spawn(self.sessions.stopping.clone().run_until_cancelled_owned(work))
     }
 
-    /// Waits until all spawned work has ended. Called when the node stops.
+    /// Called when the node stops.
     pub async fn join_tasks(&self) {
         self.tasks.close();
         self.tasks.wait().await;
@@ -250,6 +248,7 @@ impl Drainer {
         }
     }
 
+    /// True if the node had recently heard from a leader when it was told to stop.
     fn had_quorum_at_stop(&self) -> bool {
         let since_stop = self.stop_began.get().map_or(Duration::ZERO, Instant::elapsed);
         let silence_max = since_stop + READY_WITHOUT_LEADER_TIMEOUT;
@@ -367,7 +366,7 @@ impl Drainer {
         let mut transports: Vec<_> = self.sessions.clients.all().into_iter().map(|client| client.transport).collect();
         transports.retain(|transport| !transport.is_closed());
         shuffle(&mut transports);
-        // Proxied transports come first.
+        // Transports that another node proxies to this one come first.
         transports.sort_by_key(|transport| !transport.is_proxied());
         let passing = self.proxy.websockets();
         tracing::info!(transports = transports.len(), passing = passing.len(), "moving all clients to other nodes");

@@ -15,14 +15,12 @@ const BACKFILL_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How often a node with missing events checks whether other nodes have returned.
 const PEER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The outcome of backfilling from one node.
 #[derive(PartialEq)]
 enum Backfill {
     /// There are no older events to fetch.
     Complete,
     /// The other node lacks older events itself.
     PeerIncomplete,
-    /// The other node has to be asked again.
     Retry,
 }
 

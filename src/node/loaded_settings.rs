@@ -88,6 +88,7 @@ fn served_namespaces(config: &FullConfig, handlers: &Handlers) -> Result<ServedN
     let chat_namespaces = config.chat_namespaces();
     let worker_namespaces = config.worker_namespaces();
     let in_process = || handlers.app_handlers().served_namespaces(&chat_namespaces);
+    // Check these on their own first, so that an error names the right setting.
     ServedNamespaces::new(in_process()).map_err(|why| format!("namespaces: {why}"))?;
     if let Some(ns) = in_process().find(|ns| worker_namespaces.iter().any(|worker_ns| worker_ns == ns)) {
         return Err(format!("workers.namespaces: {ns} has handlers in this app; choose another namespace"));

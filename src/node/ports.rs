@@ -19,7 +19,6 @@ use crate::config::Config;
 /// that does not fit retries after a second. The system may allow fewer (`net.core.somaxconn`, 4096).
 const LISTEN_BACKLOG: i32 = 4096;
 
-/// How long to keep retrying a port that is in use.
 const BIND_RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 const BIND_RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -87,7 +86,7 @@ fn port_open_error(name: &str, address: SocketAddr, error: &io::Error) -> Error 
     }
 }
 
-/// Also opens the client port on `::1` if it is open on `127.0.0.1`, because `localhost` can mean either. Returns
+/// Also opens the client port on `::1` if `127.0.0.1` reaches it, because `localhost` can mean either. Returns
 /// `None` if the machine has no IPv6, or another process listens there.
 pub fn open_ipv6_localhost(client: &tokio::net::TcpListener) -> Option<tokio::net::TcpListener> {
     let address = client.local_addr().ok()?;
@@ -125,7 +124,6 @@ fn listen_once(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Registers a listener with the current tokio runtime.
 pub fn into_tokio_listener(port: TcpListener) -> Result<tokio::net::TcpListener> {
     let served = port.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(port));
     served.map_err(|e| Error::fatal(format!("a port cannot be served: {e}")))

@@ -56,6 +56,7 @@ impl RetentionLogger {
         {
             tracing::warn!("{}. Any messages beyond the limits are deleted now", falls.list("has fallen"));
         }
+        // The first call also warns about a fall that was already pending at the start.
         if let Some(pending) = pending
             && self.last_schedule.as_ref() != Some(&after)
         {

@@ -49,7 +49,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same timeout while no worker is ready. These clients stop counting once one is.
 const NO_WORKER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The number of clients sampled to find the usual handshake.
 const HANDSHAKE_SAMPLE_SIZE: usize = 100;
 const LOGGED_USERS_MAX: usize = 10;
 
@@ -94,7 +93,6 @@ impl Node {
         }
     }
 
-    /// The facts that a changed node compares itself with.
     pub(crate) fn baseline(&self) -> Baseline {
         let handshake = self.usual_handshake();
         let evidence = self.sessions.evidence.lock();
@@ -165,7 +163,7 @@ impl Node {
         self.count_clients_without_reply(lacks_worker);
         let mut own = self.service_status();
         self.update_verdict(&own, &others, lacks_worker);
-        // The verdict is one of the problems.
+        // Collect the problems again, because the new verdict is one of them.
         own.problems = self.service_problems();
 
         let cause = withdrawal_cause(self.store.node(), &own, &others);

@@ -50,6 +50,7 @@ impl PaceRunner {
     /// Lets the peer work for one step. Returns its connects in progress.
     fn step_peer(&mut self) -> usize {
         let now = self.now.as_secs_f64();
+        // An idle peer saves up credit for one connect at most.
         self.peer_credit = self.peer_credit.min(1.0) + self.peer.capacity * STEP_INTERVAL.as_secs_f64();
         while self.peer_credit >= 1.0
             && let Some(arrival) = self.arrivals.pop_front_if(|arrival| *arrival + self.peer.latency <= now)

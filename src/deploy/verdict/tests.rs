@@ -38,6 +38,7 @@ const USUAL_ORIGIN: &str = "https://chat.example";
 
 #[derive(Default)]
 struct VerdictRunner {
+    /// Each node as one JSON object, from which its `ServiceStatus`, its `Baseline` and its flags are all parsed.
     reports: BTreeMap<&'static str, Value>,
     process: Process,
     last_verdict: Option<DeployVerdict>,
@@ -232,6 +233,7 @@ fn strangers_never_cause_a_verdict() {
         let is_changed = true;
         let mut runner = VerdictRunner::deploy(is_changed);
         runner.reports.get_mut("a").unwrap()["refused_token_kinds"] = json!([other_application]);
+        // The first verdict also starts watching the usual handshake.
         runner.ask();
 
         let gets_users = seed % 2 == 0;

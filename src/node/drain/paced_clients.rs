@@ -20,7 +20,6 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// How often the waiting clients are scanned for those that have left.
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A client that is waiting to be closed.
 pub trait Closable {
     fn is_closed(&self) -> bool;
 }
