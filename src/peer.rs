@@ -140,7 +140,8 @@ mod tests {
     #[tokio::test]
     async fn a_current_node_gets_each_request_once_in_bincode() {
         let (response, sent) = exchange_with_mock_node(PeerRequest::Undrain, mock_current_node).await;
-        assert_eq!((response, sent), (Some(PeerResponse::Refused("Undrain".into())), vec![vec![1, 14].into()]));
+        let undrain_in_bincode = vec![PEER_MESSAGE_VERSION, 14];
+        assert_eq!((response, sent), (Some(PeerResponse::Refused("Undrain".into())), vec![undrain_in_bincode.into()]));
     }
 
     #[tokio::test]
@@ -149,11 +150,11 @@ mod tests {
         assert_eq!((response, sent.len()), (Some(PeerResponse::Refused("no quorum".into())), 2));
 
         let (response, _) = exchange_with_mock_node(PeerRequest::Upgrade, mock_released_node).await;
-        assert_eq!(response, Some(PeerResponse::Unknown));
+        assert_eq!(response, Some(PeerResponse::Unknown), "the node does not know it in JSON either");
 
         let (response, sent) =
             exchange_with_mock_node(PeerRequest::Serves { ns: "/".into() }, mock_released_node).await;
-        assert_eq!((response, sent.len()), (Some(PeerResponse::Unknown), 1));
+        assert_eq!((response, sent.len()), (Some(PeerResponse::Unknown), 1), "not an admin request, so no retry");
     }
 
     #[tokio::test]

@@ -26,10 +26,10 @@ pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> O
     cluster.grace_ms = cluster.grace_ms.max(own_grace_ms);
     let differences = config.limit_differences(explicit_defaults, &cluster).join(", ");
 
-    let awaits_upgrade = !store.cluster_supports(level::HISTORY_GRACE) && !config.history_grace.is_zero();
+    let grace_awaits_upgrade = !store.cluster_supports(level::HISTORY_GRACE) && !config.history_grace.is_zero();
     let rule = if !store.cluster_supports(level::DECLARED_LIMITS) {
         "A node running an earlier version applies its own values when it is the leader"
-    } else if awaits_upgrade {
+    } else if grace_awaits_upgrade {
         "With history.grace, no history limit falls until all nodes run this version"
     } else {
         "A limit rises within seconds if any voter has a higher value, and falls only when every voter has a lower value"
@@ -46,17 +46,16 @@ pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> O
 #[derive(Default)]
 pub struct ClusterLimitsChecker {
     warning: Option<String>,
-    /// How many checks have passed since the warning last changed.
-    checks: u64,
+    checks_since_change: u64,
 }
 
 impl ClusterLimitsChecker {
     /// Logs new differences. Called periodically, once the node has caught up.
     pub fn log_differences(&mut self, node: &Node) {
         let warning = limits_warning(node);
-        self.checks = if warning == self.warning { self.checks + 1 } else { 0 };
+        self.checks_since_change = if warning == self.warning { self.checks_since_change + 1 } else { 0 };
         self.warning = warning;
-        if self.checks == DEBOUNCE_CHECKS
+        if self.checks_since_change == DEBOUNCE_CHECKS
             && let Some(warning) = &self.warning
         {
             tracing::warn!("{warning}");

@@ -98,16 +98,15 @@ pub struct InPlaceUpgradeState {
     /// Accepted connections whose first request has no response yet.
     new_connections: TaskTracker,
     /// Tells the player to stop after playing this position.
-    stop_position: watch::Sender<Option<Position>>,
-    /// Where the player actually stopped.
-    played: watch::Sender<Option<Position>>,
+    player_stop_request: watch::Sender<Option<Position>>,
+    player_stopped_at: watch::Sender<Option<Position>>,
     /// True if this process took over another's clients.
     is_successor: bool,
-    outcome: watch::Sender<Option<UpgradeClientImpact>>,
+    /// Set once a successor serves all inherited clients.
+    client_impact: watch::Sender<Option<UpgradeClientImpact>>,
     /// Why this node cannot serve with its new settings.
     rollback_reason: watch::Sender<Option<String>>,
-    /// Address of the successor's admin port, if it changes.
-    next_admin: watch::Sender<Option<SocketAddr>>,
+    next_admin_address: watch::Sender<Option<SocketAddr>>,
 }
 
 /// How an upgrade in place affected the clients.
@@ -141,12 +140,12 @@ impl InPlaceUpgradeState {
             request_sender: sender.into(),
             accept_switch: watch::Sender::new(accepts),
             new_connections: TaskTracker::new(),
-            stop_position: watch::Sender::default(),
-            played: watch::Sender::default(),
+            player_stop_request: watch::Sender::default(),
+            player_stopped_at: watch::Sender::default(),
             is_successor: !accepts,
-            outcome: watch::Sender::default(),
+            client_impact: watch::Sender::default(),
             rollback_reason: watch::Sender::default(),
-            next_admin: watch::Sender::default(),
+            next_admin_address: watch::Sender::default(),
         };
         (state, requests)
     }
@@ -165,12 +164,12 @@ impl InPlaceUpgradeState {
 
     /// How the upgrade that started this process affected clients. `None` if it is unfinished, or there was none.
     pub fn client_impact(&self) -> Option<UpgradeClientImpact> {
-        self.outcome.borrow().clone()
+        self.client_impact.borrow().clone()
     }
 
     /// Address of the successor's admin port, if it changes.
     pub fn next_admin_address(&self) -> Option<SocketAddr> {
-        *self.next_admin.borrow()
+        *self.next_admin_address.borrow()
     }
 
     /// Waits until a rollback to the predecessor is necessary, and returns the reason.
@@ -180,18 +179,18 @@ impl InPlaceUpgradeState {
 
     /// True until all inherited clients are served.
     pub(crate) fn is_resuming_clients(&self) -> bool {
-        self.is_successor && self.outcome.borrow().is_none()
+        self.is_successor && self.client_impact.borrow().is_none()
     }
 
     /// True while inherited clients that have to reconnect are still connected.
     pub(crate) fn has_leaving_clients(&self) -> bool {
-        self.outcome.borrow().as_ref().is_some_and(|outcome| outcome.leaving > 0)
+        self.client_impact.borrow().as_ref().is_some_and(|impact| impact.leaving > 0)
     }
 
     fn count_client_as_left(&self) {
-        self.outcome.send_modify(|outcome| {
-            if let Some(outcome) = outcome {
-                outcome.leaving -= 1;
+        self.client_impact.send_modify(|impact| {
+            if let Some(impact) = impact {
+                impact.leaving -= 1;
             }
         });
     }
@@ -199,7 +198,7 @@ impl InPlaceUpgradeState {
     /// Waits until all inherited clients are served.
     async fn wait_until_resumed(&self) {
         if self.is_successor {
-            _ = wait_for_watch_value(&self.outcome).await;
+            _ = wait_for_watch_value(&self.client_impact).await;
         }
     }
 
@@ -210,21 +209,21 @@ impl InPlaceUpgradeState {
 
     /// Waits until the player is told to stop, and returns the last position that it must play.
     pub(crate) async fn wait_for_player_stop_request(&self) -> Position {
-        wait_for_watch_value(&self.stop_position).await
+        wait_for_watch_value(&self.player_stop_request).await
     }
 
     pub(crate) fn set_player_stopped_at(&self, upto: Position) {
-        self.played.send_replace(Some(upto));
+        self.player_stopped_at.send_replace(Some(upto));
     }
 
     /// Stops the player after everything applied so far. Returns that position, and the users who were online at it.
     async fn stop_player(&self, store: &Store) -> (Position, OnlineUsers) {
         // Nothing is applied while the state is being read, so the player gets the stop position before it can pass it.
         let online = store.read(|state| {
-            self.stop_position.send_replace(Some(state.position()));
+            self.player_stop_request.send_replace(Some(state.position()));
             presence::users_to_compare(state)
         });
-        (wait_for_watch_value(&self.played).await, online)
+        (wait_for_watch_value(&self.player_stopped_at).await, online)
     }
 }
 

@@ -81,7 +81,7 @@ impl Webhook {
 }
 
 /// Picks the node that sends: the leader, or the first live node with a webhook if the leader has none.
-fn webhook_sender(state: &State, leader: NodeId) -> Option<NodeId> {
+fn choose_sending_node(state: &State, leader: NodeId) -> Option<NodeId> {
     let subscriptions = &state.outbox().subscriptions;
     let first_live = || subscriptions.keys().copied().find(|id| state.node(*id).is_some_and(|node| node.live));
     if subscriptions.contains_key(&leader) { Some(leader) } else { first_live() }
@@ -125,12 +125,15 @@ impl Node {
     fn webhook_warning(&self, outbox: &Outbox, age: Duration, failure: Option<WebhookFailure>) -> Option<String> {
         let is_late = age >= BACKLOG_WARNING_AGE && outbox.bytes_max() > 0;
         let why = if self.webhook.sender.is_none() {
-            is_late.then(|| "it is not set here, and the nodes that have it do not keep up".to_owned())?
+            if !is_late {
+                return None;
+            }
+            "it is not set here, and the nodes that have it do not keep up".to_owned()
         } else if !self.store.cluster_supports(level::WEBHOOKS) {
             "it gets no events until all nodes run a version that has webhooks".to_owned()
         } else if let Some(failure) = failure {
             failure.why
-        } else if is_late && self.is_webhook_sender() {
+        } else if is_late && self.may_send_webhook() {
             "it is too slow".to_owned()
         } else {
             return None;
@@ -146,13 +149,13 @@ impl Node {
         Some(format!("webhook.url: {why}. Events in the backlog: {events}, for up to {seconds} s{loss}"))
     }
 
-    fn is_webhook_sender(&self) -> bool {
+    fn may_send_webhook(&self) -> bool {
         let leader = recently_seen_leader(&self.store.status());
-        let sender = leader.and_then(|leader| self.store.read(|state| webhook_sender(state, leader)));
+        let chosen = leader.and_then(|leader| self.store.read(|state| choose_sending_node(state, leader)));
         // A node that has yielded its address to another cluster cannot commit an ack, and would send the same batch
         // forever.
         let has_stopped = self.sessions.stopping.is_cancelled() || self.store.has_yielded_address();
-        sender == Some(self.store.node()) && self.webhook.pauses.is_idle() && !has_stopped
+        chosen == Some(self.store.node()) && self.webhook.pauses.is_idle() && !has_stopped
     }
 
     /// True if no reachable node has a batch in flight, and this node has applied their acks.

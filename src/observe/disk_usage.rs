@@ -57,7 +57,8 @@ mod tests {
     async fn a_query_that_hangs_gives_the_last_result_and_starts_no_other() {
         let usage = |percent| DiskUsage { used_percent: Some(percent), ..DiskUsage::default() };
         let reader = DiskUsageReader(Mutex::new(ReaderState { last: usage(1), running: None }));
-        let (_resume, hang) = std::sync::mpsc::channel();
+        // The first query blocks for as long as the sender lives.
+        let (_sender, hang) = std::sync::mpsc::channel();
         assert_eq!(reader.query(move || usage(hang.recv().unwrap_or(2))).await.used_percent, Some(1));
         assert_eq!(reader.query(move || usage(3)).await.used_percent, Some(1));
     }

@@ -37,18 +37,15 @@ struct NodeHealthInner {
     /// The `node.isolation` setting.
     isolation: Duration,
     started_at: Instant,
-    /// When the current drain began.
-    draining: Mutex<Option<Instant>>,
-    /// True once the current drain rejects new clients.
-    rejects_clients: AtomicBool,
+    draining_since: Mutex<Option<Instant>>,
+    drain_refuses_clients: AtomicBool,
     stopping: AtomicBool,
     /// True once the namespaces are registered and the log is being played to sockets.
     serving: AtomicBool,
     /// Set after the leader was silent, until this node has caught up with what was committed meanwhile.
     catching_up: AtomicBool,
-    /// True once this node has been ready.
-    was_ready: AtomicBool,
-    /// Why the node has withdrawn.
+    /// True once a decision has found this node ready. From then on, `Cause::NoVote` no longer applies.
+    was_found_ready: AtomicBool,
     withdrawal: Mutex<Option<String>>,
 }
 
@@ -59,12 +56,12 @@ impl NodeHealth {
             capacity,
             isolation,
             started_at: Instant::now(),
-            draining: Mutex::default(),
-            rejects_clients: AtomicBool::new(false),
+            draining_since: Mutex::default(),
+            drain_refuses_clients: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             serving: AtomicBool::new(false),
             catching_up: AtomicBool::new(false),
-            was_ready: AtomicBool::new(false),
+            was_found_ready: AtomicBool::new(false),
             withdrawal: Mutex::default(),
         }))
     }
@@ -75,16 +72,16 @@ impl NodeHealth {
 
     /// Starts or ends a drain. Idempotent: starting it twice keeps the first start time.
     pub fn set_draining(&self, draining: bool) {
-        let mut since = self.0.draining.lock();
+        let mut since = self.0.draining_since.lock();
         *since = draining.then(|| since.unwrap_or_else(Instant::now));
         if !draining {
-            self.0.rejects_clients.store(false, Ordering::Relaxed);
+            self.0.drain_refuses_clients.store(false, Ordering::Relaxed);
         }
     }
 
     /// Rejects new clients from now on, until the drain ends.
     pub fn stop_admitting(&self) {
-        self.0.rejects_clients.store(true, Ordering::Relaxed);
+        self.0.drain_refuses_clients.store(true, Ordering::Relaxed);
     }
 
     pub fn is_draining(&self) -> bool {
@@ -92,7 +89,7 @@ impl NodeHealth {
     }
 
     pub fn draining_since(&self) -> Option<Instant> {
-        *self.0.draining.lock()
+        *self.0.draining_since.lock()
     }
 
     pub fn set_stopping(&self) {
@@ -144,7 +141,7 @@ impl NodeHealth {
     /// Decides from a fresh sample. `full`, the reason for having no capacity, can cost a system call, and only load
     /// balancer readiness needs it.
     fn decision(&self, full: Option<String>) -> HealthDecision {
-        let NodeHealthInner { store, was_ready, .. } = &*self.0;
+        let NodeHealthInner { store, was_found_ready, .. } = &*self.0;
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         let withdrawal = self.0.withdrawal.lock().clone();
         let decision = decide(&Sample {
@@ -156,14 +153,14 @@ impl NodeHealth {
             is_serving: is_set(&self.0.serving),
             is_stopping: is_set(&self.0.stopping),
             is_draining: self.is_draining(),
-            drain_refuses_clients: is_set(&self.0.rejects_clients),
+            drain_refuses_clients: is_set(&self.0.drain_refuses_clients),
             is_catching_up: is_set(&self.0.catching_up),
-            no_vote: if is_set(was_ready) { None } else { internal::no_vote_reason(store) },
+            no_vote: if is_set(was_found_ready) { None } else { internal::no_vote_reason(store) },
             withdrawal,
             full,
         });
         if decision.reasons.iter().all(|reason| reason.cause.is_only_for_balancers()) {
-            was_ready.store(true, Ordering::Relaxed);
+            was_found_ready.store(true, Ordering::Relaxed);
         }
         decision
     }
@@ -172,14 +169,7 @@ impl NodeHealth {
     pub async fn watch_leader_silence(&self) {
         let catching_up = &self.0.catching_up;
         loop {
-            // Nothing can change before the last contact is as old as the timeout.
-            let until_timeout = match self.time_since_leader_contact() {
-                Some(silent) if !catching_up.load(Ordering::Relaxed) => {
-                    READY_WITHOUT_LEADER_TIMEOUT.checked_sub(silent)
-                }
-                _ => None,
-            };
-            tokio::time::sleep(until_timeout.unwrap_or(LEADER_POLL_INTERVAL)).await;
+            tokio::time::sleep(self.time_until_next_silence_check()).await;
 
             let is_leader_silent =
                 self.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
@@ -191,6 +181,16 @@ impl NodeHealth {
             {
                 catching_up.store(false, Ordering::Relaxed);
             }
+        }
+    }
+
+    fn time_until_next_silence_check(&self) -> Duration {
+        match self.time_since_leader_contact() {
+            // Nothing can change before the last contact is as old as the timeout.
+            Some(silent) if !self.0.catching_up.load(Ordering::Relaxed) => {
+                READY_WITHOUT_LEADER_TIMEOUT.checked_sub(silent).unwrap_or(LEADER_POLL_INTERVAL)
+            }
+            _ => LEADER_POLL_INTERVAL,
         }
     }
 

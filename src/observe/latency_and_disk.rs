@@ -73,6 +73,12 @@ mod tests {
         assert_eq!(longest(RECENT_MAX_WINDOW / 2), slow);
         assert_eq!(longest(RECENT_MAX_WINDOW), slow);
         assert_eq!(longest(RECENT_MAX_WINDOW * 2), Duration::ZERO);
+    }
+
+    #[test]
+    fn recent_maximum_expires_at_once_after_a_long_idle_time() {
+        let start = Instant::now();
+        let slow = Duration::from_secs(2);
         let mut idle = RecentMaxWindows { since: start, current: slow, previous: Duration::ZERO };
         idle.rotate(start + RECENT_MAX_WINDOW * 3);
         assert_eq!(idle.previous, Duration::ZERO);

@@ -81,13 +81,13 @@ mod tests {
 
     #[test]
     fn client_that_resumes_and_opens_a_session_is_listed_once() {
-        let report = SessionAttachHistory::default();
+        let history = SessionAttachHistory::default();
         let record = |position, user, resumed| {
             let ns = Namespace::new("/").expect("a name");
             let user = User::new(user).expect("a name");
             let sid = Sid::from_random([position as u8; 16]);
             let position = Position(position);
-            report.0.lock().push_back(SessionAttachRecord {
+            history.0.lock().push_back(SessionAttachRecord {
                 position,
                 sid,
                 user_key: (ns, user),
@@ -101,8 +101,9 @@ mod tests {
         record(4, "bob", true);
         record(5, "cem", false);
         let positions_after = |after| {
-            report.attachments_after(Position(after)).iter().map(|record| record.position.0).collect::<Vec<_>>()
+            history.attachments_after(Position(after)).iter().map(|record| record.position.0).collect::<Vec<_>>()
         };
-        assert_eq!((positions_after(0), positions_after(2)), (vec![2, 3, 4, 5], vec![3, 4, 5]));
+        assert_eq!(positions_after(0), [2, 3, 4, 5], "ada's resume hides her earliest new session");
+        assert_eq!(positions_after(2), [3, 4, 5], "a resume outside the range hides nothing");
     }
 }

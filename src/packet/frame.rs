@@ -183,12 +183,22 @@ mod tests {
         assert_eq!(frame.len(), masked_frame_bytes(2));
         assert_eq!(unmask_text_frame(&masked_text_frame(b"40/game,")).as_deref(), Some(&b"40/game,"[..]));
         assert_eq!(masked_text_frame(&[b'x'; 300])[..9], [0x81, 0xfe, 1, 44, 0, 0, 0, 0, b'x']);
+    }
 
-        // Binary, fragment, close, unmasked, wrong length.
-        for (at, wrong) in [(0, 0x82), (0, 0x01), (0, 0x88), (1, 0x02), (1, 0x83)] {
+    #[test]
+    fn other_and_incomplete_frames_are_not_unmasked() {
+        let frame = [0x81, 0x82, 1, 2, 3, 4, b'h' ^ 1, b'i' ^ 2];
+        let flaws = [
+            ("binary", 0, 0x82),
+            ("fragment", 0, 0x01),
+            ("close", 0, 0x88),
+            ("unmasked", 1, 0x02),
+            ("wrong length", 1, 0x83),
+        ];
+        for (flaw, at, wrong) in flaws {
             let mut other = frame;
             other[at] = wrong;
-            assert_eq!(unmask_text_frame(&other), None);
+            assert_eq!(unmask_text_frame(&other), None, "{flaw}");
         }
         for cut in 0..frame.len() {
             assert_eq!(unmask_text_frame(&frame[..cut]), None);

@@ -83,10 +83,10 @@ mod tests {
     #[test]
     fn a_body_is_split_between_packets() {
         let body = Bytes::from_static(b"1\x1e22\x1e333");
-        for (most, first, others) in
+        for (count, first, others) in
             [(1, "1", "22\x1e333"), (2, "1\x1e22", "333"), (3, "1\x1e22\x1e333", ""), (9, "1\x1e22\x1e333", "")]
         {
-            assert_eq!(split_body_after_packets(body.clone(), most), (first.into(), others.into()), "{most}");
+            assert_eq!(split_body_after_packets(body.clone(), count), (first.into(), others.into()), "{count}");
         }
         assert_eq!(split_body_after_packets(Bytes::new(), 1), (Bytes::new(), Bytes::new()));
     }

@@ -100,9 +100,10 @@ impl AccessSettingsChecker {
             comparable_access_settings(config, auth).into_iter().filter_map(describe_difference).collect();
 
         let mut differences = self.differences.lock();
-        let same_as_before = differences.get(&node).filter(|before| before.descriptions == descriptions);
-        let was_logged = same_as_before.is_some_and(|before| before.is_repeated);
-        let peer = PeerDifferences { descriptions, is_repeated: same_as_before.is_some(), received_at: Instant::now() };
+        let previous = differences.get(&node);
+        let is_repeated = previous.is_some_and(|previous| previous.descriptions == descriptions);
+        let was_logged = is_repeated && previous.is_some_and(|previous| previous.is_repeated);
+        let peer = PeerDifferences { descriptions, is_repeated, received_at: Instant::now() };
         if !was_logged && let Some(warning) = peer.warning(&node) {
             tracing::warn!("{warning}");
         }
@@ -138,9 +139,9 @@ mod tests {
         };
         let warning = "b does not admit the same clients as this node: rights.rooms is \"*\" here and \"lobby\" there. \
                        Give all nodes the same settings";
-        assert_eq!(compare("lobby"), (Some(true), String::new()));
+        assert_eq!(compare("lobby"), (Some(true), String::new()), "a difference seen once causes no warning");
         assert_eq!(compare("lobby"), (Some(true), warning.to_owned()));
-        assert_eq!(compare("*"), (Some(false), String::new()));
+        assert_eq!(compare("*"), (Some(false), String::new()), "the settings are the same again");
     }
 
     #[test]
@@ -178,7 +179,7 @@ mod tests {
             );
             access.differences.lock()["b"].descriptions.clone()
         };
-        assert_eq!(differences(&[("c", "y"), ("d", "x")]), [""; 0]);
+        assert!(differences(&[("c", "y"), ("d", "x")]).is_empty(), "the same secrets in other files and order");
         assert_eq!(differences(&[("c", "y")]), ["jwt.keys contains different keys there"]);
     }
 }

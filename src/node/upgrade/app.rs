@@ -114,7 +114,8 @@ pub(super) fn parse_app_capabilities(
     level: Option<Level>,
     node: &Node,
 ) -> Result<ProgramCapabilities, UpgradeRefused> {
-    if !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(" in use") {
+    let failed_on_taken_port = !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(" in use");
+    if failed_on_taken_port {
         let why = "opens a port before it calls Builder::build, or has an earlier version of moim";
         return Err(UpgradeRefused::NeedsRestart(why.to_owned()));
     }

@@ -48,11 +48,8 @@ impl ChangedSettings {
             FormerSettings::Known(before) => before,
             FormerSettings::Same => now,
             FormerSettings::Unknown => {
-                return Self {
-                    has_changes: true,
-                    must_all_reconnect: true,
-                    ..Self::new(&FormerSettings::Same, now, 0)
-                };
+                let unchanged = Self::new(&FormerSettings::Same, now, 0);
+                return Self { has_changes: true, must_all_reconnect: true, ..unchanged };
             }
         };
         let effects = effects_of_changes(before, now, connections);
@@ -121,8 +118,8 @@ mod tests {
     #[test]
     fn clients_leave_before_they_miss_a_ping() {
         let short = [("ping.interval", "2s"), ("ping.timeout", "1s")];
-        assert_eq!(changes(&short, &[]).window, Duration::from_millis(1500));
-        assert_eq!(changes(&[], &short).window, FullConfig::default().drain.window);
+        assert_eq!(changes(&short, &[]).window, Duration::from_millis(1500), "half of the old interval plus timeout");
+        assert_eq!(changes(&[], &short).window, FullConfig::default().drain.window, "the new timing does not count");
     }
 
     #[test]

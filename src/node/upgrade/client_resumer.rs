@@ -44,12 +44,15 @@ pub(super) struct InheritedClientResumer<'a> {
     batch: TaskTracker,
     service: ClientPortService,
     serving: &'a InheritedConnections,
-    /// One message for each client that is served again: `None` if it stays, or the client if it must reconnect.
-    resumed_tx: mpsc::UnboundedSender<Option<ResumedClient>>,
-    resumed_rx: mpsc::UnboundedReceiver<Option<ResumedClient>>,
+    resumed_tx: mpsc::UnboundedSender<Resumed>,
+    resumed_rx: mpsc::UnboundedReceiver<Resumed>,
 }
 
-/// The clients that are served again.
+enum Resumed {
+    Kept,
+    Leaving(ResumedClient),
+}
+
 #[derive(Default)]
 pub(super) struct ResumedClients {
     pub kept: usize,
@@ -79,15 +82,17 @@ impl<'a> InheritedClientResumer<'a> {
         }
     }
 
-    /// Checks a client against the new settings. Returns the function to call when it is served again, or `None` if it
-    /// cannot be served even for a moment.
-    fn recheck(&self, seats: &[SeatRecord]) -> Option<impl FnOnce(Transport) + use<>> {
+    /// Adds a client to the current batch, and checks it against the new settings. Returns the function to call when it
+    /// is served again, or `None` if one of its namespaces has lost its owner, so that it cannot be served at all.
+    fn add_to_batch(&self, seats: &[SeatRecord]) -> Option<impl FnOnce(Transport) + use<>> {
         let must_reconnect = self.changes.must_reconnect(self.node, seats);
         let resumed_tx = self.resumed_tx.clone();
         let token = self.batch.token();
         let on_resumed = move |transport| {
+            let resumed =
+                if must_reconnect { Resumed::Leaving(ResumedClient::Local(transport)) } else { Resumed::Kept };
             // An error means that nobody is waiting for the result anymore.
-            _ = resumed_tx.send(must_reconnect.then_some(ResumedClient::Local(transport)));
+            _ = resumed_tx.send(resumed);
             drop(token);
         };
         self.node.owners.can_inherit(seats).then_some(on_resumed)
@@ -99,7 +104,7 @@ impl<'a> InheritedClientResumer<'a> {
         let (registration_guard, mut all_registered) = mpsc::channel::<()>(1);
         for PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats, worker_sockets } in sessions {
             let seats = SeatRecord::merge(seats, worker_sockets);
-            let Some(on_resumed) = self.recheck(&seats) else { continue };
+            let Some(on_resumed) = self.add_to_batch(&seats) else { continue };
             let handshake = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
             let service = self.service.clone();
             let registration_guard = registration_guard.clone();
@@ -107,7 +112,8 @@ impl<'a> InheritedClientResumer<'a> {
             let serve = async move {
                 let (request, namespaces) = handshake?;
                 let session = InheritedPollingSession { secret, client, unpolled, namespaces, request };
-                service.take_over_polling(session, slots.address, || drop(registration_guard)).await.map(on_resumed)
+                let on_registered = || drop(registration_guard);
+                service.take_over_polling(session, slots.address, on_registered).await.map(on_resumed)
             };
             self.serving.spawn(serve).await;
         }
@@ -155,7 +161,7 @@ impl<'a> InheritedClientResumer<'a> {
         let WebSocketUpgradeRecord { peer, client, unread, uri, headers, seats, worker_sockets, relayed_as, .. } =
             record;
         let seats = SeatRecord::merge(seats, worker_sockets);
-        let Some(on_resumed) = self.recheck(&seats) else { return };
+        let Some(on_resumed) = self.add_to_batch(&seats) else { return };
         // The URI stays as the client sent it. socketioxide accepts a WebSocket even if its URI says long-polling.
         let handshake = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
         let service = self.service.clone();
@@ -183,10 +189,10 @@ impl<'a> InheritedClientResumer<'a> {
         let Self { barrier, resumed_tx, mut resumed_rx, .. } = self;
         drop((barrier, resumed_tx));
         let mut resumed = ResumedClients::default();
-        while let Some(leaving) = resumed_rx.recv().await {
-            match leaving {
-                Some(client) => resumed.leaving.push(client),
-                None => resumed.kept += 1,
+        while let Some(report) = resumed_rx.recv().await {
+            match report {
+                Resumed::Kept => resumed.kept += 1,
+                Resumed::Leaving(client) => resumed.leaving.push(client),
             }
         }
         resumed

@@ -36,7 +36,8 @@ pub(super) struct Inheritance {
     /// The clients' open, paused connections, in the same order as in the record.
     pub sockets: Vec<InheritedStream>,
     pub proxied: InheritedProxyState,
-    predecessor: Option<RollbackProgramFiles>,
+    /// `None` if the predecessor's version does not pass them on, or if this process is itself a rollback.
+    rollback_files: Option<RollbackProgramFiles>,
     former_settings: FormerSettings,
 }
 
@@ -51,14 +52,14 @@ impl InheritedState {
         let mut pipes = InheritedPipes::default();
         let proxied = InheritedProxyState::adopt(&record.relayed, &mut pipes)?;
         let sockets = record.clients.iter().map(|client| pipes.adopt(client.stream())).collect::<io::Result<_>>()?;
-        let predecessor = record.former.map(RollbackProgramFiles::adopt).transpose()?;
-        let former_settings = match predecessor.as_ref().map(RollbackProgramFiles::read_settings) {
+        let rollback_files = record.former.map(RollbackProgramFiles::adopt).transpose()?;
+        let former_settings = match rollback_files.as_ref().map(RollbackProgramFiles::read_settings) {
             Some(Ok(settings)) => FormerSettings::Known(Box::new(settings)),
             Some(Err(_)) => FormerSettings::Unknown,
             None => FormerSettings::Same,
         };
         let inheritance =
-            Inheritance { record, listener, accepted: Vec::new(), sockets, proxied, predecessor, former_settings };
+            Inheritance { record, listener, accepted: Vec::new(), sockets, proxied, rollback_files, former_settings };
         Ok(Self(Arc::new(Mutex::new(Some(inheritance)))))
     }
 
@@ -77,8 +78,8 @@ impl InheritedState {
     pub fn note_settings_file(&self, file: &Path) {
         let mut inner = self.0.lock();
         if let Some(inner) = inner.as_mut()
-            && inner.predecessor.is_none()
-            && inner.record.failed.is_none()
+            && inner.rollback_files.is_none()
+            && !inner.is_rollback()
             && was_written_since_process_start(file)
         {
             inner.former_settings = FormerSettings::Unknown;
@@ -90,9 +91,12 @@ impl InheritedState {
     pub(crate) fn client_listener_at(&self, address: SocketAddr) -> Option<TcpListener> {
         let mut inner = self.0.lock();
         let listener = &mut inner.as_mut()?.listener;
-        let is_at_address =
-            |listener: &TcpListener| listener.local_addr().is_ok_and(|bound| bound == address || address.port() == 0);
-        *listener = listener.take().filter(is_at_address);
+        let accepts_any_port = address.port() == 0;
+        let is_at_address = listener.as_ref()?.local_addr().is_ok_and(|bound| bound == address || accepts_any_port);
+        if !is_at_address {
+            *listener = None;
+            return None;
+        }
         listener.as_ref()?.try_clone().ok()
     }
 
@@ -154,7 +158,11 @@ impl Inheritance {
     }
 
     pub fn can_roll_back(&self) -> bool {
-        self.predecessor.is_some()
+        self.rollback_files.is_some()
+    }
+
+    fn is_rollback(&self) -> bool {
+        self.record.failed.is_some()
     }
 
     pub fn changed_settings(&self, node: &Node) -> ChangedSettings {
@@ -172,7 +180,7 @@ impl Inheritance {
 
     /// Replaces this process with the predecessor, which gets all connections back. Returns only if that fails.
     fn exec_predecessor(mut self, program: &UpgradableProgram, why: &str) -> io::Error {
-        let Some(predecessor) = &self.predecessor else { return no_predecessor_error() };
+        let Some(rollback_files) = &self.rollback_files else { return no_predecessor_error() };
         self.record.former = None;
         self.record.failed = Some(why.to_owned());
         self.record.listener = self.listener.as_ref().map(AsRawFd::as_raw_fd);
@@ -180,7 +188,7 @@ impl Inheritance {
             self.sockets.iter().chain(self.proxied.streams()).filter_map(InheritedStream::fd).collect();
         kept.extend(self.listener.as_ref().map(AsFd::as_fd));
         match self.record.write() {
-            Ok(record) => program.roll_back(predecessor, &record, &kept),
+            Ok(record) => program.roll_back(rollback_files, &record, &kept),
             Err(error) => error,
         }
     }

@@ -121,17 +121,16 @@ impl<'a> NodePausedForUpgrade<'a> {
         let next_settings = capabilities.settings;
         if let Some(next) = &next_settings {
             let changed_admin_address = (next.admin != node.config.admin).then_some(next.admin);
-            node.upgrade.next_admin.send_replace(changed_admin_address);
+            node.upgrade.next_admin_address.send_replace(changed_admin_address);
         }
-        let rollback_files = next_settings.as_ref().map(|_| RollbackProgramFiles::current(&node.config)).transpose();
-        let rollback_files = rollback_files
-            .map_err(|error| UpgradeRefused::NotNow(format!("a rollback cannot be prepared: {error}")))?;
+        // Only a successor that reports its settings is recent enough to roll back.
+        let rollback_files = if next_settings.is_some() { Some(capture_rollback_files(node)?) } else { None };
         take_drain_token(node).await?;
 
-        // Encrypted tunnels use pipes.
-        let has_pipes = node.config.cluster_secret_file.is_some();
-        let successor_keeps_all_kinds =
-            next_settings.as_ref().is_some_and(|next| next.keeps_all_kinds && (next.keeps_pipes || !has_pipes));
+        let has_encrypted_tunnels = node.config.cluster_secret_file.is_some();
+        let successor_keeps_all_kinds = next_settings
+            .as_ref()
+            .is_some_and(|next| next.keeps_all_kinds && (next.keeps_pipes || !has_encrypted_tunnels));
         let keeps_all_kinds =
             successor_keeps_all_kinds && node.store.can_park_tunnels(UPGRADE_PEER_REPLY_TIMEOUT).await;
         // From here on, an early return drops `paused`, undoing the preparations.
@@ -149,23 +148,8 @@ impl<'a> NodePausedForUpgrade<'a> {
             is_final: false,
         };
 
-        node.store.transfer_leadership().await;
-        // The result can be ignored, because a failed checkpoint stops the node anyway.
-        _ = timeout(EARLY_CHECKPOINT_TIMEOUT, node.store.checkpoint()).await;
-        node.chat.growth.set_log_rate_suspended(true);
-        if let Some(hooks) = &node.chat.hooks {
-            // No hook request starts after the cutoff. One that starts just before it still meets the deadline, unless
-            // `hook.timeout` is long.
-            let margin = (hooks.timeout() + CLIENT_PAUSE_STEP_TIMEOUT).min(APP_WORK_TIMEOUT / 2);
-            hooks.set_cutoff(Some(deadline - margin));
-        }
-
-        // Take the token again, to measure the current commit latency.
-        let started = Instant::now();
-        timeout(UPGRADE_COMMIT_TIMEOUT, take_drain_token(node))
-            .await
-            .unwrap_or_else(|_| Err(upgrade_too_slow_error()))?;
-        paused.step_timeout += started.elapsed() * 2;
+        prepare_for_pause(node, deadline).await;
+        paused.step_timeout += measure_commit_latency(node).await? * 2;
 
         // Wait while connections are still accepted, because polling clients need that to get their acks.
         let mut working = node.sessions.transports.all();
@@ -189,14 +173,18 @@ impl<'a> NodePausedForUpgrade<'a> {
 
         // If the quorum was lost meanwhile, no command would complete and the successor could not resume the clients.
         ensure_ready_for_upgrade(node)?;
-        let any_paused = paused.clients.iter().any(|client| client.is_paused);
-        // Clients that are still connecting do not count: one that waits for a worker or hook is late on any machine,
-        // and this upgrade may be the fix.
-        let any_late = paused.clients.iter().any(|client| client.is_late && !client.transport().is_connecting());
-        if any_late && !any_paused {
+        if paused.is_too_slow() {
             return Err(upgrade_too_slow_error());
         }
         Ok(paused)
+    }
+
+    /// True if no client could be paused, and at least one timed out. Clients that are still connecting do not count:
+    /// one that waits for a worker or hook is late on any machine, and this upgrade may be the fix.
+    fn is_too_slow(&self) -> bool {
+        let any_paused = self.clients.iter().any(|client| client.is_paused);
+        let any_late = self.clients.iter().any(|client| client.is_late && !client.transport().is_connecting());
+        any_late && !any_paused
     }
 
     /// Waits until newly accepted clients have entered their namespaces and settled on their transports.
@@ -299,6 +287,32 @@ impl Drop for NodePausedForUpgrade<'_> {
             store.propose(store.end_drain_command(store.incarnation()), Ticket::fire_and_forget());
         }
     }
+}
+
+fn capture_rollback_files(node: &Node) -> Result<RollbackProgramFiles, UpgradeRefused> {
+    RollbackProgramFiles::current(&node.config)
+        .map_err(|error| UpgradeRefused::NotNow(format!("a rollback cannot be prepared: {error}")))
+}
+
+/// Does the store's slow work while clients are still served, and lets their pending events finish by `deadline`.
+async fn prepare_for_pause(node: &Node, deadline: Instant) {
+    node.store.transfer_leadership().await;
+    // The result can be ignored, because a failed checkpoint stops the node anyway.
+    _ = timeout(EARLY_CHECKPOINT_TIMEOUT, node.store.checkpoint()).await;
+    node.chat.growth.set_log_rate_suspended(true);
+    if let Some(hooks) = &node.chat.hooks {
+        // No hook request starts after the cutoff. One that starts just before it still meets the deadline, unless
+        // `hook.timeout` is long.
+        let margin = (hooks.timeout() + CLIENT_PAUSE_STEP_TIMEOUT).min(APP_WORK_TIMEOUT / 2);
+        hooks.set_cutoff(Some(deadline - margin));
+    }
+}
+
+/// Times one commit, by taking the drain token that this node already holds.
+async fn measure_commit_latency(node: &Node) -> Result<Duration, UpgradeRefused> {
+    let started = Instant::now();
+    timeout(UPGRADE_COMMIT_TIMEOUT, take_drain_token(node)).await.unwrap_or_else(|_| Err(upgrade_too_slow_error()))?;
+    Ok(started.elapsed())
 }
 
 /// Waits for the application's work until `deadline`. Work that is already done succeeds even after the deadline.

@@ -88,32 +88,30 @@ impl FullNodePlan {
 /// # Errors
 /// If the binary on disk could not run this node.
 pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, UpgradeRefused> {
-    let unknown = |why: &str| Ok(NodePlan { unknown: Some(why.to_owned()), ..NodePlan::default() }.into());
-    let program = match &node.upgrade.program {
-        None => return Ok(restart_only_plan(NOT_REPLACEABLE.to_owned())),
-        // An application may do anything before it builds its server.
-        Some(program) if program.is_app && !in_place => {
-            return unknown("an application is not checked before a restart");
-        }
-        Some(program) => program,
-    };
-    let next = match run_preflight(node, program, in_place).await {
-        // Only one release lacks the check, and it predates the `DEPLOY_RECORD` level.
+    let Some(program) = &node.upgrade.program else { return Ok(restart_only_plan(NOT_REPLACEABLE.to_owned())) };
+    // The check would run the application, which may do anything before it builds its server.
+    if program.is_app && !in_place {
+        let why = "an application is not checked before a restart".to_owned();
+        return Ok(NodePlan { unknown: Some(why), ..NodePlan::default() }.into());
+    }
+    let capabilities = match run_preflight(node, program, in_place).await {
+        Ok(capabilities) => capabilities,
+        // For moim's own binary, this refusal means that it lacks the check. Only one release does, and it predates the
+        // `DEPLOY_RECORD` level, so not even a restart would work once the cluster has reached that level.
         Err(UpgradeRefused::NeedsRestart(why))
             if !program.is_app && node.store.cluster_supports(level::DEPLOY_RECORD) =>
         {
             return Err(UpgradeRefused::NotNow(format!("{why}, and can no longer read this cluster's data")));
         }
         Err(UpgradeRefused::NeedsRestart(why)) => return Ok(restart_only_plan(why)),
-        next => next?,
+        Err(refused) => return Err(refused),
     };
 
-    let needs_restart = program.check_can_take_over(&next).err().map(|refused| refused.to_string());
-    let ProgramCapabilities { version, build, levels, settings, limits, warnings, .. } = next;
+    let needs_restart = program.check_can_take_over(&capabilities).err().map(|refused| refused.to_string());
+    let ProgramCapabilities { version, build, levels, settings, limits, warnings, .. } = capabilities;
+    // Depending on its version, the binary reports all settings, only a few such as its addresses, or none.
     let full_settings = settings.as_ref().filter(|settings| !settings.written.is_empty());
-    let [websockets, polling] = node.sessions.transports.counts().open.map(|count| count as usize);
-    let direct = websockets.saturating_sub(node.sessions.transports.proxied_count());
-    let connections = needed_connections(direct + node.proxy.websocket_count(), polling);
+    let connections = connections_needed_now(node);
 
     let base = NodePlan {
         version: match version {
@@ -140,6 +138,12 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
         plan.set_limits(plan_limits(node, limits));
     }
     Ok(plan)
+}
+
+fn connections_needed_now(node: &Node) -> usize {
+    let [websockets, polling] = node.sessions.transports.counts().open.map(|count| count as usize);
+    let direct = websockets.saturating_sub(node.sessions.transports.proxied_count());
+    needed_connections(direct + node.proxy.websocket_count(), polling)
 }
 
 /// Returns why clients would reject the next certificate. Only the CLI refuses it, because it knows the intent.

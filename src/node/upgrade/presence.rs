@@ -32,8 +32,11 @@ pub fn emit_presence_changes(node: &Node, before: &OnlineUsers, played: Position
     }
     let now = node.store.read(State::online_users);
     let mut changed: Vec<_> = before.symmetric_difference(&now).map(|key| (key, now.contains(key))).collect();
-    // Later changes were replayed. `None` means that a change cannot be.
-    changed.retain(|((ns, user), _)| node.store.read(|state| state.last_presence_change(ns, user)) <= Some(played));
+    // A change after `played` was in the replay. A change that cannot be replayed has no position, and stays listed.
+    changed.retain(|((ns, user), _)| {
+        let replayable_at = node.store.read(|state| state.last_presence_change(ns, user));
+        replayable_at.is_none_or(|position| position <= played)
+    });
 
     while !changed.is_empty() {
         for ((ns, user), is_online) in &changed {

@@ -200,10 +200,10 @@ impl UpgradableProgram {
             return error;
         }
         notify_systemd_reloading();
-        let run = |program: &Path| self.command(program, &[format!("{TAKE_OVER_FLAG}={}", record.as_raw_fd())]).exec();
-        let error = run(&self.path);
+        let exec = |program: &Path| self.command(program, &[format!("{TAKE_OVER_FLAG}={}", record.as_raw_fd())]).exec();
+        let error = exec(&self.path);
         eprintln!("moim: {} cannot be run: {error}; the previous binary resumes", self.path.display());
-        run(Path::new("/proc/self/exe"))
+        exec(Path::new("/proc/self/exe"))
     }
 
     /// Rolls back: replaces this process with the `predecessor`'s binary and settings. Both are descriptors, which stay
@@ -322,8 +322,8 @@ mod tests {
         assert!(capabilities(record, format, 3).check_level(Some(3)).is_ok());
         assert!(capabilities(record, format, 3).check_formats().is_ok());
         assert!(capabilities(record, format, 3).check_level(None).is_ok());
-        // A restart would not help here.
-        assert!(matches!(capabilities(record, format, 2).check_level(Some(3)), Err(UpgradeRefused::NotNow(_))));
+        let too_old = capabilities(record, format, 2).check_level(Some(3));
+        assert!(matches!(too_old, Err(UpgradeRefused::NotNow(_))), "a restart would not help");
         for other in [capabilities(record + 1, format, 3), capabilities(record, format + 1, 3)] {
             assert!(matches!(other.check_formats(), Err(UpgradeRefused::NeedsRestart(_))));
         }

@@ -76,12 +76,13 @@ pub(super) struct DetachedProxyState {
 }
 
 impl DetachedProxyState {
-    /// Detaches the proxied WebSockets from this process, and parks their tunnels along with the `local` ones, which
-    /// belong to this node's own clients. Each of the two steps times out after `within`.
-    pub async fn detach(node: &Node, local: Vec<&ByteStream>, within: Duration) -> Self {
+    /// Detaches the proxied WebSockets from this process. Then parks their tunnels, and the `inbound` ones that lead to
+    /// this node's own sessions. Each of the two steps times out after `within`.
+    pub async fn detach(node: &Node, inbound: Vec<&ByteStream>, within: Duration) -> Self {
         let count = node.proxy.websocket_count();
         let websockets = node.proxy.detach_websockets(within).await;
-        let streams: Vec<_> = local.into_iter().chain(websockets.iter().map(|websocket| &websocket.tunnel)).collect();
+        let outbound = websockets.iter().map(|websocket| &websocket.tunnel);
+        let streams: Vec<_> = inbound.into_iter().chain(outbound).collect();
         let tunnels = node.store.park_streams(&streams, within).await;
         Self { closed: count.saturating_sub(websockets.len()), websockets, tunnels }
     }
@@ -183,10 +184,10 @@ impl ReservedProxyState {
         idle_start: impl Future<Output = ()> + Send,
     ) -> (Vec<ResumedClient>, usize) {
         let (resumed_tx, mut resumed_rx) = mpsc::unbounded_channel();
-        let mut outbound = HashSet::new();
+        let mut outbound_tunnels = HashSet::new();
         for (InheritedProxiedWebSocket { record, client, tunnel }, slots) in self.websockets {
             if let StreamRecord::Pipe(tunnel_id) = record.tunnel {
-                outbound.insert(tunnel_id);
+                outbound_tunnels.insert(tunnel_id);
             }
             let ProxiedSocketUpgradeRecord { peer, to, id, .. } = record;
             let proxy = node.proxy.clone();
@@ -196,26 +197,26 @@ impl ReservedProxyState {
                 let [client, tunnel] = [client, tunnel].map(InheritedStream::into_byte_stream);
                 let websocket = DetachedProxiedWebSocket { client: client?, peer, tunnel: tunnel?, to, id: id.clone() };
 
-                let end = CancellationToken::new();
-                let _cancel_on_drop = end.drop_guard_ref();
-                _ = resumed_tx.send(ResumedClient::Proxied { to, id, end: end.clone() });
+                let cancellation = CancellationToken::new();
+                let _cancel_on_drop = cancellation.drop_guard_ref();
+                _ = resumed_tx.send(ResumedClient::Proxied { to, id, end: cancellation.clone() });
+                // `resume` returns once all senders are gone, and must not wait for this WebSocket to close.
                 drop(resumed_tx);
-                end.run_until_cancelled(proxy.serve_inherited_websocket(websocket, slots.capacity))
-                    .await
-                    .unwrap_or(Ok(()))
+                let proxying = proxy.serve_inherited_websocket(websocket, slots.capacity);
+                cancellation.run_until_cancelled(proxying).await.unwrap_or(Ok(()))
             };
             serving.spawn(serve).await;
         }
         drop(resumed_tx);
 
-        let count = self.tunnels.len();
-        let register =
+        let tunnel_count = self.tunnels.len();
+        let to_parked_stream =
             |InheritedTunnel { id, node, end }| Some(ParkedStream { id, node, end: end.into_byte_stream().ok()? });
-        let tunnels: Vec<_> = self.tunnels.into_iter().filter_map(register).collect();
-        let unregistered = count - tunnels.len();
-        let errors = node.store.resume_streams(tunnels, outbound, idle_start).await;
+        let parked: Vec<_> = self.tunnels.into_iter().filter_map(to_parked_stream).collect();
+        let unusable = tunnel_count - parked.len();
+        let errors = node.store.resume_streams(parked, outbound_tunnels, idle_start).await;
         errors.iter().for_each(|error| log_dropped_connection(error));
-        let lost = unregistered + errors.len();
+        let lost = unusable + errors.len();
 
         let resumed = stream::poll_fn(|context| resumed_rx.poll_recv(context)).collect().await;
         (resumed, lost)

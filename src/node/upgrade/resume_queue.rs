@@ -145,8 +145,9 @@ mod tests {
         assert_eq!(next_batch(), [1, 2], "1 has unread input, and 2 has output");
         active_peer.write_all(b"x").unwrap();
         let second = next_batch();
-        assert_eq!((second[0], second.len()), (3, 1 + IDLE_BATCH_CLIENTS_MIN));
-        assert_eq!(next_batch(), [0, 4]);
+        assert_eq!(second[0], 3, "3 has sent something since, and goes first");
+        assert_eq!(second.len(), 1 + IDLE_BATCH_CLIENTS_MIN, "idle clients from the end of the queue follow");
+        assert_eq!(next_batch(), [0, 4], "the remaining idle clients");
         assert!(queue.is_empty());
     }
 }

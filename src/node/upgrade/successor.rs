@@ -38,14 +38,14 @@ pub(crate) async fn resume_inherited_clients(
     service: ClientPortService,
     serving: InheritedConnections,
 ) {
-    let is_ready = timeout(UPGRADE_REJOIN_TIMEOUT, wait_until_ready(node)).await.is_ok();
-    if !is_ready && let Some(why) = state.read(|inheritance| rollback_reason(node, inheritance)) {
+    let has_rejoined = timeout(UPGRADE_REJOIN_TIMEOUT, wait_until_rejoined(node)).await.is_ok();
+    if !has_rejoined && let Some(why) = state.read(|inheritance| rollback_reason(node, inheritance)) {
         node.upgrade.rollback_reason.send_replace(Some(why));
         return;
     }
     let Some(mut inheritance) = state.take() else { return };
     let clients_before_upgrade = inheritance.client_count() + inheritance.record.closed;
-    if is_ready {
+    if has_rejoined {
         tracing::info!(clients = inheritance.client_count(), "upgrading in place: the clients are resumed");
     } else {
         tracing::warn!("this node cannot find its cluster. Its clients are disconnected, and recover on other nodes");
@@ -65,7 +65,7 @@ pub(crate) async fn resume_inherited_clients(
     let failed = inheritance.record.failed.take();
     let inherited_clients = inheritance.client_count();
     let resumed = resume_clients(node, inheritance, &changes, service, &serving).await;
-    let outcome = UpgradeClientImpact {
+    let impact = UpgradeClientImpact {
         kept: resumed.kept,
         closed: clients_before_upgrade - resumed.kept,
         leaving: resumed.leaving.len(),
@@ -74,13 +74,13 @@ pub(crate) async fn resume_inherited_clients(
         silence_ms: silent_since.elapsed().unwrap_or_default().as_millis() as u64,
         failed,
     };
-    log_outcome(&outcome);
-    node.upgrade.outcome.send_replace(Some(outcome));
+    log_impact(&impact);
+    node.upgrade.client_impact.send_replace(Some(impact));
     node.workers.await_paused_links();
     close_leaving_clients(node, resumed.leaving, &changes, || node.upgrade.count_client_as_left()).await;
 }
 
-async fn wait_until_ready(node: &Node) {
+async fn wait_until_rejoined(node: &Node) {
     while node.health.check_admission().is_err() {
         sleep(REJOIN_POLL_INTERVAL).await;
     }
@@ -97,16 +97,16 @@ fn rollback_reason(node: &Node, inheritance: &Inheritance) -> Option<String> {
         return status.refused;
     }
     // The cluster's level may rise once this version has started, leaving the predecessor unable to open the data.
-    let may_raise_level = status.started && inheritance.record.former_max_level < Some(level::KNOWN.max);
+    let knows_higher_level = inheritance.record.former_max_level.is_none_or(|former| former < level::KNOWN.max);
+    let may_raise_level = status.started && knows_higher_level;
     if may_raise_level || !inheritance.changed_settings(node).has_changes {
         return None;
     }
     let own_entry = status.peers.iter().find(|(id, _)| *id == status.node);
-    // The cluster may still list this node's old name or address.
-    let is_move_pending =
+    let has_stale_entry =
         own_entry.is_some_and(|(_, registered)| registered != moim_raft::internal::own_peer(&node.store));
     let mut reasons = node.health.not_ready_causes().into_iter();
-    reasons.find(|reason| is_move_pending || UNREADY_BY_SETTINGS.contains(&reason.cause)).map(|reason| reason.why)
+    reasons.find(|reason| has_stale_entry || UNREADY_BY_SETTINGS.contains(&reason.cause)).map(|reason| reason.why)
 }
 
 /// Resumes this node's own clients, and concurrently the WebSockets that it proxies.
@@ -118,7 +118,7 @@ async fn resume_clients(
     serving: &InheritedConnections,
 ) -> ResumedClients {
     let proxied = proxied.reserve(serving);
-    let own_clients_begun = CancellationToken::new();
+    let own_batches_finished = CancellationToken::new();
     let own_clients = async {
         let mut resumer = InheritedClientResumer::new(node, changes, record.played, service, serving);
         // Polling sessions go first, because their requests are waiting at the port and must find them.
@@ -126,7 +126,7 @@ async fn resume_clients(
         let websockets = resumer.queue_websockets(sockets.into_iter().zip(record.clients));
         node.upgrade.accept_switch.send_replace(true);
         resumer.resume_websockets(websockets).await;
-        own_clients_begun.cancel();
+        own_batches_finished.cancel();
         let resumed = resumer.wait_until_resumed().await;
 
         node.workers.end_unkept_sockets();
@@ -140,7 +140,7 @@ async fn resume_clients(
     };
 
     // The handshakes of idle tunnels would compete with this node's own clients for the CPU.
-    let idle_start = timeout(IDLE_TUNNELS_DELAY_MAX, own_clients_begun.cancelled()).map(drop);
+    let idle_start = timeout(IDLE_TUNNELS_DELAY_MAX, own_batches_finished.cancelled()).map(drop);
     let (mut resumed, (proxied_clients, lost_tunnels)) =
         tokio::join!(own_clients, proxied.resume(node, serving, idle_start));
 
@@ -152,7 +152,7 @@ async fn resume_clients(
     resumed
 }
 
-fn log_outcome(UpgradeClientImpact { kept, closed, leaving, changed, silence_ms, failed }: &UpgradeClientImpact) {
+fn log_impact(UpgradeClientImpact { kept, closed, leaving, changed, silence_ms, failed }: &UpgradeClientImpact) {
     match failed {
         None => tracing::info!(kept, closed, silence_ms, "upgraded in place"),
         Some(why) => {

@@ -133,7 +133,11 @@ impl RollbackProgramFiles {
 
     /// Takes ownership of the descriptors in the record.
     pub fn adopt(PredecessorFds { program, settings }: PredecessorFds) -> io::Result<Self> {
-        Ok(Self { program: adopt_inherited_fd(program, "/")?, settings: adopt_inherited_fd(settings, MEMFD_NAME)? })
+        let any_path = "/";
+        Ok(Self {
+            program: adopt_inherited_fd(program, any_path)?,
+            settings: adopt_inherited_fd(settings, MEMFD_NAME)?,
+        })
     }
 }
 

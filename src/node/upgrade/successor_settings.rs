@@ -78,11 +78,11 @@ impl SuccessorSettings {
             )));
         }
 
-        let config = FullConfig::read_known(&self.written);
+        let next_config = FullConfig::read_known(&self.written);
         self.check_name(node).map_err(|why| refused(&why))?;
-        node.chat.auth.check_next_key_files(&node.config, &config).map_err(|why| refused(&why))?;
+        node.chat.auth.check_next_key_files(&node.config, &next_config).map_err(|why| refused(&why))?;
         if in_place {
-            node.chat.auth.check_next_key_urls(&config).await.map_err(|why| refused(&why))?;
+            node.chat.auth.check_next_key_urls(&next_config).await.map_err(|why| refused(&why))?;
         }
 
         let next = self.clone();
@@ -92,7 +92,7 @@ impl SuccessorSettings {
 
         let secret = loaded_settings::read_cluster_secrets(self.cluster_secret_file.as_deref())
             .map_err(|error| refused(error.why()))?;
-        let certificates = self.check_certificates(node, &config).map_err(|why| refused(&why))?;
+        let certificates = self.check_certificates(node, &next_config).map_err(|why| refused(&why))?;
         node.store.try_credentials(secret, certificates).await.map_err(|error| refused(error.why()))
     }
 

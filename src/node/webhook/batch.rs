@@ -46,8 +46,7 @@ pub(super) struct WebhookBatch {
     pub last: EventId,
     /// True if further events did not fit.
     pub is_full: bool,
-    /// The outbox when the batch was read.
-    outbox: Outbox,
+    outbox_at_read: Outbox,
 }
 
 impl WebhookBatch {
@@ -93,18 +92,18 @@ impl WebhookBatch {
             len,
             oldest,
             last,
-            outbox,
+            outbox_at_read: outbox,
         })
     }
 
     /// True if an event was acknowledged, dropped or skipped since the batch was read.
     pub fn is_outdated(&self, store: &Store) -> bool {
         let (acked, deleted) = store.read(|state| (state.outbox().acked, state.outbox().deleted));
-        acked != self.outbox.acked || deleted != self.outbox.deleted
+        acked != self.outbox_at_read.acked || deleted != self.outbox_at_read.deleted
     }
 
-    /// True if the batch is outdated for any reason other than a full outbox, which drops events all the time.
-    pub fn has_skipped_event(&self, store: &Store) -> bool {
-        self.is_outdated(store) && store.read(|state| state.outbox().dropped) == self.outbox.dropped
+    /// True if the batch is outdated although no event was dropped. A full outbox drops events all the time.
+    pub fn was_skipped_or_acked(&self, store: &Store) -> bool {
+        self.is_outdated(store) && store.read(|state| state.outbox().dropped) == self.outbox_at_read.dropped
     }
 }

@@ -23,28 +23,27 @@ pub(super) enum FailureKind {
     Other,
 }
 
+/// What has failed since the last delivery, not counting `Unrelated` failures.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Failed {
+    Nothing,
+    OnlyLargerBatches,
+    SingleEvent,
+}
+
 /// Tracks the failures since the last delivery, and adapts the batch size. That way, a backend that cannot take a whole
 /// batch still makes progress, and an event that it refuses ends up alone in its batch.
 pub(super) struct RetryPolicy {
     events_max: usize,
     delay: Duration,
-    /// True if a batch has failed since the last delivery, not counting `Unrelated` failures.
-    has_failed: bool,
-    /// True if one of these batches had a single event.
-    has_failed_alone: bool,
+    failed: Failed,
     /// The event that is being sent alone, and how often it has failed.
     single_event: Option<(EventId, u32)>,
 }
 
 impl Default for RetryPolicy {
     fn default() -> Self {
-        Self {
-            events_max: BATCH_EVENTS_MAX,
-            delay: RETRY_DELAY_MIN,
-            has_failed: false,
-            has_failed_alone: false,
-            single_event: None,
-        }
+        Self { events_max: BATCH_EVENTS_MAX, delay: RETRY_DELAY_MIN, failed: Failed::Nothing, single_event: None }
     }
 }
 
@@ -54,7 +53,7 @@ impl RetryPolicy {
     }
 
     pub fn record_delivery(&mut self) {
-        let events_max = if self.has_failed_alone {
+        let events_max = if self.failed == Failed::SingleEvent {
             // If even a single event failed, the size was not the cause.
             BATCH_EVENTS_MAX
         } else {
@@ -65,19 +64,30 @@ impl RetryPolicy {
 
     /// Records the failure of a batch of `events` events that ends with `last`. Returns the backoff.
     pub fn record_failure(&mut self, kind: FailureKind, events: usize, last: EventId) -> Duration {
-        if kind != FailureKind::Unrelated {
-            let is_repeated = std::mem::replace(&mut self.has_failed, true);
-            let is_alone = events == 1;
-            let earlier_failures = self.failures_of(last);
-            self.has_failed_alone |= is_alone;
-            self.single_event = is_alone.then_some((last, earlier_failures.saturating_add(1)));
-            if events > 1 && (is_repeated || kind == FailureKind::TooLarge) {
-                // A smaller batch is a new request, so its backoff starts over.
-                self.events_max = events / 2;
-                self.delay = RETRY_DELAY_MIN;
-                return self.delay;
-            }
+        if kind == FailureKind::Unrelated {
+            return self.advance_backoff();
         }
+        if events == 1 {
+            self.failed = Failed::SingleEvent;
+            self.single_event = Some((last, self.failures_of(last).saturating_add(1)));
+            return self.advance_backoff();
+        }
+
+        self.single_event = None;
+        let is_first_failure = self.failed == Failed::Nothing;
+        if is_first_failure {
+            self.failed = Failed::OnlyLargerBatches;
+        }
+        if is_first_failure && kind != FailureKind::TooLarge {
+            return self.advance_backoff();
+        }
+        // A smaller batch is a new request, so its backoff starts over.
+        self.events_max = events / 2;
+        self.delay = RETRY_DELAY_MIN;
+        self.delay
+    }
+
+    fn advance_backoff(&mut self) -> Duration {
         let delay = self.delay;
         self.delay = (delay * 2).min(RETRY_DELAY_MAX);
         delay
@@ -115,11 +125,11 @@ mod tests {
 
     /// Fails a full batch once for each of `kinds`. Returns the next batch size and the backoff in ms after each.
     fn fail(policy: &mut RetryPolicy, kinds: &[FailureKind]) -> Vec<(usize, u128)> {
-        let mut fail = |kind| {
+        let fail_once = |kind| {
             let delay = policy.record_failure(kind, policy.events_max(), EVENT);
             (policy.events_max(), delay.as_millis())
         };
-        kinds.iter().copied().map(&mut fail).collect()
+        kinds.iter().copied().map(fail_once).collect()
     }
 
     #[test]
@@ -128,24 +138,36 @@ mod tests {
         let steps = fail(&mut policy, &[Unrelated, Unrelated, Other, Other, Other]);
         assert_eq!(steps, [(500, 250), (500, 500), (500, 1000), (250, 250), (125, 250)]);
         policy.record_delivery();
-        assert_eq!(fail(&mut policy, &[TooLarge]), [(66, 250)]);
+        assert_eq!(fail(&mut policy, &[TooLarge]), [(66, 250)], "125 grew to 133, which is halved at once");
     }
 
     #[test]
     fn an_event_is_reported_after_three_failures_alone() {
         let mut policy = RetryPolicy::default();
-        // Nine failures shrink the batch to one event.
-        assert_eq!(fail(&mut policy, &[Other; 11]).last(), Some(&(1, 500)));
+        // Nine failures shrink the batch to one event, which then fails twice.
+        assert_eq!(fail(&mut policy, &[Other; 9 + 2]).last(), Some(&(1, 500)));
         assert_eq!(policy.repeated_failures_of(EVENT), None);
 
         // An event may crash the backend, which then refuses connections for a while.
         assert_eq!(fail(&mut policy, &[Unrelated, Other, Other, Other, Other]).last(), Some(&(1, 10_000)));
-        assert_eq!([EVENT, EventId::default()].map(|id| policy.repeated_failures_of(id)), [Some(6), None]);
+        assert_eq!(policy.repeated_failures_of(EVENT), Some(2 + 4));
+        assert_eq!(policy.repeated_failures_of(EventId::default()), None, "other events are not blamed");
         fail(&mut policy, &[Unrelated]);
-        assert_eq!(policy.repeated_failures_of(EVENT), Some(6));
+        assert_eq!(policy.repeated_failures_of(EVENT), Some(2 + 4), "an unrelated failure leaves the count alone");
+    }
 
+    #[test]
+    fn a_delivery_clears_the_blame_and_restores_the_batch_size() {
+        let mut policy = RetryPolicy::default();
+        fail(&mut policy, &[Other; 15]);
+        assert_eq!((policy.repeated_failures_of(EVENT), policy.events_max()), (Some(6), 1));
         policy.record_delivery();
         assert_eq!((policy.repeated_failures_of(EVENT), policy.events_max()), (None, 500));
+    }
+
+    #[test]
+    fn unrelated_failures_only_lengthen_the_backoff() {
+        let mut policy = RetryPolicy::default();
         assert_eq!(fail(&mut policy, &[Unrelated; 20]).last(), Some(&(500, 10_000)));
         assert_eq!(policy.repeated_failures_of(EVENT), None);
     }

@@ -103,7 +103,7 @@ impl WebhookSender {
         // A different server at a stale address might otherwise acknowledge the backlog.
         self.endpoint.client.wait_for_first_lookup().await;
         loop {
-            if node.is_webhook_sender() && node.has_previous_sender_finished().await {
+            if node.may_send_webhook() && node.has_previous_sender_finished().await {
                 self.send_batches(node).await;
                 *self.failure.lock() = None;
             }
@@ -115,7 +115,7 @@ impl WebhookSender {
     async fn send_batches(&self, node: &Node) {
         let mut new_events = node.store.events().subscribe();
         let mut retry = RetryPolicy::default();
-        while node.is_webhook_sender() {
+        while node.may_send_webhook() {
             new_events.mark_unchanged();
             let next_batch_at = Instant::now() + BATCH_INTERVAL;
             let Some(batch) = WebhookBatch::read(&node.store, retry.events_max()) else {
@@ -141,13 +141,13 @@ impl WebhookSender {
         loop {
             // The job begins before the check, so that a pause or a new sender cannot miss it.
             let in_flight = node.webhook.in_flight.begin();
-            if !node.is_webhook_sender() {
+            if !node.may_send_webhook() {
                 return None;
             }
             let response = self.post(node, batch).await;
             let retry_after =
                 response.as_ref().ok().and_then(|response| response.headers().get(header::RETRY_AFTER)?.to_str().ok());
-            let (why, kind) = match &response {
+            let (cause, kind) = match &response {
                 Ok(response) if response.status().is_success() => {
                     let was_failing = self.failure.lock().take().is_some();
                     if was_failing && self.log_throttle.is_due("recovered") {
@@ -160,17 +160,18 @@ impl WebhookSender {
                     let status = response.status();
                     (describe_status(status), failure_kind(status, retry_after))
                 }
-                Err(why @ RequestFailure::Timeout(_)) => (why.to_string(), FailureKind::TooLarge),
-                Err(why @ RequestFailure::Connect(_)) => (why.to_string(), FailureKind::Unrelated),
-                Err(why) => (why.to_string(), FailureKind::Other),
+                Err(error @ RequestFailure::Timeout(_)) => (error.to_string(), FailureKind::TooLarge),
+                Err(error @ RequestFailure::Connect(_)) => (error.to_string(), FailureKind::Unrelated),
+                Err(error) => (error.to_string(), FailureKind::Other),
             };
 
             let backoff = retry.record_failure(kind, batch.len, batch.last);
-            self.report_failure(&why, WebhookFailure::new(&why, batch, retry), batch);
+            self.report_failure(&cause, WebhookFailure::new(&cause, batch, retry), batch);
             drop(in_flight);
             let requested_delay = retry_after.map(|value| parse_retry_after(value, node.store.time()));
             wait_for_retry(node, batch, backoff.max(requested_delay.unwrap_or_default())).await;
-            if batch.len > retry.events_max() || batch.is_outdated(&node.store) {
+            let must_split = batch.len > retry.events_max();
+            if must_split || batch.is_outdated(&node.store) {
                 return None;
             }
         }
@@ -215,7 +216,7 @@ fn failure_kind(status: StatusCode, retry_after: Option<&str>) -> FailureKind {
 /// Waits out a batch's backoff. Returns early if an operator skips an event, or another node becomes the sender.
 async fn wait_for_retry(node: &Node, batch: &WebhookBatch, backoff: Duration) {
     let deadline = Instant::now() + backoff;
-    while Instant::now() < deadline && node.is_webhook_sender() && !batch.has_skipped_event(&node.store) {
+    while Instant::now() < deadline && node.may_send_webhook() && !batch.was_skipped_or_acked(&node.store) {
         sleep_until(deadline.min(Instant::now() + WEBHOOK_POLL_INTERVAL)).await;
     }
 }

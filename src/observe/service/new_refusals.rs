@@ -55,19 +55,19 @@ impl fmt::Display for NewRefusal {
 /// Compares the `new` nodes, which all have the same rules and binary, with the `old` ones. An old node is `None` if
 /// its version reports nothing. Proven findings come first.
 pub fn find_new_refusals(new: &[&ServiceStatus], old: &[Option<&ServiceStatus>]) -> Vec<NewRefusal> {
-    let Some(first) = new.first() else { return Vec::new() };
-    let old: Vec<_> = old.iter().filter(|old| old.is_none_or(|old| !old.is_same_deploy(first))).collect();
+    let Some(first_new) = new.first() else { return Vec::new() };
+    let may_differ = |report: &Option<&ServiceStatus>| report.is_none_or(|report| !report.is_same_deploy(first_new));
+    let old: Vec<_> = old.iter().copied().filter(may_differ).collect();
     if old.is_empty() {
         return Vec::new();
     }
 
-    // Refusals that old nodes also make are excused.
-    let old_reports = old.into_iter().flatten();
-    let excused: u64 = old_reports.flat_map(|report| lasting_refusals(report)).map(|(_, count)| count).sum();
+    // Each new node may refuse as many sessions as the old nodes do together.
+    let excused: u64 = old.into_iter().flatten().map(lasting_refusal_count).sum();
     // Compare each node separately, because a refused client tries all of them.
     let compare = |node: &&ServiceStatus| {
         let (cause, _) = lasting_refusals(node).max_by_key(|(_, count)| *count)?;
-        let refused = lasting_refusals(node).map(|(_, count)| count).sum::<u64>().saturating_sub(excused);
+        let refused = lasting_refusal_count(node).saturating_sub(excused);
         let accepted = node.recent.sessions.accepted;
         let evidence = if refused >= REFUSED_SESSIONS_MIN { Evidence::Proven } else { Evidence::TooFew };
         let cause = cause.to_owned();
@@ -76,6 +76,10 @@ pub fn find_new_refusals(new: &[&ServiceStatus], old: &[Option<&ServiceStatus>])
     let mut findings: Vec<_> = new.iter().filter_map(compare).collect();
     findings.sort_by_key(|refusal| refusal.evidence);
     findings
+}
+
+fn lasting_refusal_count(node: &ServiceStatus) -> u64 {
+    lasting_refusals(node).map(|(_, count)| count).sum()
 }
 
 /// Refused sessions by cause, excluding expired tokens, bans and failing dependencies.

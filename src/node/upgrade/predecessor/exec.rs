@@ -34,19 +34,18 @@ pub struct PendingUpgradeExec {
     program: UpgradableProgram,
     record: Box<UpgradeRecord>,
     listener: Arc<TcpListener>,
-    clients: Vec<DetachedConnection>,
+    connections: Vec<DetachedConnection>,
     proxied: DetachedProxyState,
-    /// This process, for a rollback if the successor cannot start.
-    predecessor: Option<RollbackProgramFiles>,
+    rollback_files: Option<RollbackProgramFiles>,
     _webhook_pause: Option<JobGuard>,
 }
 
 impl PendingUpgradeExec {
     /// Replaces this process with the successor. Returns only if no binary can be run.
     pub fn exec_successor(mut self) -> io::Error {
-        self.record.former = self.predecessor.as_ref().map(RollbackProgramFiles::to_record_fds);
-        let rollback_fds = self.predecessor.iter().flat_map(|files| [files.program.as_fd(), files.settings.as_fd()]);
-        let streams = self.clients.iter().map(DetachedConnection::stream).chain(self.proxied.streams());
+        self.record.former = self.rollback_files.as_ref().map(RollbackProgramFiles::to_record_fds);
+        let rollback_fds = self.rollback_files.iter().flat_map(|files| [files.program.as_fd(), files.settings.as_fd()]);
+        let streams = self.connections.iter().map(DetachedConnection::stream).chain(self.proxied.streams());
         let client_fds = streams.filter_map(ByteStream::tcp).map(AsFd::as_fd);
         let kept: Vec<_> = client_fds.chain([self.listener.as_fd()]).chain(rollback_fds).collect();
         match self.record.write() {
@@ -62,35 +61,35 @@ impl NodePausedForUpgrade<'_> {
         self.is_final = true;
         let Node { store, upgrade, owners, workers, .. } = self.node;
         workers.pause_links().await;
-        let stopped_at = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
-        // Clients can only resume from a known position.
-        let can_be_kept = |client: &&ClientKeptInUpgrade| client.is_paused && stopped_at.is_some();
+        let player_stop = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
+        // Clients can only resume from a known position, so all of them are cut if the player did not stop in time.
+        let can_be_kept = |client: &&ClientKeptInUpgrade| client.is_paused && player_stop.is_some();
         self.clients.iter().filter(|client| !can_be_kept(client)).for_each(|client| client.transport().cut());
 
         let detaching =
             self.clients.iter().filter(can_be_kept).map(|client| client.detach(owners, service, self.step_timeout));
         let mut connections = Vec::new();
-        let mut clients = Vec::new();
+        let mut websockets = Vec::new();
         let mut polling = Vec::new();
         for client in join_all(detaching).await.into_iter().flatten() {
             match client {
                 DetachedClient::WebSocket(connection, record) => {
                     connections.push(connection);
-                    clients.push(record);
+                    websockets.push(record);
                 }
                 DetachedClient::Polling(record) => polling.push(record),
             }
         }
-        let workers = workers.export_tables();
+        let worker_tables = workers.export_tables();
 
         // A WebSocket probe that began since the clients were paused would be lost with this process.
         self.node.sessions.transports.wait_for_websocket_probes().await;
-        let kept = clients.len() + polling.len();
-        let tunnels = connections.iter().zip(&clients).filter(|(_, client)| client.relayed_as.is_some());
+        let kept = websockets.len() + polling.len();
+        let tunneled = connections.iter().zip(&websockets).filter(|(_, record)| record.relayed_as.is_some());
         let proxied = if self.keeps_all_kinds {
             DetachedProxyState::detach(
                 self.node,
-                tunnels.map(|(connection, _)| connection.stream()).collect(),
+                tunneled.map(|(connection, _)| connection.stream()).collect(),
                 self.step_timeout + UPGRADE_PEER_REPLY_TIMEOUT,
             )
             .await
@@ -99,7 +98,7 @@ impl NodePausedForUpgrade<'_> {
         };
 
         tracing::info!(clients = kept, "upgrading in place: the new binary is taking over the clients");
-        let (played, online) = stopped_at.unwrap_or_default();
+        let (played, online) = player_stop.unwrap_or_default();
         let lost = self.clients.len() - kept;
         let admitted_credentials = self.node.sessions.evidence.lock().admitted_credentials.clone();
         let record = Box::new(UpgradeRecord {
@@ -109,14 +108,14 @@ impl NodePausedForUpgrade<'_> {
             silent_since: self.silent_since,
             closed: self.closed_count + lost + proxied.closed,
             listener: Some(self.listener.as_raw_fd()),
-            clients,
+            clients: websockets,
             polling,
             relayed: proxied.to_upgrade_record(),
-            workers,
+            workers: worker_tables,
             expiries: self.node.chat.seats.take_expiries(),
             verdict: self.node.verdict_for_successor(),
             admitted_credentials,
-            former: None,
+            former: None, // Set by `exec_successor`.
             former_max_level: Some(level::KNOWN.max),
             failed: None,
         });
@@ -124,9 +123,9 @@ impl NodePausedForUpgrade<'_> {
             program: self.program.clone(),
             record,
             listener: self.listener.clone(),
-            clients: connections,
+            connections,
             proxied,
-            predecessor: self.rollback_files.take(),
+            rollback_files: self.rollback_files.take(),
             _webhook_pause: self.webhook_pause.take(),
         }
     }
