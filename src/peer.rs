@@ -27,7 +27,6 @@ const PEER_MESSAGE_VERSION: u8 = 1;
 /// Timeout for a request that a node serves immediately from memory.
 pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Error for a message that cannot be sent to other nodes.
 #[derive(Debug)]
 pub struct PeerSendError(pub(crate) String);
 
@@ -128,7 +127,7 @@ mod tests {
         respond_to_peer_request(request, async |request| PeerResponse::Refused(format!("{request:?}"))).await
     }
 
-    /// An older node, which knows no admin requests in bincode and one in JSON.
+    /// An older node. It knows only `Drain`, and only in JSON. In bincode, 0 is `PeerResponse::Unknown`.
     async fn mock_released_node(request: &[u8]) -> Bytes {
         Bytes::from_static(match request {
             br#"{"drain":{"force":true}}"# => br#"{"refused":"no quorum"}"#,

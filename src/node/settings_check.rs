@@ -1,4 +1,4 @@
-//! Checks that this node has the same settings as the cluster.
+//! Checks that this node has the same limits as the cluster. `admission_settings` compares who may connect.
 //!
 //! Each limit on the replicated state has one cluster-wide value, derived from all voters' settings. A node configured
 //! with another value warns in its status and log, because its setting has no effect.

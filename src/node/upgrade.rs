@@ -12,8 +12,6 @@
 //!   ─▶ if settings have changed, close the affected clients at the pace of a drain
 //! ```
 //!
-//! The *player* is the task that delivers (*plays*) the log's events to this node's clients.
-//!
 //! Invariants:
 //! - No client misses an event, gets one twice or loses an ack. An event that has not left the predecessor does not
 //!   count as played, so the successor plays it again.
@@ -84,7 +82,6 @@ impl fmt::Display for UpgradeRefused {
     }
 }
 
-/// Sends the response to an operator's upgrade request.
 pub(crate) type UpgradeResponder = oneshot::Sender<Result<(), UpgradeRefused>>;
 
 /// The upgrade state that the parts of a running node share.

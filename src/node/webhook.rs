@@ -34,7 +34,8 @@ use crate::{
 /// `moim status` warns once the backlog is this old.
 const BACKLOG_WARNING_AGE: Duration = Duration::from_secs(60);
 
-/// This node's part of the webhook. A node without `webhook.url` only reports the backlog.
+/// This node's part of the webhook. Every node with `webhook.url` has a `sender`, but only one at a time may use it.
+/// The other nodes only report the backlog.
 #[derive(Default)]
 pub(crate) struct Webhook {
     sender: Option<WebhookSender>,
@@ -51,7 +52,6 @@ impl Webhook {
         Ok(Self { sender: WebhookSender::open(config, credentials)?, ..Self::default() })
     }
 
-    /// Runs the sender, if this node has one.
     pub async fn run(&self, node: &Node) {
         let Some(sender) = &self.sender else { return };
         _ = node.store.started().wait_for(|started| *started).await;

@@ -50,7 +50,6 @@ const ENTRIES_PER_SNAPSHOT: u64 = 1_000_000;
 /// Maximum number of concurrent readers of `/v1/events`. Each holds a connection to the admin port.
 const EVENT_READERS_MAX: usize = 64;
 
-/// Everything that a [`Node`] is built from.
 pub(crate) struct NodeParts {
     pub config: FullConfig,
     pub explicit_defaults: ExplicitDefaults,
@@ -254,7 +253,6 @@ fn new_proxy(sessions: Arc<Sessions>, owners: Owners, handler_timeout: Duration)
         .with_store_check(store_responds)
 }
 
-/// Derives the store's settings from the node's.
 pub(crate) fn store_config(
     config: &Config,
     defaults: &ExplicitDefaults,

@@ -40,6 +40,7 @@ impl DiskUsageReader {
     async fn query(&self, query: impl FnOnce() -> DiskUsage + Send + 'static) -> DiskUsage {
         let deadline = Instant::now() + DISK_QUERY_TIMEOUT;
         let ReaderState { last, running } = &mut *self.0.lock().await;
+        // If an earlier query still hangs, wait for that one instead of starting this one.
         let task = running.get_or_insert_with(|| spawn_blocking(query));
         if let Ok(result) = timeout_at(deadline, task).await {
             *last = result.unwrap_or(*last);

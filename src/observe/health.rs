@@ -79,7 +79,7 @@ impl NodeHealth {
         }
     }
 
-    /// Rejects new clients from now on, until the drain ends.
+    /// Refuses new clients from now on, until the drain ends.
     pub fn stop_admitting(&self) {
         self.0.drain_refuses_clients.store(true, Ordering::Relaxed);
     }
@@ -100,7 +100,7 @@ impl NodeHealth {
         self.0.serving.store(true, Ordering::Relaxed);
     }
 
-    /// True if this process has ever been ready for clients.
+    /// True once [`Self::set_serving`] was called, even if something else has kept the node unready since.
     pub fn was_ever_ready(&self) -> bool {
         self.0.serving.load(Ordering::Relaxed)
     }
@@ -138,8 +138,8 @@ impl NodeHealth {
         Some(why)
     }
 
-    /// Decides from a fresh sample. `full`, the reason for having no capacity, can cost a system call, and only load
-    /// balancer readiness needs it.
+    /// Decides from a fresh sample, and sets `was_found_ready`. `full` is the reason for having no capacity. The caller
+    /// passes it in, because it can cost a system call, and only load balancer readiness needs it.
     fn decision(&self, full: Option<String>) -> HealthDecision {
         let NodeHealthInner { store, was_found_ready, .. } = &*self.0;
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
@@ -174,6 +174,7 @@ impl NodeHealth {
             let is_leader_silent =
                 self.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
             if is_leader_silent {
+                // A node that is still starting is unready anyway.
                 catching_up.store(self.was_ever_ready(), Ordering::Relaxed);
             } else if catching_up.load(Ordering::Relaxed)
                 && self.0.store.linearizable().await.is_ok()
@@ -206,7 +207,6 @@ impl NodeHealth {
         self.balancer_unready_reasons().first().map_or(Ok(()), |reason| Err(reason.word))
     }
 
-    /// Checks whether a new client may connect.
     pub fn check_admission(&self) -> Result<(), &'static str> {
         match self.decision(None).service {
             ClientService::Admit => Ok(()),

@@ -73,10 +73,8 @@ impl ReconnectGapCause {
 /// Reasons why a client could not resume its session (`chat/connect.rs`, `moim_raft::state::replay`).
 const REPLAY_REFUSAL_LABELS: [&str; 5] = ["foreign", "future", "trimmed", "too_long", "contested"];
 
-/// Reasons why a client was not admitted.
 const CONNECT_REFUSAL_LABELS: [&str; 4] = ["too_many_sessions", "unauthorized", "banned", "not_admitted"];
 
-/// Reasons why a request to the admin port was refused.
 const ADMIN_REFUSAL_LABELS: [&str; 3] = ["no_token", "unknown_token", "role"];
 
 pub struct Metrics {
@@ -129,7 +127,6 @@ impl DeltaCounter {
     }
 }
 
-/// Creates metrics and registers each of them.
 #[derive(Default)]
 pub(crate) struct MetricFactory(Registry);
 
@@ -174,7 +171,6 @@ impl MetricFactory {
         metric
     }
 
-    /// Encodes the registered metrics in the Prometheus text format.
     pub fn encode_text(&self) -> String {
         // Encoding fails only for a metric without a name, and there is none.
         TextEncoder::new().encode_to_string(&self.0.gather()).unwrap_or_default()
@@ -359,7 +355,7 @@ impl Metrics {
     /// Counts new elections and snapshots. Called periodically.
     pub fn count_store_status_changes(&self, status: &StoreStatus) {
         self.elections.update(status.term, |terms| terms);
-        // Adding 1 lets index 0 be a baseline.
+        // A higher index is one new snapshot, however far it has moved. Adding 1 lets index 0 be a baseline.
         self.snapshots.update(status.snapshot + 1, |_| 1);
     }
 
@@ -391,7 +387,6 @@ impl Metrics {
         REPLAY_REFUSAL_LABELS.iter().map(|cause| self.replays_refused.with_label_values(&[*cause]).get()).sum()
     }
 
-    /// Encodes all metrics in the Prometheus text format.
     pub fn encode_text(&self, now: &GaugeValues) -> String {
         // Hold the lock until the end, so that a concurrent scrape cannot reset any series in between.
         let gauges = self.gauges.lock();

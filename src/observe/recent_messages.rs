@@ -9,7 +9,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 const WINDOW: Duration = Duration::from_secs(10);
-/// This cap shortens the window on a busy node.
 const SAMPLES_MAX: usize = 4096;
 
 /// The time and latency of each ack, oldest first.
@@ -37,6 +36,7 @@ impl RecentMessages {
         let recent = self.0.iter().filter(|(at, _)| now.duration_since(*at) < WINDOW);
         let mut latencies: Vec<Duration> = recent.map(|(_, latency)| *latency).collect();
         latencies.sort_unstable();
+        // On a busy node, the samples cover less than the whole window.
         let window = match self.0.front() {
             Some((oldest, _)) if latencies.len() == SAMPLES_MAX && now > *oldest => now.duration_since(*oldest),
             _ => WINDOW,

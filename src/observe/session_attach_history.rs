@@ -18,13 +18,11 @@ use parking_lot::Mutex;
 /// Beyond this, the oldest records are evicted.
 const SESSION_ATTACH_RECORDS_MAX: usize = 100_000;
 
-/// One session that was opened or resumed.
 #[derive(Clone, Debug)]
 pub struct SessionAttachRecord {
     pub position: Position,
     pub sid: Sid,
     user_key: (Namespace, User),
-    /// False for a new session.
     pub resumed: bool,
     /// Milliseconds without a connection, if the loss was recorded.
     pub gap_ms: Option<u64>,
@@ -59,7 +57,7 @@ impl SessionAttachHistory {
         let mut records: Vec<_> =
             all_records.iter().filter(|attachment| attachment.position > position).cloned().collect();
 
-        // Each resume hides one new session of its user.
+        // Each resume hides the earliest new session of its user that is not hidden yet.
         let mut unmatched_resumes = HashMap::<_, usize>::new();
         for attachment in records.iter().filter(|attachment| attachment.resumed) {
             *unmatched_resumes.entry(attachment.user_key.clone()).or_default() += 1;

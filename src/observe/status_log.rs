@@ -27,7 +27,6 @@ struct PeerState {
     starts: u64,
 }
 
-/// Holds the last snapshot that was logged.
 #[derive(Default)]
 pub struct ClusterStatusLogger(Option<ClusterStatusSnapshot>);
 
@@ -48,7 +47,7 @@ impl ClusterStatusLogger {
                 .collect(),
         };
 
-        // The empty word forces a first log line.
+        // The first call compares with an empty word, which differs from any real state, so readiness is always logged.
         let before = self.0.take().unwrap_or_else(|| ClusterStatusSnapshot {
             not_ready: Some(("", String::new())),
             ..ClusterStatusSnapshot::default()

@@ -107,7 +107,6 @@ pub(crate) fn parse_text_fragment_header([first, second]: [u8; 2], begins_messag
     has_opcode.then_some((length.into(), ends_message))
 }
 
-/// The contents of a frame.
 pub enum FramedPacket<'a> {
     Text(&'a [u8]),
     Attachment,
@@ -115,7 +114,6 @@ pub enum FramedPacket<'a> {
     EmptyCloseFrame,
 }
 
-/// A change to an outbound packet.
 pub enum PacketEdit {
     /// Writes this packet instead. An empty one just removes the original.
     Replace(Vec<u8>),

@@ -1,5 +1,5 @@
-//! Compares the settings that decide which clients are admitted. They are not replicated, so each node broadcasts its
-//! own and warns about any node that differs.
+//! Compares the *access settings*, which decide which clients are admitted. They are not replicated, so each node
+//! broadcasts its own and warns about any node that differs.
 
 use std::{
     collections::BTreeMap,
@@ -46,7 +46,6 @@ impl PeerDifferences {
     }
 }
 
-/// Compares the access settings of this node with those of the others.
 #[derive(Default)]
 pub struct AccessSettingsChecker {
     sent_at: Mutex<Option<Instant>>,
@@ -76,7 +75,6 @@ impl AccessSettingsChecker {
         Some(differences.values().any(|peer| !peer.descriptions.is_empty()))
     }
 
-    /// A warning for each node whose settings differ from this one's.
     pub fn warnings(&self) -> Vec<String> {
         self.differences.lock().iter().filter_map(|(node, peer)| peer.warning(node)).collect()
     }

@@ -36,6 +36,7 @@ pub struct AppUpgradeState {
     /// `None` if the binary cannot be found.
     pub program: Option<UpgradableProgram>,
     pub inheritance: Option<InheritedState>,
+    /// True if the running node started this process only for the preflight check.
     is_check: bool,
 }
 
@@ -47,6 +48,8 @@ impl AppUpgradeState {
     /// If the descriptors are not those that a predecessor leaves.
     pub fn from_env(config: &mut FullConfig) -> io::Result<Self> {
         let variable = take_upgrade_variable();
+        // An exec keeps the process id, whereas the check runs in a child. The former thus finds its own id in the
+        // variable, and the latter its parent's.
         let descriptor = |name: &str| -> Option<RawFd> {
             let flags = variable.strip_prefix(&format!("{} ", process::id()))?;
             flags.split(' ').find_map(|flag| flag.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
@@ -65,8 +68,7 @@ impl AppUpgradeState {
         Ok(Self { program, inheritance, is_check })
     }
 
-    /// Prints this binary's capabilities and exits, if the process was started only for the preflight check. Call this
-    /// after validating the settings.
+    /// If `is_check` is set, prints this binary's capabilities and exits. Call this after validating the settings.
     pub fn print_capabilities_if_asked(&self, config: &FullConfig, defaults: &ExplicitDefaults) -> io::Result<()> {
         if self.is_check {
             let mut config = config.clone();

@@ -28,7 +28,6 @@ pub(super) enum FormerSettings {
 /// How the successor's settings differ from the predecessor's.
 #[derive(Debug, PartialEq)]
 pub(super) struct ChangedSettings {
-    /// True if any setting differs.
     pub has_changes: bool,
     /// Names of the changed settings that make clients reconnect.
     pub names: Vec<String>,
@@ -54,6 +53,7 @@ impl ChangedSettings {
         };
         let effects = effects_of_changes(before, now, connections);
         let must_all_reconnect = effects.values().any(|effect| *effect == OpenConnections::Reconnect);
+        // If all clients reconnect anyway, the settings that only affect some of them are not named.
         let strongest_effect = if must_all_reconnect { OpenConnections::Reconnect } else { OpenConnections::Recheck };
         let strongest_changes = effects.iter().filter(|(_, effect)| **effect == strongest_effect);
         // A client keeps the ping timing from its handshake, so it must be closed before it misses a ping.

@@ -1,5 +1,8 @@
-//! Resumes the clients inherited in an upgrade in place, except proxied ones. Each counts against the connection
-//! limits.
+//! Resumes the clients inherited in an upgrade in place, except WebSockets that this node proxies to another one. Each
+//! counts against the connection limits.
+//!
+//! A client is resumed by repeating its handshake with its inherited seats attached. Clients are resumed in batches,
+//! whose sessions are proposed together to save commits. Polling sessions join the first batch of WebSockets.
 
 use std::{io, mem, time::Duration};
 
@@ -38,7 +41,7 @@ pub(super) struct InheritedClientResumer<'a> {
     changes: &'a ChangedSettings,
     /// The clients have received everything up to this position.
     played: Position,
-    /// Holds back the current batch while clients are added to it.
+    /// Keeps the clients of the current batch from proposing their sessions until all of them are ready to.
     barrier: ResumeBarrier,
     /// One token for each client in that batch, until it is served again or closed.
     batch: TaskTracker,
@@ -56,7 +59,6 @@ enum Resumed {
 #[derive(Default)]
 pub(super) struct ResumedClients {
     pub kept: usize,
-    /// Clients that have to reconnect.
     pub leaving: Vec<ResumedClient>,
 }
 
@@ -187,6 +189,8 @@ impl<'a> InheritedClientResumer<'a> {
     /// Waits until each client is served again or closed.
     pub async fn wait_until_resumed(self) -> ResumedClients {
         let Self { barrier, resumed_tx, mut resumed_rx, .. } = self;
+        // Dropping the barrier releases a batch that was never finished, as happens if there are no WebSockets.
+        // Dropping the sender lets the channel close once every client has reported or ended.
         drop((barrier, resumed_tx));
         let mut resumed = ResumedClients::default();
         while let Some(report) = resumed_rx.recv().await {

@@ -26,7 +26,6 @@ use crate::{config::open_connections::needed_connections, node::Node};
 #[derive(Clone)]
 pub struct InheritedState(Arc<Mutex<Option<Inheritance>>>);
 
-/// The contents of an [`InheritedState`].
 pub(super) struct Inheritance {
     pub record: UpgradeRecord,
     /// The client port. `None` if it was closed because the new settings change its address.
@@ -73,8 +72,8 @@ impl InheritedState {
         self.0.lock().take()
     }
 
-    /// Checks whether the settings file has changed, which is the only evidence if the predecessor's version does not
-    /// pass on its settings.
+    /// Marks the predecessor's settings as unknown if its version did not pass them on, and the settings file changed
+    /// while it ran. Otherwise such a predecessor is assumed to have had the same settings.
     pub fn note_settings_file(&self, file: &Path) {
         let mut inner = self.0.lock();
         if let Some(inner) = inner.as_mut()
@@ -86,8 +85,8 @@ impl InheritedState {
         }
     }
 
-    /// Returns the inherited client port if it is bound to `address`. Otherwise closes it, because the new one may use
-    /// the same port number.
+    /// Returns a duplicate of the inherited client port if it is bound to `address`. Otherwise closes it, because the
+    /// new one may use the same port number.
     pub(crate) fn client_listener_at(&self, address: SocketAddr) -> Option<TcpListener> {
         let mut inner = self.0.lock();
         let listener = &mut inner.as_mut()?.listener;
@@ -130,7 +129,6 @@ impl InheritedState {
         }
     }
 
-    /// True if a rollback to the predecessor is possible.
     pub fn can_roll_back(&self) -> bool {
         self.0.lock().as_ref().is_some_and(Inheritance::can_roll_back)
     }

@@ -21,7 +21,6 @@ pub(super) enum InheritedStream {
 }
 
 impl InheritedStream {
-    /// `None` for a pipe.
     pub fn fd(&self) -> Option<BorrowedFd<'_>> {
         match self {
             Self::Socket(fd) => Some(fd.as_fd()),

@@ -44,7 +44,7 @@ const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
 /// Timeout for a webhook request in flight. Clients are served meanwhile.
 const WEBHOOK_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// Timeout for an operator's upgrade request. It covers both waits above, and the paused clients' last commits.
+/// Timeout for an operator's upgrade request. It includes the paused clients' last commits.
 pub const UPGRADE_START_TIMEOUT: Duration =
     WEBHOOK_REQUEST_TIMEOUT.saturating_add(APP_WORK_TIMEOUT).saturating_add(UPGRADE_COMMIT_TIMEOUT);
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
@@ -88,16 +88,15 @@ pub struct NodePausedForUpgrade<'a> {
     program: UpgradableProgram,
     listener: Arc<TcpListener>,
     clients: Vec<ClientKeptInUpgrade>,
-    /// How long each client has for each step.
     step_timeout: Duration,
     silent_since: SystemTime,
-    /// Number of clients that were closed because they cannot be kept.
     closed_count: usize,
     /// This binary and its settings. `None` if the successor is an earlier version that cannot roll back.
     rollback_files: Option<RollbackProgramFiles>,
     /// True if the successor and all other nodes can keep proxied WebSockets and polling sessions.
     keeps_all_kinds: bool,
     webhook_pause: Option<JobGuard>,
+    /// Set once the upgrade can no longer be undone, after which dropping this value resumes nothing.
     is_final: bool,
 }
 
@@ -156,7 +155,6 @@ impl<'a> NodePausedForUpgrade<'a> {
         working.retain(|transport| !transport.app_work().handlers.is_idle());
         wait_for_app_work(deadline, join_all(working.iter().map(graceful_close::wait_for_handlers_and_acks))).await?;
 
-        // Stop accepting, and close the clients that cannot be kept.
         node.upgrade.accept_switch.send_replace(false);
         paused.wait_for_connects().await;
         wait_for_app_work(deadline, node.drain.routes.in_flight.wait_until_idle()).await?;
@@ -248,7 +246,8 @@ impl<'a> NodePausedForUpgrade<'a> {
         let step_timeout = self.step_timeout;
         join_all(self.clients.iter_mut().map(|client| client.stop_reading(step_timeout))).await;
         if let Some(hooks) = &chat.hooks {
-            // Events still queued at the cutoff fail without a request.
+            // Queued events may start their hook requests until the cutoff. Then the requests in flight have to finish.
+            // Events that are still queued fail without a request, which the last wait allows for.
             _ = timeout_at(hooks.cutoff().unwrap_or(deadline), hooks.queued.wait_until_idle()).await;
             wait_for_app_work(deadline, hooks.in_flight.wait_until_idle()).await?;
             _ = timeout(step_timeout, hooks.queued.wait_until_idle()).await;
@@ -282,7 +281,7 @@ impl Drop for NodePausedForUpgrade<'_> {
         self.clients.iter().for_each(|client| client.resume());
         self.node.upgrade.accept_switch.send_replace(true);
         let Node { store, health, .. } = self.node;
-        // An operator may have begun a drain meanwhile, which needs the token.
+        // Release the drain token, unless an operator has begun a drain meanwhile, which needs it.
         if !health.is_draining() {
             store.propose(store.end_drain_command(store.incarnation()), Ticket::fire_and_forget());
         }

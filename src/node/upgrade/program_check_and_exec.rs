@@ -183,7 +183,6 @@ impl UpgradableProgram {
         Some(str::from_utf8(&output.stdout).ok()?.trim().strip_prefix("moim ")?.to_owned())
     }
 
-    /// Prefixes a refusal with the binary's path.
     fn with_path(&self, refused: UpgradeRefused) -> UpgradeRefused {
         let prefixed = |why| format!("{} {why}", self.path.display());
         match refused {
@@ -295,7 +294,6 @@ fn notify_systemd_reloading() {
     }
 }
 
-/// Finds a binary that was invoked by its bare name.
 fn find_program_in_path(name: &Path) -> Option<PathBuf> {
     let directories = std::env::var_os("PATH")?;
     std::env::split_paths(&directories).map(|directory| directory.join(name)).find(|path| path.is_file())

@@ -32,7 +32,6 @@ use crate::{
     session::inherited_seats::StreamRecord,
 };
 
-/// The part of the upgrade record that covers proxied WebSockets.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ProxyUpgradeRecord {
     /// WebSockets that this node proxies.
@@ -46,6 +45,7 @@ struct ProxiedSocketUpgradeRecord {
     client: StreamRecord,
     peer: SocketAddr,
     tunnel: StreamRecord,
+    /// The session's node. `id` is the session's Engine.IO id.
     to: u64,
     id: String,
 }
@@ -133,6 +133,7 @@ impl InheritedProxyState {
     /// Takes ownership of the connections in the record. Leaves the pipes of this node's own sessions in `pipes`.
     pub fn adopt(record: &ProxyUpgradeRecord, pipes: &mut InheritedPipes) -> io::Result<Self> {
         let mut state = Self::default();
+        // Tunnels come first, because restoring one creates the pipe whose other end a WebSocket then adopts.
         for TunnelUpgradeRecord { id, node, end } in &record.tunnels {
             let end = match end {
                 TunnelEndRecord::Socket(fd) => pipes.adopt(StreamRecord::Socket(*fd))?,
@@ -168,7 +169,6 @@ impl InheritedProxyState {
     }
 }
 
-/// An [`InheritedProxyState`] whose WebSockets have their slots.
 pub(super) struct ReservedProxyState {
     websockets: Vec<(InheritedProxiedWebSocket, ConnectionSlots)>,
     tunnels: Vec<InheritedTunnel>,

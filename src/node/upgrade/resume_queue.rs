@@ -22,7 +22,6 @@ use crate::client::accept::inherited_connections::ConnectionSlots;
 const IDLE_BATCHES_MAX: usize = 16;
 /// Minimum number of idle clients in a batch, because each batch costs a commit.
 const IDLE_BATCH_CLIENTS_MIN: usize = 256;
-/// Maximum number of events read before each batch.
 const EVENTS_PER_BATCH_MAX: usize = 10_000;
 /// Events in larger rooms do not affect the order: listing their sessions would delay more clients than it helps.
 const PRIORITY_ROOM_SIZE_MAX: u64 = 1000;
@@ -34,7 +33,6 @@ pub(super) struct PausedWebSocket {
     pub slots: ConnectionSlots,
 }
 
-/// The WebSockets that still have to be resumed.
 pub(super) struct ResumeQueue {
     paused: Vec<PausedWebSocket>,
     idle_per_batch: usize,

@@ -31,7 +31,7 @@ const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const UNREADY_BY_SETTINGS: [Cause; 2] = [Cause::Elsewhere, Cause::Disk];
 
 /// Resumes the inherited connections as soon as this node has rejoined its cluster, and admits new clients. Then closes
-/// the clients that have to reconnect.
+/// the clients that have to reconnect. A node that does not rejoin in time requests a rollback, or drops its clients.
 pub(crate) async fn resume_inherited_clients(
     node: &Node,
     state: InheritedState,
@@ -102,6 +102,7 @@ fn rollback_reason(node: &Node, inheritance: &Inheritance) -> Option<String> {
     if may_raise_level || !inheritance.changed_settings(node).has_changes {
         return None;
     }
+    // If the cluster still lists this node's old name or address, the new settings are to blame for any cause.
     let own_entry = status.peers.iter().find(|(id, _)| *id == status.node);
     let has_stale_entry =
         own_entry.is_some_and(|(_, registered)| registered != moim_raft::internal::own_peer(&node.store));
@@ -147,6 +148,7 @@ async fn resume_clients(
     if changes.must_all_reconnect {
         resumed.leaving.extend(proxied_clients);
     } else {
+        // A client whose tunnel was lost has been counted as resumed, but is in fact closed.
         resumed.kept = (resumed.kept + proxied_clients.len()).saturating_sub(lost_tunnels);
     }
     resumed

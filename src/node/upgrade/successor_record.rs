@@ -71,7 +71,6 @@ pub struct UpgradeRecord {
     pub failed: Option<String>,
 }
 
-/// Descriptors for a binary and its settings.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct PredecessorFds {
     program: RawFd,
@@ -85,7 +84,6 @@ pub struct RollbackProgramFiles {
 }
 
 impl UpgradeRecord {
-    /// Writes the record to an in-memory file.
     pub fn write(&self) -> io::Result<File> {
         let mut file = memory_file()?;
         let mut writer = io::BufWriter::new(&mut file);
@@ -95,7 +93,7 @@ impl UpgradeRecord {
         Ok(file)
     }
 
-    /// Reads the record that the predecessor left.
+    /// Takes ownership of `fd`, and reads the record in it.
     ///
     /// # Errors
     /// If the descriptor does not belong to a record, or the record has another format.
@@ -114,7 +112,6 @@ impl UpgradeRecord {
 }
 
 impl RollbackProgramFiles {
-    /// Captures this process's binary and settings.
     pub fn current(config: &FullConfig) -> io::Result<Self> {
         let program = File::open("/proc/self/exe")?.into();
         let mut settings = memory_file()?;
@@ -178,7 +175,6 @@ fn memory_file() -> io::Result<File> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "it is not Linux"))
 }
 
-/// Takes ownership of an inherited socket.
 pub fn adopt_inherited_socket(fd: RawFd) -> io::Result<OwnedFd> {
     // SAFETY: The borrow ends with the call, which fails if the descriptor is not open.
     let stat = (fd >= 0).then(|| fstat(unsafe { BorrowedFd::borrow_raw(fd) })).transpose()?;

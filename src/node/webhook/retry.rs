@@ -5,7 +5,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use moim_raft::command::{EventId, Stamp};
 
 const BATCH_EVENTS_MAX: usize = 500;
-/// Bounds of the exponential backoff.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Longest delay that a backend can request with `Retry-After`.
@@ -62,7 +61,8 @@ impl RetryPolicy {
         *self = Self { events_max, ..Self::default() };
     }
 
-    /// Records the failure of a batch of `events` events that ends with `last`. Returns the backoff.
+    /// Records the failure of a batch of `events` events that ends with `last`, and returns the backoff. The batch is
+    /// halved if it is too large, or if it is not the first to fail.
     pub fn record_failure(&mut self, kind: FailureKind, events: usize, last: EventId) -> Duration {
         if kind == FailureKind::Unrelated {
             return self.advance_backoff();

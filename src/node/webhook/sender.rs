@@ -26,7 +26,7 @@ use crate::{
     observe::metrics::{BackendOutcome, BackendRequestKind},
 };
 
-/// How often a node checks whether it is the sender.
+/// How often a node checks whether it may send.
 const WEBHOOK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum interval between batches that are not full, because each batch costs a commit.
 const BATCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -36,7 +36,6 @@ const ACK_COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The HTTP client for `webhook.url`.
 pub(super) struct WebhookSender {
     endpoint: Endpoint,
     signer: Arc<RequestSigner>,
@@ -98,7 +97,7 @@ impl WebhookSender {
         }))
     }
 
-    /// Sends batches whenever this node is the sender. Never returns.
+    /// Sends batches whenever this node may. Never returns.
     pub async fn run(&self, node: &Node) {
         // A different server at a stale address might otherwise acknowledge the backlog.
         self.endpoint.client.wait_for_first_lookup().await;
@@ -111,7 +110,7 @@ impl WebhookSender {
         }
     }
 
-    /// Returns when this node is no longer the sender, or an ack fails to commit. In that case the batch is sent again.
+    /// Returns when this node may no longer send, or an ack fails to commit, after which the batch is sent again.
     async fn send_batches(&self, node: &Node) {
         let mut new_events = node.store.events().subscribe();
         let mut retry = RetryPolicy::default();
@@ -139,7 +138,8 @@ impl WebhookSender {
     /// `None` if the batch has to be split or reread, or another node has taken over.
     async fn deliver(&self, node: &Node, batch: &WebhookBatch, retry: &mut RetryPolicy) -> Option<JobGuard> {
         loop {
-            // The job begins before the check, so that a pause or a new sender cannot miss it.
+            // The job begins before the check. A pause or a new sender therefore either sees the job and waits for it,
+            // or came first, and makes the check fail.
             let in_flight = node.webhook.in_flight.begin();
             if !node.may_send_webhook() {
                 return None;

@@ -40,7 +40,6 @@ pub struct Sample {
     pub is_catching_up: bool,
     /// Why the cluster cannot afford to lose a voter yet. Only set until this node has been ready once.
     pub no_vote: Option<String>,
-    /// Why the node has withdrawn.
     pub withdrawal: Option<String>,
     /// Why the node has no capacity for another connection.
     pub full: Option<String>,
@@ -122,6 +121,7 @@ pub fn decide(sample: &Sample) -> HealthDecision {
     let service = match (refusal, sample.release_reason()) {
         (Some(cause), Some(why)) => ClientService::Release { cause, why },
         (Some(cause), None) => ClientService::Refuse(cause),
+        // Every reason to release clients comes with a cause for refusing them, so none is ignored here.
         (None, _) => ClientService::Admit,
     };
     HealthDecision { service, reasons }
@@ -140,8 +140,8 @@ impl Sample {
         }
 
         let is_stalled = progress.service != ServiceLevel::Serve || progress.cut_off_for >= self.isolation;
-        // List a stalled disk first, because it causes the reasons that follow. For a stalled link, `isolated` and
-        // `stuck` say more.
+        // A stall is listed in one of two places. A stalled disk comes here, because it causes the reasons that follow.
+        // Any other stall comes after `Isolated` and `Stuck`, which say more about it.
         let is_disk_stalled =
             is_stalled && progress.stall.as_ref().is_some_and(|stall| stall.cause == StallCause::Disk);
         let stall_text = || progress.stall.as_ref().map_or(RECOVERING_TEXT.to_owned(), ToString::to_string);

@@ -21,10 +21,8 @@ use crate::{
 pub(super) const STARTS_METRIC: &str = "moim_starts_total";
 /// Client transports, in the order of [`TransportCounts`].
 const TRANSPORT_LABELS: [&str; 2] = ["websocket", "polling"];
-/// Ports that may have a certificate.
 const TLS_PORT_LABELS: [&str; 3] = ["client", "admin", "peer"];
 
-/// Values that are read at each scrape.
 pub struct GaugeValues {
     pub status: StoreStatus,
     pub stall: Option<Stall>,
@@ -42,7 +40,6 @@ pub struct GaugeValues {
     pub problems: Vec<ServiceProblem>,
 }
 
-/// The validity of one port's certificate.
 #[derive(Clone, Debug)]
 pub struct PortCertificateExpiry {
     /// One of `TLS_PORT_LABELS`.

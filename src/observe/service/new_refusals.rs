@@ -24,13 +24,13 @@ pub struct NewRefusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Evidence {
     Proven,
-    /// No longer reported.
+    /// Never reported. It remains because it is public API.
     RulesUnknown,
     /// The refusals are too few to rule out chance.
     TooFew,
 }
 
-/// What is refused. Only sessions are compared.
+/// What is refused. Only `Sessions` is ever reported; the other variants remain because they are public API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     Sessions,

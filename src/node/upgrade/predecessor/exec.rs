@@ -26,7 +26,7 @@ use crate::{
     socketio::service::ClientPortService,
 };
 
-/// How long the player, which delivers the log's events to clients, has to catch up with everything that was applied.
+/// How long the player has to catch up with everything that was applied.
 const PLAYER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node that has shut down, with the connections that it leaves open for its successor.
