@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(encode_as_hex(&broadcast), "0100012f010172010165010001075b2261222c315d010107");
 
         let gather = PeerRequest::Gather { ns: "/".into(), to: sample_selection(), event, timeout_ms: 5000 };
-        assert_eq!(encode_as_hex(&gather), "0105012f01017201016501 00075b2261222c315d010107fb1388".replace(' ', ""));
+        assert_eq!(encode_as_hex(&gather), "0105012f0101720101650100075b2261222c315d010107fb1388");
         assert_eq!(encode_as_hex(&PeerRequest::Acks { id: 9 }), "010609");
         assert_eq!(encode_as_hex(&PeerRequest::Serves { ns: "/a".into() }), "0107022f61");
         assert_eq!(encode_as_hex(&PeerRequest::ServerSide { event: "a".into(), data: "1".into() }), "010801610131");
@@ -288,7 +288,7 @@ mod tests {
         assert_eq!(encode_as_hex(&PeerResponse::ServerSide(Some("1".into()))), "0107010131");
         assert_eq!(encode_as_hex(&PeerResponse::Gathering { id: 9, sids: vec!["s".into()] }), "010409010173");
         let acks = vec![("s".to_owned(), AckOutcome::TimedOut)];
-        assert_eq!(encode_as_hex(&PeerResponse::Acks { acks, more: true }), "0105010173".to_owned() + "0101");
+        assert_eq!(encode_as_hex(&PeerResponse::Acks { acks, more: true }), "01050101730101");
     }
 
     #[test]

@@ -214,7 +214,7 @@ mod tests {
         assert_eq!(kinds, [EventKind::Relayed, EventKind::Relayed, EventKind::Relayed, EventKind::Token]);
         let unusable: Vec<_> =
             Ability::ALL.into_iter().filter(|ability| !ability.has_usable_event(&relay, |_| true)).collect();
-        assert_eq!(unusable, [Ability::Edit]);
+        assert_eq!(unusable, [Ability::Edit], "`Direct` has other events besides `block`");
     }
 
     #[test]

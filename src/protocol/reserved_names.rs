@@ -24,6 +24,6 @@ pub(crate) fn is_reserved_for_workers(name: &str) -> bool {
 /// relays one still starts after an upgrade gives it a meaning. The exception is `moim:drain`, which was always
 /// reserved.
 pub fn is_reserved_event_name(name: &str) -> bool {
-    let is_request = EventKind::named(name).is_some_and(|kind| !kind.spec().yields_to_relay);
-    is_server_only_event(name) || (is_request && !name.starts_with("moim:"))
+    let is_always_handled_by_chat = EventKind::named(name).is_some_and(|kind| !kind.spec().yields_to_relay);
+    is_server_only_event(name) || (is_always_handled_by_chat && !name.starts_with("moim:"))
 }

@@ -89,7 +89,7 @@ mod tests {
         let mut config = FullConfig::from(Config { auth: Some(Auth::Hook), ..Config::default() });
         config.hook.url = "https://shop.example/who".to_owned();
         config.check_for_app().expect("nothing is missing");
-        assert_eq!(config.origins, [""; 0]);
+        assert!(config.origins.is_empty(), "only the server's own origin is allowed");
 
         config.hook.headers.clear();
         config.origins = vec!["*".to_owned()];

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
-use moim_raft::{Error, Play, tick::Ticker};
+use moim_raft::{Error, Play, command::Sid, tick::Ticker};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -62,7 +62,7 @@ impl Node {
         self.health.set_serving();
         self.handlers.attach_node(&self.chat);
 
-        let play = async {
+        let playing = async {
             let stop_request = self.upgrade.wait_for_player_stop_request();
             let played = player::play(plays, self.chat.seats.clone(), &self.observers, stop_request).await;
             self.upgrade.set_player_stopped_at(played);
@@ -76,7 +76,7 @@ impl Node {
         let losses = self.sessions.losses.run(&self.store, &never_cancelled);
         let marks = self.chat.marks.run(&self.store);
         let timeline = admin::record_cluster_timeline(&self);
-        let keys = async { tokio::join!(self.chat.auth.watch(), self.chat.close_clients_on_key_removal()) };
+        let key_changes = async { tokio::join!(self.chat.auth.watch(), self.chat.close_clients_on_key_removal()) };
         // `FuturesUnordered` polls only the futures that were woken. `join!` would poll all of them for each command.
         let periodic = FuturesUnordered::from_iter([
             losses.boxed(),
@@ -87,10 +87,10 @@ impl Node {
             self.schedule_compactions().boxed(),
             self.last_backup.save_changes(&self.config.data).boxed(),
             self.workers.run().boxed(),
-            keys.map(drop).boxed(),
+            key_changes.map(drop).boxed(),
             timeline.boxed(),
         ]);
-        tokio::join!(play, notices, periodic.collect::<()>());
+        tokio::join!(playing, notices, periodic.collect::<()>());
         Error::fatal("the store has closed its feed")
     }
 
@@ -128,7 +128,7 @@ impl Node {
         let mut limits_check = ClusterLimitsChecker::default();
         let mut status_log = ClusterStatusLogger::default();
         let mut retention_log = RetentionLogger::default();
-        let mut level = 0;
+        let mut previous_level = 0;
         let mut unchecked_seats = Vec::new();
         loop {
             ticker.tick().await;
@@ -140,17 +140,14 @@ impl Node {
             self.access_check.broadcast(&self.config, &self.chat.auth, &self.sessions.hub);
             self.sessions.metrics.count_store_status_changes(&self.store.status());
 
-            for seat in self.chat.seats.next_abandoned(&mut unchecked_seats) {
-                self.chat.release_seat(&seat);
-                // Cut the transport so that the client reconnects. Closing a new session alone would leave it open, and
-                // the client would wait forever.
-                seat.evict();
-            }
+            self.evict_abandoned_seats(&mut unchecked_seats);
             self.chat.end_orphaned_sessions();
 
-            let previous_level = std::mem::replace(&mut level, self.store.proposal_level());
+            // A higher level may store socket state that the previous one could not.
+            let level = self.store.proposal_level();
             let save_all = level > previous_level;
             self.chat.save_sockets(save_all);
+            previous_level = level;
 
             let release_reason = self.health.release_reason();
             if let Some(why) = release_reason
@@ -164,6 +161,16 @@ impl Node {
             self.release_drain_token();
             self.declare_webhook();
             self.report_webhook_backlog();
+        }
+    }
+
+    /// Checks one batch of seats. `unchecked` holds the rest of the current pass.
+    fn evict_abandoned_seats(&self, unchecked: &mut Vec<Sid>) {
+        for seat in self.chat.seats.next_abandoned(unchecked) {
+            self.chat.release_seat(&seat);
+            // Cut the transport so that the client reconnects. Closing a new session alone would leave it open, and
+            // the client would wait forever.
+            seat.evict();
         }
     }
 

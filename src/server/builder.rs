@@ -20,7 +20,7 @@ pub struct Builder {
     pub(super) handlers: Handlers,
 }
 
-struct Opened {
+struct SettingsAndPorts {
     loaded: LoadedSettings,
     client: Option<TcpListener>,
     admin: TcpListener,
@@ -152,17 +152,17 @@ impl Builder {
     pub fn build(self) -> Result<Server, Error> {
         let Self { mut config, defaults, handlers } = self;
         let upgrade = AppUpgradeState::from_env(&mut config)?;
-        let mut open = || -> Result<_, Error> {
+        let mut load_and_open = || -> Result<_, Error> {
             config.check_for_app()?;
             let loaded = LoadedSettings::new(&config, &handlers)?;
             upgrade.print_capabilities_if_asked(&config, &defaults)?;
             let client = if config.client.port() == 0 { Some(open_port("client", config.client)?) } else { None };
             let admin = open_port("admin", config.admin)?;
             let peer = open_port("peer", config.peer)?;
-            Ok(Opened { loaded, client, admin, peer })
+            Ok(SettingsAndPorts { loaded, client, admin, peer })
         };
-        let Opened { loaded, client, admin, peer } =
-            open().inspect_err(|error| upgrade.roll_back(&error.to_string()))?;
+        let SettingsAndPorts { loaded, client, admin, peer } =
+            load_and_open().inspect_err(|error| upgrade.roll_back(&error.to_string()))?;
 
         if let Some(client) = &client {
             config.client = client.local_addr()?;

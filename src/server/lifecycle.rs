@@ -103,7 +103,7 @@ pub async fn run_with_explicit_defaults(
 ) -> Result<Ended> {
     let loaded = LoadedSettings::new(&config, &handlers).map_err(Error::refused)?;
     let (program, from_predecessor) = match in_place {
-        Some(InPlaceUpgradeContext { program, legacy }) => (Some(program), legacy),
+        Some(InPlaceUpgradeContext { program, legacy: inheritance }) => (Some(program), inheritance),
         None => (None, None),
     };
     let inherited_listener =
@@ -197,11 +197,12 @@ impl RunningNode {
         // Stop the parts in reverse order.
         node.sessions.told_to_stop.cancel();
         node.sessions.stopping.cancel();
+
         tasks.stop_and_join().await;
         node.sessions.transports.wait_for_websocket_upgrades().await;
         node.proxy.close().await;
         node.drain.join_tasks().await;
-        let closed = node.store.close().await;
+        let store_closed = node.store.close().await;
         if !serving.is_finished() {
             serving.abort();
             _ = serving.await;
@@ -212,12 +213,14 @@ impl RunningNode {
 
         if node.store.is_removed() {
             // A removed node must not be restarted, even if it stopped for another reason.
-            return closed.map(|()| Ended::Exit(ExitReason::Removed));
+            return store_closed.map(|()| Ended::Exit(ExitReason::Removed));
         }
-        match outcome.and_then(|ended| closed.map(|()| ended)) {
+        let ended = outcome?;
+        store_closed?;
+        match ended {
             // A shutdown was requested after the upgrade had begun.
-            Ok(Ended::Upgrade(_)) if shutdown.now_or_never().is_some() => Ok(Ended::Exit(ExitReason::Shutdown)),
-            ended => ended,
+            Ended::Upgrade(_) if shutdown.now_or_never().is_some() => Ok(Ended::Exit(ExitReason::Shutdown)),
+            ended => Ok(ended),
         }
     }
 }

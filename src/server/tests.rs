@@ -4,10 +4,10 @@
 #[cfg(feature = "cli")]
 mod user_budget;
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use moim_raft::{
-    Secret, Store,
+    Feeds, Secret, Store,
     command::{Command, Namespace, Reply, SessionEpoch, Sid, User},
 };
 
@@ -18,11 +18,10 @@ use crate::{
     node::{Node, loaded_settings::LoadedSettings, ports, upgrade::InPlaceUpgradeState, wiring},
 };
 
-#[tokio::test(flavor = "multi_thread")]
-async fn client_that_never_takes_its_seat_is_cut() {
-    let directory = tempfile::tempdir().expect("a directory");
+/// Builds a single node without starting its tasks or its client port.
+async fn build_node(directory: &Path) -> (Node, Feeds) {
     let any_port = ([127, 0, 0, 1], 0).into();
-    let data = directory.path().join("data");
+    let data = directory.join("data");
     let config = Config { name: "node1".to_owned(), data, peer: any_port, expect: Some(1), ..Config::default() };
     let port = ports::bind_configured_port("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
     let store_config = wiring::store_config(
@@ -47,6 +46,13 @@ async fn client_that_never_takes_its_seat_is_cut() {
         store,
         upgrade,
     });
+    (node, feeds)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_that_never_takes_its_seat_is_cut() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (node, feeds) = build_node(directory.path()).await;
 
     let scenario = async {
         node.store.started().wait_for(|started| *started).await.expect("it starts");
@@ -62,7 +68,8 @@ async fn client_that_never_takes_its_seat_is_cut() {
         let transport = node.sessions.transports.open_for_test();
         let wants_offsets = true;
         seat.bind_transport(&transport, wants_offsets);
-        tokio::time::timeout(Duration::from_secs(30), transport.closed()).await.expect("it is cut");
+        let closed = tokio::time::timeout(Duration::from_secs(30), transport.closed()).await;
+        closed.expect("maintenance evicts the seat, because no socket claims it");
     };
     tokio::select! {
         () = scenario => {}

@@ -26,12 +26,12 @@ const BACKPRESSURE_BUDGET_MAX: Duration = Duration::from_millis(500);
 /// A token bucket for the time that the player may spend waiting.
 pub struct BackpressureBudget {
     balance: Duration,
-    since: Instant,
+    updated_at: Instant,
 }
 
 impl BackpressureBudget {
     pub fn new(now: Instant) -> Self {
-        Self { balance: BACKPRESSURE_BUDGET_MAX, since: now }
+        Self { balance: BACKPRESSURE_BUDGET_MAX, updated_at: now }
     }
 
     /// Waits until each of these seats has ended or has half of its queue free, or until the timeout.
@@ -51,16 +51,16 @@ impl BackpressureBudget {
 
     /// Refills the budget for the time since the last wait, and returns the timeout for a wait that starts now.
     fn next_timeout(&mut self, now: Instant) -> Duration {
-        self.balance = (self.balance + now.saturating_duration_since(self.since) / BUDGET_REFILL_DIVISOR)
-            .min(BACKPRESSURE_BUDGET_MAX);
-        self.since = now;
+        let earned = now.saturating_duration_since(self.updated_at) / BUDGET_REFILL_DIVISOR;
+        self.balance = (self.balance + earned).min(BACKPRESSURE_BUDGET_MAX);
+        self.updated_at = now;
         BACKPRESSURE_WAIT_TIMEOUT.min(self.balance)
     }
 
     /// Deducts a wait that ends now from the budget.
     fn charge_wait(&mut self, now: Instant) {
-        self.balance = self.balance.saturating_sub(now.saturating_duration_since(self.since));
-        self.since = now;
+        self.balance = self.balance.saturating_sub(now.saturating_duration_since(self.updated_at));
+        self.updated_at = now;
     }
 }
 
@@ -72,15 +72,15 @@ mod tests {
     fn waits_for_stalled_clients_stay_within_the_budget() {
         let mut now = Instant::now();
         let mut budget = BackpressureBudget::new(now);
-        let mut wait = |work_ms: u64| {
+        let mut wait_after = |work_ms: u64| {
             now += Duration::from_millis(work_ms);
             let longest = budget.next_timeout(now);
             now += longest;
             budget.charge_wait(now);
             longest.as_millis()
         };
-        assert_eq!([wait(0), wait(0), wait(0), wait(0)], [200, 200, 100, 0]);
-        assert_eq!([wait(400), wait(0)], [100, 0]);
-        assert_eq!([wait(60_000), wait(0), wait(0), wait(0)], [200, 200, 100, 0], "no more than this is saved up");
+        assert_eq!([0, 0, 0, 0].map(&mut wait_after), [200, 200, 100, 0], "the budget starts at 500 ms");
+        assert_eq!([400, 0].map(&mut wait_after), [100, 0], "400 ms of work earn 100 ms");
+        assert_eq!([60_000, 0, 0, 0].map(&mut wait_after), [200, 200, 100, 0], "no more than 500 ms is saved up");
     }
 }

@@ -88,24 +88,30 @@ impl Connect {
 impl Sessions {
     /// Sets an admitted client's reply and initial offset.
     pub fn prepare_connect_reply(&self, connect: &Connect, attached: &AttachedSeat, reply: &ConnectReply) {
-        let AttachedSeat { seat, received_up_to, transport_loss, .. } = attached;
+        let AttachedSeat { seat, received_up_to, .. } = attached;
         if seat.wants_offsets() {
             connect.transport.set_initial_offset(seat.ns.as_str(), &self.encoder.offset(*received_up_to));
         }
         match reply {
             ConnectReply::WithPid(pid) => {
-                self.metrics.outcomes.count_admitted_client(transport_loss.is_some());
-                if !seat.wants_offsets() {
-                    self.evidence.lock().record_credentials(connect.credentials);
-                }
-                // This origin works, so stop counting its refusals. A stranger may still be refused with it, because
-                // whether an origin is the server's own depends on the request.
-                if let Some(origin) = origin_of(&connect.socket.req_parts().headers) {
-                    self.metrics.outcomes.handshakes().dismiss(&HandshakeProperty::Origin(origin));
-                }
+                self.record_admission(connect, attached);
                 connect.set_reply(&seat.holder.sid, seat.wants_offsets().then_some(pid));
             }
             ConnectReply::Suppressed => connect.substitute_reply(Vec::new()),
+        }
+    }
+
+    fn record_admission(&self, connect: &Connect, attached: &AttachedSeat) {
+        let has_resumed = attached.transport_loss.is_some();
+        self.metrics.outcomes.count_admitted_client(has_resumed);
+        // A client without recovery will name no session when it returns, so it is recognised by its credentials.
+        if !attached.seat.wants_offsets() {
+            self.evidence.lock().record_credentials(connect.credentials);
+        }
+        // This origin works, so stop counting its refusals. A stranger may still be refused with it, because whether an
+        // origin is the server's own depends on the request.
+        if let Some(origin) = origin_of(&connect.socket.req_parts().headers) {
+            self.metrics.outcomes.handshakes().dismiss(&HandshakeProperty::Origin(origin));
         }
     }
 
@@ -124,8 +130,8 @@ pub(super) async fn run_connect_middleware(
 ) -> Result<(), ConnectRefusal> {
     let transport = service::transport_of_socket(&socket).ok_or(ConnectRefusal::Cut)?;
     let credentials = credentials::fingerprint(auth.as_deref(), &socket.req_parts().headers);
-    if let Some(lease) = transport.take_connect_lease(socket.ns()) {
-        socket.extensions.insert(lease);
+    if let Some(dynamic_namespace_lease) = transport.take_connect_lease(socket.ns()) {
+        socket.extensions.insert(dynamic_namespace_lease);
     }
 
     let connect = Connect { socket, transport, credentials };

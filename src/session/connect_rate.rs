@@ -86,10 +86,10 @@ impl Sessions {
         if delay == Some(Duration::ZERO) {
             return Ok(());
         }
-        if let Some(waited) = self.metrics.limit_hits.record(ClientLimit::Handshakes) {
+        if let Some(delayed_clients) = self.metrics.limit_hits.record(ClientLimit::Handshakes) {
             tracing::warn!(
                 per_second,
-                waited,
+                waited = delayed_clients,
                 "many clients are connecting at once, and are delayed by the rate limit; limits.handshakes sets how \
                  many may connect per second"
             );
@@ -112,13 +112,20 @@ mod tests {
         let delay_ms = |is_returning| limiter.next_delay(is_returning, 100, now).map(|wait| wait.as_millis());
         let new = || delay_ms(false);
         let returning = || delay_ms(true);
+
         assert!((0..100).all(|_| new() == Some(0)), "a second's worth at once");
-        assert_eq!([new(), returning(), new()], [Some(10), Some(0), Some(30)]);
-        assert!((0..99).all(|_| returning() == Some(0)));
-        assert_eq!([returning(), new()], [Some(10), Some(1040)]);
+        assert_eq!(new(), Some(10));
+        assert_eq!(returning(), Some(0), "a returning client overtakes new ones");
+        assert_eq!(new(), Some(30), "a new client also waits for the returning one");
+
+        assert!((0..99).all(|_| returning() == Some(0)), "returning clients have their own burst of 100");
+        assert_eq!(returning(), Some(10));
+        assert_eq!(new(), Some(1040), "this is client 204");
+
         for _ in 0..1000 {
             new();
         }
-        assert_eq!([new(), returning()], [None, Some(20)]);
+        assert_eq!(new(), None, "the delay would exceed CONNECT_DELAY_MAX");
+        assert_eq!(returning(), Some(20));
     }
 }

@@ -136,24 +136,24 @@ pub async fn close_without_notice(client: Client) {
     client.transport.close_gracefully().await;
 }
 
-/// Tells a client to reconnect, then calls [`flush_acks_and_packets`].
-pub async fn send_drain_notice(client: &Client, within: Duration) -> Vec<OwnedSemaphorePermit> {
+/// Marks a client as closing, tells it to reconnect, and calls [`flush_acks_and_packets`].
+pub async fn send_drain_notice(client: &Client, flush_timeout: Duration) -> Vec<OwnedSemaphorePermit> {
     client.transport.app_work().mark_closing();
     write_drain_notice(client, IMMEDIATE_NOTICE_PERIOD);
-    flush_acks_and_packets(client, within).await
+    flush_acks_and_packets(client, flush_timeout).await
 }
 
-fn write_drain_notice(client: &Client, within: Duration) {
-    let notice = drain_notice(within);
+fn write_drain_notice(client: &Client, notice_period: Duration) {
+    let notice = drain_notice(notice_period);
     for seat in &client.seats {
         seat.write_best_effort_event(&notice);
     }
 }
 
-/// Waits up to `within` until a client's commands are acked and its pending packets are written. Hold the permits until
-/// the transport is closed, so that every started command has been acked. Commands that are waiting for a permit still
-/// run after the close, without an ack.
-async fn flush_acks_and_packets(client: &Client, within: Duration) -> Vec<OwnedSemaphorePermit> {
+/// Waits until a client's commands are acked and its pending packets are written. Hold the permits until the transport
+/// is closed, so that every started command has been acked. Commands that are waiting for a permit still run after the
+/// close, without an ack.
+async fn flush_acks_and_packets(client: &Client, flush_timeout: Duration) -> Vec<OwnedSemaphorePermit> {
     let Client { transport, seats } = client;
     let mut permits = Vec::new();
     let flush = async {
@@ -164,7 +164,7 @@ async fn flush_acks_and_packets(client: &Client, within: Duration) -> Vec<OwnedS
         // An error means that the client is gone, or is polling and receives the rest with its last poll.
         _ = client.wait_until_written().await;
     };
-    if timeout(within, flush).await.is_err() {
+    if timeout(flush_timeout, flush).await.is_err() {
         tracing::debug!(peer = %transport.client_address(), "timeout while flushing a client's acks and packets");
     }
     permits
@@ -172,7 +172,7 @@ async fn flush_acks_and_packets(client: &Client, within: Duration) -> Vec<OwnedS
 
 /// Encodes `moim:drain`. It is harmless to a client without a handler for it: it requests no ack, and does not end in a
 /// string, which a stock client would mistake for its offset.
-pub fn drain_notice(within: Duration) -> EncodedEvent {
-    let payload = format!(r#"{{"within":{}}}"#, within.as_millis());
+pub fn drain_notice(notice_period: Duration) -> EncodedEvent {
+    let payload = format!(r#"{{"within":{}}}"#, notice_period.as_millis());
     EncodedEvent::from_json("moim:drain", payload).expect("an object with a number is JSON")
 }

@@ -25,7 +25,8 @@ use crate::{
     workarounds::dynamic_namespaces::NamespaceFactory,
 };
 
-/// Extracts the raw socket for a connect handler.
+const MAIN_NAMESPACE: &str = "/";
+
 struct SocketExtractor(Arc<Socket<PeerAdapter>>);
 
 impl FromConnectParts<PeerAdapter> for SocketExtractor {
@@ -97,36 +98,7 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
     let shared_sessions = sessions.clone();
     let middleware = move |socket: SocketRef, TryData(auth): TryData<SessionAuth>| {
         let sessions = shared_sessions.clone();
-        async move {
-            let ns = &socket.ns().to_owned();
-            let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
-
-            let pid = auth.ok().and_then(|auth| auth.pid_hash(&sessions));
-            let client = RefusedClient { pid, ..Default::default() };
-            let refusal_if_unserved =
-                sessions.count_refusal(ClientCause::Namespace, client, ConnectRefusal::InvalidNamespace);
-            sessions.metrics.outcomes.handshakes().count_refusal(&HandshakeProperty::Namespace(ns.clone()));
-            transport.settle_arrival();
-
-            let refusal = match sessions.throttle_unserved_connect(transport.client_address().ip()).await {
-                Err(cut) => cut,
-                Ok(_permit) if Namespace::new(ns).is_some() && sessions.hub.is_served_elsewhere(ns).await => {
-                    ConnectRefusal::Cut
-                }
-                Ok(_permit) => refusal_if_unserved,
-            };
-
-            // socketioxide created the namespace for this client, and would keep it forever.
-            if ns != MAIN_NAMESPACE
-                && let Some(io) = sessions.hub.io()
-            {
-                io.delete_ns(ns);
-            }
-            if sessions.stopping.is_cancelled() || matches!(refusal, ConnectRefusal::Cut) {
-                transport.cut();
-            }
-            Err::<(), _>(refusal)
-        }
+        async move { Err::<(), _>(refuse_unserved_connect(&sessions, &socket, auth.ok()).await) }
     };
 
     let handler = async |_: SocketRef| {};
@@ -139,7 +111,37 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
     }
 }
 
-/// The part of a client's `auth` that identifies its session.
+async fn refuse_unserved_connect(sessions: &Sessions, socket: &SocketRef, auth: Option<SessionAuth>) -> ConnectRefusal {
+    let ns = &socket.ns().to_owned();
+    let Some(transport) = service::transport_of_socket(socket) else { return ConnectRefusal::Cut };
+
+    // This node cannot serve the client, so the refusal is counted whatever the other nodes respond.
+    let pid = auth.and_then(|auth| auth.pid_hash(sessions));
+    let client = RefusedClient { pid, ..Default::default() };
+    let refusal_if_unserved = sessions.count_refusal(ClientCause::Namespace, client, ConnectRefusal::InvalidNamespace);
+    sessions.metrics.outcomes.handshakes().count_refusal(&HandshakeProperty::Namespace(ns.clone()));
+    transport.settle_arrival();
+
+    let refusal = match sessions.throttle_unserved_connect(transport.client_address().ip()).await {
+        Ok(_permit) => {
+            let is_served_elsewhere = Namespace::new(ns).is_some() && sessions.hub.is_served_elsewhere(ns).await;
+            if is_served_elsewhere { ConnectRefusal::Cut } else { refusal_if_unserved }
+        }
+        Err(throttled) => throttled,
+    };
+
+    // socketioxide created the namespace for this client, and would keep it forever.
+    if ns != MAIN_NAMESPACE
+        && let Some(io) = sessions.hub.io()
+    {
+        io.delete_ns(ns);
+    }
+    if sessions.stopping.is_cancelled() || matches!(refusal, ConnectRefusal::Cut) {
+        transport.cut();
+    }
+    refusal
+}
+
 #[derive(Deserialize)]
 struct SessionAuth {
     pid: String,
@@ -152,6 +154,3 @@ impl SessionAuth {
         hashes.into_iter().find(|pid| sessions.store.read(|state| state.session_of_pid(pid)).is_some())
     }
 }
-
-/// The main namespace, which always exists for a client.
-const MAIN_NAMESPACE: &str = "/";

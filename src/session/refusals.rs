@@ -62,24 +62,20 @@ impl RefusalDelay {
     }
 }
 
+struct IdentifiedClient {
+    user: User,
+    /// `None` if it named no session that still exists.
+    session_pid: Option<PidHash>,
+}
+
 impl Sessions {
     /// Counts a refusal, and returns the one to send. A `Cut` is transient, and is not evidence against this node.
     pub fn count_refusal(&self, cause: ClientCause, client: RefusedClient, refusal: ConnectRefusal) -> ConnectRefusal {
         self.metrics.outcomes.count_refused_client(cause);
-        let RefusedClient { pid, signed_user, token_kind, credentials } = client;
+        let token_kind = client.token_kind;
+        let Some(IdentifiedClient { user, session_pid }) = self.identify(client) else { return refusal };
 
-        // Identify the user by session, token or known credentials.
-        let session = pid.and_then(|pid| self.store.read(|state| state.session_of_pid(&pid)));
-        let user_of_known_credentials = || {
-            let Fingerprint(number) =
-                credentials.filter(|fingerprint| self.evidence.lock().knows_credentials(*fingerprint))?;
-            User::new(format!("client {number:016x}"))
-        };
-        let session_pid = session.as_ref().map(|session| session.pid);
-        let Some(user) = session.map(|session| session.user).or(signed_user).or_else(user_of_known_credentials) else {
-            return refusal;
-        };
-
+        // The hash of the user's name stands in for the `pid` of a client without a session.
         let client_key = session_pid.unwrap_or_else(|| pid_hashes::of_chat(user.as_str()));
         let since_first_refusal = self.refusal_delay.record(client_key);
         if session_pid.is_some() && since_first_refusal.is_none() {
@@ -98,5 +94,21 @@ impl Sessions {
             && self.refusal_delay.old_node_may_admit.load(Relaxed)
             && since_first_refusal.unwrap_or_default() < REFUSAL_DELAY_MAX;
         if is_delayed { ConnectRefusal::Cut } else { refusal }
+    }
+
+    /// Identifies the user by its session, or else by its token, or else by credentials that were admitted before.
+    fn identify(&self, client: RefusedClient) -> Option<IdentifiedClient> {
+        if let Some(pid) = client.pid
+            && let Some(session) = self.store.read(|state| state.session_of_pid(&pid))
+        {
+            return Some(IdentifiedClient { user: session.user, session_pid: Some(session.pid) });
+        }
+        if let Some(user) = client.signed_user {
+            return Some(IdentifiedClient { user, session_pid: None });
+        }
+        let Fingerprint(number) =
+            client.credentials.filter(|fingerprint| self.evidence.lock().knows_credentials(*fingerprint))?;
+        let placeholder_user = User::new(format!("client {number:016x}"))?;
+        Some(IdentifiedClient { user: placeholder_user, session_pid: None })
     }
 }

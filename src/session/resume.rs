@@ -118,21 +118,10 @@ impl Sessions {
 
             let user = owner.expect_session(&session);
             let command = Command::Resume { read: session.epoch(), ns: session.ns.clone(), user, pid: session.pid };
-            match self.store.propose_and_wait(command).await.map_err(|_| NO_QUORUM)?.reply {
-                Reply::Seated { generation, .. } => {
-                    let seat = owner.take_seat(&SessionEpoch { sid: session.sid.clone(), generation })?;
-                    let offset = match request.offset {
-                        Some(offset) => self.encoder.position(offset),
-                        None => Some(Position(0)),
-                    };
-                    let Some(mut attached) = self.collect_missed_events(&owner, &seat, &session, offset).await? else {
-                        return Ok(ResumeOutcome::ReplayIncomplete(seat.holder.clone()));
-                    };
-                    attached.transport_loss = Some(self.transport_loss(&seat, &session, request.arrived_at));
-                    return Ok(ResumeOutcome::Recovered(attached));
-                }
+            let generation = match self.store.propose_and_wait(command).await.map_err(|_| NO_QUORUM)?.reply {
+                Reply::Seated { generation, .. } => generation,
                 // Another connection of this client resumed the session first, so look it up again.
-                Reply::Refused(Refusal::Moved) => {}
+                Reply::Refused(Refusal::Moved) => continue,
                 Reply::Refused(Refusal::Contested) => {
                     self.metrics.count_refused_replay("contested");
                     tracing::info!(
@@ -142,9 +131,28 @@ impl Sessions {
                     return Ok(ResumeOutcome::NotResumed);
                 }
                 _ => return Ok(ResumeOutcome::NotResumed),
-            }
+            };
+
+            let seat = owner.take_seat(&SessionEpoch { sid: session.sid.clone(), generation })?;
+            let Some(offset) = self.position_of_client(&request) else {
+                self.record_refused_replay(&seat, "foreign");
+                return Ok(ResumeOutcome::ReplayIncomplete(seat.holder.clone()));
+            };
+            let Some(mut attached) = self.collect_missed_events(&owner, &seat, &session, offset).await? else {
+                return Ok(ResumeOutcome::ReplayIncomplete(seat.holder.clone()));
+            };
+            attached.transport_loss = Some(self.transport_loss(&seat, &session, request.arrived_at));
+            return Ok(ResumeOutcome::Recovered(attached));
         }
         Err(TransientFailure("other connections keep taking over its session"))
+    }
+
+    /// The position that the client has received everything up to. `None` if its offset is not from this cluster.
+    fn position_of_client(&self, request: &ResumeRequest<'_>) -> Option<Position> {
+        match request.offset {
+            Some(offset) => self.encoder.position(offset),
+            None => Some(Position(0)),
+        }
     }
 
     /// Finds the session of a seat that this process inherited in an upgrade in place.
@@ -179,7 +187,7 @@ impl Sessions {
             return Err(TransientFailure("its session cannot be resumed"));
         };
         let seat = owner.take_seat(&SessionEpoch { sid: session.sid.clone(), generation })?;
-        let Some(attached) = self.collect_missed_events(&owner, &seat, session, Some(played)).await? else {
+        let Some(attached) = self.collect_missed_events(&owner, &seat, session, played).await? else {
             self.losses.report(seat.holder.clone());
             return Err(TransientFailure("the messages that it missed cannot be replayed"));
         };
@@ -226,12 +234,8 @@ impl Sessions {
         owner: &impl Recovery,
         seat: &Arc<Seat>,
         before: &Session,
-        offset: Option<Position>,
+        offset: Position,
     ) -> Result<Option<AttachedSeat>, TransientFailure> {
-        let Some(offset) = offset else {
-            self.record_refused_replay(seat, "foreign");
-            return Ok(None);
-        };
         match owner.replay(seat, offset).await {
             Ok(replay) => Ok(Some(AttachedSeat {
                 seat: seat.clone(),

@@ -37,12 +37,13 @@ mod tests {
 
     #[tokio::test]
     async fn the_barrier_opens_when_each_client_has_arrived_or_gone() {
-        let gone = ResumeBarrier::new();
-        let mut first = gone.clone().wait().boxed();
-        let last = gone.clone();
-        drop(gone);
-        assert!((&mut first).now_or_never().is_none());
-        assert!(last.wait().now_or_never().is_some() && first.now_or_never().is_some());
+        let original = ResumeBarrier::new();
+        let mut first = original.clone().wait().boxed();
+        let last = original.clone();
+        drop(original);
+        assert!((&mut first).now_or_never().is_none(), "the last client has not arrived");
+        assert!(last.wait().now_or_never().is_some());
+        assert!(first.now_or_never().is_some());
     }
 
     #[tokio::test]

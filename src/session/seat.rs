@@ -217,8 +217,9 @@ impl Seat {
     /// Sets the transport, which is cut when the seat is evicted.
     pub(crate) fn set_transport(&self, transport: &Transport) {
         *self.transport.lock() = Some(transport.clone());
-        // The seat may already have been evicted.
-        if matches!(*self.stage.lock(), SeatStage::Gone) && !self.is_disconnected() {
+        // An eviction before this call had no transport to cut. A disconnected client still needs its transport, to
+        // receive the DISCONNECT packet.
+        if self.has_ended() && !self.is_disconnected() {
             transport.cut();
         }
     }
@@ -343,9 +344,9 @@ impl Seat {
     /// the task that attaches it must disconnect it: see [`Seat::is_disconnected`].
     pub fn disconnect(&self) {
         self.disconnected.store(true, Ordering::Release);
-        let stage = std::mem::replace(&mut *self.stage.lock(), SeatStage::Gone);
+        let previous_stage = std::mem::replace(&mut *self.stage.lock(), SeatStage::Gone);
         self.stage_changed.notify_waiters();
-        match stage {
+        match previous_stage {
             // The stage must be unlocked here, because the socket's disconnect handler locks it.
             SeatStage::Live(live) => _ = socket_disconnect::disconnect_permanently(live.sink.socket().clone()),
             SeatStage::Waiting { .. } => {}

@@ -28,18 +28,14 @@ impl Sessions {
         let died_at = self.dead_node_last_activity(before, is_incarnation_over);
         // The node recorded the loss or is still running, so it was alive when the transport was lost.
         let was_node_alive = before.lost_at.is_some() || !is_incarnation_over;
-        match (recorded_loss_at, died_at) {
-            (Some(since), _) if was_node_alive => TransportLoss {
-                since,
-                cause: if is_draining { ReconnectGapCause::Drain } else { ReconnectGapCause::Lost },
-            },
-            (Some(recorded_at), died_at) => TransportLoss {
-                since: died_at.map_or(recorded_at, |died_at| died_at.min(recorded_at)),
-                cause: ReconnectGapCause::Killed,
-            },
-            (None, Some(since)) => TransportLoss { since, cause: ReconnectGapCause::Killed },
-            (None, None) => TransportLoss { since: arrived_at, cause: ReconnectGapCause::Takeover },
-        }
+        let (since, cause) = match (recorded_loss_at, died_at) {
+            (Some(recorded_at), _) if was_node_alive && is_draining => (recorded_at, ReconnectGapCause::Drain),
+            (Some(recorded_at), _) if was_node_alive => (recorded_at, ReconnectGapCause::Lost),
+            (Some(recorded_at), Some(died_at)) => (died_at.min(recorded_at), ReconnectGapCause::Killed),
+            (Some(since), None) | (None, Some(since)) => (since, ReconnectGapCause::Killed),
+            (None, None) => (arrived_at, ReconnectGapCause::Takeover),
+        };
+        TransportLoss { since, cause }
     }
 
     /// When the session's node was last active, if it is another node and seems to be dead.

@@ -1,7 +1,7 @@
 //! The old process's side of an upgrade in place, for one client: pause it, then detach its connection so that the new
 //! process can inherit it.
 
-use std::time::Duration;
+use std::{os::fd::RawFd, time::Duration};
 
 use http::request::Parts;
 use tokio::{
@@ -25,13 +25,14 @@ use crate::{
 
 /// How long a client that cannot be kept has to receive its pending output.
 pub const UNKEPT_CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const NO_FD: RawFd = -1;
 
 /// A client that may stay connected through the upgrade.
 pub struct ClientKeptInUpgrade {
     /// Its seats are refreshed when it is paused.
     client: Client,
-    /// The client's WebSocket, or `None` for long-polling.
-    connection: Option<Connection>,
+    /// `None` for long-polling.
+    websocket: Option<Connection>,
     /// Permits that block the client's further commands.
     command_permits: Vec<OwnedSemaphorePermit>,
     pub is_paused: bool,
@@ -43,15 +44,15 @@ impl ClientKeptInUpgrade {
     /// Returns `None` if the client cannot be kept. `keeps_all_kinds` also allows proxied WebSockets and long-polling.
     pub fn new(owners: &Owners, client: &Client, keeps_all_kinds: bool) -> Option<Self> {
         let transport = &client.transport;
-        let connection = transport.websocket();
-        let can_move = match &connection {
+        let websocket = transport.websocket();
+        let can_move = match &websocket {
             Some(websocket) => websocket.is_unencrypted() && (keeps_all_kinds || !transport.is_proxied()),
             None => keeps_all_kinds && transport.polling_secret().is_some(),
         };
         let is_kept = can_move && owners.can_keep(client);
         is_kept.then(|| Self {
             client: client.clone(),
-            connection,
+            websocket,
             command_permits: Vec::new(),
             is_paused: false,
             is_late: false,
@@ -66,9 +67,9 @@ impl ClientKeptInUpgrade {
     /// another namespace after that.
     pub async fn stop_reading(&mut self, within: Duration) {
         // A polling client may have upgraded to a WebSocket since it was selected.
-        self.connection = self.transport().websocket();
+        self.websocket = self.transport().websocket();
         let has_stopped = async {
-            match &self.connection {
+            match &self.websocket {
                 Some(connection) => {
                     connection.pause_reading();
                     self.transport().wait_until(|| connection.is_paused()).await;
@@ -104,7 +105,7 @@ impl ClientKeptInUpgrade {
 
     /// Resumes reading from the client and running its commands.
     pub fn resume(&self) {
-        match &self.connection {
+        match &self.websocket {
             Some(connection) => connection.resume_reading(),
             None => self.transport().unpause_polling(),
         }
@@ -152,7 +153,7 @@ impl ClientKeptInUpgrade {
         let client = self.transport().client_address();
         let uri = request.uri.to_string();
 
-        let Some(connection) = &self.connection else {
+        let Some(connection) = &self.websocket else {
             self.transport().app_work().commits.wait_for_current_jobs().await;
             let secret = self.transport().polling_secret()?;
             let unpolled = service.take_unpolled_packets(self.transport())?;
@@ -163,7 +164,7 @@ impl ClientKeptInUpgrade {
         let mut detached = self.flush_and_detach(connection).await?;
         let (fd, pipe) = match StreamRecord::of(detached.stream()) {
             StreamRecord::Socket(fd) => (fd, None),
-            StreamRecord::Pipe(id) => (-1, Some(id)),
+            StreamRecord::Pipe(id) => (NO_FD, Some(id)),
         };
         let record = WebSocketUpgradeRecord {
             fd,

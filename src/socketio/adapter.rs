@@ -146,7 +146,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let targets = self.target_nodes(&opts);
         let gather = match targets {
             TargetNodes::Here => None,
-            _ => Some(PeerRequest::Gather {
+            TargetNodes::On(_) | TargetNodes::Everywhere => Some(PeerRequest::Gather {
                 ns: self.ns(),
                 to: self.selection_for_peers(&opts),
                 event: PeerEvent::from_packet(&packet)?,

@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn invalid_names_and_conflicting_patterns_are_refused() {
-        let long = format!("/{}", "x".repeat(128));
+        let long = format!("/{}", "x".repeat(NAME_BYTES_MAX));
         for invalid in [&["chat"][..], &["/t/{"], &["/t/{}"], &["/t/{a}", "/t/{b}"], &[&long]] {
             assert!(ServedNamespaces::new(invalid.iter().copied()).is_err(), "{invalid:?}");
         }

@@ -52,6 +52,7 @@ impl ServerSideEmitHandlers {
         // Catch panics, so that the other node learns immediately that there is no result. The panic hook logs them.
         let calls =
             handlers.iter().map(|handler| AssertUnwindSafe(async { handler(data.clone()).await }).catch_unwind());
-        PeerResponse::ServerSide(join_all(calls).await.into_iter().find_map(|outcome| outcome.ok()?))
+        let first_response = join_all(calls).await.into_iter().find_map(|outcome| outcome.ok().flatten());
+        PeerResponse::ServerSide(first_response)
     }
 }

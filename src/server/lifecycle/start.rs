@@ -85,19 +85,19 @@ impl NodeLauncher {
 
         let tasks = NodeTasks::default();
         tasks.serve_operators_and_peers(&node, admin_port, tls.admin.clone());
-        tasks.run_maintenance(&node, known_addresses);
+        tasks.spawn_housekeeping(&node, known_addresses);
         tasks.spawn(node.admission.clone().adapt_limit(store_runtime.handle.clone()));
         let limits = client_port_limits(&node, origins, proxies, tls.client.clone());
         tasks.watch_certificates(tls);
 
         // A graceful shutdown waits for requests to the application's routes, but not to moim's pages.
-        let routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
+        let awaited_routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
         let (service, io) = client_port_service(&node, app);
         let sources = ConnectionSources {
             localhost: ports::open_ipv6_localhost(&listener),
             listener,
             accepted: inheritance.as_ref().map(InheritedState::take_accepted_connections).unwrap_or_default(),
-            routes,
+            routes: awaited_routes,
             accept_control: node.upgrade.accept_control(),
             tunnels,
             tunnel_pipes: node.store.accept_pipes(),
@@ -153,7 +153,7 @@ impl NodeTasks {
         }));
     }
 
-    fn run_maintenance(&self, node: &Arc<Node>, known_addresses: resolver::KnownAddresses) {
+    fn spawn_housekeeping(&self, node: &Arc<Node>, known_addresses: resolver::KnownAddresses) {
         self.spawn_graceful(|stop| run_session_end_handlers(node.chat.clone(), stop));
         let node = node.clone();
         self.spawn(async move {
@@ -228,9 +228,9 @@ fn client_port_service(node: &Node, app: Option<Router>) -> (ClientPortService, 
     let transports = node.sessions.transports.clone();
     let hub = node.sessions.hub.clone();
     let (service, io) = service::build_client_port_service(&settings, transports, node.proxy.clone(), pages, hub);
-    let has_other_namespaces = node.config.has_chat() || !node.chat.team.is_empty();
-    let service = service.with_handshake_check(node.workers.handshake_check(has_other_namespaces));
-    (service.with_cors_check(node.workers.cors_check(has_other_namespaces)), io)
+    let has_non_worker_namespaces = node.config.has_chat() || !node.chat.team.is_empty();
+    let service = service.with_handshake_check(node.workers.handshake_check(has_non_worker_namespaces));
+    (service.with_cors_check(node.workers.cors_check(has_non_worker_namespaces)), io)
 }
 
 fn client_port_limits(

@@ -29,6 +29,7 @@ const SECRET: &str = "a secret of more than thirty-two bytes";
 const RELAYED_EVENT: &str = "cursor";
 const BUDGET_BYTES: usize = 32 << 10;
 const TEXT_BYTES: usize = 4 << 10;
+const JSON_QUOTES_BYTES: usize = 2;
 const HISTORY_SIZE: usize = 20;
 const TABS: usize = 4;
 /// Events that each tab sends at once, without waiting for an ack.
@@ -36,6 +37,7 @@ const BURST: usize = 60;
 /// An ack up to this size may just be echoing its request, so it need not be charged as a read.
 const SMALL_ACK_BYTES: usize = 1024;
 const TIMEOUT: Duration = Duration::from_secs(60);
+const SECONDS_PER_HOUR: usize = 3600;
 
 struct Nodes {
     cluster: TestCluster,
@@ -79,8 +81,8 @@ impl Nodes {
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.cluster.addresses(node).client);
         let disable_nagle = true;
         let (websocket, _) = tokio_tungstenite::connect_async_with_config(url, None, disable_nagle).await.unwrap();
-        let mut tab = Tab(websocket);
-        tab.0.send(Message::text(format!("40{}", json!({ "token": token_of(user, "") })))).await.unwrap();
+        let mut tab = Tab { websocket };
+        tab.websocket.send(Message::text(format!("40{}", json!({ "token": token_of(user, "") })))).await.unwrap();
         tab.next_packet("42[\"ready\"").await;
         tab
     }
@@ -93,20 +95,23 @@ impl Nodes {
 }
 
 /// A raw Socket.IO client. Packets starting with `40` are CONNECTs, `42` events and `43` acks. Its ack id is always 1.
-struct Tab(WebSocketStream<MaybeTlsStream<TcpStream>>);
+struct Tab {
+    websocket: WebSocketStream<MaybeTlsStream<TcpStream>>,
+}
 
 impl Tab {
-    async fn next_packet(&mut self, start: &str) -> String {
+    /// Skips packets until one has this prefix, and returns the rest of it.
+    async fn next_packet(&mut self, prefix: &str) -> String {
         loop {
-            let packet = timeout(TIMEOUT, self.0.next()).await.unwrap().unwrap().unwrap();
-            if let Some(rest) = packet.to_text().unwrap().strip_prefix(start) {
+            let packet = timeout(TIMEOUT, self.websocket.next()).await.unwrap().unwrap().unwrap();
+            if let Some(rest) = packet.to_text().unwrap().strip_prefix(prefix) {
                 return rest.to_owned();
             }
         }
     }
 
     async fn emit(&mut self, event: &str, payload: Value) {
-        self.0.send(Message::text(format!("421{}", json!([event, payload])))).await.unwrap();
+        self.websocket.send(Message::text(format!("421{}", json!([event, payload])))).await.unwrap();
     }
 
     async fn next_ack(&mut self) -> String {
@@ -123,6 +128,11 @@ impl Tab {
         assert_eq!(ack["ok"], true, "{event}: {ack}");
         ack
     }
+
+    async fn assert_rate_limited(&mut self, event: &str, payload: Value) {
+        let ack = self.request(event, payload).await;
+        assert_eq!(ack["error"]["code"], "rate_limited", "{event}: {ack}");
+    }
 }
 
 fn token_of(user: &str, info: &str) -> String {
@@ -130,12 +140,12 @@ fn token_of(user: &str, info: &str) -> String {
     token::create(&TokenKey::secret(SECRET.as_bytes()).unwrap(), &claims).unwrap()
 }
 
-fn padded(start: impl ToString, bytes: usize) -> String {
-    start.to_string() + &"x".repeat(bytes - start.to_string().len())
+fn padded(prefix: impl ToString, bytes: usize) -> String {
+    prefix.to_string() + &"x".repeat(bytes - prefix.to_string().len())
 }
 
-fn longest_text(start: usize) -> String {
-    padded(start, TEXT_BYTES - 2)
+fn longest_text(prefix: usize) -> String {
+    padded(prefix, TEXT_BYTES - JSON_QUOTES_BYTES)
 }
 
 /// An event's example payload as JSON. A bare string stands for a room.
@@ -181,10 +191,10 @@ impl Flooder {
         let n = self.sent.replace(self.sent.get() + 1);
         let new_name = padded(format!("{:?} {n}", self.kind), NAME_BYTES_MAX);
         let mut payload = example_of(self.kind);
-        let names_message = payload.get("id").is_some();
+        let refers_to_message = payload.get("id").is_some();
         for (field, value) in payload.as_object_mut().unwrap() {
             *value = match field.as_str() {
-                "room" if names_message => json!(self.room),
+                "room" if refers_to_message => json!(self.room),
                 "room" => json!([&self.room, "hall", &new_name][n % 3]),
                 "to" => json!(["partner", &new_name][n % 2]),
                 "id" => self.ids[n % HISTORY_SIZE].clone(),
@@ -239,15 +249,20 @@ async fn write_and_read(bystander: &mut Tab) {
     bystander.request_ok("history", json!({ "room": "corner" })).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_event_lets_one_user_use_up_a_node() {
-    let nodes = Nodes::start(1).await;
+/// Fills the room `hall` with members, messages and read marks, so that reading it is expensive.
+async fn fill_hall(nodes: &Nodes) {
     for n in 0..HISTORY_SIZE {
         let mut member = nodes.connect(0, &padded(n, NAME_BYTES_MAX)).await;
         member.request_ok("join", json!("hall")).await;
         let sent = member.request_ok("message", json!({ "room": "hall", "text": longest_text(n) })).await;
         member.request_ok("read", json!({ "room": "hall", "id": sent["id"] })).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_event_lets_one_user_use_up_a_node() {
+    let nodes = Nodes::start(1).await;
+    fill_hall(&nodes).await;
     let mut bystander = nodes.connect(0, "bystander").await;
     bystander.request_ok("join", json!("corner")).await;
 
@@ -263,7 +278,7 @@ async fn no_event_lets_one_user_use_up_a_node() {
 
         // No slack is needed: `prepare` used more of the budget than the overdraft and the last command can add.
         let growth = nodes.state_bytes().await.saturating_sub(size_before);
-        let refilled = BUDGET_BYTES * began.elapsed().as_secs() as usize / 3600;
+        let refilled = BUDGET_BYTES * began.elapsed().as_secs() as usize / SECONDS_PER_HOUR;
         assert!(growth <= BUDGET_BYTES + refilled, "{kind:?} has stored {growth} bytes");
 
         let received: usize = acks.iter().map(|ack| ack.len().saturating_sub(SMALL_ACK_BYTES)).sum();
@@ -278,14 +293,8 @@ async fn no_event_lets_one_user_use_up_a_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn exhausted_budget_holds_on_another_node_and_allows_undoing() {
-    let nodes = Nodes::start(2).await;
-    let mut tab = nodes.connect(0, "eve").await;
-    tab.request_ok("join", json!("home")).await;
-    let id = tab.request_ok("message", json!({ "room": "home", "text": "x" })).await["id"].take();
-    tab.request_ok("block", json!({ "user": "ada" })).await;
-
+/// Joins rooms until the user's budget is spent. Leaving them stores rows too, which also uses up the overdraft.
+async fn exhaust_budget(tab: &mut Tab) {
     let mut rooms = Vec::new();
     loop {
         let room = json!(padded(rooms.len(), NAME_BYTES_MAX));
@@ -299,19 +308,31 @@ async fn exhausted_budget_holds_on_another_node_and_allows_undoing() {
     for room in rooms {
         tab.request_ok("leave", room).await;
     }
+}
 
-    let mut tab = nodes.connect(1, "eve").await;
-    assert_eq!(tab.request("join", json!("new")).await["error"]["code"], "rate_limited");
-    tab.request_ok("join", json!("home")).await;
-    assert_eq!(
-        tab.request("leave", json!({ "room": "home", "only": "session" })).await["error"]["code"],
-        "rate_limited"
-    );
-    tab.request_ok("history", json!({ "room": "home" })).await;
-    tab.request_ok("delete", json!({ "room": "home", "id": id })).await;
-    tab.request_ok("block", json!({ "user": "ada", "remove": true })).await;
-    tab.request_ok("leave", json!("home")).await;
-    nodes.connect(1, "ada").await.request_ok("join", json!("new")).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn exhausted_budget_holds_on_another_node_and_allows_undoing() {
+    let nodes = Nodes::start(2).await;
+    let mut on_first_node = nodes.connect(0, "eve").await;
+    on_first_node.request_ok("join", json!("home")).await;
+    let id = on_first_node.request_ok("message", json!({ "room": "home", "text": "x" })).await["id"].take();
+    on_first_node.request_ok("block", json!({ "user": "ada" })).await;
+    exhaust_budget(&mut on_first_node).await;
+
+    // Only requests that would store something new are refused.
+    let mut on_second_node = nodes.connect(1, "eve").await;
+    on_second_node.assert_rate_limited("join", json!("new")).await;
+    on_second_node.request_ok("join", json!("home")).await;
+    on_second_node.assert_rate_limited("leave", json!({ "room": "home", "only": "session" })).await;
+    on_second_node.request_ok("history", json!({ "room": "home" })).await;
+
+    // Eve can still undo what she did.
+    on_second_node.request_ok("delete", json!({ "room": "home", "id": id })).await;
+    on_second_node.request_ok("block", json!({ "user": "ada", "remove": true })).await;
+    on_second_node.request_ok("leave", json!("home")).await;
+
+    let mut other_user = nodes.connect(1, "ada").await;
+    other_user.request_ok("join", json!("new")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

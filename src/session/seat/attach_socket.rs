@@ -88,7 +88,7 @@ impl Seat {
     /// makes the seat live.
     async fn flush_queue_and_go_live(&self, sink: SocketSink) -> Result<(), SeatGone> {
         loop {
-            let threshold = {
+            let queue_limit = {
                 let mut stage = self.stage.lock();
                 let SeatStage::Waiting { queue, bytes, .. } = &mut *stage else { return Err(SeatGone) };
                 let fits =
@@ -106,7 +106,7 @@ impl Seat {
                 };
                 self.queue_limit_for_packet(next)
             };
-            sink.transport().wait_until_drained(threshold).await;
+            sink.transport().wait_until_drained(queue_limit).await;
         }
     }
 }

@@ -45,8 +45,8 @@ impl Seat {
 }
 
 impl LiveSeatSocket {
-    /// Moves the held reactions into the batch. Call it before adding to the batch or writing it.
-    pub(super) fn end_merging(&mut self) {
+    /// Call it before adding to the batch or writing it, so that the reactions keep their position.
+    pub(super) fn move_reactions_to_batch(&mut self) {
         self.batched_events.extend(std::mem::take(&mut self.merged_reactions).into_iter().map(|(_, event)| event));
     }
 }

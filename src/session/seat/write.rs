@@ -72,16 +72,11 @@ impl Seat {
     /// Writes a `moim:offset`. A batch keeps only its last one, so offsets in a large room cost next to nothing.
     pub fn write_offset(&self, offset: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
         self.is_offset_stale.store(false, Ordering::Relaxed);
-        if let SeatStage::Live(live @ LiveSeatSocket { deferred: None, .. }) = &mut *self.stage.lock()
+        if let SeatStage::Live(live) = &mut *self.stage.lock()
+            && !live.is_paused()
             && !live.batched_events.is_empty()
         {
-            live.end_merging();
-            let LiveSeatSocket { batched_events, batched_offset, .. } = live;
-            if let Some(earlier) = *batched_offset {
-                batched_events.remove(earlier);
-            }
-            *batched_offset = Some(batched_events.len());
-            batched_events.push(offset.with_offset.clone());
+            live.replace_batched_offset(offset);
             return Ok(SeatWriteOutcome::Unchanged);
         }
         self.write(SeatPacket::Offset(offset.with_offset.clone()))
@@ -89,16 +84,14 @@ impl Seat {
 
     /// Adds an event to the batch. Returns `None` if the seat is not live, is paused, or its batch is full.
     fn hold_event(&self, event: &EncodedEvent) -> Option<SeatWriteOutcome> {
-        let SeatStage::Live(live @ LiveSeatSocket { deferred: None, .. }) = &mut *self.stage.lock() else {
-            return None;
-        };
-        let batched = live.batched_events.len();
-        if batched >= SEAT_BATCHED_EVENTS_MAX {
+        let SeatStage::Live(live) = &mut *self.stage.lock() else { return None };
+        if live.is_paused() || live.batched_events.len() >= SEAT_BATCHED_EVENTS_MAX {
             return None;
         }
-        live.end_merging();
+        let outcome = if live.batched_events.is_empty() { SeatWriteOutcome::Held } else { SeatWriteOutcome::Unchanged };
+        live.move_reactions_to_batch();
         live.batched_events.push(event.clone());
-        Some(if batched == 0 { SeatWriteOutcome::Held } else { SeatWriteOutcome::Unchanged })
+        Some(outcome)
     }
 
     /// Writes the events that the seat holds.
@@ -211,7 +204,7 @@ impl Seat {
     }
 
     pub(super) fn send_held(&self, live: &mut LiveSeatSocket, cache: &mut BurstCache) -> Result<(), SeatGone> {
-        live.end_merging();
+        live.move_reactions_to_batch();
         live.batched_offset = None;
         live.sink
             .send_events(&std::mem::take(&mut live.batched_events), cache)
@@ -270,5 +263,20 @@ impl Seat {
             SeatPacket::Ack(_, body) => body.get().len() + ACK_OVERHEAD_BYTES,
             SeatPacket::Disconnect => 0,
         }
+    }
+}
+
+impl LiveSeatSocket {
+    fn is_paused(&self) -> bool {
+        self.deferred.is_some()
+    }
+
+    fn replace_batched_offset(&mut self, offset: &EventEncodings) {
+        self.move_reactions_to_batch();
+        if let Some(earlier) = self.batched_offset {
+            self.batched_events.remove(earlier);
+        }
+        self.batched_offset = Some(self.batched_events.len());
+        self.batched_events.push(offset.with_offset.clone());
     }
 }

@@ -78,7 +78,7 @@ impl PeerAdapter {
     }
 
     fn send_to_peers(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Result<(), PeerSendError> {
-        let to = match self.target_nodes(opts) {
+        let only_node = match self.target_nodes(opts) {
             TargetNodes::Here => return Ok(()),
             TargetNodes::On(node) => Some(node),
             TargetNodes::Everywhere => None,
@@ -94,7 +94,7 @@ impl PeerAdapter {
             volatile,
             event,
         })?;
-        store.bus_broadcast(to, &notice).map_err(|why| PeerSendError(why.why().to_owned()))
+        store.bus_broadcast(only_node, &notice).map_err(|why| PeerSendError(why.why().to_owned()))
     }
 
     /// If a broadcast reaches nobody, finds a chat room among its targets. Chat rooms are kept apart from

@@ -57,7 +57,8 @@ struct AckCollector {
 }
 
 impl AckCollectors {
-    fn has_capacity(&self) -> bool {
+    /// Evicts expired collectors if the table is full. Returns false if it is still full.
+    fn make_capacity(&self) -> bool {
         let mut table = self.0.lock();
         if table.by_id.len() >= ACK_COLLECTORS_MAX {
             let now = Instant::now();
@@ -92,10 +93,8 @@ impl AckCollectors {
             if received.len() == ACKS_PER_RESPONSE_MAX {
                 break true;
             }
-            match acks.next().now_or_never() {
-                Some(item) => next = Ok(item),
-                None => break true,
-            }
+            let Some(already_arrived) = acks.next().now_or_never() else { break true };
+            next = Ok(already_arrived);
         };
 
         if has_more {
@@ -130,7 +129,7 @@ impl PeerAdapter {
     }
 
     pub(super) fn start_collector(&self, packet: Packet, opts: BroadcastOptions, timeout: Duration) -> PeerResponse {
-        if !self.hub.ack_collectors().has_capacity() {
+        if !self.hub.ack_collectors().make_capacity() {
             return PeerResponse::Unknown;
         }
         let sids = self.local_sids(opts.clone()).iter().map(Sid::to_string).collect();

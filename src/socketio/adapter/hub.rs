@@ -39,7 +39,7 @@ struct AdapterHubInner {
     /// This node's namespaces, including pattern matches that no client has connected to yet.
     served: ServedNamespaces,
     /// Weak, because adapters hold the hub.
-    namespaces: Mutex<HashMap<Str, Weak<PeerAdapter>>>,
+    adapters: Mutex<HashMap<Str, Weak<PeerAdapter>>>,
     ack_collectors: AckCollectors,
     event_retention: Option<BroadcastRetentionLookup>,
     lifetimes: SocketLifetimes,
@@ -55,13 +55,13 @@ impl Hub {
         store: Store,
         queue_limit: SendQueueLimit,
         served: ServedNamespaces,
-        keeps_events: BroadcastRetentionLookup,
+        event_retention: BroadcastRetentionLookup,
     ) -> Self {
         Self(Arc::new(AdapterHubInner {
             store: Some(store),
             queue_limit: Some(queue_limit),
             served,
-            event_retention: Some(keeps_events),
+            event_retention: Some(event_retention),
             ..AdapterHubInner::default()
         }))
     }
@@ -207,9 +207,9 @@ impl Hub {
         self.0.event_retention.as_ref()?(ns)
     }
 
-    /// Waits for a session's earlier sockets to finish, both here and on `last`, the node that last held it.
-    pub async fn ended_before(&self, epoch: &command::SessionEpoch, last: Option<NodeId>) {
-        let targets = match last {
+    /// Waits for a session's earlier sockets to finish, both here and on the node that last held it.
+    pub async fn ended_before(&self, epoch: &command::SessionEpoch, last_node: Option<NodeId>) {
+        let targets = match last_node {
             Some(node) if self.others().contains(&node) => TargetNodes::On(node),
             _ => TargetNodes::Here,
         };
@@ -237,18 +237,18 @@ impl Hub {
     }
 
     pub(super) fn add_adapter(&self, adapter: &Arc<PeerAdapter>) {
-        self.0.namespaces.lock().insert(adapter.local.path().clone(), Arc::downgrade(adapter));
+        self.0.adapters.lock().insert(adapter.local.path().clone(), Arc::downgrade(adapter));
     }
 
     /// Removes the namespace, unless another adapter has replaced this one.
     pub(super) fn remove_adapter(&self, adapter: &PeerAdapter) {
-        let mut namespaces = self.0.namespaces.lock();
-        if namespaces.get(adapter.local.path()).is_some_and(|current| std::ptr::eq(current.as_ptr(), adapter)) {
-            namespaces.remove(adapter.local.path());
+        let mut adapters = self.0.adapters.lock();
+        if adapters.get(adapter.local.path()).is_some_and(|current| std::ptr::eq(current.as_ptr(), adapter)) {
+            adapters.remove(adapter.local.path());
         }
     }
 
     pub(crate) fn adapter(&self, ns: &str) -> Option<Arc<PeerAdapter>> {
-        self.0.namespaces.lock().get(ns)?.upgrade()
+        self.0.adapters.lock().get(ns)?.upgrade()
     }
 }

@@ -36,18 +36,16 @@ impl PeerAdapter {
         if opts.has_flag(BroadcastFlags::Local) {
             return TargetNodes::Here;
         }
-        match (single_selected_socket(opts), opts.server_id) {
-            // The selection is the handler's own socket.
-            (Some(_), None) => TargetNodes::Here,
-            (Some(sid), Some(server)) => match self.ids.internal_socket_id(sid) {
-                Some(_) => TargetNodes::Here,
-                // The client may have moved to another node since the socket was fetched.
-                None => match self.hub.session_node(sid).or(server_uid_to_node_id(server)) {
-                    Some(node) if node != self.hub.local_node() => TargetNodes::On(node),
-                    _ => TargetNodes::Here,
-                },
-            },
-            (None, _) => TargetNodes::Everywhere,
+        let Some(sid) = single_selected_socket(opts) else { return TargetNodes::Everywhere };
+        // Only a fetched socket has a server id, so without one the selection is the handler's own socket.
+        let Some(server) = opts.server_id else { return TargetNodes::Here };
+        if self.ids.internal_socket_id(sid).is_some() {
+            return TargetNodes::Here;
+        }
+        // The client may have moved to another node since the socket was fetched.
+        match self.hub.session_node(sid).or(server_uid_to_node_id(server)) {
+            Some(node) if node != self.hub.local_node() => TargetNodes::On(node),
+            _ => TargetNodes::Here,
         }
     }
 
