@@ -85,7 +85,6 @@ use crate::{
     socketio::Hub,
 };
 
-/// The session layer of one node.
 pub(crate) struct Sessions {
     pub store: Store,
     pub hub: Hub,
@@ -94,7 +93,6 @@ pub(crate) struct Sessions {
     /// All connections, including those in no namespace.
     pub transports: Transports,
     pub clients: Clients,
-    /// Lost sessions that have not been committed yet.
     pub losses: PendingSessionLosses,
     pub encoder: EventEncoder,
     /// The number of sockets closed by deploys that the deploy record cannot count, because they had no session.
@@ -102,7 +100,6 @@ pub(crate) struct Sessions {
     pub evidence: Mutex<Evidence>,
     pub refusal_delay: RefusalDelay,
     pub connect_limiter: Arc<ConnectLimiter>,
-    /// Rate-limits CONNECTs to namespaces that this node does not serve.
     pub unserved: Arc<UnservedNamespaceLimiter>,
     /// Tasks that handle sockets and their requests.
     pub tasks: TaskTracker,
@@ -112,7 +109,6 @@ pub(crate) struct Sessions {
     pub stopping: CancellationToken,
 }
 
-/// The part of the configuration that the session layer needs.
 pub(crate) struct SessionLimits {
     pub queue_bytes_max: usize,
     pub replay: ReplayLimit,

@@ -65,7 +65,7 @@ pub enum PeerRequest {
         event: PeerEvent,
         timeout_ms: u64,
     },
-    /// Return the acks that have arrived since the last such request.
+    /// Return the acks that have arrived since the last such request. `id` is from [`PeerResponse::Gathering`].
     Acks {
         id: u64,
     },
@@ -99,7 +99,6 @@ pub enum PeerRequest {
     },
     /// Send an operator's event to the sockets of this node.
     Emit(JsonText),
-    /// Upgrade this node in place.
     Upgrade,
     /// Check the settings that this node would restart with.
     Check,

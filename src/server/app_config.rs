@@ -25,7 +25,7 @@ impl FullConfig {
         Ok(settings_from_env()?.into_unchecked()?)
     }
 
-    /// Validates settings that an application has built in code.
+    /// Validates settings that an application has built in code, and narrows the default `origins` for cookie auth.
     ///
     /// # Errors
     /// If a setting is missing or invalid. The error names it, and says how to fix it.

@@ -94,7 +94,6 @@ impl Node {
         Error::fatal("the store has closed its feed")
     }
 
-    /// Registers each namespace with its owner.
     fn register_namespaces(&self, io: &SocketIo) -> Result<(), String> {
         let describe = |ns: &str, why| format!("the namespace {ns} cannot be served: {why}");
         for ns in self.chat.team.served_namespaces(&self.config.chat_namespaces()) {
@@ -107,7 +106,6 @@ impl Node {
         Ok(())
     }
 
-    /// Handles a notice that another node sent on the bus.
     fn handle_peer_notice(&self, bytes: &[u8]) {
         match peer::decode_peer_message(bytes) {
             Some(PeerNotice::Broadcast { ns, to, volatile, event }) => {

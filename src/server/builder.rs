@@ -127,7 +127,7 @@ impl Builder {
     /// it.
     pub fn explicit_defaults(self) -> Self {
         let is_given = |name: &str| match name {
-            // It still follows `history.size`.
+            // This limit keeps following `history.size`.
             "history.bytes" => false,
             "origins" => self.defaults.has_origins,
             _ => true,
@@ -173,6 +173,7 @@ impl Builder {
         config.admin = admin.local_addr()?;
         config.peer = peer.local_addr()?;
 
+        // Free the inherited client port, so that it can be opened again.
         if let Some(inheritance) = &upgrade.inheritance {
             inheritance.close_listener();
         }

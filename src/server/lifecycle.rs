@@ -47,7 +47,6 @@ use crate::{
     socketio::service,
 };
 
-/// Everything needed to start a node.
 pub struct NodeLauncher {
     pub config: FullConfig,
     pub defaults: ExplicitDefaults,
@@ -117,9 +116,8 @@ struct RunningNode {
     node: Arc<Node>,
     store_runtime: StoreRuntime,
     tasks: NodeTasks,
-    /// Finishes only with an error.
+    /// The task that runs the player. It finishes only with an error.
     serving: AbortOnDropHandle<Error>,
-    /// Upgrade requests from operators.
     upgrade_requests: mpsc::Receiver<UpgradeResponder>,
     listener: Weak<TcpListener>,
     service: service::ClientPortService,
@@ -150,6 +148,7 @@ impl NodeLauncher {
 }
 
 impl RunningNode {
+    /// Serves until an upgrade, a shutdown or a failure, and then stops the node's parts.
     async fn run(self, mut shutdown: BoxFuture<'static, ()>, hurry: BoxFuture<'static, ()>) -> Result<Ended> {
         let Self { node, store_runtime, tasks, mut serving, upgrade_requests, listener, service, inheritance } = self;
         // A task that reads a damaged checkpoint panics, and the store knows why.
@@ -163,8 +162,10 @@ impl RunningNode {
             error = node.store.wait_for_fatal_error() => store_error_to_exit(error),
             why = node.upgrade.wait_for_rollback_reason() => Err(Error::fatal(why)),
             error = &mut serving => Err(error.unwrap_or_else(panic_cause)),
+            // The node keeps serving during the drain, so it can still fail.
             () = &mut shutdown => tokio::select! {
                 _webhook_pause = drain_with_deadline(&node) => {
+                    // Cancel this before the pause is dropped, so that the webhook starts no further batch.
                     node.sessions.stopping.cancel();
                     Ok(Ended::Exit(ExitReason::Shutdown))
                 }
@@ -194,7 +195,7 @@ impl RunningNode {
             notify_systemd(NotifyState::Stopping);
         }
 
-        // Stop the parts in reverse order.
+        // A drain cancels `told_to_stop` at its start and `stopping` at its end, but there may have been no drain.
         node.sessions.told_to_stop.cancel();
         node.sessions.stopping.cancel();
 

@@ -20,6 +20,7 @@ const STORE_WORKER_THREADS: usize = 2;
 
 /// The store's runtime. Keep it until the store is closed, because dropping it cancels the store's tasks.
 pub(super) struct StoreRuntime {
+    /// `None` only while it is being dropped.
     runtime: Option<Runtime>,
     pub handle: Handle,
 }

@@ -7,9 +7,7 @@ use sd_notify::NotifyState;
 use tokio::time::{interval, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// How often to extend the start timeout.
 const SYSTEMD_EXTEND_INTERVAL: Duration = Duration::from_secs(2);
-/// The length of each extension, in microseconds.
 const SYSTEMD_EXTEND_TIMEOUT_USEC: u32 = 60_000_000;
 
 /// Reports a state, if the unit has `Type=notify`. The node counts as up once its ports are open; balancers check

@@ -15,7 +15,6 @@ use crate::{
     observe::log,
 };
 
-/// Timeout for all nodes to start.
 const TEST_CLUSTER_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster in this process, on free ports and in temporary directories, so that tests can run in parallel. The nodes

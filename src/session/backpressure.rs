@@ -20,7 +20,6 @@ use super::seat::Seat;
 const BACKPRESSURE_WAIT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The player earns 1 ms of waiting for every 4 ms that it spends on anything else.
 const BUDGET_REFILL_DIVISOR: u32 = 4;
-/// Maximum waiting time that can accumulate.
 const BACKPRESSURE_BUDGET_MAX: Duration = Duration::from_millis(500);
 
 /// A token bucket for the time that the player may spend waiting.
@@ -57,7 +56,6 @@ impl BackpressureBudget {
         BACKPRESSURE_WAIT_TIMEOUT.min(self.balance)
     }
 
-    /// Deducts a wait that ends now from the budget.
     fn charge_wait(&mut self, now: Instant) {
         self.balance = self.balance.saturating_sub(now.saturating_duration_since(self.updated_at));
         self.updated_at = now;

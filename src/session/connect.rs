@@ -27,7 +27,6 @@ use crate::{
 /// The owner's part in a CONNECT. To admit a client, the owner gives it a seat, calls
 /// [`Sessions::prepare_connect_reply`], and registers event handlers on the socket.
 pub trait Admission: Clone + Send + Sync + 'static {
-    /// Admits or refuses a client.
     fn admit(
         &self,
         connect: &Connect,
@@ -54,7 +53,6 @@ pub struct Connect {
     pub credentials: Fingerprint,
 }
 
-/// The reply to an admitted client.
 #[derive(PartialEq, Eq)]
 pub enum ConnectReply {
     /// The sid, plus this secret if the client supports recovery.
@@ -86,7 +84,7 @@ impl Connect {
 }
 
 impl Sessions {
-    /// Sets an admitted client's reply and initial offset.
+    /// Sets an admitted client's reply and initial offset, and records the admission unless the client was inherited.
     pub fn prepare_connect_reply(&self, connect: &Connect, attached: &AttachedSeat, reply: &ConnectReply) {
         let AttachedSeat { seat, received_up_to, .. } = attached;
         if seat.wants_offsets() {

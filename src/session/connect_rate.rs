@@ -22,7 +22,7 @@ use crate::limits::{
 /// A client that would have to wait longer than this is disconnected, and retries, perhaps on another node.
 const CONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// Rate-limits CONNECTs to this node, with one meter for returning clients and one for all clients.
+/// Rate-limits CONNECTs to this node. A returning client counts against both meters, but waits only for `returning`.
 #[derive(Default)]
 pub struct ConnectLimiter {
     returning: RateMeter,
@@ -109,6 +109,7 @@ mod tests {
     fn returning_clients_have_priority() {
         let limiter = ConnectLimiter::default();
         let now = Instant::now();
+        // At 100 per second, each client beyond the first 100 adds 10 ms.
         let delay_ms = |is_returning| limiter.next_delay(is_returning, 100, now).map(|wait| wait.as_millis());
         let new = || delay_ms(false);
         let returning = || delay_ms(true);

@@ -1,4 +1,8 @@
-//! Closes a client's transport gracefully: the client is told to reconnect, and loses no acks.
+//! Closes a client's transport gracefully, so that the client reconnects and loses no acks.
+//!
+//! A drain waits for the client's handlers, sends the `moim:drain` notice, serves the client a little longer, and then
+//! flushes and closes ([`Sessions::close_after_handlers`]). [`flush_and_close_transport`] skips the handlers and the
+//! extra time, and [`close_without_notice`] only writes the pending output.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},

@@ -23,7 +23,6 @@ use crate::{
     socketio::SocketRef,
 };
 
-/// An inherited WebSocket.
 #[derive(Serialize, Deserialize)]
 pub struct WebSocketUpgradeRecord {
     /// The connection's descriptor, unless `pipe` is set.
@@ -70,7 +69,6 @@ impl StreamRecord {
     }
 }
 
-/// An inherited long-polling session.
 #[derive(Serialize, Deserialize)]
 pub struct PollingUpgradeRecord {
     /// The id that the client's requests use for the session.
@@ -143,14 +141,12 @@ impl SeatRecord {
         (seats, worker_sockets)
     }
 
-    /// The reverse of [`SeatRecord::split`].
     pub fn merge(seats: Vec<InheritedSeat>, worker_sockets: Vec<InheritedSocket>) -> Vec<Self> {
         let seats = seats.into_iter().map(|seat| Self::Chat(Box::new(seat)));
         seats.chain(worker_sockets.into_iter().map(Self::Worker)).collect()
     }
 }
 
-/// An inherited seat that is waiting for its socket.
 pub(super) struct PendingInheritedSeat {
     pub record: SeatRecord,
     /// The previous process wrote everything up to this position to the seat.
@@ -169,7 +165,6 @@ impl InheritedSeats {
         Self(Arc::new(Mutex::new(records.into_iter().map(pending).collect())))
     }
 
-    /// Takes the seat that this socket continues, if there is one.
     pub(super) fn take(socket: &SocketRef) -> Option<PendingInheritedSeat> {
         let Self(seats) = socket.req_parts().extensions.get()?;
         let mut seats = seats.lock();

@@ -1,6 +1,6 @@
-//! Reports sessions that have lost their transport to the log.
+//! Reports to the log that a session has lost its transport, or has been closed.
 //!
-//! A report is retried until it is committed, because a dropped one would leave the session attached to a live node
+//! A loss is retried until it is committed, because a dropped one would leave the session attached to a live node
 //! forever, without a socket. It has no effect if the session has since been resumed or ended.
 //!
 //! Losses reported during a proposal are batched into one command, so even a mass disconnect needs only a few writes.
@@ -38,13 +38,11 @@ impl PendingSessionLosses {
         self.wakeup.notify_one();
     }
 
-    /// Waits until all reported losses are in the log.
     pub async fn wait_until_committed(&self) {
         // This cannot fail, because `self` holds the sender.
         _ = self.pending_count.subscribe().wait_for(|count| *count == 0).await;
     }
 
-    /// Proposes the reported losses, until `token` is cancelled.
     pub async fn run(&self, store: &Store, token: &CancellationToken) {
         let work = async {
             loop {

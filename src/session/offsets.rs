@@ -8,7 +8,6 @@ use moim_raft::command::{Broadcast, Position};
 
 use crate::socketio::EncodedEvent;
 
-/// An event, encoded with and without its offset.
 #[derive(Clone)]
 pub struct EventEncodings {
     /// For clients that support recovery. It ends in the offset if the event is in the log, and otherwise never in a

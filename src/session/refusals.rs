@@ -23,7 +23,6 @@ use crate::{
 /// How long a refusal may be delayed. A client that reaches no other node in this time must learn that it is refused.
 const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(15);
 
-/// The details that may identify a refused client.
 #[derive(Debug, Default)]
 pub struct RefusedClient {
     /// The hash of the `pid` that it sent.
@@ -69,7 +68,7 @@ struct IdentifiedClient {
 }
 
 impl Sessions {
-    /// Counts a refusal, and returns the one to send. A `Cut` is transient, and is not evidence against this node.
+    /// Counts a refusal, and returns the one to send, which is `Cut` while the refusal is delayed.
     pub fn count_refusal(&self, cause: ClientCause, client: RefusedClient, refusal: ConnectRefusal) -> ConnectRefusal {
         self.metrics.outcomes.count_refused_client(cause);
         let token_kind = client.token_kind;
@@ -82,6 +81,7 @@ impl Sessions {
             self.metrics.outcomes.count_refused_session(cause);
         }
 
+        // A `Cut` is transient, so it is not evidence against this node.
         let is_evidence = cause.class() != CauseClass::Unrelated && !matches!(refusal, ConnectRefusal::Cut);
         let suspect_cause = is_evidence.then_some(ConnectCause { cause, token_kind });
         let mut evidence = self.evidence.lock();

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::client::Transport;
 
-/// How often to try resuming a session. An attempt fails if another connection resumes it first.
+/// How many times to try resuming a session. An attempt fails if another connection resumes it first.
 pub const RESUME_ATTEMPTS_MAX: usize = 8;
 
 /// What the namespace's owner contributes to one client's recovery.
@@ -49,7 +49,6 @@ pub trait Recovery: Send + Sync {
     ) -> impl Future<Output = Result<Vec<EventEncodings>, ReplayFailure>> + Send;
 }
 
-/// A client's request to resume its previous session.
 pub struct ResumeRequest<'a> {
     pub ns: &'a Namespace,
     pub pid: PidHash,
@@ -67,7 +66,6 @@ pub enum ResumeOutcome {
     NotResumed,
 }
 
-/// Why a replay failed.
 pub enum ReplayFailure {
     /// Events are missing. Holds the metric's label.
     Incomplete(&'static str),
@@ -86,23 +84,19 @@ pub struct AttachedSeat {
     pub seat: Arc<Seat>,
     /// The client has received everything up to this position.
     pub received_up_to: Position,
-    /// Events that the client missed.
     pub replay: Vec<EventEncodings>,
     /// When and why the previous transport was lost. `None` if the socket is new or kept its transport.
     pub transport_loss: Option<TransportLoss>,
-    /// The node that previously held the session.
     pub last_node: Option<NodeId>,
 }
 
 impl AttachedSeat {
-    /// The seat of a client that has missed nothing.
     pub fn without_replay(seat: Arc<Seat>) -> Self {
         Self { received_up_to: seat.seam, seat, replay: Vec::new(), transport_loss: None, last_node: None }
     }
 }
 
 impl Sessions {
-    /// Resumes the session of a returning client.
     pub async fn resume_session(
         &self,
         request: ResumeRequest<'_>,
@@ -179,7 +173,8 @@ impl Sessions {
         let command = if self.store.cluster_supports(keep.level()) {
             keep
         } else {
-            // `Resume` counts the session as moved by a deploy, but deploys are not recorded below that level.
+            // Unlike `Keep`, `Resume` counts the session as moved by a deploy. That is harmless here, because a cluster
+            // without `Keep` records no deploys.
             Command::Resume { read: session.epoch(), ns: session.ns.clone(), user, pid: session.pid }
         };
         let applied = self.store.propose_and_wait(command).await.map_err(|_| NO_QUORUM)?;
@@ -211,7 +206,6 @@ impl Sessions {
         Ok(state.replay_with_notices(&session, (offset, seat.seam), self.limits.replay, with_receipts)?)
     }
 
-    /// Finds the session for a client's `pid`.
     async fn find_session(&self, request: &ResumeRequest<'_>) -> Result<Option<Session>, TransientFailure> {
         if request.transport.is_closed() {
             return Err(CLIENT_GONE);
@@ -228,7 +222,7 @@ impl Sessions {
     }
 
     /// Builds a resumed seat's replay, or returns `None` if it would be incomplete. `before` is the session as it was
-    /// before it was attached here. `offset` is `None` if the client's is not from this cluster.
+    /// before it was attached here.
     async fn collect_missed_events(
         &self,
         owner: &impl Recovery,

@@ -11,7 +11,7 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 /// How long to wait for the other clients. A client never arrives if the new binary does not serve its namespace.
 const RESUME_BARRIER_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Opens once every clone is waiting or has been dropped.
+/// Opens once every clone is waiting or has been dropped. Each clone holds a token of one tracker until then.
 #[derive(Clone)]
 pub struct ResumeBarrier(TaskTrackerToken);
 

@@ -5,6 +5,8 @@
 //! `Resume` for this node. It writes to the seat from the next position on. A worker's new socket is seated earlier,
 //! because it may never have a session.
 //!
+//! A seat also orders its socket's acks, counts the client's unprocessed events, and holds its token's details.
+//!
 //! Invariants:
 //! - Packets reach the socket in the order they were written to the seat. They are queued until the socket is attached
 //!   and the replay has been written.
@@ -46,7 +48,7 @@ use crate::{
 
 /// Maximum number of commands in flight per socket. Further ones wait in the socket's event queue (backpressure).
 const COMMANDS_IN_FLIGHT_MAX: u32 = 512;
-/// Maximum total size of a socket's unprocessed events.
+/// Maximum size of a socket's backlog: the client's events that have not been processed yet.
 pub(crate) const EVENT_QUEUE_BYTES_MAX: usize = 8 << 20;
 
 enum SeatPacket {
@@ -77,6 +79,7 @@ enum SeatStage {
     Waiting {
         queue: VecDeque<SeatPacket>,
         bytes: usize,
+        /// Set by [`Seat::claim`].
         claimed: bool,
     },
     Live(LiveSeatSocket),
@@ -95,7 +98,6 @@ struct LiveSeatSocket {
     deferred: Option<Box<DeferredPackets>>,
 }
 
-/// The outgoing queue and state of one socket on this node.
 pub struct Seat {
     /// The session's sid and generation. It is not in the log if the socket belongs to a worker without recovery.
     pub holder: SessionEpoch,
@@ -105,14 +107,12 @@ pub struct Seat {
     pub seam: Position,
     /// The seat's chat rooms at the seam, sorted by name.
     pub rooms: Vec<Room>,
-    /// When the seat was created.
     pub made: Instant,
     /// How long the session had no transport before this seat, if the log knows.
     pub gap: Option<Duration>,
     bounds: SeatBounds,
     policy: SeatPolicy,
     stage: Mutex<SeatStage>,
-    /// Wakes tasks that wait in [`Seat::wait_while_stage`].
     stage_changed: Notify,
     transport: Mutex<Option<Transport>>,
     wants_offsets: AtomicBool,
@@ -125,7 +125,6 @@ pub struct Seat {
     signing_key: Mutex<Option<ShortKeyFingerprint>>,
     /// This connection's `info`, as JSON. The user's stored profile may come from another connection.
     user_info: Mutex<Option<Box<str>>>,
-    /// The total size of the client's unprocessed events.
     backlog_bytes: AtomicUsize,
     acks: Mutex<AckQueue<PendingAck>>,
     /// Each unacked command holds one permit.
@@ -133,7 +132,6 @@ pub struct Seat {
 }
 
 pub struct SeatBounds {
-    /// Maximum number of bytes that may be queued for the client.
     pub queue_bytes_max: usize,
     /// Counts slow consumers, meaning clients that exceeded a limit.
     pub slow: IntCounter,
@@ -148,7 +146,6 @@ pub(crate) struct SeatPolicy {
     pub skipped_broadcasts_max: usize,
 }
 
-/// How a write affected the socket's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeatWriteOutcome {
     Unchanged,
@@ -277,7 +274,6 @@ impl Seat {
         }
     }
 
-    /// True if the client receives an offset with each logged event.
     pub fn wants_offsets(&self) -> bool {
         self.wants_offsets.load(Ordering::Relaxed)
     }
@@ -350,6 +346,7 @@ impl Seat {
             // The stage must be unlocked here, because the socket's disconnect handler locks it.
             SeatStage::Live(live) => _ = socket_disconnect::disconnect_permanently(live.sink.socket().clone()),
             SeatStage::Waiting { .. } => {}
+            // There is no socket left to send the packet to.
             SeatStage::Gone => self.cut_transport(),
         }
     }
@@ -384,7 +381,6 @@ impl Seat {
         }
     }
 
-    /// True until [`Seat::claim`] is called.
     pub fn is_unclaimed(&self) -> bool {
         matches!(&*self.stage.lock(), SeatStage::Waiting { claimed: false, .. })
     }
@@ -402,7 +398,6 @@ impl Seat {
         self.transport.lock().as_ref().is_some_and(Transport::is_closed)
     }
 
-    /// The seat's transport, once it is known.
     pub fn transport(&self) -> Option<Transport> {
         self.transport.lock().clone()
     }

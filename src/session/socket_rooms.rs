@@ -42,7 +42,6 @@ impl<K: Ord + Clone> SocketRoomIndex<K> {
         self.0.entry(ns.to_owned()).or_insert_with(empty).all.insert(socket)
     }
 
-    /// Removes a socket from its namespace and from all of its rooms.
     pub fn unsubscribe(&mut self, ns: &str, socket: &K, joined: &mut JoinedRooms) {
         let Some(index) = self.0.get_mut(ns) else { return };
         for room in std::mem::take(&mut joined.0) {

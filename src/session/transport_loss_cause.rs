@@ -45,7 +45,7 @@ impl Sessions {
         }
         let liveness = self.store.peer_liveness(session.node);
         let idle_for = match (liveness.heard, liveness.gone) {
-            // The node has restarted, so the closed connection belonged to its old process.
+            // A connection closed, and the node was heard again after a restart, so its old process died at the close.
             (Some(since_heard), Some(since_closed)) if is_incarnation_over && since_heard < since_closed => {
                 since_closed
             }

@@ -1,5 +1,5 @@
 //! The old process's side of an upgrade in place, for one client: pause it, then detach its connection so that the new
-//! process can inherit it.
+//! process can inherit it. The steps are `stop_reading`, `pause`, and either `detach` or, to call it off, `resume`.
 
 use std::{os::fd::RawFd, time::Duration};
 
@@ -35,8 +35,9 @@ pub struct ClientKeptInUpgrade {
     websocket: Option<Connection>,
     /// Permits that block the client's further commands.
     command_permits: Vec<OwnedSemaphorePermit>,
+    /// True if `pause` succeeded, so that the client can be detached.
     pub is_paused: bool,
-    /// True if pausing the client timed out. False for a client that left.
+    /// True if `stop_reading` or `pause` timed out. A client that left is neither paused nor late.
     pub is_late: bool,
 }
 
@@ -103,7 +104,7 @@ impl ClientKeptInUpgrade {
         self.is_paused = !self.is_late && !self.transport().is_closed() && owners.can_keep(&self.client);
     }
 
-    /// Resumes reading from the client and running its commands.
+    /// Resumes reading from the client. Its commands run again once `self`, which holds the permits, is dropped.
     pub fn resume(&self) {
         match &self.websocket {
             Some(connection) => connection.resume_reading(),

@@ -61,7 +61,6 @@ pub type SocketIo = socketioxide::SocketIo<PeerAdapter>;
 pub type SocketRef = socketioxide::extract::SocketRef<PeerAdapter>;
 pub type AckSender = socketioxide::extract::AckSender<PeerAdapter>;
 
-/// The public sids of a namespace's sockets.
 type PublicSidRegistry = PublicSidMap<RegisteredSocket>;
 
 struct RegisteredSocket {
@@ -292,7 +291,7 @@ impl PeerAdapter {
         self.ids.filter_map_values(sockets, |socket| socket.saver.clone())
     }
 
-    /// Adds the selected local sockets to rooms, or removes them.
+    /// Adds the selected local sockets to rooms or removes them, and saves the change with their sessions.
     fn join_or_leave_local(&self, opts: BroadcastOptions, rooms: Vec<Room>, change: RoomChange) {
         let opts = self.local_broadcast_options(opts);
         let savers = self.state_savers(self.local.sockets(opts.clone()));
@@ -316,7 +315,6 @@ impl PeerAdapter {
         self.local.disconnect_socket(opts)
     }
 
-    /// Describes the local sockets with these public sids.
     fn describe_sockets(&self, sids: &[String]) -> Vec<SocketDescription> {
         let described = sids.iter().filter_map(|sid| {
             let socket = self.ids.internal_socket_id(sid.parse().ok()?)?;
@@ -341,14 +339,12 @@ impl PeerAdapter {
         Ok(self.local.broadcast(packet, opts)?)
     }
 
-    /// Counts a packet against each recipient's queue limit.
     fn charge_queue_limits(&self, packet: &Packet, opts: &BroadcastOptions) {
         if let Some(limit) = self.hub.queue_limit() {
             limit.count_packet_or_cut(packet, &self.transports_of_sockets(self.local.sockets(opts.clone())));
         }
     }
 
-    /// The public sids of the selected local sockets.
     fn local_sids(&self, opts: BroadcastOptions) -> Vec<Sid> {
         self.ids.public_sids(
             self.local.fetch_sockets(self.local_broadcast_options(opts)).into_iter().map(|socket| socket.id),

@@ -50,7 +50,6 @@ pub fn namespace_matches_pattern(pattern: &str, ns: &str) -> bool {
     ServedNamespaces::new([pattern]).is_ok_and(|served| served.contains(ns))
 }
 
-/// True if a name is a pattern, which matches many namespaces.
 pub fn is_namespace_pattern(name: &str) -> bool {
     name.contains('{')
 }

@@ -10,7 +10,6 @@ use socketioxide_core::{
 
 use crate::{client::Transport, workarounds::packet_size::predict_event_wire_size};
 
-/// A broadcast above this size counts as large.
 const LARGE_BROADCAST_BYTES: usize = 64 << 10;
 /// How many large broadcasts may be queued on top of the limit. Otherwise two pictures in a row would cut off a client
 /// that is keeping up.
@@ -21,7 +20,6 @@ pub(super) fn large_broadcast_allowance(bytes: usize) -> usize {
     if bytes > LARGE_BROADCAST_BYTES { bytes * QUEUED_LARGE_BROADCASTS_MAX } else { 0 }
 }
 
-/// The limit on each transport's send queue.
 pub struct SendQueueLimit {
     pub queue_bytes_max: usize,
     /// Counts the transports that were cut.

@@ -39,7 +39,6 @@ impl ServerSideEmitHandlers {
         self.0.entry(event.to_owned()).or_default().push(handler);
     }
 
-    /// Appends other handlers.
     pub fn append(&mut self, others: Self) {
         for (event, handlers) in others.0 {
             self.0.entry(event).or_default().extend(handlers);

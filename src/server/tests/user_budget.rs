@@ -169,6 +169,7 @@ struct Flooder {
 }
 
 impl Flooder {
+    /// Connects a new user, and gives it rooms, messages and a direct conversation for its events to refer to.
     async fn prepare(nodes: &Nodes, kind: EventKind) -> (Self, Vec<Tab>) {
         let [user, room] = ["user", "room"].map(|what| padded(format!("{what} {kind:?}"), NAME_BYTES_MAX));
         let mut tabs = join_all((0..TABS).map(|_| nodes.connect(0, &user))).await;
@@ -304,7 +305,6 @@ async fn exhaust_budget(tab: &mut Tab) {
         rooms.push(room);
         assert!(rooms.len() < 100, "joins are not charged");
     }
-    // A leave stores rows too, so these exceed the overdraft.
     for room in rooms {
         tab.request_ok("leave", room).await;
     }

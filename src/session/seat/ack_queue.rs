@@ -21,7 +21,6 @@ impl<T> Default for AckQueue<T> {
 }
 
 impl<T> AckQueue<T> {
-    /// Appends an empty slot and returns its number.
     pub fn reserve_slot(&mut self) -> u64 {
         self.slots.push_back(None);
         self.first + self.slots.len() as u64 - 1

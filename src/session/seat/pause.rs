@@ -10,7 +10,6 @@ use crate::workarounds::preframed_events::BurstCache;
 /// Keeps a seat paused until dropped. Only [`Seat::write_large_ack`] and volatile events get through.
 pub struct PausedSeat(Arc<Seat>);
 
-/// The packets deferred during a pause.
 #[derive(Default)]
 pub(super) struct DeferredPackets {
     packets: Vec<SeatPacket>,

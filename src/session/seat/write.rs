@@ -18,13 +18,11 @@ use crate::{
     workarounds::preframed_events::BurstCache,
 };
 
-/// A seat holds at most this many events before writing them.
 const SEAT_BATCHED_EVENTS_MAX: usize = 256;
 /// An estimate of the bytes that an ack's packet adds to its body.
 const ACK_OVERHEAD_BYTES: usize = 32;
 
 impl Seat {
-    /// Writes an event from the log.
     pub fn write_event(&self, event: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
         self.write(SeatPacket::Event(event.clone()))
     }
@@ -94,7 +92,6 @@ impl Seat {
         Some(outcome)
     }
 
-    /// Writes the events that the seat holds.
     pub fn flush(&self) -> Result<SeatWriteOutcome, SeatGone> {
         self.flush_sharing_burst(&mut BurstCache::default())
     }
@@ -116,7 +113,7 @@ impl Seat {
         self.wait_until_commands_acked().await
     }
 
-    /// Writes an ack that may be larger than the queue's limit. Call it after `prepare_large_ack`.
+    /// Writes an ack that may exceed the queue's limit, ahead of any deferred packets. Call `prepare_large_ack` first.
     pub fn write_large_ack(&self, ack: AckHandle, body: &RawValue) -> Result<(), SeatGone> {
         let mut stage = self.stage.lock();
         let SeatStage::Live(live) = &mut *stage else { return Err(SeatGone) };
@@ -138,7 +135,7 @@ impl Seat {
         }
     }
 
-    /// Writes an event that is not in the log, on a best-effort basis.
+    /// Writes an event that is not in the log, or drops it if the seat is not live.
     pub fn write_best_effort_event(&self, event: &EncodedEvent) {
         // An error can be ignored, because the socket is then closed anyway.
         if self.is_live() {
@@ -159,6 +156,7 @@ impl Seat {
         self.write_held_then_packet(Some(packet), &mut BurstCache::default())
     }
 
+    /// Sends, defers or queues a packet, depending on the stage. Without a packet, it only sends the held events.
     fn write_held_then_packet(
         &self,
         packet: Option<SeatPacket>,
@@ -234,7 +232,7 @@ impl Seat {
         done.map_err(|error| self.handle_write_error(error))
     }
 
-    /// Handles a sink error. A slow client is counted only once, because the first error ends its seat.
+    /// A slow client is counted only once, because the first error ends its seat.
     fn handle_write_error(&self, error: SocketSinkError) -> SeatGone {
         match error {
             SocketSinkError::Full => self.cut_slow_client("its queue is full"),

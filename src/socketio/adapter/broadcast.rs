@@ -32,6 +32,7 @@ impl PeerAdapter {
         opts: BroadcastOptions,
     ) -> Result<(), BroadcastError> {
         let Some(store) = self.hub.store() else { return self.broadcast_local(packet, opts) };
+        // A mistargeted broadcast is still sent. It is reported as an error afterwards.
         let mistargeted_room = self.find_mistargeted_chat_room(store, &opts);
         match self.stored_broadcast_command(store, &packet, &opts) {
             Some(command) => {
@@ -63,8 +64,10 @@ impl PeerAdapter {
             self.selection_for_peers(opts);
         rooms.extend(single_sid);
         if selects_all {
+            // Other nodes do not know the sender, so exclude it explicitly.
             except.extend(self.ids.public_sids(opts.sid).iter().map(ToString::to_string));
         } else if rooms.is_empty() {
+            // No remote socket is selected, and in the log an empty `rooms` would mean the whole namespace.
             return None;
         }
 
@@ -85,6 +88,7 @@ impl PeerAdapter {
         };
         let mut event = PeerEvent::from_packet(packet)?;
         let volatile = opts.has_flag(BroadcastFlags::Volatile);
+        // An older node cannot keep its clients from mistaking a final string argument for their offset.
         if !store.cluster_supports(level::OFFSET_RESTORE) {
             event.json = recovery_offset::append_null_argument(&event.json).unwrap_or(event.json);
         }
@@ -114,7 +118,7 @@ impl PeerAdapter {
             let has_no_recipients = opts.rooms.iter().all(|room| !state.has_socket_room(&ns, room));
             has_no_recipients.then(|| room.to_string())
         })?;
-        // A local socket may have just joined.
+        // The replicated state may not yet know of a local socket that has just joined.
         let mut local_opts = BroadcastOptions::default();
         local_opts.rooms.clone_from(&opts.rooms);
         self.local.sockets(local_opts).is_empty().then_some(room)

@@ -35,7 +35,7 @@ const ACK_LONG_POLL_TIMEOUT: Duration = Duration::from_millis(200);
 const ACKS_PER_RESPONSE_MAX: usize = 256;
 /// Maximum number of broadcasts that a node collects acks for. Further ones are not sent to its sockets.
 const ACK_COLLECTORS_MAX: usize = 4096;
-/// A collector expires if it is not polled for this long. Expired collectors are evicted when the table is full.
+/// A collector expires if it is not polled for this long.
 const ACK_COLLECTOR_TTL: Duration = Duration::from_secs(10);
 
 type BoxAckStream = BoxStream<'static, (Sid, Result<Value, AckError>)>;
@@ -52,7 +52,6 @@ struct AckCollectorTable {
 
 struct AckCollector {
     acks: BoxAckStream,
-    /// Deadline for the next poll.
     expires_at: Instant,
 }
 
@@ -84,6 +83,7 @@ impl AckCollectors {
 
         let mut received = Vec::new();
         let mut next = timeout(ACK_LONG_POLL_TIMEOUT, acks.next()).await;
+        // Only the first ack is awaited.
         let has_more = loop {
             match next {
                 Err(_elapsed) => break true,
@@ -149,7 +149,6 @@ struct RemoteAckPoller {
     _job: JobGuard,
 }
 
-/// Returns a stream that polls another node for the acks that it collects.
 pub fn remote_ack_stream(hub: Hub, node: NodeId, id: u64, sids: Vec<String>) -> BoxAckStream {
     let pending = sids.iter().filter_map(|sid| sid.parse().ok()).collect();
     let poller =

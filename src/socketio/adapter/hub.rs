@@ -44,7 +44,6 @@ struct AdapterHubInner {
     event_retention: Option<BroadcastRetentionLookup>,
     lifetimes: SocketLifetimes,
     work: JobTracker,
-    /// The application's handlers for events from other nodes.
     server_side: OnceLock<ServerSideEmitHandlers>,
     /// The server that owns the adapters. Weak, to avoid a cycle.
     io: OnceLock<Weak<SocketIo>>,
@@ -112,8 +111,8 @@ impl Hub {
         let Some(adapter) = self.adapter(socket.ns()) else { return false };
         let registered = RegisteredSocket { transport: transport.clone(), saver: SocketStateSaver::of(socket) };
         adapter.ids.register(socket, public, registered);
-        // The socket joined its sid's room in its own namespace. This adapter sees that only if the namespace has not
-        // been recreated since.
+        // Registering put the socket into its sid's room. If the namespace was deleted and recreated since the socket
+        // connected, that room belongs to the old adapter, and this one does not see it.
         adapter.local.socket_rooms(socket.id).contains(public.as_str())
     }
 
@@ -203,6 +202,7 @@ impl Hub {
         self.0.store.as_ref()
     }
 
+    /// How long a namespace's broadcasts are stored, or `None` if they are not.
     pub fn keeps_events(&self, ns: &str) -> Option<Duration> {
         self.0.event_retention.as_ref()?(ns)
     }
@@ -240,7 +240,7 @@ impl Hub {
         self.0.adapters.lock().insert(adapter.local.path().clone(), Arc::downgrade(adapter));
     }
 
-    /// Removes the namespace, unless another adapter has replaced this one.
+    /// Does nothing if another adapter has replaced this one.
     pub(super) fn remove_adapter(&self, adapter: &PeerAdapter) {
         let mut adapters = self.0.adapters.lock();
         if adapters.get(adapter.local.path()).is_some_and(|current| std::ptr::eq(current.as_ptr(), adapter)) {

@@ -26,7 +26,6 @@ impl Hub {
         }
     }
 
-    /// Responds to a request from another node's adapter.
     pub(crate) async fn handle_adapter_request(&self, request: PeerRequest) -> PeerResponse {
         match request {
             PeerRequest::Acks { id } => self.0.ack_collectors.next_batch(id).await,
