@@ -44,10 +44,10 @@ const PORT_CERT_VERIFIERS_TEXT: &str = "browsers";
 /// A port's certificate and key. Cheap to clone.
 #[derive(Clone)]
 pub struct PortTls {
-    cert: PathBuf,
-    key: PathBuf,
+    cert_path: PathBuf,
+    key_path: PathBuf,
     watcher: Arc<FileWatcher>,
-    current: Arc<CertResolver>,
+    resolver: Arc<CertResolver>,
     expiry: CertificateExpiry,
     /// Configuration for new connections.
     pub config: Arc<ServerConfig>,
@@ -55,25 +55,25 @@ pub struct PortTls {
 
 #[derive(Debug)]
 struct CertResolver {
-    key: RwLock<Arc<CertifiedKey>>,
+    current: RwLock<Arc<CertifiedKey>>,
     /// Unset if any valid certificate may replace the current one.
-    guard: OnceLock<Mutex<RenewalGuard>>,
+    renewal_guard: OnceLock<Mutex<RenewalGuard>>,
 }
 
 impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if let Some(guard) = self.guard.get()
+        if let Some(guard) = self.renewal_guard.get()
             && let Some(name) = hello.server_name()
         {
             guard.lock().count_request(name);
         }
-        Some(self.key.read().clone())
+        Some(self.current.read().clone())
     }
 }
 
 impl fmt::Debug for PortTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Tls({})", self.cert.display())
+        write!(f, "Tls({})", self.cert_path.display())
     }
 }
 
@@ -84,31 +84,43 @@ impl PortTls {
         let expiry = CertificateExpiry::new(PORT_CERT_VERIFIERS_TEXT);
         let watcher = Arc::new(FileWatcher::open(vec![cert.to_owned(), key.to_owned()], CERT_POLL_INTERVAL));
         let first = parse_certified_key(cert, key, &watched_files_as_pem(&watcher, watcher.contents())?)?;
-        expiry.install_certificate(cert, &first, || Ok(()))?;
-        let current = Arc::new(CertResolver { key: RwLock::new(first), guard: OnceLock::new() });
+        let nothing_to_replace = || Ok(());
+        expiry.install_certificate(cert, &first, nothing_to_replace)?;
+        let resolver = Arc::new(CertResolver { current: RwLock::new(first), renewal_guard: OnceLock::new() });
         let mut config = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_no_client_auth()
-            .with_cert_resolver(current.clone());
+            .with_cert_resolver(resolver.clone());
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Self { cert: cert.to_owned(), key: key.to_owned(), watcher, current, expiry, config: Arc::new(config) })
+        Ok(Self {
+            cert_path: cert.to_owned(),
+            key_path: key.to_owned(),
+            watcher,
+            resolver,
+            expiry,
+            config: Arc::new(config),
+        })
     }
 
     /// Holds back renewals that clients would reject.
     pub(crate) fn with_renewal_guard(self) -> Self {
-        self.current.guard.get_or_init(|| Mutex::new(RenewalGuard::new(&self.certificates())));
+        self.resolver.renewal_guard.get_or_init(|| Mutex::new(RenewalGuard::new(&self.certificates())));
         self
+    }
+
+    fn renewal_guard(&self) -> Option<&Mutex<RenewalGuard>> {
+        self.resolver.renewal_guard.get()
     }
 
     /// Summarizes the certificate in use. `None` without a renewal guard.
     pub(crate) fn summary(&self) -> Option<CertificateSummary> {
-        Some(self.current.guard.get()?.lock().accepted.clone())
+        Some(self.renewal_guard()?.lock().accepted.clone())
     }
 
     /// Why clients that accept the current certificate would reject `next`. Expiry is handled separately.
     pub(crate) fn flaw_of(&self, next: &[CertificateDer<'_>]) -> Option<CertificateFlaw> {
-        let guard = self.current.guard.get()?;
+        let guard = self.renewal_guard()?;
         if self.expiry.has_expired() || expiry::has_expired(next.first()?) {
             return None;
         }
@@ -118,7 +130,7 @@ impl PortTls {
 
     /// Returns a warning while the certificate in the files is held back.
     pub(crate) fn renewal_warning(&self) -> Option<String> {
-        let (_, flaw) = self.current.guard.get()?.lock().held_back.clone()?;
+        let (_, flaw) = self.renewal_guard()?.lock().held_back.clone()?;
         Some(format!("{}; the old certificate stays in use", self.describe_flaw(&flaw)))
     }
 
@@ -126,13 +138,13 @@ impl PortTls {
         format!(
             "clients would reject the new certificate in {}: {flaw}. Correct the file or, if this is intended, run \"moim \
              rolling-restart --allow-refusals\"",
-            self.cert.display()
+            self.cert_path.display()
         )
     }
 
     /// The certificate chain that is presented to new connections, leaf first.
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
-        self.current.key.read().cert.clone()
+        self.resolver.current.read().cert.clone()
     }
 
     /// The validity of the certificate that is presented to new connections.
@@ -147,8 +159,8 @@ impl PortTls {
     }
 
     fn reload(&self, contents: &[String]) -> Result<(), String> {
-        let next = parse_certified_key(&self.cert, &self.key, contents)?;
-        if let Some(guard) = self.current.guard.get()
+        let next = parse_certified_key(&self.cert_path, &self.key_path, contents)?;
+        if let Some(guard) = self.renewal_guard()
             && let Some(flaw) = self.flaw_of(&next.cert)
         {
             let why = self.describe_flaw(&flaw);
@@ -160,7 +172,7 @@ impl PortTls {
 
     /// Installs a held-back certificate once the current one has expired, since no client accepts that any more.
     async fn replace_at_expiry(&self) {
-        let Some(guard) = self.current.guard.get() else { return };
+        let Some(guard) = self.renewal_guard() else { return };
         loop {
             tokio::time::sleep(CERT_POLL_INTERVAL).await;
             let held_back = {
@@ -176,14 +188,14 @@ impl PortTls {
     }
 
     fn install(&self, next: &Arc<CertifiedKey>) -> Result<(), String> {
-        self.expiry.install_certificate(&self.cert, next, || {
-            *self.current.key.write() = next.clone();
+        self.expiry.install_certificate(&self.cert_path, next, || {
+            *self.resolver.current.write() = next.clone();
             Ok(())
         })?;
-        if let Some(guard) = self.current.guard.get() {
+        if let Some(guard) = self.renewal_guard() {
             *guard.lock() = RenewalGuard::new(&next.cert);
         }
-        tracing::info!(file = %self.cert.display(), "a new certificate is in use");
+        tracing::info!(file = %self.cert_path.display(), "a new certificate is in use");
         Ok(())
     }
 }
@@ -278,7 +290,9 @@ mod tests {
         let tls = PortTls::open(&cert, &key).unwrap();
         let [old_key, new_key] = [&old, &new].map(|pair| pair.signing_key.serialize_pem());
 
-        for broken in ["-----BEGIN CERTIFICATE-----\nhalf".to_owned(), String::new(), new.cert.pem()] {
+        let truncated = "-----BEGIN CERTIFICATE-----\nhalf".to_owned();
+        let for_another_key = new.cert.pem();
+        for broken in [truncated, String::new(), for_another_key] {
             assert!(tls.reload(&[broken, old_key.clone()]).is_err());
             assert_eq!(tls.certificates(), [old.cert.der().clone()]);
         }

@@ -85,8 +85,8 @@ pub(crate) struct Workers {
     router: Mutex<Router>,
     changed: Arc<Notify>,
     /// Sockets that socketioxide has ended. They are queued, because the router may have caused that under its lock.
-    ended: Mutex<Vec<(SocketId, EndReason)>>,
-    has_ended: Notify,
+    ended_sockets: Mutex<Vec<(SocketId, EndReason)>>,
+    has_ended_sockets: Notify,
 }
 
 impl Workers {
@@ -102,8 +102,8 @@ impl Workers {
             program_decides_origins,
             shares_connections: OnceLock::new(),
             changed,
-            ended: Mutex::default(),
-            has_ended: Notify::new(),
+            ended_sockets: Mutex::default(),
+            has_ended_sockets: Notify::new(),
         })
     }
 
@@ -116,9 +116,8 @@ impl Workers {
         self.is_enabled().then(|| self.router().status())
     }
 
-    /// `node` is this node's name.
-    pub fn respond_to_operator(&self, request: &OperatorRequest, node: &str) -> JsonText {
-        self.router().respond_to_operator(request, node)
+    pub fn respond_to_operator(&self, request: &OperatorRequest, node_name: &str) -> JsonText {
+        self.router().respond_to_operator(request, node_name)
     }
 
     /// Runs the router's periodic checks. Returns only if workers are disabled.
@@ -129,7 +128,7 @@ impl Workers {
                 _ = tick.tick() => self.router().tick(),
                 _ = heartbeat.tick() => self.router().heartbeat(),
                 // Locking the router removes the ended sockets.
-                () = self.has_ended.notified() => drop(self.router()),
+                () = self.has_ended_sockets.notified() => drop(self.router()),
             }
         }
     }
@@ -137,7 +136,7 @@ impl Workers {
     /// Locks the router, and first removes ended sockets, so that a client's CONNECT cannot overtake its DISCONNECT.
     fn router(&self) -> MutexGuard<'_, Router> {
         let mut router = self.router.lock();
-        let ended = mem::take(&mut *self.ended.lock());
+        let ended = mem::take(&mut *self.ended_sockets.lock());
         for (id, reason) in ended {
             router.end_closed_socket(id, reason);
         }
@@ -145,8 +144,8 @@ impl Workers {
     }
 
     fn report_end(&self, socket: SocketId, reason: EndReason) {
-        self.ended.lock().push((socket, reason));
-        self.has_ended.notify_one();
+        self.ended_sockets.lock().push((socket, reason));
+        self.has_ended_sockets.notify_one();
     }
 
     async fn wait_for<T>(&self, find: impl Fn(&Router) -> Option<T>) -> T {

@@ -38,8 +38,16 @@ pub const DEFAULT_SEND_QUEUE_BYTES: usize = 1024 * 1024;
 #[derive(Clone, Debug)]
 pub struct EncodedEvent {
     json: Str,
-    /// `Some` for a handler's broadcast, even if it has no attachments. `None` for all other events.
-    attachments: Option<Arc<VecDeque<Bytes>>>,
+    origin: EventOrigin,
+}
+
+#[derive(Clone, Debug)]
+enum EventOrigin {
+    Server,
+    /// A handler's broadcast. It is never part of a burst, and may exceed the queue's limit if it is large.
+    Broadcast {
+        attachments: Arc<VecDeque<Bytes>>,
+    },
 }
 
 impl EncodedEvent {
@@ -53,13 +61,13 @@ impl EncodedEvent {
             json.extend([",", arg.get()]);
         }
         json.push(']');
-        Self { json: json.into(), attachments: None }
+        Self { json: json.into(), origin: EventOrigin::Server }
     }
 
     /// An event with one argument, followed by the client's new offset.
     pub fn with_offset(name: &str, body: &RawValue, offset: &str) -> Self {
         let json = recovery_offset::append_offset_argument(format_args!("[\"{name}\",{body}"), offset);
-        Self { json: json.into(), attachments: None }
+        Self { json: json.into(), origin: EventOrigin::Server }
     }
 
     /// A handler's broadcast, which is already encoded. `offset` becomes its last argument.
@@ -68,7 +76,8 @@ impl EncodedEvent {
             Some((start, offset)) => recovery_offset::append_offset_argument(start, offset),
             None => json.to_owned(),
         };
-        Self { json: json.into(), attachments: Some(Arc::new(attachments.iter().cloned().collect())) }
+        let attachments = Arc::new(attachments.iter().cloned().collect());
+        Self { json: json.into(), origin: EventOrigin::Broadcast { attachments } }
     }
 
     /// An event with a single argument, given as JSON text.
@@ -82,7 +91,7 @@ impl EncodedEvent {
     /// The event with `null` appended, if its last argument is a string: see `workarounds::recovery_offset`.
     pub fn with_trailing_null(&self) -> Option<Self> {
         let json = recovery_offset::append_null_argument(&self.json)?;
-        Some(Self { json: json.into(), attachments: self.attachments.clone() })
+        Some(Self { json: json.into(), origin: self.origin.clone() })
     }
 
     #[cfg(test)]
@@ -92,7 +101,18 @@ impl EncodedEvent {
 
     /// The event's size on a WebSocket in this namespace.
     pub fn wire_bytes(&self, ns: &str) -> usize {
-        predict_event_wire_size(ns, &self.json, self.attachments.as_deref())
+        predict_event_wire_size(ns, &self.json, self.attachments())
+    }
+
+    fn is_broadcast(&self) -> bool {
+        matches!(self.origin, EventOrigin::Broadcast { .. })
+    }
+
+    fn attachments(&self) -> Option<&VecDeque<Bytes>> {
+        match &self.origin {
+            EventOrigin::Broadcast { attachments } if !attachments.is_empty() => Some(&**attachments),
+            _ => None,
+        }
     }
 }
 
@@ -180,17 +200,16 @@ impl SocketSink {
         &self,
         event: &EncodedEvent,
         kind: PacketType,
-        extra: usize,
+        extra_capacity: usize,
     ) -> Result<(), SocketSinkError> {
         let id_digits = match kind {
             PacketType::Event(Some(id)) | PacketType::Ack(id) => 1 + id.checked_ilog10().unwrap_or(0) as usize,
             PacketType::Event(None) => 0,
         };
         let bytes = event.wire_bytes(self.socket.ns()) + id_digits;
-        let is_broadcast = event.attachments.is_some();
-        let allowance = if is_broadcast { large_broadcast_allowance(bytes) } else { 0 };
-        self.enqueue(bytes, extra + allowance, || {
-            let attachments = event.attachments.as_deref().filter(|attachments| !attachments.is_empty()).cloned();
+        let allowance = if event.is_broadcast() { large_broadcast_allowance(bytes) } else { 0 };
+        self.enqueue(bytes, extra_capacity + allowance, || {
+            let attachments = event.attachments().cloned();
             self.adapter.send_packet_to_local_socket(&self.socket, kind, Value::Str(event.json.clone(), attachments))
         })
     }
@@ -201,15 +220,15 @@ impl SocketSink {
     /// The same as for [`SocketSink::send_event`].
     pub fn send_events(&self, events: &[EncodedEvent], cache: &mut BurstCache) -> Result<(), SocketSinkError> {
         if events.len() > 1
-            && let Some(bursts) = self.transport.burst_queue()
-            && events.iter().all(|event| event.attachments.is_none())
+            && let Some(burst_queue) = self.transport.burst_queue()
+            && !events.iter().any(EncodedEvent::is_broadcast)
             && let Some(burst) = cache.get_or_frame(self.socket.ns(), events.iter().map(|event| &event.json))
             && burst.frames.len() <= self.limit
         {
-            let send = |placeholder: String| {
+            let send_placeholder = |placeholder: String| {
                 self.adapter.send_to_local_socket(&self.socket, Value::Str(placeholder.into(), None))
             };
-            return self.enqueue(burst.frames.len(), 0, || bursts.enqueue(burst, send));
+            return self.enqueue(burst.frames.len(), 0, || burst_queue.enqueue(burst, send_placeholder));
         }
         events.iter().try_for_each(|event| self.send_event(event))
     }
@@ -293,14 +312,14 @@ impl SocketSink {
     fn enqueue(
         &self,
         bytes: usize,
-        extra: usize,
+        extra_capacity: usize,
         emit: impl FnOnce() -> Result<(), SocketError>,
     ) -> Result<(), SocketSinkError> {
         let mut error = self.error.lock();
         if let Some(error) = *error {
             return Err(error);
         }
-        match self.try_enqueue(bytes, extra, emit) {
+        match self.try_enqueue(bytes, extra_capacity, emit) {
             Ok(()) => Ok(()),
             Err(why) => {
                 *error = Some(why);
@@ -315,13 +334,13 @@ impl SocketSink {
     fn try_enqueue(
         &self,
         bytes: usize,
-        extra: usize,
+        extra_capacity: usize,
         emit: impl FnOnce() -> Result<(), SocketError>,
     ) -> Result<(), SocketSinkError> {
         if self.transport.is_closed() {
             return Err(SocketSinkError::Closed);
         }
-        if !self.transport.has_capacity(bytes, self.limit, extra) {
+        if !self.transport.has_capacity(bytes, self.limit, extra_capacity) {
             return Err(SocketSinkError::Full);
         }
         // Count the bytes first, because the packet may be written and subtracted before this task continues.

@@ -73,9 +73,8 @@ struct SavedSocketState {
     rooms: HashSet<String>,
     rooms_bytes: usize,
     data: SocketData,
-    has_new_data: bool,
-    /// True once saving has stopped.
-    is_frozen: bool,
+    has_unsaved_data: bool,
+    has_stopped_saving: bool,
     /// True once the server has begun to disconnect the socket.
     is_disconnected: bool,
 }
@@ -92,7 +91,7 @@ impl SocketStateSaver {
         let mut state = SavedSocketState::default();
         let is_resumed = epoch.generation > 1;
         if is_resumed {
-            let (rooms, data) = store.read(|state| (state.socket_rooms(&epoch.sid), state.socket_data(&epoch.sid)));
+            let (rooms, data) = store.read(|stored| (stored.socket_rooms(&epoch.sid), stored.socket_data(&epoch.sid)));
             let rooms: Vec<String> = rooms.into_keys().collect();
             socket.join(rooms.clone());
             state.rooms.extend(rooms.iter().cloned());
@@ -158,7 +157,7 @@ impl SocketStateSaver {
         for (name, value) in values {
             let old_value = state.data.0.get(&name).unwrap_or(&Value::Null);
             if *old_value != value {
-                state.has_new_data = true;
+                state.has_unsaved_data = true;
             }
             state.data.set(name, value);
         }
@@ -167,7 +166,7 @@ impl SocketStateSaver {
 
     /// Stops saving changes. Disconnect handlers often clean up, which must not affect a client that reconnects.
     pub fn stop_saving(&self) {
-        self.state.lock().is_frozen = true;
+        self.state.lock().has_stopped_saving = true;
     }
 
     pub(super) fn mark_disconnected(&self) {
@@ -179,7 +178,7 @@ impl SocketStateSaver {
     }
 
     fn can_save(&self, state: &SavedSocketState) -> bool {
-        !state.is_frozen && self.store.cluster_supports(level::SOCKET_STATE)
+        !state.has_stopped_saving && self.store.cluster_supports(level::SOCKET_STATE)
     }
 
     fn save_joins<'a>(&self, state: &mut SavedSocketState, rooms: impl Iterator<Item = &'a str>) {
@@ -223,8 +222,8 @@ impl SocketStateSaver {
     }
 
     fn save_data(&self, state: &mut SavedSocketState) {
-        if self.can_save(state) && state.has_new_data {
-            state.has_new_data = false;
+        if self.can_save(state) && state.has_unsaved_data {
+            state.has_unsaved_data = false;
             self.propose(state, SocketChange::Data(state.data.json()));
         }
     }
@@ -234,7 +233,7 @@ impl SocketStateSaver {
         let overflows = state.rooms_bytes.max(change.bytes()) > SOCKET_STATE_BYTES_MAX;
         if overflows {
             change = SocketChange::Overflow;
-            state.is_frozen = true;
+            state.has_stopped_saving = true;
             if STATE_OVERFLOW_LOG_THROTTLE.is_due(self.user.as_str()) {
                 tracing::warn!(
                     user = %self.user,

@@ -74,21 +74,21 @@ impl CertificateSummary {
     /// Why clients that accept `accepted` would reject this certificate.
     pub fn flaw_compared_to(&self, accepted: &Self, compares_names: bool) -> Option<CertificateFlaw> {
         let replaces_placeholder = self.is_trusted && accepted.is_self_signed;
-        if compares_names
-            && !replaces_placeholder
-            && !self.shares_name_with(accepted)
-            && let Some(name) = accepted.names.first()
-        {
-            Some(CertificateFlaw::OtherName(name.clone()))
-        } else if self.is_trusted {
-            None
-        } else if self.is_self_signed && !accepted.is_self_signed {
-            Some(CertificateFlaw::SelfSigned)
-        } else if accepted.intermediates.contains(&self.anchor) {
-            Some(CertificateFlaw::MissingChain)
-        } else {
-            accepted.is_trusted.then_some(CertificateFlaw::Untrusted)
+        let lacks_names = compares_names && !replaces_placeholder && !self.shares_name_with(accepted);
+        if lacks_names && let Some(name) = accepted.names.first() {
+            return Some(CertificateFlaw::OtherName(name.clone()));
         }
+        if self.is_trusted {
+            return None;
+        }
+        if self.is_self_signed && !accepted.is_self_signed {
+            return Some(CertificateFlaw::SelfSigned);
+        }
+        // This chain stops at an authority that the accepted chain supplies, so clients need not know it.
+        if accepted.intermediates.contains(&self.anchor) {
+            return Some(CertificateFlaw::MissingChain);
+        }
+        accepted.is_trusted.then_some(CertificateFlaw::Untrusted)
     }
 
     pub fn is_valid_for(&self, name: &str) -> bool {

@@ -55,9 +55,10 @@ impl CertificateExpiry {
     ) -> Result<(), String> {
         let next = Certificate::from_der(certificate).and_then(|certificate| certificate.validity());
         let next = next.map(|(begin, end)| ValidityPeriod { begin, end });
-        let is_valid = |period: &Option<ValidityPeriod>| period.is_some_and(|period| now < period.end);
         let mut current = self.current.lock();
-        if is_valid(&current) && next.is_some() && !is_valid(&next) {
+        let is_current_valid = current.is_some_and(|period| now < period.end);
+        let has_next_expired = next.is_some_and(|period| period.end <= now);
+        if is_current_valid && has_next_expired {
             return Err(format!("the new certificate in {} has already expired", file.display()));
         }
         install()?;
@@ -170,22 +171,24 @@ mod tests {
 
     #[test]
     fn an_expired_certificate_replaces_only_an_expired_one() {
-        let [old, short, long] =
-            [(2020, 2021), (2020, 2030), (2020, 2040)].map(|(from, to)| test_certificate(from, to));
+        let until_2021 = test_certificate(2020, 2021);
+        let until_2030 = test_certificate(2020, 2030);
+        let until_2040 = test_certificate(2020, 2040);
         let expiry = CertificateExpiry::new("browsers");
         let renew = |next: &[u8], now| expiry.install_certificate_at(CERT_FILE_NAME.as_ref(), next, || Ok(()), now);
         #[expect(clippy::disallowed_methods, reason = "a test")]
-        renew(&short, SystemTime::now()).unwrap();
+        renew(&until_2030, SystemTime::now()).unwrap();
         let end = expiry.expires_at().unwrap();
-        assert_eq!(renew(&old, end - DAY).unwrap_err(), "the new certificate in cert.pem has already expired");
+
+        assert_eq!(renew(&until_2021, end - DAY).unwrap_err(), "the new certificate in cert.pem has already expired");
+        let failing_install = || Err("cannot be used".to_owned());
         assert!(
-            expiry
-                .install_certificate_at(CERT_FILE_NAME.as_ref(), &long, || Err("cannot be used".to_owned()), end - DAY)
-                .is_err()
+            expiry.install_certificate_at(CERT_FILE_NAME.as_ref(), &until_2040, failing_install, end - DAY).is_err()
         );
-        assert_eq!(expiry.expires_at(), Some(end));
-        renew(&old, end + DAY).expect("neither is valid");
-        renew(&long, end + DAY).unwrap();
+        assert_eq!(expiry.expires_at(), Some(end), "neither failed renewal is recorded");
+
+        renew(&until_2021, end + DAY).expect("neither is valid");
+        renew(&until_2040, end + DAY).unwrap();
         assert!(expiry.expires_at().unwrap() > end);
     }
 }

@@ -150,10 +150,16 @@ mod tests {
             assert_eq!((status, body.len()), (StatusCode::OK, 0));
             assert_eq!(headers[header::CONTENT_LENGTH], plain.len().to_string());
         }
+    }
 
+    #[tokio::test]
+    async fn unknown_file_is_not_found() {
         let (status, ..) = request_client_library_file(Method::GET, "socket.io.css", &[]).await;
         assert_eq!(status, StatusCode::NOT_FOUND);
+    }
 
+    #[tokio::test]
+    async fn client_that_refuses_gzip_gets_the_plain_file() {
         let refuses_gzip = [(header::ACCEPT_ENCODING, "gzip;q=0, deflate")];
         let (_, headers, _) = request_client_library_file(Method::GET, "socket.io.js", &refuses_gzip).await;
         assert!(!headers.contains_key(header::CONTENT_ENCODING));

@@ -7,26 +7,24 @@
 
 use std::ops::Range;
 
-use super::event_name_escapes::{ACK_EVENT_PREFIX, EventNameRewrite, skip_while};
+use super::event_name_escapes::{ACK_EVENT_PREFIX, EventNameRewrite, NeedsMoreBytes, skip_while};
 
 /// Ids that socketioxide's own counter never reaches, and that fit the 32-bit integers of the Java client.
 pub const REWRITTEN_ACK_IDS: Range<i64> = 1_000_000_000..2_000_000_000;
 
-/// Decides how an ack is rewritten. `rest` is the part of `packet` after its namespace. The error is `Unchanged` or
-/// `Incomplete`.
-pub(super) fn plan_ack_rewrite(packet: &[u8], rest: &[u8]) -> Result<EventNameRewrite, EventNameRewrite> {
-    let from_bracket = skip_while(rest, u8::is_ascii_digit)?;
-    let id_digits = &rest[..rest.len() - from_bracket.len()];
+pub(super) fn plan_ack_rewrite(packet: &[u8], after_namespace: &[u8]) -> Result<EventNameRewrite, NeedsMoreBytes> {
+    let from_bracket = skip_while(after_namespace, u8::is_ascii_digit)?;
+    let id_digits = &after_namespace[..after_namespace.len() - from_bracket.len()];
     let id: Option<i64> = std::str::from_utf8(id_digits).ok().and_then(|digits| digits.parse().ok());
     if !id.is_some_and(|id| REWRITTEN_ACK_IDS.contains(&id)) {
-        return Err(EventNameRewrite::Unchanged);
+        return Ok(EventNameRewrite::Unchanged);
     }
 
-    let after_bracket = from_bracket.strip_prefix(b"[").ok_or(EventNameRewrite::Unchanged)?;
+    let Some(after_bracket) = from_bracket.strip_prefix(b"[") else { return Ok(EventNameRewrite::Unchanged) };
     let arguments = skip_while(after_bracket, u8::is_ascii_whitespace)?;
     let comma: &[u8] = if arguments[0] == b']' { b"" } else { b"," };
-    let head = &packet[..packet.len() - from_bracket.len()];
-    let mut replacement = [head, ACK_EVENT_PREFIX.as_bytes(), comma].concat();
+    let before_bracket = &packet[..packet.len() - from_bracket.len()];
+    let mut replacement = [before_bracket, ACK_EVENT_PREFIX.as_bytes(), comma].concat();
     // Byte 1 is the packet type. An event's is one less than an ack's, with or without attachments.
     replacement[1] -= 1;
     Ok(EventNameRewrite::Replace { bytes: packet.len() - arguments.len(), replacement })

@@ -133,72 +133,80 @@ impl ConnectTracker {
 mod tests {
     use super::*;
 
-    /// Passes the client's packets to `record_inbound`, and checks its result for each.
-    fn assert_connect_tracking(tracker: &ConnectTracker, packets: &[(&str, bool)]) {
-        for (packet, is_accepted) in packets {
-            assert_eq!(tracker.record_inbound(packet.as_bytes()), *is_accepted, "{packet}");
+    #[track_caller]
+    fn assert_accepted(tracker: &ConnectTracker, packets: &[&str]) {
+        for packet in packets {
+            assert!(tracker.record_inbound(packet.as_bytes()), "{packet}");
+        }
+    }
+
+    #[track_caller]
+    fn assert_ends_transport(tracker: &ConnectTracker, packets: &[&str]) {
+        for packet in packets {
+            assert!(!tracker.record_inbound(packet.as_bytes()), "{packet}");
         }
     }
 
     #[test]
     fn second_connect_cuts_the_transport_unless_it_repeats_a_pending_one() {
         let tracker = ConnectTracker::default();
-        assert_connect_tracking(
-            &tracker,
-            &[("40{\"user\":1}", true), ("40/g,", true), ("40{\"user\":1}", true), ("40{\"user\":2}", false)],
-        );
+        assert_accepted(&tracker, &["40{\"user\":1}", "40/g,", "40{\"user\":1}"]);
+        assert_ends_transport(&tracker, &["40{\"user\":2}"]);
         assert!(tracker.has_pending_connect());
+
         tracker.record_outbound(b"42[\"40\"]");
         tracker.record_outbound(b"40{\"sid\":1}");
-        assert!(tracker.has_pending_connect(), "/g");
+        assert!(tracker.has_pending_connect(), "/g has no reply yet");
         tracker.record_outbound(b"40/g,{\"sid\":1}");
         assert!(!tracker.has_pending_connect());
-        assert_connect_tracking(
-            &tracker,
-            &[("40{\"user\":1}", false), ("40/g", false), ("40/g,x", false), ("40/,", false), ("40/gg,", true)],
-        );
+
+        assert_ends_transport(&tracker, &["40{\"user\":1}", "40/g", "40/g,x", "40/,"]);
+        assert_accepted(&tracker, &["40/gg,"]);
     }
 
     #[test]
     fn connect_is_allowed_again_after_leave_refusal_or_disconnect() {
         let tracker = ConnectTracker::default();
-        assert_connect_tracking(&tracker, &[("40/g,", true)]);
+        assert_accepted(&tracker, &["40/g,"]);
         tracker.record_outbound(b"40/g,{}");
-        assert_connect_tracking(
-            &tracker,
-            &[("41/g,", true), ("40/g,1", true), ("41/g", true), ("41/other", true), ("40/g,2", true)],
-        );
+
+        // The client leaves (`41`), first after a reply and then before one.
+        assert_accepted(&tracker, &["41/g,", "40/g,1", "41/g", "41/other", "40/g,2"]);
+
         tracker.record_outbound(b"44/g,{\"message\":\"unauthorized\"}");
-        assert_connect_tracking(&tracker, &[("40/g,3", true)]);
+        assert_accepted(&tracker, &["40/g,3"]);
         tracker.record_outbound(b"40/g,{}");
+
         tracker.remove_namespace("/g");
-        assert_connect_tracking(&tracker, &[("40/g,4", true), ("40/g,5", false)]);
+        assert_accepted(&tracker, &["40/g,4"]);
+        assert_ends_transport(&tracker, &["40/g,5"]);
     }
 
     #[test]
     fn event_is_early_until_the_connect_reply() {
         let tracker = ConnectTracker::default();
-        let early =
-            [&b"42[\"join\",\"r\"]"[..], b"4217[\"join\"]", b"431[]", b"451-[{}]", b"42/g,1[\"a\"]", b"452-/g,[]"];
-        let is_early = |packet: &&&[u8]| tracker.precedes_connect_reply(packet);
-        assert_eq!(early.iter().filter(is_early).count(), 0, "without a CONNECT, socketioxide decides");
-        assert_connect_tracking(&tracker, &[("40", true), ("40/g,{}", true)]);
-        assert_eq!(early.iter().filter(is_early).count(), 6);
-        assert!(
-            [&b"3"[..], b"40", b"41", b"42/other,[]", b"2probe", b"b4A"]
-                .iter()
-                .all(|packet| !tracker.precedes_connect_reply(packet))
-        );
+        let in_main = ["42[\"join\",\"r\"]", "4217[\"join\"]", "431[]", "451-[{}]"];
+        let in_g = ["42/g,1[\"a\"]", "452-/g,[]"];
+        let is_early = |packet: &str| tracker.precedes_connect_reply(packet.as_bytes());
+        let count_early = || in_main.into_iter().chain(in_g).filter(|packet| is_early(packet)).count();
+        assert_eq!(count_early(), 0, "without a CONNECT, socketioxide decides");
+
+        assert_accepted(&tracker, &["40", "40/g,{}"]);
+        assert_eq!(count_early(), in_main.len() + in_g.len());
+        for other in ["3", "40", "41", "42/other,[]", "2probe", "b4A"] {
+            assert!(!is_early(other), "{other}");
+        }
+
         tracker.record_outbound(b"40{\"sid\":1}");
-        assert_eq!(early.iter().filter(is_early).count(), 2, "/g has no reply yet");
+        assert_eq!(count_early(), in_g.len(), "/g has no reply yet");
         tracker.record_outbound(b"44/g,{}");
-        assert_eq!(early.iter().filter(is_early).count(), 0);
+        assert_eq!(count_early(), 0, "a refusal is a reply too");
     }
 
     #[test]
     fn truncated_connects_never_count_as_equal() {
         let tracker = ConnectTracker::default();
-        let long = vec![b'4'; CONNECT_PACKET_SCAN_BYTES - 2];
+        let long = vec![b'4'; CONNECT_PACKET_SCAN_BYTES - CONNECT_PACKET_PREFIX.len()];
         let connect = [CONNECT_PACKET_PREFIX, &long].concat();
         assert!(tracker.record_inbound(&connect));
         assert!(!tracker.record_inbound(&connect));

@@ -132,10 +132,11 @@ mod tests {
     }
 
     #[test]
-    fn named_unmatched_and_invalid_namespaces_are_left_alone() {
+    fn static_unmatched_and_invalid_namespaces_are_left_alone() {
         let (namespaces, existing) = tenants();
         existing.create("/t/named");
-        for ns in ["/t/named", "/other", &format!("/t/{}", "x".repeat(128))] {
+        let too_long = format!("/t/{}", "x".repeat(128));
+        for ns in ["/t/named", "/other", &too_long] {
             assert!(namespaces.lease(ns).is_none(), "{ns}");
         }
         assert_eq!(Vec::from_iter(existing.lock().clone()), ["/t/named"]);

@@ -46,25 +46,55 @@ pub enum EventNameRewrite {
     Incomplete,
 }
 
+/// The bytes end before the part that decides the rewrite.
+pub(super) struct NeedsMoreBytes;
+
 /// Decides how an Engine.IO packet is rewritten, from the whole packet or from a prefix of it.
 pub fn plan_name_rewrite(packet: &[u8]) -> EventNameRewrite {
-    let is_at_scan_limit = packet.len() >= NAME_SCAN_BYTES;
-    let ArgumentOffsets { after_bracket, name_start } = match find_event_arguments(packet) {
-        Ok(offsets) => offsets,
-        Err(EventNameRewrite::Incomplete) if is_at_scan_limit => return EventNameRewrite::Unchanged,
-        Err(rewrite) => return rewrite,
-    };
-    match ParsedEventName::read(&packet[name_start..]) {
-        ParsedEventName::Readable => EventNameRewrite::Unchanged,
-        ParsedEventName::Incomplete if !is_at_scan_limit => EventNameRewrite::Incomplete,
+    match plan_rewrite_by_packet_kind(packet) {
+        Ok(rewrite) => rewrite,
+        Err(NeedsMoreBytes) if is_at_scan_limit(packet) => EventNameRewrite::Unchanged,
+        Err(NeedsMoreBytes) => EventNameRewrite::Incomplete,
+    }
+}
+
+fn is_at_scan_limit(packet: &[u8]) -> bool {
+    packet.len() >= NAME_SCAN_BYTES
+}
+
+fn plan_rewrite_by_packet_kind(packet: &[u8]) -> Result<EventNameRewrite, NeedsMoreBytes> {
+    match SocketIoPacketHead::read(packet) {
+        Ok(SocketIoPacketHead { kind: PacketKind::Event, rest, .. }) => {
+            plan_event_rewrite(packet, rest.ok_or(NeedsMoreBytes)?)
+        }
+        Ok(SocketIoPacketHead { kind: PacketKind::Ack, rest, .. }) => {
+            plan_ack_rewrite(packet, rest.ok_or(NeedsMoreBytes)?)
+        }
+        Err(PacketHeadError::Incomplete) => Err(NeedsMoreBytes),
+        Ok(_) | Err(PacketHeadError::NotSocketIo) => Ok(EventNameRewrite::Unchanged),
+    }
+}
+
+fn plan_event_rewrite(packet: &[u8], after_namespace: &[u8]) -> Result<EventNameRewrite, NeedsMoreBytes> {
+    let after_ack_id = skip_while(after_namespace, u8::is_ascii_digit)?;
+    let from_bracket = skip_while(after_ack_id, u8::is_ascii_whitespace)?;
+    let Some(after_bracket) = from_bracket.strip_prefix(b"[") else { return Ok(EventNameRewrite::Unchanged) };
+    let from_name = skip_while(after_bracket, u8::is_ascii_whitespace)?;
+    let before_bracket = &packet[..packet.len() - from_bracket.len()];
+    let name_start = packet.len() - from_name.len();
+
+    match ParsedEventName::read(from_name) {
+        ParsedEventName::Readable => Ok(EventNameRewrite::Unchanged),
+        ParsedEventName::Incomplete if !is_at_scan_limit(packet) => Err(NeedsMoreBytes),
         ParsedEventName::Rewritable { bytes, text } => {
-            let replacement = [&packet[..after_bracket], b"\"", text.as_bytes(), b"\""].concat();
-            EventNameRewrite::Replace { bytes: name_start + bytes, replacement }
+            let replacement = [before_bracket, b"[\"", text.as_bytes(), b"\""].concat();
+            Ok(EventNameRewrite::Replace { bytes: name_start + bytes, replacement })
         }
         ParsedEventName::Incomplete | ParsedEventName::Unreadable => {
-            let comma: &[u8] = if packet[name_start] == b']' { b"" } else { b"," };
-            let replacement = [&packet[..after_bracket - 1], MARKED_EVENT_PREFIX.as_bytes(), comma].concat();
-            EventNameRewrite::Replace { bytes: name_start, replacement }
+            let is_empty_list = from_name[0] == b']';
+            let comma: &[u8] = if is_empty_list { b"" } else { b"," };
+            let replacement = [before_bracket, MARKED_EVENT_PREFIX.as_bytes(), comma].concat();
+            Ok(EventNameRewrite::Replace { bytes: name_start, replacement })
         }
     }
 }
@@ -85,34 +115,9 @@ pub fn strip_event_name_mark(arguments: &str) -> Cow<'_, str> {
     }
 }
 
-/// Offsets in an event packet. Both follow the packet type, attachment count, namespace and ack id.
-struct ArgumentOffsets {
-    after_bracket: usize,
-    name_start: usize,
-}
-
-/// Locates the arguments of an event packet. For any other packet, the error is the rewrite to apply.
-fn find_event_arguments(packet: &[u8]) -> Result<ArgumentOffsets, EventNameRewrite> {
-    let rest = match SocketIoPacketHead::read(packet) {
-        Ok(SocketIoPacketHead { kind: PacketKind::Event, rest, .. }) => rest.ok_or(EventNameRewrite::Incomplete)?,
-        Ok(SocketIoPacketHead { kind: PacketKind::Ack, rest, .. }) => {
-            let rest = rest.ok_or(EventNameRewrite::Incomplete)?;
-            let ack_rewrite = plan_ack_rewrite(packet, rest)?;
-            return Err(ack_rewrite);
-        }
-        Err(PacketHeadError::Incomplete) => return Err(EventNameRewrite::Incomplete),
-        Ok(_) | Err(PacketHeadError::NotSocketIo) => return Err(EventNameRewrite::Unchanged),
-    };
-    let after_ack_id = skip_while(rest, u8::is_ascii_digit)?;
-    let from_bracket = skip_while(after_ack_id, u8::is_ascii_whitespace)?;
-    let list = from_bracket.strip_prefix(b"[").ok_or(EventNameRewrite::Unchanged)?;
-    let from_name = skip_while(list, u8::is_ascii_whitespace)?;
-    Ok(ArgumentOffsets { after_bracket: packet.len() - list.len(), name_start: packet.len() - from_name.len() })
-}
-
-/// Skips the bytes at the start of `rest` that match `predicate`. Fails with `Incomplete` if no other byte follows.
-pub(super) fn skip_while(rest: &[u8], predicate: impl Fn(&u8) -> bool) -> Result<&[u8], EventNameRewrite> {
-    let length = rest.iter().position(|byte| !predicate(byte)).ok_or(EventNameRewrite::Incomplete)?;
+/// Skips the bytes at the start of `rest` that match `predicate`. The result is never empty.
+pub(super) fn skip_while(rest: &[u8], predicate: impl Fn(&u8) -> bool) -> Result<&[u8], NeedsMoreBytes> {
+    let length = rest.iter().position(|byte| !predicate(byte)).ok_or(NeedsMoreBytes)?;
     Ok(&rest[length..])
 }
 
@@ -138,7 +143,7 @@ impl ParsedEventName {
                     let bytes = json.len() - rest.len();
                     Self::Rewritable { bytes, text: String::from_utf8_lossy(&json[..bytes]).into_owned() }
                 }
-                Err(_) => Self::Incomplete,
+                Err(NeedsMoreBytes) => Self::Incomplete,
             },
             _ => Self::Unreadable,
         }
@@ -276,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn rewrite_is_decided_within_the_head_limit() {
+    fn rewrite_is_decided_within_the_scan_limit() {
         let name = format!("42[\"{}", "\\u0061".repeat(NAME_SCAN_BYTES));
         let namespace = format!("42/{}", "x".repeat(NAME_SCAN_BYTES));
         assert_eq!(plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES - 1]), EventNameRewrite::Incomplete);

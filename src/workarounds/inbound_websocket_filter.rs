@@ -88,6 +88,17 @@ struct FrameStart {
     replacement: Option<Vec<u8>>,
 }
 
+/// The first bytes of a text message, which may have arrived in several frames.
+struct MessageHead {
+    unmasked: Vec<u8>,
+    is_whole_message: bool,
+    /// The frame in which the head ends. The rest of its payload has not been read.
+    last_frame: ClientFrame,
+    /// Control frames that arrived between the head's frames. They are forwarded before the head.
+    control_frames: Vec<u8>,
+    bytes_read: usize,
+}
+
 impl InboundFrameFilter {
     /// Creates the filter for an inherited WebSocket, which the predecessor read up to the end of a packet. `held` is
     /// what it read beyond that.
@@ -108,9 +119,15 @@ impl InboundFrameFilter {
     ) -> FilteredInboundBytes {
         self.has_early_packet = false;
         let held = std::mem::take(&mut self.held);
-        let joined = if held.is_empty() { Vec::new() } else { [&held, new].concat() };
-        let bytes = if held.is_empty() { new } else { &joined };
-        let mut edited = EditBuffer { bytes, copied: 0, copy: (!held.is_empty()).then(Vec::new) };
+        let joined;
+        let mut edited = if held.is_empty() {
+            EditBuffer { bytes: new, copied: 0, copy: None }
+        } else {
+            // The caller has only the new bytes, so it needs a copy even if nothing is replaced.
+            joined = [held.as_slice(), new].concat();
+            EditBuffer { bytes: &joined, copied: 0, copy: Some(Vec::new()) }
+        };
+        let bytes = edited.bytes;
 
         let mut at = 0;
         while at < bytes.len() && !self.is_malformed {
@@ -119,7 +136,7 @@ impl InboundFrameFilter {
                 if frame.remaining == 0 {
                     self.frame = None;
                 } else if frame.fragment_remaining == 0 {
-                    edited.replace(at..at, &frame.next_fragment_header());
+                    edited.insert(at, &frame.begin_next_fragment());
                 }
                 continue;
             }
@@ -138,7 +155,7 @@ impl InboundFrameFilter {
                 Err(stop @ (ReadStopReason::Incomplete | ReadStopReason::Early)) => {
                     self.has_early_packet = matches!(stop, ReadStopReason::Early);
                     self.held = bytes[at..].to_vec();
-                    edited.replace(at..bytes.len(), &[]);
+                    edited.remove(at..bytes.len());
                     at = bytes.len();
                 }
             }
@@ -199,103 +216,110 @@ impl InboundFrameFilter {
             return Err(ReadStopReason::Early);
         }
         if is_text && !frame.can_pass_unchanged(peeked) {
-            return self.read_message_head(bytes, packet_max, on_tracked);
+            let head = self.read_message_head(bytes, packet_max)?;
+            return Ok(self.forward_message_head(head, on_tracked));
         }
-
         if frame.is_data() {
-            self.is_message_unfinished = !frame.header.is_final;
-            match frame.header.opcode {
-                OpCode::Data(Data::Text) => {
-                    self.count_packet(peeked);
-                    self.attachments_left = attachment_count(peeked);
-                }
-                OpCode::Data(Data::Binary) => match self.attachments_left.checked_sub(1) {
-                    Some(left) => self.attachments_left = left,
-                    None => self.has_stray_binary = true,
-                },
-                _ => {}
-            }
+            self.record_data_frame(&frame, peeked);
             // A text frame begins a packet. Attachments and continuations add to the latest one.
             let earlier_bytes = if is_text { 0 } else { self.packet_bytes };
-            self.check_packet_size(earlier_bytes.saturating_add(frame.remaining), packet_max)?;
+            self.set_packet_bytes(earlier_bytes.saturating_add(frame.remaining), packet_max)?;
         }
 
         let needs_splitting = frame.remaining > FORWARDED_FRAME_BYTES_MAX as u64;
-        let replacement = needs_splitting.then(|| frame.next_fragment_header());
+        let replacement = needs_splitting.then(|| frame.begin_next_fragment());
         self.frame = (frame.remaining > 0).then_some(frame);
         Ok(FrameStart { bytes_read: header_len, replacement })
     }
 
-    /// Reads a message's head before forwarding any of it. The head goes out as one frame, even if it came in several.
-    fn read_message_head(
-        &mut self,
-        bytes: &[u8],
-        packet_max: u64,
-        on_tracked: &mut impl FnMut(&[u8]),
-    ) -> Result<FrameStart, ReadStopReason> {
+    fn record_data_frame(&mut self, frame: &ClientFrame, payload_start: &[u8]) {
+        self.is_message_unfinished = !frame.header.is_final;
+        match frame.header.opcode {
+            OpCode::Data(Data::Text) => self.record_packet_start(payload_start),
+            OpCode::Data(Data::Binary) => match self.attachments_left.checked_sub(1) {
+                Some(left) => self.attachments_left = left,
+                None => self.has_stray_binary = true,
+            },
+            _ => {}
+        }
+    }
+
+    /// If the head is incomplete, the caller holds its frames, and they are read again when more bytes arrive.
+    fn read_message_head(&mut self, bytes: &[u8], packet_max: u64) -> Result<MessageHead, ReadStopReason> {
         let mut at = 0_usize;
         let mut message_bytes = 0_u64;
-        let mut head = Vec::new();
-        let mut out = Vec::new();
-        let (mut frame, is_whole) = loop {
+        let mut unmasked = Vec::new();
+        let mut control_frames = Vec::new();
+        loop {
             let (mut frame, header_len) = ClientFrame::parse(&bytes[at..])?;
             if !frame.is_data() {
                 // A control frame between the frames of this message is forwarded before them.
                 let end =
                     usize::try_from(frame.remaining).ok().and_then(|payload| payload.checked_add(at + header_len));
                 let end = end.ok_or(ReadStopReason::Malformed)?;
-                out.extend(bytes.get(at..end).ok_or(ReadStopReason::Incomplete)?);
+                control_frames.extend(bytes.get(at..end).ok_or(ReadStopReason::Incomplete)?);
                 at = end;
                 continue;
             }
             message_bytes = message_bytes.saturating_add(frame.remaining);
-            self.check_packet_size(message_bytes, packet_max)?;
+            self.set_packet_bytes(message_bytes, packet_max)?;
             at += header_len;
-            at += frame.unmask_into(&bytes[at..], &mut head);
-            let is_whole = frame.remaining == 0 && frame.header.is_final;
-            if is_whole || head.len() == NAME_SCAN_BYTES || is_packet_head_sufficient(&head) {
-                break (frame, is_whole);
+            at += frame.unmask_into(&bytes[at..], &mut unmasked);
+            let is_whole_message = frame.remaining == 0 && frame.header.is_final;
+            if is_whole_message || unmasked.len() == NAME_SCAN_BYTES || is_packet_head_sufficient(&unmasked) {
+                return Ok(MessageHead {
+                    unmasked,
+                    is_whole_message,
+                    last_frame: frame,
+                    control_frames,
+                    bytes_read: at,
+                });
             }
             if frame.remaining > 0 {
                 return Err(ReadStopReason::Incomplete);
             }
-        };
-
-        self.count_packet(&head);
-        self.is_message_unfinished = !frame.header.is_final;
-        self.attachments_left = attachment_count(&head);
-        if is_connect_or_disconnect(&head) {
-            on_tracked(&head);
         }
-        if let EventNameRewrite::Replace { bytes, replacement } = event_name_escapes::plan_name_rewrite(&head) {
-            head.splice(..bytes, replacement);
+    }
+
+    /// Records the packet that `head` begins, rewrites its event name, and forwards the head as one frame.
+    fn forward_message_head(&mut self, head: MessageHead, on_tracked: &mut impl FnMut(&[u8])) -> FrameStart {
+        let MessageHead { mut unmasked, is_whole_message, mut last_frame, control_frames, bytes_read } = head;
+        self.record_packet_start(&unmasked);
+        self.is_message_unfinished = !last_frame.header.is_final;
+        if is_connect_or_disconnect(&unmasked) {
+            on_tracked(&unmasked);
+        }
+        if let EventNameRewrite::Replace { bytes, replacement } = event_name_escapes::plan_name_rewrite(&unmasked) {
+            unmasked.splice(..bytes, replacement);
         }
 
         // The head is already unmasked, so its mask is zero. The rest of its last frame follows as a continuation.
         let header = FrameHeader {
-            is_final: is_whole,
+            is_final: is_whole_message,
             opcode: OpCode::Data(Data::Text),
             mask: Some([0; 4]),
             ..FrameHeader::default()
         };
-        write_frame_header(&header, head.len() as u64, &mut out);
-        out.append(&mut head);
-        if frame.remaining > 0 {
-            frame.header.opcode = OpCode::Data(Data::Continue);
-            out.extend(frame.next_fragment_header());
-            self.frame = Some(frame);
+        let mut out = control_frames;
+        write_frame_header(&header, unmasked.len() as u64, &mut out);
+        out.append(&mut unmasked);
+        if last_frame.remaining > 0 {
+            last_frame.header.opcode = OpCode::Data(Data::Continue);
+            out.extend(last_frame.begin_next_fragment());
+            self.frame = Some(last_frame);
         }
-        Ok(FrameStart { bytes_read: at, replacement: Some(out) })
+        FrameStart { bytes_read, replacement: Some(out) }
     }
 
-    fn count_packet(&mut self, head: &[u8]) {
+    fn record_packet_start(&mut self, head: &[u8]) {
         self.packets += 1;
         if is_ack_packet(head) {
             self.acks += 1;
         }
+        self.attachments_left = attachment_count(head);
     }
 
-    fn check_packet_size(&mut self, packet_bytes: u64, packet_max: u64) -> Result<(), ReadStopReason> {
+    fn set_packet_bytes(&mut self, packet_bytes: u64, packet_max: u64) -> Result<(), ReadStopReason> {
         self.packet_bytes = packet_bytes;
         if packet_bytes > packet_max { Err(ReadStopReason::TooLong) } else { Ok(()) }
     }
@@ -324,6 +348,14 @@ impl EditBuffer<'_> {
         copy.extend(&self.bytes[self.copied..range.start]);
         copy.extend(with);
         self.copied = range.end;
+    }
+
+    fn insert(&mut self, at: usize, bytes: &[u8]) {
+        self.replace(at..at, bytes);
+    }
+
+    fn remove(&mut self, range: Range<usize>) {
+        self.replace(range, &[]);
     }
 
     fn finish(self) -> Option<Vec<u8>> {

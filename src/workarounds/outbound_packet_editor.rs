@@ -40,7 +40,7 @@ pub enum PacketSubstitution {
 }
 
 impl PacketSubstitution {
-    fn apply(&self, packet: &[u8]) -> Option<Vec<u8>> {
+    fn replacement_for(&self, packet: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Exact { from, to } => (from == packet).then(|| to.clone()),
             Self::MaxPayload(max_payload) => {
@@ -65,10 +65,12 @@ impl OutboundEditor {
     /// Adds a substitution. Must be called before its packet can be written. Returns false if too many are pending.
     pub fn add_substitution(&self, substitution: PacketSubstitution) -> bool {
         let mut substitutions = self.substitutions.lock();
-        if substitutions.len() < PENDING_SUBSTITUTIONS_MAX {
-            substitutions.push(substitution);
+        if substitutions.len() >= PENDING_SUBSTITUTIONS_MAX {
+            return false;
         }
-        substitutions.len() < PENDING_SUBSTITUTIONS_MAX
+        substitutions.push(substitution);
+        let has_reached_limit = substitutions.len() == PENDING_SUBSTITUTIONS_MAX;
+        !has_reached_limit
     }
 
     /// Sets whether the client's WebSocket ends with a close frame. By default, only its TCP connection ends.
@@ -88,33 +90,37 @@ impl OutboundEditor {
     /// Returns the WebSocket frames to write instead of `frames`. `None` if nothing changes. `wake` is called if
     /// [`has_pending_edits`](Self::has_pending_edits) may have changed.
     pub fn edit_frames(&self, frames: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
-        let wake = self.has_pending_edits().then_some(&wake);
+        let has_pending_edits = self.has_pending_edits();
         frame::edit_framed_packets(frames, |packet| match packet {
             FramedPacket::Text(CLOSE_PACKET) => Some(PacketEdit::Replace(Vec::new())),
             FramedPacket::EmptyCloseFrame => (!self.needs_close_frame()).then(|| PacketEdit::Replace(Vec::new())),
             FramedPacket::Text(text) if let Some(number) = preframed_events::parse_burst_placeholder(text) => {
                 Some(self.expand_burst(number))
             }
-            packet => self.edit(packet, wake),
+            packet => self.edit_packet(packet, has_pending_edits, &wake),
         })
     }
 
     /// Like [`edit_frames`](Self::edit_frames), for the body of a poll response.
     pub fn edit_polling_body(&self, body: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
-        let wake = self.has_pending_edits().then_some(&wake);
-        polling_body::edit_body_packets(body, |packet| self.edit(packet, wake))
+        let has_pending_edits = self.has_pending_edits();
+        polling_body::edit_body_packets(body, |packet| self.edit_packet(packet, has_pending_edits, &wake))
     }
 
-    /// Edits one packet. `wake` is `None` if nothing is pending.
-    fn edit(&self, packet: FramedPacket<'_>, wake: Option<&impl Fn()>) -> Option<PacketEdit> {
+    fn edit_packet(&self, packet: FramedPacket<'_>, has_pending_edits: bool, wake: impl Fn()) -> Option<PacketEdit> {
         // Any other packet is an attachment.
         let FramedPacket::Text(packet) = packet else {
             return self.offsets.record_attachment().map(PacketEdit::Append);
         };
-        match wake.and_then(|wake| self.take_replacement(packet, wake)) {
-            Some(replacement) => Some(PacketEdit::Replace(replacement)),
-            None => self.offsets.record_packet(packet).map(PacketEdit::Append),
+        if has_pending_edits {
+            self.connects.record_outbound(packet);
+            let replacement = self.take_replacement(packet);
+            wake();
+            if let Some(replacement) = replacement {
+                return Some(PacketEdit::Replace(replacement));
+            }
         }
+        self.offsets.record_packet(packet).map(PacketEdit::Append)
     }
 
     fn expand_burst(&self, number: u64) -> PacketEdit {
@@ -125,13 +131,13 @@ impl OutboundEditor {
         PacketEdit::ReplaceWithFrames(burst.frames)
     }
 
-    fn take_replacement(&self, packet: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
-        self.connects.record_outbound(packet);
+    /// Removes the substitution for this packet, if there is one, and returns the packet to send instead.
+    fn take_replacement(&self, packet: &[u8]) -> Option<Vec<u8>> {
         let mut substitutions = self.substitutions.lock();
         let matched = substitutions
             .iter()
             .enumerate()
-            .find_map(|(index, substitution)| Some((index, substitution.apply(packet)?)));
+            .find_map(|(index, substitution)| Some((index, substitution.replacement_for(packet)?)));
         if let Some((index, _)) = &matched {
             substitutions.swap_remove(*index);
         }
@@ -139,8 +145,6 @@ impl OutboundEditor {
             // The buffer is freed, because most clients need none after their CONNECT reply.
             substitutions.shrink_to_fit();
         }
-        drop(substitutions);
-        wake();
         matched.map(|(_, replacement)| replacement)
     }
 }

@@ -69,8 +69,8 @@ impl OffsetTracker {
 
     /// Records a packet that is written to the client. Returns the packet that must follow it, if any.
     pub fn record_packet(&self, packet: &[u8]) -> Option<Vec<u8>> {
-        let is_offset = ends_in_offset(packet);
-        if !is_offset && !ends_in_string(packet) {
+        let carries_offset = ends_in_offset(packet);
+        if !carries_offset && !ends_in_string(packet) {
             return None;
         }
         let Ok(SocketIoPacketHead { kind: PacketKind::Event, ns, attachments, rest: Some(json) }) =
@@ -85,10 +85,8 @@ impl OffsetTracker {
 
         let mut state = self.0.lock();
         let offset = &mut state.namespaces.iter_mut().find(|namespace| *namespace.name == *ns)?.offset;
-        if is_offset {
-            let up_to_suffix = &json[..json.len() - EVENT_OFFSET_SUFFIX.len()];
-            let opening_quote = up_to_suffix.iter().rposition(|byte| *byte == b'"')?;
-            let new_offset = &up_to_suffix[opening_quote + 1..];
+        if carries_offset {
+            let new_offset = offset_argument(json)?;
             if offset.len() == new_offset.len() {
                 offset.copy_from_slice(new_offset);
             } else {
@@ -97,12 +95,11 @@ impl OffsetTracker {
             return None;
         }
 
-        let prefix = if ns == b"/" { Vec::new() } else { [ns, b","].concat() };
-        let next = [b"42", &prefix[..], b"[\"moim:offset\",\"", offset, EVENT_OFFSET_SUFFIX.as_bytes()].concat();
+        let restoring_packet = offset_packet(ns, offset);
         if attachments == 0 {
-            return Some(next);
+            return Some(restoring_packet);
         }
-        state.after_attachments = Some((attachments, next));
+        state.after_attachments = Some((attachments, restoring_packet));
         None
     }
 
@@ -113,6 +110,17 @@ impl OffsetTracker {
         *remaining -= 1;
         state.after_attachments.take_if(|(remaining, _)| *remaining == 0).map(|(_, next)| next)
     }
+}
+
+fn offset_argument(event: &[u8]) -> Option<&[u8]> {
+    let up_to_suffix = &event[..event.len() - EVENT_OFFSET_SUFFIX.len()];
+    let opening_quote = up_to_suffix.iter().rposition(|byte| *byte == b'"')?;
+    Some(&up_to_suffix[opening_quote + 1..])
+}
+
+fn offset_packet(ns: &[u8], offset: &[u8]) -> Vec<u8> {
+    let prefix = if ns == b"/" { Vec::new() } else { [ns, b","].concat() };
+    [b"42", &prefix[..], b"[\"moim:offset\",\"", offset, EVENT_OFFSET_SUFFIX.as_bytes()].concat()
 }
 
 #[cfg(test)]

@@ -89,29 +89,27 @@ impl Workers {
             return Err(ConnectRefusal::Cut);
         }
 
-        let request = serde_json::from_str::<RecoveryRequest>(&auth).ok();
-        let sent_pid = request.as_ref().map(|request| pid_hashes::of_worker(&request.pid));
-        self.sessions.throttle_connect(sent_pid).await?;
+        let recovery_request = serde_json::from_str::<RecoveryRequest>(&auth).ok();
+        let sent_pid_hash = recovery_request.as_ref().map(|request| pid_hashes::of_worker(&request.pid));
+        self.sessions.throttle_connect(sent_pid_hash).await?;
 
-        let encode = |is_polling| self.encode_request(socket.req_parts(), transport.client_address(), is_polling);
-        let sid = Sid::from_random(random_bytes());
-        let ticket = socket.req_parts().extensions.get().copied();
-        let id = self.router().add_socket(&ns, sid, transport, ticket, encode);
+        let id = self.add_socket_to_router(connect, &ns);
+        // This waits until the socket has a worker. The result is `None` if that worker does not use recovery.
         let recovery_ms = self.wait_for(|router| router.worker_of(id).map(|worker| worker.recovery_ms)).await;
 
         let mut recovered = None;
-        if let (Some(request), Some(gap_ms_max)) = (&request, recovery_ms) {
-            let outcome = self.recover(id, transport, &ns, request, gap_ms_max).await;
+        if let (Some(request), Some(recovery_ms)) = (&recovery_request, recovery_ms) {
+            let outcome = self.recover(id, transport, &ns, request, recovery_ms).await;
             recovered = outcome.map_err(|failure| connect.refuse_for_now(failure))?;
         }
-        let pid = match request {
+        let pid = match recovery_request {
             Some(request) if recovered.is_some() => request.pid,
             _ => random_text::<PID_CHARS>(),
         };
 
         let decision =
             self.router().request_decision(id, auth, pid_hashes::of_worker(&pid)).ok_or(ConnectRefusal::Cut)?;
-        let client = RefusedClient { pid: sent_pid, credentials: Some(connect.credentials), ..Default::default() };
+        let client = RefusedClient { pid: sent_pid_hash, credentials: Some(connect.credentials), ..Default::default() };
         match decision.await.map_err(|_| ConnectRefusal::Cut)? {
             ConnectDecision::Accept(seat) => {
                 let attached = recovered.unwrap_or_else(|| AttachedSeat::without_replay(seat));
@@ -119,19 +117,21 @@ impl Workers {
                 self.prepare_socket(connect, id, attached, &ConnectReply::WithPid(pid));
                 Ok(())
             }
-            ConnectDecision::Refuse(error) => {
-                connect.transport.settle_arrival();
-                let refusal = self.count_refusal(client);
-                if !matches!(refusal, ConnectRefusal::Cut) {
-                    send_connect_error(connect, &error);
-                }
-                Err(refusal)
-            }
+            ConnectDecision::Refuse(error) => Err(self.refuse_with_error(connect, client, &error)),
             ConnectDecision::RefuseTransport => {
                 self.count_refusal(client);
                 Err(self.refuse_transport(connect))
             }
         }
+    }
+
+    fn add_socket_to_router(&self, connect: &Connect, ns: &Namespace) -> SocketId {
+        let Connect { socket, transport, .. } = connect;
+        let encode_request =
+            |is_polling| self.encode_request(socket.req_parts(), transport.client_address(), is_polling);
+        let sid = Sid::from_random(random_bytes());
+        let handshake_ticket = socket.req_parts().extensions.get().copied();
+        self.router().add_socket(ns, sid, transport, handshake_ticket, encode_request)
     }
 
     /// Binds an inherited socket to its connection, without running any of the worker's handlers again.
@@ -158,6 +158,15 @@ impl Workers {
         connect.socket.on_fallback(forwarder.clone());
         connect.socket.on_disconnect(forwarder);
         connect.socket.extensions.insert(attached);
+    }
+
+    fn refuse_with_error(&self, connect: &Connect, client: RefusedClient, error: &str) -> ConnectRefusal {
+        connect.transport.settle_arrival();
+        let refusal = self.count_refusal(client);
+        if !matches!(refusal, ConnectRefusal::Cut) {
+            send_connect_error(connect, error);
+        }
+        refusal
     }
 
     /// Gives a client a transport error, so that it retries.

@@ -39,22 +39,12 @@ impl Workers {
             tracing::debug!("a worker's connection ended without a hello");
             return;
         };
-        let labels = hello.move_version.iter_mut().chain(&mut hello.handover_version).chain([&mut hello.name]);
-        for label in labels {
-            *label = label.chars().filter(|c| !c.is_control()).take(LABEL_CHARS_MAX).collect();
-        }
-        let ignores_cors = !hello.emit_only && !hello.has(Feature::Cors);
-        if self.program_decides_origins && ignores_cors && CORS_LOG_THROTTLE.is_due("package") {
-            tracing::warn!(
-                worker = hello.name,
-                "pages from any origin can reach this worker's app, because its package is too old to apply the cors \
-                 option. Set origins on the nodes, or install the package from \"moim worker package\""
-            );
-        }
+        sanitize_labels(&mut hello);
+        self.warn_if_cors_is_ignored(&hello);
 
         let worker = hello.worker;
-        let applied = self.sessions.store.read(|state| state.worker_sequence(worker)).unwrap_or(0);
-        let opened = self.router().open_link(hello, applied);
+        let applied_sequence = self.sessions.store.read(|state| state.worker_sequence(worker)).unwrap_or(0);
+        let opened = self.router().open_link(hello, applied_sequence);
         let signals = match opened {
             Ok(signals) => signals,
             Err(LinkRefusal::Pausing) => return,
@@ -87,6 +77,17 @@ impl Workers {
         let mut router = self.router();
         if !signals.closed.is_cancelled() {
             router.close_link(worker, &why);
+        }
+    }
+
+    fn warn_if_cors_is_ignored(&self, hello: &Hello) {
+        let ignores_cors = !hello.emit_only && !hello.has(Feature::Cors);
+        if self.program_decides_origins && ignores_cors && CORS_LOG_THROTTLE.is_due("package") {
+            tracing::warn!(
+                worker = hello.name,
+                "pages from any origin can reach this worker's app, because its package is too old to apply the cors \
+                 option. Set origins on the nodes, or install the package from \"moim worker package\""
+            );
         }
     }
 
@@ -142,6 +143,13 @@ impl Workers {
                 return std::future::pending().await;
             }
         }
+    }
+}
+
+fn sanitize_labels(hello: &mut Hello) {
+    let labels = hello.move_version.iter_mut().chain(&mut hello.handover_version).chain([&mut hello.name]);
+    for label in labels {
+        *label = label.chars().filter(|c| !c.is_control()).take(LABEL_CHARS_MAX).collect();
     }
 }
 

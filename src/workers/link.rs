@@ -58,9 +58,10 @@ pub struct Link {
     pub played: u64,
     /// The last sequence number that this node has confirmed to the worker.
     confirmed: u64,
-    /// Frames for the next connection. `None` unless the link is paused.
-    held: Option<Vec<u8>>,
-    /// True once the worker has confirmed a pause.
+    /// `Some` from the moment that `pause` is sent.
+    #[serde(rename = "held")]
+    next_connection_output: Option<Vec<u8>>,
+    /// True only once the worker has confirmed the pause.
     pub is_paused: bool,
     /// When it became possible for the worker to resume this paused link.
     #[serde(skip)]
@@ -96,7 +97,7 @@ impl Link {
             owed_acks: VecDeque::new(),
             played: 0,
             confirmed: 0,
-            held: None,
+            next_connection_output: None,
             is_paused: false,
             awaited_since: None,
             opened_at: Instant::now(),
@@ -121,7 +122,7 @@ impl Link {
     }
 
     pub fn send_frame(&mut self, frame: &[u8]) {
-        self.held.as_mut().unwrap_or(&mut self.output).extend_from_slice(frame);
+        self.next_connection_output.as_mut().unwrap_or(&mut self.output).extend_from_slice(frame);
         self.signals.has_output.notify_one();
     }
 
@@ -142,11 +143,11 @@ impl Link {
     }
 
     pub fn is_congested(&self) -> bool {
-        self.held.as_ref().unwrap_or(&self.output).len() >= CONGESTED_BYTES
+        self.next_connection_output.as_ref().unwrap_or(&self.output).len() >= CONGESTED_BYTES
     }
 
     pub fn is_overloaded(&self) -> bool {
-        self.output.len().max(self.input_bytes) > BUFFERED_BYTES_MAX
+        self.output.len() > BUFFERED_BYTES_MAX || self.input_bytes > BUFFERED_BYTES_MAX
     }
 
     pub fn push_input(&mut self, message: WorkerMessage, payload: Payload) {
@@ -169,20 +170,20 @@ impl Link {
 
     /// Sends `pause` as the last message of this connection.
     pub fn pause(&mut self) {
-        if self.held.is_none() {
+        if self.next_connection_output.is_none() {
             self.send(&NodeMessage::Pause);
-            self.held = Some(Vec::new());
+            self.next_connection_output = Some(Vec::new());
             self.handshakes.clear();
         }
     }
 
     /// Begins a connection with `welcome`, followed by the frames that were held for it.
     pub fn begin_connection(&mut self, welcome: &NodeMessage) {
-        let held = self.held.take().unwrap_or_default();
+        let frames_since_pause = self.next_connection_output.take().unwrap_or_default();
         self.is_paused = false;
         self.awaited_since = None;
         self.heard_at = Instant::now();
         self.send(welcome);
-        self.send_frame(&held);
+        self.send_frame(&frames_since_pause);
     }
 }

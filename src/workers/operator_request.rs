@@ -100,22 +100,22 @@ impl<K: Ord + Clone, V> Page<K, V> {
     ///
     /// The result stops where the first incomplete page stops, because that node's later rows are not known yet.
     pub fn merge(pages: Vec<Self>, limit: usize, combine: impl Fn(&mut V, V)) -> Self {
-        let end = pages.iter().filter_map(|page| page.next.clone()).min();
+        let known_until = pages.iter().filter_map(|page| page.next.clone()).min();
         let total = pages.iter().map(|page| page.total).sum();
         let mut merged = BTreeMap::new();
         for (key, value) in pages.into_iter().flat_map(|page| page.rows) {
             match merged.get_mut(&key) {
                 Some(earlier) => combine(earlier, value),
                 None => {
-                    let is_within_end = end.as_ref().is_none_or(|end| key <= *end);
-                    if is_within_end {
+                    let is_known = known_until.as_ref().is_none_or(|last| key <= *last);
+                    if is_known {
                         merged.insert(key, value);
                     }
                 }
             }
         }
         let Self { rows, next, .. } = Self::first_of(merged, limit, |_, _| 0);
-        Self { rows, next: next.or(end), total }
+        Self { rows, next: next.or(known_until), total }
     }
 
     pub fn map<U>(self, change: impl Fn(&K, V) -> U) -> Page<K, U> {
@@ -135,17 +135,18 @@ pub(super) fn smallest_keys<K: Ord, V>(
     limit: usize,
     combine: impl Fn(&mut V, V),
 ) -> BTreeMap<K, V> {
+    let capacity = limit.saturating_add(1);
     let mut smallest = BTreeMap::new();
     for (key, value) in rows.filter(|(key, _)| after.as_ref().is_none_or(|after| key > after)) {
-        if smallest.len() > limit && smallest.last_key_value().is_some_and(|(last, _)| key > *last) {
+        let is_full = smallest.len() >= capacity;
+        if is_full && smallest.last_key_value().is_some_and(|(largest, _)| key > *largest) {
             continue;
         }
         match smallest.get_mut(&key) {
             Some(earlier) => combine(earlier, value),
             None => _ = smallest.insert(key, value),
         }
-        let beyond_limit = smallest.len().saturating_sub(limit);
-        if beyond_limit > 1 {
+        if smallest.len() > capacity {
             smallest.pop_last();
         }
     }

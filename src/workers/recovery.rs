@@ -46,13 +46,13 @@ impl Workers {
         transport: &Transport,
         ns: &Namespace,
         request: &RecoveryRequest,
-        gap_ms_max: u64,
+        recovery_ms: u64,
     ) -> Result<Option<AttachedSeat>, TransientFailure> {
         let pid = pid_hashes::of_worker(&request.pid);
         let offset = request.offset.as_deref();
         let request = ResumeRequest { ns, pid, offset, transport, arrived_at: Instant::now() };
         self.wait_for_pending_close(&pid).await?;
-        let origin = SocketOrigin::Reconnected { gap_max: Duration::from_millis(gap_ms_max) };
+        let origin = SocketOrigin::Reconnected { gap_max: Duration::from_millis(recovery_ms) };
         let recovery = WorkerRecovery { workers: self, socket: id, origin };
         let outcome = self.sessions.resume_session(request, recovery).await?;
         let ResumeOutcome::Recovered(attached) = outcome else {

@@ -90,8 +90,7 @@ impl ClientFrame {
         length as usize
     }
 
-    /// Begins the next fragment of the frame, and returns its header.
-    pub fn next_fragment_header(&mut self) -> Vec<u8> {
+    pub fn begin_next_fragment(&mut self) -> Vec<u8> {
         self.fragment_remaining = self.remaining.min(FORWARDED_FRAME_BYTES_MAX as u64);
         let is_final = self.header.is_final && self.fragment_remaining == self.remaining;
         let header = FrameHeader { is_final, mask: Some(self.mask), ..self.header.clone() };

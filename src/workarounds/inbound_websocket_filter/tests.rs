@@ -18,6 +18,7 @@ const RESERVED_OPCODE: u8 = 3;
 const PING_OPCODE: u8 = 9;
 const PONG_OPCODE: u8 = 10;
 const PACKET_BYTES_MAX: u64 = 1 << 20;
+const SMALL_PACKET_BYTES_MAX: usize = 1000;
 
 fn masked_client_frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
     let mask = [0x11, 0xee, 0x80, 0x07];
@@ -35,6 +36,14 @@ fn masked_client_frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
 
 fn text_frame(payload: &str) -> Vec<u8> {
     masked_client_frame(FIN_BIT | TEXT_OPCODE, payload.as_bytes())
+}
+
+fn feed(filter: &mut InboundFrameFilter, bytes: &[u8]) -> FilteredInboundBytes {
+    filter.filter_bytes(bytes, PACKET_BYTES_MAX, |_| false, |_| {})
+}
+
+fn filter_with_small_limit(frames: &[Vec<u8>]) -> FilteredInboundBytes {
+    InboundFrameFilter::default().filter_bytes(&frames.concat(), SMALL_PACKET_BYTES_MAX as u64, |_| false, |_| {})
 }
 
 /// Filters `bytes` in chunks of `step`. Returns the forwarded bytes and the reported packet heads.
@@ -140,11 +149,13 @@ fn event_names_are_rewritten_for_any_fragmentation() {
     let fragmented: Vec<u8> = sent
         .iter()
         .flat_map(|packet| {
-            let pieces = packet.as_bytes().chunks(11).map(|piece| masked_client_frame(CONTINUATION_OPCODE, piece));
-            let mut frames: Vec<_> = pieces.collect();
-            frames[0][0] |= TEXT_OPCODE;
-            frames.last_mut().unwrap()[0] |= FIN_BIT;
-            frames.concat()
+            let pieces = packet.as_bytes().chunks(11);
+            let last_index = pieces.len() - 1;
+            pieces.enumerate().flat_map(move |(index, piece)| {
+                let opcode = if index == 0 { TEXT_OPCODE } else { CONTINUATION_OPCODE };
+                let fin_bit = if index == last_index { FIN_BIT } else { 0 };
+                masked_client_frame(fin_bit | opcode, piece)
+            })
         })
         .collect();
     for bytes in [whole, fragmented] {
@@ -163,71 +174,80 @@ fn an_ordinary_message_is_not_copied() {
         masked_client_frame(FIN_BIT | BINARY_OPCODE, &[7; 10_000]),
     ]
     .concat();
+    assert_eq!(feed(&mut InboundFrameFilter::default(), &bytes), FilteredInboundBytes::Unchanged);
+}
+
+#[test]
+fn attachments_count_towards_the_size_of_their_packet() {
+    let event = r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
+    let attachment_bytes = (SMALL_PACKET_BYTES_MAX - event.len()) / 2;
+    let attachment = || masked_client_frame(FIN_BIT | BINARY_OPCODE, &vec![0; attachment_bytes]);
     assert_eq!(
-        InboundFrameFilter::default().filter_bytes(&bytes, PACKET_BYTES_MAX, |_| false, |_| {}),
-        FilteredInboundBytes::Unchanged
+        filter_with_small_limit(&[text_frame(event), attachment(), attachment(), text_frame(event)]),
+        FilteredInboundBytes::Unchanged,
+        "two attachments fit, and the next packet is counted separately"
+    );
+    assert_eq!(
+        filter_with_small_limit(&[text_frame(event), attachment(), attachment(), attachment()]),
+        FilteredInboundBytes::TooLong((event.len() + 3 * attachment_bytes) as u64)
     );
 }
 
 #[test]
-fn a_packet_with_its_attachments_is_bounded() {
-    let head = r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
-    let bytes_after_head = 1000 - head.len();
-    let filter =
-        |frames: &[Vec<u8>]| InboundFrameFilter::default().filter_bytes(&frames.concat(), 1000, |_| false, |_| {});
-    let half = masked_client_frame(FIN_BIT | BINARY_OPCODE, &vec![0; bytes_after_head / 2]);
-    assert_eq!(
-        filter(&[text_frame(head), half.clone(), half.clone(), text_frame(head)]),
-        FilteredInboundBytes::Unchanged
-    );
-    assert_eq!(
-        filter(&[text_frame(head), half.clone(), half.clone(), half.clone()]),
-        FilteredInboundBytes::TooLong((head.len() + bytes_after_head / 2 * 3) as u64)
-    );
+fn long_frame_is_refused_before_its_payload_arrives() {
+    let at_limit = text_frame(&"x".repeat(SMALL_PACKET_BYTES_MAX));
+    assert_eq!(filter_with_small_limit(&[at_limit]), FilteredInboundBytes::Unchanged);
 
-    assert_eq!(filter(&[text_frame(&"x".repeat(1000))]), FilteredInboundBytes::Unchanged);
+    let start_of_too_long = text_frame(&"x".repeat(SMALL_PACKET_BYTES_MAX + 1))[..20].to_vec();
+    assert_eq!(filter_with_small_limit(&[start_of_too_long]), FilteredInboundBytes::TooLong(1001));
+}
+
+#[test]
+fn fragments_count_towards_the_size_of_their_packet() {
+    let filter_fragments = |first: &[u8], last: &[u8]| {
+        filter_with_small_limit(&[
+            masked_client_frame(TEXT_OPCODE, first),
+            masked_client_frame(FIN_BIT | CONTINUATION_OPCODE, last),
+        ])
+    };
+    assert_eq!(filter_fragments(&[b'2'; 600], &[b'2'; 600]), FilteredInboundBytes::TooLong(1200));
     assert_eq!(
-        filter(&[text_frame(&"x".repeat(1001))[..20].to_vec()]),
+        filter_fragments(b"4", &[b'2'; 1000]),
         FilteredInboundBytes::TooLong(1001),
-        "detected before the payload arrives"
-    );
-
-    assert_eq!(
-        filter(&[masked_client_frame(TEXT_OPCODE, &[b'2'; 600]), masked_client_frame(FIN_BIT, &[b'2'; 600])]),
-        FilteredInboundBytes::TooLong(1200)
-    );
-    assert_eq!(
-        filter(&[masked_client_frame(TEXT_OPCODE, b"4"), masked_client_frame(FIN_BIT, &[b'2'; 1000])]),
-        FilteredInboundBytes::TooLong(1001)
+        "also if the head spans both fragments"
     );
 }
 
 #[test]
-fn malformed_frames_pass_unchanged_and_use_bounded_memory() {
+fn random_bytes_use_bounded_memory() {
     let mut inbound = InboundFrameFilter::default();
-    let mut seed = 7_u32;
+    let mut random = 7_u32;
     for _ in 0..100_000 {
-        seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        if let FilteredInboundBytes::TooLong(_) =
-            inbound.filter_bytes(&seed.to_be_bytes()[..2], PACKET_BYTES_MAX, |_| false, |_| {})
-        {
+        // A linear congruential generator.
+        random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        if let FilteredInboundBytes::TooLong(_) = feed(&mut inbound, &random.to_be_bytes()[..2]) {
             inbound = InboundFrameFilter::default();
         }
         assert!(inbound.held.len() <= HELD_MESSAGE_HEAD_BYTES_MAX);
     }
+}
 
-    // A client sends endless empty frames.
+#[test]
+fn endless_empty_fragments_count_as_malformed() {
     let mut inbound = InboundFrameFilter::default();
-    inbound.filter_bytes(&masked_client_frame(TEXT_OPCODE, b""), PACKET_BYTES_MAX, |_| false, |_| {});
+    feed(&mut inbound, &masked_client_frame(TEXT_OPCODE, b""));
     for _ in 0..10_000 {
-        inbound.filter_bytes(&masked_client_frame(0, b""), PACKET_BYTES_MAX, |_| false, |_| {});
+        feed(&mut inbound, &masked_client_frame(CONTINUATION_OPCODE, b""));
     }
     assert!(inbound.is_malformed && inbound.held.is_empty());
+}
 
-    // No correct client sends these frames.
+#[test]
+fn malformed_frames_pass_unchanged() {
+    const MASK_BIT: u8 = 0x80;
     let unmasked = [FIN_BIT | TEXT_OPCODE, 2, b'4', b'0'];
-    let with_reserved_bit = [FIN_BIT | RSV1_BIT | TEXT_OPCODE, 0x82, 0, 0, 0, 0, b'4', b'0'];
-    let with_reserved_opcode = [FIN_BIT | RESERVED_OPCODE, 0x80, 0, 0, 0, 0];
+    let with_reserved_bit = [FIN_BIT | RSV1_BIT | TEXT_OPCODE, MASK_BIT | 2, 0, 0, 0, 0, b'4', b'0'];
+    let with_reserved_opcode = [FIN_BIT | RESERVED_OPCODE, MASK_BIT, 0, 0, 0, 0];
     for bytes in [&unmasked[..], &with_reserved_bit, &with_reserved_opcode] {
         let mut inbound = InboundFrameFilter::default();
         assert_eq!(

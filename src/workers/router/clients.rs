@@ -326,7 +326,7 @@ impl Router {
     }
 
     pub(super) fn expire_waiting_clients(&mut self) {
-        let clients = self.tables.waiting.len();
+        let waiting_count = self.tables.waiting.len();
         for id in self.tables.waiting.clone() {
             let Some(Client { assignment: Assignment::Waiting { since, .. }, .. }) = self.tables.clients.get(&id)
             else {
@@ -335,7 +335,7 @@ impl Router {
             let waited = since.elapsed();
             if waited >= WAITING_WARNING_DELAY.min(self.settings.timeout) && CLIENT_LOG_THROTTLE.is_due("waiting") {
                 tracing::warn!(
-                    clients,
+                    clients = waiting_count,
                     "no worker is ready, so clients wait, and reconnect after workers.timeout. Start your app, and \
                      check that it reaches this node's admin port"
                 );

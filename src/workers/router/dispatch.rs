@@ -83,13 +83,13 @@ impl Router {
             Disconnect { socket, close } => self.disconnect(socket, close),
             Close { client, unmovable, claims } => self.close_for_worker(worker, client, unmovable, claims),
 
-            Broadcast { to, id, volatile, offset } => {
+            Broadcast { to, id: ack_id, volatile, offset: wants_offset } => {
                 let sockets = self.select(&to);
-                let event = encode(offset.then(|| self.node.encoder().offset(self.played)));
-                if let Some(id) = id {
+                let event = encode(wants_offset.then(|| self.node.encoder().offset(self.played)));
+                if let Some(id) = ack_id {
                     self.with_link(worker, |link| link.respond(id, &sockets.len()));
                 }
-                let ack = id.map(|id| AckRoute { worker, id, is_broadcast: true });
+                let ack = ack_id.map(|id| AckRoute { worker, id, is_broadcast: true });
                 for socket in sockets {
                     self.emit(socket, &event, ack, volatile);
                 }
