@@ -49,7 +49,6 @@ pub struct PortTls {
     watcher: Arc<FileWatcher>,
     resolver: Arc<CertResolver>,
     expiry: CertificateExpiry,
-    /// Configuration for new connections.
     pub config: Arc<ServerConfig>,
 }
 
@@ -118,7 +117,8 @@ impl PortTls {
         Some(self.renewal_guard()?.lock().accepted.clone())
     }
 
-    /// Why clients that accept the current certificate would reject `next`. Expiry is handled separately.
+    /// Why clients that accept the current certificate would reject `next`. `None` if either has expired, because
+    /// [`CertificateExpiry`] decides then.
     pub(crate) fn flaw_of(&self, next: &[CertificateDer<'_>]) -> Option<CertificateFlaw> {
         let guard = self.renewal_guard()?;
         if self.expiry.has_expired() || expiry::has_expired(next.first()?) {
@@ -147,12 +147,10 @@ impl PortTls {
         self.resolver.current.read().cert.clone()
     }
 
-    /// The validity of the certificate that is presented to new connections.
     pub fn expiry(&self) -> CertificateExpiry {
         self.expiry.clone()
     }
 
-    /// Reloads the certificate whenever the files change.
     pub async fn watch(&self) {
         let reloading = watch_certificate(&self.watcher, &self.expiry, |contents| self.reload(contents));
         tokio::join!(reloading, self.replace_at_expiry());
@@ -258,6 +256,7 @@ fn parse_certified_key(cert: &Path, key: &Path, contents: &[String]) -> Result<A
     let unusable = |error| key_error(&format!("and {} cannot be used: {error}", cert.display()));
     let signing_key = crypto_provider().key_provider.load_private_key(key_der).map_err(unusable)?;
 
+    // The file may list its certificates in any order. The leaf is the one that matches the key.
     let match_key = |candidate: &CertificateDer<'static>| {
         CertifiedKey::new(vec![candidate.clone()], signing_key.clone()).keys_match()
     };

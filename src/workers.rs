@@ -83,6 +83,7 @@ pub(crate) struct Workers {
     /// True if the client port also serves the chat or Rust handlers. Set when that port is built.
     shares_connections: OnceLock<bool>,
     router: Mutex<Router>,
+    /// Notified by the router, for [`Self::wait_for`].
     changed: Arc<Notify>,
     /// Sockets that socketioxide has ended. They are queued, because the router may have caused that under its lock.
     ended_sockets: Mutex<Vec<(SocketId, EndReason)>>,

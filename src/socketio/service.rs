@@ -57,7 +57,6 @@ impl Default for SocketIoSettings {
     }
 }
 
-/// moim's Engine.IO router, with socketioxide beneath it.
 pub type ClientPortService = EngineIoRouter<SocketIoService<Router, PeerAdapter>>;
 
 /// Builds the client port's service. Engine.IO requests go to socketioxide, and all others to `pages`.

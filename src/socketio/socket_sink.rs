@@ -51,7 +51,6 @@ enum EventOrigin {
 }
 
 impl EncodedEvent {
-    /// An event with these JSON arguments.
     pub fn new(name: &str, args: &[&RawValue]) -> Self {
         let mut json = serde_json::to_string(name).expect("a string is always JSON");
         json.insert(0, '[');
@@ -99,7 +98,6 @@ impl EncodedEvent {
         &self.json
     }
 
-    /// The event's size on a WebSocket in this namespace.
     pub fn wire_bytes(&self, ns: &str) -> usize {
         predict_event_wire_size(ns, &self.json, self.attachments())
     }
@@ -169,7 +167,7 @@ pub struct SocketSink {
     adapter: Arc<PeerAdapter>,
     transport: Transport,
     limit: usize,
-    /// Locked while a packet is being queued, so that no packet can follow a failed one.
+    /// Set once the sink is poisoned. Locked while a packet is being queued, so that no packet can follow a failed one.
     error: Mutex<Option<SocketSinkError>>,
 }
 
@@ -195,7 +193,7 @@ impl SocketSink {
         self.send_packet(event, PacketType::Event(None), 0)
     }
 
-    /// Like [`SocketSink::send_event`], for any packet type. The queue gains `extra` capacity until it is empty.
+    /// Like [`SocketSink::send_event`], for any packet type. The queue gains `extra_capacity` until it is empty.
     pub(crate) fn send_packet(
         &self,
         event: &EncodedEvent,
@@ -259,6 +257,7 @@ impl SocketSink {
         self.enqueue(bytes, bytes + waiting, || write_ack(ack, data))
     }
 
+    /// The ack's size on a WebSocket, or `None` if the client did not request one.
     fn ack_bytes(&self, ack: &AckHandle, data: &RawValue) -> Option<usize> {
         let id = ack.id?.to_string();
         Some(predict_packet_wire_size(self.socket.ns(), id.len(), "[]".len() + data.get().len()))
@@ -295,12 +294,10 @@ impl SocketSink {
         self.transport.cut();
     }
 
-    /// Why the sink has stopped writing, or `None` if it has not.
     pub fn close_reason(&self) -> Option<SocketSinkError> {
         *self.error.lock()
     }
 
-    /// The sink's transport, whose progress callers can wait for.
     pub fn transport(&self) -> &Transport {
         &self.transport
     }
@@ -309,6 +306,7 @@ impl SocketSink {
         &self.socket
     }
 
+    /// Calls `emit` to queue a packet of this size, and poisons the sink if that fails.
     fn enqueue(
         &self,
         bytes: usize,

@@ -108,7 +108,6 @@ impl SocketStateSaver {
         socket.extensions.get()
     }
 
-    /// Records that the socket joined or left these rooms.
     pub fn save_room_change(&self, rooms: &[Room], has_joined: bool) {
         let mut state = self.state.lock();
         let rooms = rooms.iter().map(|room| &**room);
@@ -228,6 +227,7 @@ impl SocketStateSaver {
         }
     }
 
+    /// Proposes `change`, or `Overflow` if the rooms or the data have become too large. An overflow ends all saving.
     fn propose(&self, state: &mut SavedSocketState, mut change: SocketChange) {
         static STATE_OVERFLOW_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
         let overflows = state.rooms_bytes.max(change.bytes()) > SOCKET_STATE_BYTES_MAX;

@@ -52,6 +52,7 @@ impl CertificateSummary {
         let Some((leaf, authorities)) = parsed.split_first() else { return Self::default() };
         let hash = |name: &[u8]| bytes_to_url_safe_chars(&Sha256::digest(name)[..8]);
 
+        // Follow the issuers up from the leaf. A self-signed root in the file is not an intermediate.
         let mut anchor = leaf.issuer();
         let mut intermediates = Vec::new();
         for authority in authorities {
@@ -73,6 +74,7 @@ impl CertificateSummary {
 
     /// Why clients that accept `accepted` would reject this certificate.
     pub fn flaw_compared_to(&self, accepted: &Self, compares_names: bool) -> Option<CertificateFlaw> {
+        // A self-signed certificate is often a placeholder, whose names a trusted one need not keep.
         let replaces_placeholder = self.is_trusted && accepted.is_self_signed;
         let lacks_names = compares_names && !replaces_placeholder && !self.shares_name_with(accepted);
         if lacks_names && let Some(name) = accepted.names.first() {

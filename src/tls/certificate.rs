@@ -29,7 +29,6 @@ pub struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    /// Returns `None` if `der` is not a certificate.
     pub fn from_der(der: &'a [u8]) -> Option<Self> {
         let certificate = AnyRef::from_der(der).ok()?;
         let tbs_certificate = children(certificate).next()?;

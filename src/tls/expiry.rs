@@ -76,7 +76,6 @@ impl CertificateExpiry {
         self.expires_at().is_some_and(|end| end <= SystemTime::now())
     }
 
-    /// Logs a warning if the certificate has expired or is about to.
     pub(super) fn log_warning(&self, file: &Path) {
         if let Some(warning) = self.warning() {
             tracing::warn!(file = %file.display(), "{warning}");

@@ -53,7 +53,6 @@ impl PeerTls {
         self.certificates.clone()
     }
 
-    /// The validity of this node's certificate.
     pub fn expiry(&self) -> CertificateExpiry {
         self.expiry.clone()
     }
@@ -85,7 +84,6 @@ impl PeerTls {
     }
 }
 
-/// Parses a host name or an IP address.
 fn parse_server_name(text: &String) -> Result<ServerName<'static>, String> {
     ServerName::try_from(text.clone())
         .map_err(|_| format!("names: \"{text}\" is neither a full host name, such as moim.example, nor an IP address"))

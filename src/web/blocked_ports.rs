@@ -8,7 +8,6 @@ const BROWSER_BLOCKED_PORTS: [u16; 82] = [
     6000, 6566, 6665, 6666, 6667, 6668, 6669, 6679, 6697, 10080,
 ];
 
-/// True if browsers refuse to connect to this port.
 pub fn is_browser_blocked_port(port: u16) -> bool {
     BROWSER_BLOCKED_PORTS.contains(&port)
 }

@@ -42,7 +42,6 @@ pub fn is_connect_or_disconnect(head: &[u8]) -> bool {
     head.starts_with(CONNECT_PACKET_PREFIX) || head.starts_with(DISCONNECT_PACKET_PREFIX)
 }
 
-/// The start of a packet that `record_inbound` needs.
 pub fn packet_start_for_tracker(packet: &[u8]) -> &[u8] {
     &packet[..packet.len().min(CONNECT_PACKET_SCAN_BYTES)]
 }

@@ -44,7 +44,6 @@ fn adapt_arguments(event: &Value, count: usize) -> Option<Value> {
     Some(Value::Str(serde_json::to_string(&name_and_arguments).ok()?.into(), attachments.clone()))
 }
 
-/// Number of arguments that a type takes.
 fn argument_count_of<T: DeserializeOwned>() -> usize {
     T::deserialize(ArgumentCountDeserializer).err().map_or(1, |ProbedArgumentCount(count)| count)
 }

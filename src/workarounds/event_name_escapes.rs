@@ -11,6 +11,7 @@
 //! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, which uses [`strip_event_name_mark`] |
 //!
 //! DEL stands for U+007F. A client cannot forge this mark, because a name that begins with it is marked as well.
+//! The same pass applies `acks_as_events`.
 
 use std::borrow::Cow;
 
@@ -90,6 +91,7 @@ fn plan_event_rewrite(packet: &[u8], after_namespace: &[u8]) -> Result<EventName
             let replacement = [before_bracket, b"[\"", text.as_bytes(), b"\""].concat();
             Ok(EventNameRewrite::Replace { bytes: name_start + bytes, replacement })
         }
+        // The mark is inserted as the name, and the client's name becomes the first argument.
         ParsedEventName::Incomplete | ParsedEventName::Unreadable => {
             let is_empty_list = from_name[0] == b']';
             let comma: &[u8] = if is_empty_list { b"" } else { b"," };

@@ -5,6 +5,8 @@
 //! * A long frame is split into fragments. tungstenite's buffer grows to the longest frame that it reads and never
 //!   shrinks, so one large message would cost its size in memory for as long as the client is connected.
 //!
+//! The filter also limits the size of packets, counts packets and acks, and notices clients of other protocols.
+//!
 //! Invariants:
 //! * A message that needs neither change is not copied.
 //! * Only a message's *head*, its first bytes, is held here, until it is clear how to forward the message. A packet
@@ -49,11 +51,10 @@ pub enum FilteredInboundBytes {
 pub struct InboundFrameFilter {
     /// Frames that are held until more of their message's head has arrived, or until an early packet may pass.
     held: Vec<u8>,
-    /// Frame whose payload is being forwarded.
+    /// The frame whose payload is being forwarded. `None` if the next byte begins a frame.
     frame: Option<ClientFrame>,
     /// Length of the latest packet so far, with its attachments.
     packet_bytes: u64,
-    /// Packets begun since the last `take_packet_count`.
     packets: usize,
     /// Acks begun that `take_ack_count` has not returned yet.
     acks: usize,
@@ -163,7 +164,6 @@ impl InboundFrameFilter {
         edited.finish().map_or(FilteredInboundBytes::Unchanged, FilteredInboundBytes::Replace)
     }
 
-    /// Number of packets that have begun since the last call.
     pub fn take_packet_count(&mut self) -> usize {
         std::mem::take(&mut self.packets)
     }
@@ -173,7 +173,6 @@ impl InboundFrameFilter {
         if self.is_between_packets() { std::mem::take(&mut self.acks) } else { 0 }
     }
 
-    /// True if the next packet is held because it arrived too early: see [`Self::filter_bytes`].
     pub fn holds_early_packet(&self) -> bool {
         self.has_early_packet
     }
@@ -183,12 +182,10 @@ impl InboundFrameFilter {
         self.frame.is_none() && !self.is_message_unfinished && self.attachments_left == 0 && !self.is_malformed
     }
 
-    /// True if a binary message has arrived that is not an attachment, as from a client with another parser.
     pub fn has_stray_binary(&self) -> bool {
         self.has_stray_binary
     }
 
-    /// True if a text message has arrived that belongs to another protocol, as from a plain WebSocket client.
     pub fn has_foreign_text(&self) -> bool {
         self.has_foreign_text
     }
@@ -198,6 +195,7 @@ impl InboundFrameFilter {
         &self.held
     }
 
+    /// Reads the header of the frame at the start of `bytes`, or the whole head of a message that must be examined.
     fn begin_frame(
         &mut self,
         bytes: &[u8],
@@ -253,7 +251,6 @@ impl InboundFrameFilter {
         loop {
             let (mut frame, header_len) = ClientFrame::parse(&bytes[at..])?;
             if !frame.is_data() {
-                // A control frame between the frames of this message is forwarded before them.
                 let end =
                     usize::try_from(frame.remaining).ok().and_then(|payload| payload.checked_add(at + header_len));
                 let end = end.ok_or(ReadStopReason::Malformed)?;

@@ -1,12 +1,17 @@
-//! Edits the packets that socketioxide has written for one client, before they are sent.
+//! Edits the packets that socketioxide has written for one client, before they are sent. The editor
+//!
+//! - applies [`PacketSubstitution`]s, and reports CONNECT replies to the `ConnectTracker`,
+//! - inserts the packets with which the `OffsetTracker` restores the client's offset,
+//! - replaces each [burst](preframed_events)'s placeholder with its frames,
+//! - and removes close packets.
 //!
 //! The edits belong to the Engine.IO session rather than a connection, because a client that upgrades from long-polling
 //! goes from many HTTP connections to one WebSocket.
 //!
-//! Close packets are removed. socketioxide writes one when it ends a session itself, after a ping timeout, a connect
-//! timeout or a malformed packet, and python-socketio would then never reconnect. If just the connection closes, every
-//! client reconnects. socketioxide's close frame is also removed unless the client needs it, because the Java and C#
-//! clients stop reading at a close frame without reporting it.
+//! socketioxide writes a close packet when it ends a session itself, after a ping timeout, a connect timeout or a
+//! malformed packet, and python-socketio would then never reconnect. If just the connection closes, every client
+//! reconnects. socketioxide's close frame is also removed unless the client needs it, because the Java and C# clients
+//! stop reading at a close frame without reporting it.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -51,7 +56,6 @@ impl PacketSubstitution {
     }
 }
 
-/// The pending edits of one client's packets.
 #[derive(Default)]
 pub struct OutboundEditor {
     substitutions: Mutex<Vec<PacketSubstitution>>,

@@ -20,7 +20,6 @@ use crate::packet::{
     head::{NamespacePrefix, PacketKind, SocketIoPacketHead},
 };
 
-/// What follows a placeholder's number.
 const BURST_PLACEHOLDER_SUFFIX: &str = " ]";
 
 /// The frames of several events. Cheap to clone.
@@ -122,7 +121,6 @@ impl BurstQueue {
     }
 }
 
-/// Returns the burst's number if this packet is a placeholder.
 pub fn parse_burst_placeholder(packet: &[u8]) -> Option<u64> {
     let packet = packet
         .strip_suffix(BURST_PLACEHOLDER_SUFFIX.as_bytes())

@@ -42,12 +42,10 @@ impl<T: Send + 'static> PublicSidMap<T> {
         socket.join(public);
     }
 
-    /// The public sid of a registered socket.
     pub fn public_sid<A: Adapter>(socket: &Socket<A>) -> Option<Sid> {
         socket.extensions.get::<Arc<PublicSidGuard<T>>>().map(|registration| registration.public)
     }
 
-    /// Returns socketioxide's id for the socket with this public sid.
     pub fn internal_socket_id(&self, public: Sid) -> Option<Sid> {
         self.0.lock().by_public.get(&public).copied()
     }
@@ -58,7 +56,6 @@ impl<T: Send + 'static> PublicSidMap<T> {
         sockets.into_iter().filter_map(|socket| maps.by_socket.get(&socket).map(|(public, _)| *public)).collect()
     }
 
-    /// Reads the values of these sockets.
     pub fn filter_map_values<U>(&self, sockets: Vec<Sid>, read: impl Fn(&T) -> Option<U>) -> Vec<U> {
         let maps = self.0.lock();
         sockets.iter().filter_map(|socket| maps.by_socket.get(socket).and_then(|(_, value)| read(value))).collect()

@@ -40,7 +40,6 @@ pub fn append_offset_argument(start: impl Display, offset: &str) -> String {
     format!("{start},\"{offset}{EVENT_OFFSET_SUFFIX}")
 }
 
-/// Tracks one client's offset in each of its namespaces.
 #[derive(Default)]
 pub struct OffsetTracker(Mutex<OffsetTrackerState>);
 
@@ -58,7 +57,6 @@ struct NamespaceRecoveryOffset {
 }
 
 impl OffsetTracker {
-    /// Sets the client's initial offset in a namespace.
     pub fn set_initial(&self, ns: &str, offset: &str) {
         let mut state = self.0.lock();
         state.namespaces.retain(|namespace| *namespace.name != *ns.as_bytes());
@@ -127,7 +125,8 @@ fn offset_packet(ns: &[u8], offset: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Writes packets to a client that has the offset `m1.a.1` in `/` and `/g`, and returns what follows each.
+    /// Writes packets to a client that has the offset `m1.a.1` in `/` and `/g`, and returns what follows each. Packets
+    /// that begin with `b` are attachments.
     fn appended_offset_packets(packets: &[&str]) -> Vec<Option<String>> {
         let offsets = OffsetTracker::default();
         offsets.set_initial("/", "m1.a.0");

@@ -20,7 +20,6 @@ pub fn engineio_session_uri(transport: &str, sid: Sid) -> Uri {
     uri.try_into().expect("all parts consist of valid URI characters")
 }
 
-/// Builds a poll or post for a session.
 pub fn synthetic_polling_request(method: Method, sid: Sid, body: Bytes) -> Request<Full<Bytes>> {
     let mut request = Request::new(Full::new(body));
     *request.method_mut() = method;

@@ -151,7 +151,6 @@ impl Workers {
         Ok(())
     }
 
-    /// Gives an admitted socket its CONNECT reply and its handlers.
     fn prepare_socket(self: &Arc<Self>, connect: &Connect, id: SocketId, attached: AttachedSeat, reply: &ConnectReply) {
         self.sessions.prepare_connect_reply(connect, &attached, reply);
         let forwarder = SocketForwarder { workers: self.clone(), transport: connect.transport.clone(), socket: id };
@@ -177,7 +176,8 @@ impl Workers {
         ConnectRefusal::NotAdmitted(REFUSAL_MESSAGE.to_owned(), None)
     }
 
-    /// Counts a refusal by the worker, and returns what the client should get.
+    /// Counts a refusal by the worker, and returns what the client should get. In a deploy, that may be `Cut` for a
+    /// known user, so that it tries an old node.
     pub(super) fn count_refusal(&self, client: RefusedClient) -> ConnectRefusal {
         self.sessions.metrics.count_refused_connection("not_admitted");
         let refusal = ConnectRefusal::NotAdmitted(REFUSAL_MESSAGE.to_owned(), None);

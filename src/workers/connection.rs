@@ -75,6 +75,7 @@ impl Workers {
         };
         self.finish_input(worker, &signals).await;
         let mut router = self.router();
+        // If the link was closed meanwhile, the worker may have a newer one, which must stay open.
         if !signals.closed.is_cancelled() {
             router.close_link(worker, &why);
         }

@@ -40,7 +40,8 @@ impl Workers {
         (self.is_enabled() && self.program_decides_origins && !has_other_namespaces).then(|| Arc::new(check) as _)
     }
 
-    /// Lets the application refuse handshakes, unless they may be for the chat: a handshake names no namespace.
+    /// Lets the application refuse handshakes, unless they may be for the chat: a handshake names no namespace. Also
+    /// stores `shares_connections`, which every encoded request reports.
     pub fn handshake_check(self: &Arc<Self>, shares_connections: bool) -> Option<HandshakeCheck> {
         _ = self.shares_connections.set(shares_connections);
         let workers = self.clone();

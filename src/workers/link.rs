@@ -1,4 +1,9 @@
-//! The state of this node's link to one worker. A link outlives its connection in an upgrade in place.
+//! The state of this node's link to one worker. A link outlives its connection in an upgrade in place:
+//!
+//! 1. [`Link::pause`] sends `pause`, and keeps later frames for the next connection.
+//! 2. The worker responds with `paused`, which sets `is_paused`.
+//! 3. The successor inherits the link, and sets `awaited_since` once the worker can reach it.
+//! 4. The worker reconnects, and [`Link::begin_connection`] undoes all three steps.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -63,7 +68,6 @@ pub struct Link {
     next_connection_output: Option<Vec<u8>>,
     /// True only once the worker has confirmed the pause.
     pub is_paused: bool,
-    /// When it became possible for the worker to resume this paused link.
     #[serde(skip)]
     pub awaited_since: Option<Instant>,
     #[serde(skip, default = "Instant::now")]
@@ -142,10 +146,12 @@ impl Link {
         mem::take(&mut self.output)
     }
 
+    /// True if the buffer that [`Self::send_frame`] currently fills should get no more of clients' events.
     pub fn is_congested(&self) -> bool {
         self.next_connection_output.as_ref().unwrap_or(&self.output).len() >= CONGESTED_BYTES
     }
 
+    /// True if the link must be closed. Unlike congestion, this ignores frames for the next connection.
     pub fn is_overloaded(&self) -> bool {
         self.output.len() > BUFFERED_BYTES_MAX || self.input_bytes > BUFFERED_BYTES_MAX
     }
@@ -177,7 +183,6 @@ impl Link {
         }
     }
 
-    /// Begins a connection with `welcome`, followed by the frames that were held for it.
     pub fn begin_connection(&mut self, welcome: &NodeMessage) {
         let frames_since_pause = self.next_connection_output.take().unwrap_or_default();
         self.is_paused = false;

@@ -71,7 +71,6 @@ pub(crate) struct SocketReport {
     pub rooms: Vec<String>,
 }
 
-/// One page of a sorted list.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Page<K, V> {
     pub rows: Vec<(K, V)>,

@@ -68,7 +68,6 @@ pub struct Router {
     /// Notified when a client gets a worker, a link is paused or closed, or a stopping worker passes a barrier.
     changed: Arc<Notify>,
     pub tables: Tables,
-    /// Clients by transport id.
     by_transport: HashMap<u64, ClientId>,
     /// Sockets that have a session, and sockets that are waiting for one.
     sessions: HashMap<Sid, SocketId>,

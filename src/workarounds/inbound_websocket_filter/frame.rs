@@ -77,6 +77,7 @@ impl ClientFrame {
         let wanted = (NAME_SCAN_BYTES - head.len()).min(payload.len());
         let length = usize::try_from(self.remaining).map_or(wanted, |remaining| remaining.min(wanted));
         head.extend(payload[..length].iter().zip(self.mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
+        // The rest of the payload is forwarded in a new frame, whose mask must continue where this one stopped.
         self.mask.rotate_left(length % 4);
         self.remaining -= length as u64;
         length

@@ -67,7 +67,6 @@ fn filter_frames_in_chunks(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) 
     (out, reported)
 }
 
-/// A connection that yields these bytes.
 struct MockStream<'a>(&'a [u8]);
 
 impl Read for MockStream<'_> {

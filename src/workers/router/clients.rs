@@ -44,6 +44,7 @@ pub struct Client {
     pub(super) moves_from: Option<WorkerId>,
     /// Empty once the client has left. The record then stays until a worker has received its last messages.
     pub sockets: Vec<SocketId>,
+    /// Encoded frames for the client's worker.
     inbox: VecDeque<Vec<u8>>,
     inbox_bytes: usize,
     /// True while the worker believes that the client is polling.
@@ -169,6 +170,7 @@ impl Router {
         let overlap = matches!(client.assignment, Assignment::Moving { .. });
         let frame = encode_frame(&NodeMessage::Attach { client: id, moved, overlap, rooms }, &state.into());
 
+        // The worker must first learn which of the sessions that the client lost have been resumed since.
         let resumes: Vec<_> = client.lost_sessions.iter().filter_map(|sid| self.node.last_resume(sid)).collect();
         self.with_link(worker, |link| {
             link.clients += 1;
@@ -225,6 +227,8 @@ impl Router {
         }
     }
 
+    /// Sends the inbox to the client's active worker, until the link is congested. Removes a client that has left once
+    /// its inbox is empty.
     pub(super) fn flush_inbox(&mut self, id: ClientId) {
         let tables = &mut self.tables;
         let Some(client) = tables.clients.get_mut(&id) else { return };
@@ -261,6 +265,7 @@ impl Router {
             self.by_transport.remove(&transport.id());
         }
         match client.assignment {
+            // No worker has seen this client, so none needs its last messages.
             Assignment::Waiting { moved: false, .. } => self.remove_client(id),
             _ => self.enqueue(id, &NodeMessage::Detach { client: id }),
         }

@@ -48,6 +48,7 @@ impl Router {
                 link.checks_handshakes = checks_handshakes;
             }),
             Propose { sequence, confirmed, operation } => self.propose(worker, sequence, confirmed, operation, payload),
+            // A barrier has done its job by the time it leaves the queue.
             Barrier { .. } => {}
             Ready(program) => self.mark_ready(worker, program),
             Cors { id, decision } => {
@@ -145,6 +146,7 @@ impl Router {
                 self.with_link(worker, |link| link.is_releasing = false);
                 self.respond_to_syncs();
             }
+            // From now on, the worker gets no `server_event`.
             Stopped => self.with_link(worker, |link| link.hello.emit_only = true),
             Drained { client } => {
                 if let Some(client) = self.tables.clients.get_mut(&client) {

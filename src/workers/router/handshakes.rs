@@ -51,6 +51,7 @@ impl Router {
         refusal: Option<HandshakeRefusal>,
     ) {
         self.with_link(worker, |link| {
+            // An accepted handshake only loses its sender. Its entry stays until the ticket is redeemed or expires.
             let sender = link.handshakes.get_mut(&id).and_then(|handshake| handshake.refusal.take());
             if let (Some(sender), Some(refusal)) = (sender, refusal) {
                 link.handshakes.remove(&id);
