@@ -116,12 +116,20 @@ mod tests {
     }
 
     #[test]
-    fn stops_and_reasons_are_bounded_and_no_client_is_left_out() {
-        let mut log = log_with_stops((0..40).chain([20]));
-        (0..100).for_each(|nth| log.count_reconnect(20, &format!("{nth}{}", "é".repeat(1000))));
+    fn only_the_latest_stop_of_the_most_recent_workers_is_kept() {
+        let stops_twice = 20;
+        let log = log_with_stops((0..40).chain([stops_twice]));
+        let first_kept = 40 - STOPS_MAX as WorkerId;
+        let expected = (first_kept..40).filter(|worker| *worker != stops_twice).chain([stops_twice]);
+        assert_eq!(Vec::from_iter(log.report(START).iter().map(|stop| stop.id)), Vec::from_iter(expected));
+    }
+
+    #[test]
+    fn reasons_are_bounded_and_no_client_is_left_out() {
+        let mut log = log_with_stops([1]);
+        (0..100).for_each(|nth| log.count_reconnect(1, &format!("{nth}{}", "é".repeat(1000))));
         let stops = log.report(START);
-        assert_eq!(Vec::from_iter(stops.iter().map(|stop| stop.id)), Vec::from_iter((8..20).chain(21..40).chain([20])));
-        let reasons = &stops[STOPS_MAX - 1].reconnected;
+        let reasons = &stops[0].reconnected;
         assert_eq!((reasons.len(), reasons.values().sum::<u64>()), (REASONS_MAX + 1, 100));
         assert!(reasons.keys().all(|why| why.chars().count() <= REASON_CHARS_MAX));
     }

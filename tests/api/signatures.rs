@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    fs,
+    fs, iter,
 };
 
 use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, ItemKind, Struct, StructKind, Variant, VariantKind};
@@ -43,12 +43,12 @@ impl Api {
             if let ItemEnum::Struct(Struct { kind: StructKind::Tuple(fields), .. }) = &item.inner
                 && fields.iter().all(Option::is_none)
             {
-                // Private fields are not part of the API.
-                line = line.replace(&format!("({})", vec!["_"; fields.len()].join(", ")), "");
+                // All of its fields are private, and so not part of the API.
+                let placeholders = format!("({})", vec!["_"; fields.len()].join(", "));
+                line = line.replace(&placeholders, "");
             }
 
-            let path = line.split(is_outside_path).find(|word| word.starts_with("moim")).unwrap_or_default();
-            let path = path.trim_end_matches(':');
+            let path = item_path(&line);
             public_paths.entry(item.id).or_default().push(path.to_owned());
             if let Some(members) = exhaustive_members(&krate, item, path) {
                 self.lines.push(format!("exhaustive {path} {{ {} }}", members.join(", ")));
@@ -88,17 +88,26 @@ impl Api {
         let mut result = String::new();
         for piece in line.split_inclusive(is_outside_path) {
             let path = piece.trim_end_matches(is_outside_path).trim_end_matches(':');
-            // Replace the longest prefix of the path that names a type. In a declaration, the whole path is exempt.
-            let is_declared = TYPE_DECLARATIONS.iter().any(|keywords| result.ends_with(keywords));
-            let whole_path_end = (!is_declared).then_some(path.len());
-            let mut prefix_ends = whole_path_end.into_iter().chain(path.rmatch_indices("::").map(|(at, _)| at));
-            match prefix_ends.find_map(|end| Some((self.canonical_paths.get(&path[..end])?, end))) {
-                Some((canonical, end)) => result.extend([canonical, &piece[end..]]),
+            let is_declared_here = TYPE_DECLARATIONS.iter().any(|keywords| result.ends_with(keywords));
+            // The path that a line declares stays, but a type that encloses it is still replaced.
+            let replaceable = if is_declared_here { parent_path(path) } else { Some(path) };
+            let mut prefixes = iter::successors(replaceable, |prefix| parent_path(prefix));
+            let longest_type = prefixes.find(|prefix| self.canonical_paths.contains_key(*prefix));
+            match longest_type {
+                Some(prefix) => result.extend([self.canonical_paths[prefix].as_str(), &piece[prefix.len()..]]),
                 None => result.push_str(piece),
             }
         }
         result
     }
+}
+
+fn item_path(line: &str) -> &str {
+    line.split(is_outside_path).find(|word| word.starts_with("moim")).unwrap_or_default().trim_end_matches(':')
+}
+
+fn parent_path(path: &str) -> Option<&str> {
+    path.rsplit_once("::").map(|(parent, _)| parent)
 }
 
 fn is_outside_path(c: char) -> bool {
@@ -107,7 +116,8 @@ fn is_outside_path(c: char) -> bool {
 
 /// Returns false for lines that promise nothing or follow from other lines.
 fn is_promise(item: &Item, parent: Option<&Item>) -> bool {
-    match (&item.inner, parent.map(|parent| &parent.inner)) {
+    let parent = parent.map(|parent| &parent.inner);
+    match (&item.inner, parent) {
         (ItemEnum::Impl(block), _) => match &block.trait_ {
             Some(name) => !block.is_negative && !UNSTABLE_TRAITS.contains(&name.path.as_str()),
             None => !block.generics.params.is_empty(),

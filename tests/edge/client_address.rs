@@ -91,8 +91,11 @@ async fn without_a_proxy_header_only_health_probes_are_served() {
     let (status, _) = http_get_after_preamble(&node, b"PROXY TCP4 nonsense\r\n", "/readyz", "").await;
     assert_eq!(status, 0, "closed without a response");
     assert!(node.transports.is_empty());
+}
 
-    // The header arrives slowly and in pieces.
+#[tokio::test(flavor = "multi_thread")]
+async fn proxy_header_may_arrive_slowly_and_in_pieces() {
+    let node = start_node_behind_balancer(AddressSource::ProxyProtocol).await;
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     for piece in ["PROXY TCP4 203.0.113.9 127.0.0.1", " 50123 30", "00\r", "\nGET /livez HTTP/1.1\r\nhost: x\r\n\r\n"] {
         tcp.write_all(piece.as_bytes()).await.unwrap();

@@ -88,11 +88,14 @@ async fn events_right_behind_a_connect_wait_for_its_reply() {
     assert!(seen[0].starts_with("40/slow,{"), "{seen:?}");
     // socketioxide runs the handlers concurrently.
     assert!((1..=2).all(|n| seen.contains(&format!("42/slow,[\"heard\",{n}]"))), "{seen:?}");
+}
 
-    // Cutting the transport while events are pending must not hang anything.
+#[tokio::test(flavor = "multi_thread")]
+async fn transport_can_be_cut_while_events_wait_for_a_connect_reply() {
+    let (node, _slow_permits) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
     send_packets(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]"]).await;
-    wait_until("it is there", || node.transports.len() == 2).await;
+    wait_until("the transport is listed", || node.transports.len() == 1).await;
     node.transports.all().iter().for_each(|transport| transport.cut());
     assert_eq!(next_websocket_text(&mut ws).await, None);
 }
@@ -109,7 +112,7 @@ async fn duplicate_connect_gets_one_reply() {
     tokio::time::sleep(Duration::from_millis(50)).await;
     send_packets(&mut ws, &["40"]).await;
     expect_packet_prefixes(&mut ws, &["40{", "42["]).await;
-    assert_eq!(slow_permits.available_permits(), 1);
+    assert_eq!(slow_permits.available_permits(), 1, "the middleware ran once");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,17 +133,20 @@ async fn connect_may_be_repeated_after_a_leave_or_refusal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ignored_connect_in_any_post_closes_the_polling_session() {
+async fn harmless_repeats_of_a_connect_keep_the_polling_session() {
     let (node, _slow_permits) = start_three_namespace_node().await;
-    let unknown = unknown_sid_response();
-
-    // These repeats are harmless.
     let path = node.open_polling_session().await;
     node.post(&path, "40\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":1}\x1e40/nowhere,").await;
     poll_for_packet(&node, &path, "42").await;
     node.post(&path, "41\x1e40\x1e40/nowhere,").await;
     poll_for_packet(&node, &path, "42").await;
     node.post(&path, "41").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ignored_connect_in_any_post_closes_the_polling_session() {
+    let (node, _slow_permits) = start_three_namespace_node().await;
+    let unknown = unknown_sid_response();
 
     // The conflicting CONNECTs are in one POST.
     for body in ["40\x1e40/,", "42[1]\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":2}"] {
@@ -153,7 +159,7 @@ async fn ignored_connect_in_any_post_closes_the_polling_session() {
     let path = node.open_ready_polling_session().await;
     let mut poll = node.start_request("GET", &path, "").await;
     assert_eq!(node.request("POST", &path, "40").await, unknown);
-    assert_eq!(read_http_response(&mut poll).await, unknown, "and so is the poll that waits");
+    assert_eq!(read_http_response(&mut poll).await, unknown, "the pending poll fails too");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -67,7 +67,7 @@ async fn header_timeout_closes_slow_and_silent_connections() {
     })
     .await;
     let mut silent = TcpStream::connect(&node.address).await.unwrap();
-    read_http_response(&mut silent).await;
+    read_http_response(&mut silent).await; // Returns once the server has closed the connection.
 
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let (mut reads, mut writes) = tcp.split();
@@ -199,7 +199,7 @@ async fn serve_returns_when_all_connections_are_closed() {
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40").await;
     let _idle = TcpStream::connect(&node.address).await.unwrap();
-    wait_until("adopted", || node.transports.len() == 1).await;
+    wait_until("the WebSocket has a transport", || node.transports.len() == 1).await;
     node.shutdown.cancel();
     timeout(TEST_WAIT_TIMEOUT, node.server_task).await.expect("in time").unwrap();
     assert!(node.transports.is_empty());
@@ -303,7 +303,12 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
     assert_eq!(event, r#"42/group-chat,["mess\"age",{"text":[1,"é\u0000"]},"m1.abcd.0"]"#);
     assert_eq!(ack, r#"43/group-chat,1234[{"ok":true}]"#);
     assert_eq!(volatile, r#"42/group-chat,["typing",{}]"#);
-    assert_eq!(message().wire_bytes("/group-chat"), 2 + event.len(), "what is counted is what is written");
+    let frame_header_bytes = 2;
+    assert_eq!(
+        message().wire_bytes("/group-chat"),
+        frame_header_bytes + event.len(),
+        "what is counted is what is written"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

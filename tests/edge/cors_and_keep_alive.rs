@@ -96,7 +96,7 @@ async fn keep_alive_connection_outlives_the_header_timeout() {
         assert!(response[..length].starts_with(b"HTTP/1.1 200"), "{length} bytes");
         sleep(header_timeout * 3).await;
     }
-    assert_eq!(silent.read(&mut [0; 8]).await.unwrap(), 0, "it is closed");
+    assert_eq!(silent.read(&mut [0; 8]).await.unwrap(), 0, "a connection without a request is closed");
     assert_eq!(kept.read(&mut [0; 8]).await.unwrap(), 0, "the idle connection is eventually closed too");
     assert!(began.elapsed() >= idle_timeout);
     assert!(ClientPortLimits::default().idle_timeout > Duration::from_secs(60), "longer than balancers keep it");

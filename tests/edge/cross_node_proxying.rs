@@ -26,7 +26,7 @@ use tokio::{
     sync::mpsc,
     time::timeout,
 };
-use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+use tokio_tungstenite::{WebSocketStream, tungstenite::client::IntoClientRequest};
 
 use crate::harness::client_port::*;
 
@@ -83,16 +83,16 @@ async fn start_proxying_node(node_id: u64, peers: &Peers, limits: ClientPortLimi
 
 struct NodePair {
     a: ClientPortFixture,
-    proxy: Proxy,
+    a_proxy: Proxy,
     b: ClientPortFixture,
     peers: Peers,
 }
 
 async fn start_proxying_node_pair() -> NodePair {
     let peers = Peers::default();
-    let (a, proxy) = start_proxying_node(1, &peers, ClientPortLimits::default()).await;
+    let (a, a_proxy) = start_proxying_node(1, &peers, ClientPortLimits::default()).await;
     let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
-    NodePair { a, proxy, b, peers }
+    NodePair { a, a_proxy, b, peers }
 }
 
 /// Sends a GET to node `to` through a tunnel, as another node would.
@@ -104,9 +104,21 @@ async fn get_through_tunnel(peers: &Peers, to: u64, path: &str) -> (u16, String)
     read_http_response(&mut tunnel).await
 }
 
+async fn upgrade_through(node: &ClientPortFixture, path: &str) -> WebSocketStream<TcpStream> {
+    let mut ws = node.try_upgrade(path).await.expect("upgraded");
+    probe_and_complete_upgrade(&mut ws).await;
+    ws
+}
+
+async fn probe_and_complete_upgrade(ws: &mut WebSocketStream<TcpStream>) {
+    send_packet(ws, "2probe").await;
+    assert_eq!(next_websocket_text(ws).await.unwrap(), "3probe");
+    send_packet(ws, "5").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
-    let NodePair { a, proxy, b, peers } = start_proxying_node_pair().await;
+    let NodePair { a, a_proxy, b, peers } = start_proxying_node_pair().await;
     let path = b.open_polling_session().await;
     a.post(&path, "40").await;
     // On a busy machine, `ready` arrives in a later poll than the CONNECT reply.
@@ -122,21 +134,18 @@ async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
     }
     assert!(peers.lock().unwrap()[&2].dial_count < 10, "tunnels are reused");
 
-    let mut ws = a.try_upgrade(&path).await.expect("upgraded");
-    send_packet(&mut ws, "2probe").await;
-    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
-    send_packet(&mut ws, "5").await;
+    let mut ws = upgrade_through(&a, &path).await;
     send_packet(&mut ws, "41").await;
     connect_until_ready(&mut ws, "").await;
     let transport = b.transports.all().pop().unwrap();
     assert!(transport.is_proxied() && transport.is_websocket());
     assert_eq!(transport.client_address(), ws.get_ref().local_addr().unwrap(), "the client's address came along");
-    assert_eq!((proxy.websocket_count(), b.transports.proxied_count()), (1, 1));
+    assert_eq!((a_proxy.websocket_count(), b.transports.proxied_count()), (1, 1));
 
     drop(ws);
     timeout(TEST_WAIT_TIMEOUT, transport.closed()).await.expect("it closes when its client does");
-    wait_until("no longer counted", || proxy.is_empty()).await;
-    proxy.close().await;
+    wait_until("no longer counted", || a_proxy.is_empty()).await;
+    a_proxy.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,30 +161,29 @@ async fn client_address_from_a_balancer_is_forwarded() {
     request.headers_mut().insert("x-forwarded-for", "203.0.113.9:50123".parse().unwrap());
     let tcp = TcpStream::connect(&a.address).await.unwrap();
     let (mut ws, _) = tokio_tungstenite::client_async(request, tcp).await.expect("upgraded");
-    send_packet(&mut ws, "2probe").await;
-    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
-    send_packet(&mut ws, "5").await;
+    probe_and_complete_upgrade(&mut ws).await;
     let transport = b.transports.all().pop().unwrap();
     wait_until("upgraded", || transport.is_websocket()).await;
     assert_eq!(transport.client_address().to_string(), "203.0.113.9:50123");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ignored_connect_is_detected_on_the_sessions_node() {
+async fn ignored_connect_in_a_proxied_post_ends_the_session() {
     let NodePair { a, b, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
     a.post(&path, "41\x1e40").await;
     poll_for_packet(&a, &path, "42").await;
     assert_eq!(a.request("POST", &path, "40").await, unknown_sid_response());
     wait_until("no transport is left", || b.transports.is_empty()).await;
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn ignored_connect_on_a_proxied_websocket_ends_the_session() {
+    let NodePair { a, b, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
-    let mut ws = a.try_upgrade(&path).await.expect("upgraded");
-    send_packet(&mut ws, "2probe").await;
-    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
-    for packet in ["5", "41", "40"] {
-        send_packet(&mut ws, packet).await;
-    }
+    let mut ws = upgrade_through(&a, &path).await;
+    send_packet(&mut ws, "41").await;
+    send_packet(&mut ws, "40").await;
     assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));
     send_packet(&mut ws, "40").await;
     while next_websocket_text(&mut ws).await.is_some() {}
@@ -214,38 +222,37 @@ async fn client_address_header_is_trusted_only_from_a_tunnel() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_disconnect_cancels_its_proxied_poll() {
-    let NodePair { a, proxy, b, .. } = start_proxying_node_pair().await;
+    let NodePair { a, a_proxy, b, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
     let waiting = a.start_request("GET", &path, "").await;
-    wait_until("proxied", || proxy.len() == 1).await;
+    wait_until("proxied", || a_proxy.len() == 1).await;
     wait_for_pending_poll(&b).await;
     drop(waiting);
     wait_until("the session's node detects the loss", || b.transports.is_empty()).await;
-    wait_until("nothing is left", || proxy.is_empty()).await;
+    wait_until("nothing is left", || a_proxy.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_node_releases_its_proxied_clients() {
-    let NodePair { a, proxy, b, .. } = start_proxying_node_pair().await;
-    let path = b.open_ready_polling_session().await;
-    let mut waiting = a.start_request("GET", &path, "").await;
+    let NodePair { a, a_proxy, b, .. } = start_proxying_node_pair().await;
+    let polling_path = b.open_ready_polling_session().await;
+    let mut waiting = a.start_request("GET", &polling_path, "").await;
     let upgraded_path = b.open_ready_polling_session().await;
-    let mut ws = a.try_upgrade(&upgraded_path).await.unwrap();
-    send_packet(&mut ws, "2probe").await;
-    next_websocket_text(&mut ws).await.unwrap();
-    send_packet(&mut ws, "5").await;
-    wait_until("both", || proxy.len() == 2 && b.transports.proxied_count() == 1).await;
+    let mut ws = upgrade_through(&a, &upgraded_path).await;
+    wait_until("both are proxied", || a_proxy.len() == 2 && b.transports.proxied_count() == 1).await;
 
     let release_all = async {
-        while !proxy.is_empty() {
-            proxy.drain(std::iter::repeat(tokio::time::Instant::now())).await;
+        while !a_proxy.is_empty() {
+            let close_times = std::iter::repeat(tokio::time::Instant::now());
+            a_proxy.drain(close_times).await;
         }
     };
-    let (_, poll, last) = tokio::join!(release_all, read_http_response(&mut waiting), next_websocket_text(&mut ws));
-    assert_eq!(poll, (200, "6".to_owned()), "polls again, elsewhere");
-    assert_eq!(last, None, "closed by its own node");
-    wait_until("only the one that polls lives", || b.transports.len() == 1).await;
-    b.post(&path, "3").await;
+    let (_, poll_response, websocket_text) =
+        tokio::join!(release_all, read_http_response(&mut waiting), next_websocket_text(&mut ws));
+    assert_eq!(poll_response, (200, "6".to_owned()), "a noop makes the client poll again, elsewhere");
+    assert_eq!(websocket_text, None, "the session's node closes the WebSocket");
+    wait_until("only the polling session is left", || b.transports.len() == 1).await;
+    b.post(&polling_path, "3").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -261,13 +268,13 @@ async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
             tunnels.push(unresponsive.accept().await.unwrap());
         }
     });
-    assert_eq!(a.get(&path).await, unknown_sid_response());
+    assert_eq!(a.get(&path).await, unknown_sid_response(), "the node does not respond");
     acceptor.abort();
-    // Now the node is not there at all.
-    assert_eq!(a.get(&path).await, unknown_sid_response());
+    assert_eq!(a.get(&path).await, unknown_sid_response(), "the node's port is closed");
     peers.lock().unwrap().remove(&2);
-    assert_eq!(a.get(&path).await, unknown_sid_response());
-    // The node is back.
+    assert_eq!(a.get(&path).await, unknown_sid_response(), "the node is known to be down");
+
+    // The session works again once `b` is back, until it dies while a poll waits.
     peers.lock().unwrap().insert(2, real_endpoint);
     a.post(&path, "3").await;
     // The node dies while a poll waits.
@@ -305,10 +312,7 @@ async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
     });
 
     let path = b.open_polling_session().await;
-    let mut ws = a.try_upgrade(&path).await.expect("upgraded");
-    send_packet(&mut ws, "2probe").await;
-    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
-    send_packet(&mut ws, "5").await;
+    let mut ws = upgrade_through(&a, &path).await;
     send_packet(&mut ws, "40/flood,").await;
     wait_until("the session's node disconnects it", || b.transports.is_empty()).await;
     wait_until("the proxying node too", || proxy.is_empty()).await;

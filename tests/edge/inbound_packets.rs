@@ -123,9 +123,9 @@ async fn oversized_packet_closes_the_websocket_with_code_1009() {
     let node = start_acking_node().await;
     let max_payload = service::SocketIoSettings::default().max_payload;
     assert_eq!(max_payload, 1_000_000);
-    let [mut client, _] = Client::connect_on_each_transport(&node).await;
+    let [mut client, _polling_client] = Client::connect_on_each_transport(&node).await;
     let ack = client.send_and_await(&[Message::text(event_packet_of_length(max_payload))], "431").await;
-    assert!(ack.len() > max_payload);
+    assert!(ack.len() > max_payload, "a packet at the limit is accepted and echoed");
 
     let head = Message::text(r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#);
     let half = Message::binary(vec![0; max_payload / 2]);
@@ -142,7 +142,7 @@ async fn oversized_packet_closes_the_websocket_with_code_1009() {
             other => panic!("{other:?}"),
         }
     }
-    wait_until("they are gone", || node.transports.len() == 2).await;
+    wait_until("only the first two clients are left", || node.transports.len() == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,9 +200,18 @@ async fn too_many_attachments_end_the_connection() {
     }
 }
 
+/// The packets of clients whose session socketioxide aborts.
+const ABORTED_SESSIONS: [&[&str]; 4] = {
+    let no_pong: &[&str] = &["40"];
+    let no_connect: &[&str] = &["3"];
+    let event_outside_its_namespaces: &[&str] = &["40", "42/other,[\"a\"]"];
+    let invalid_packet: &[&str] = &["40", "42[rubbish"];
+    [no_pong, no_connect, event_outside_its_namespaces, invalid_packet]
+};
 /// python-socketio treats Engine.IO's close packet as permanent, and never reconnects.
-#[tokio::test(flavor = "multi_thread")]
-async fn aborted_session_ends_without_a_close_packet() {
+const CLOSE_PACKET: &str = "1";
+
+async fn start_node_with_short_timeouts() -> ClientPortFixture {
     let settings = service::SocketIoSettings {
         ping_interval: Duration::from_millis(300),
         ping_timeout: Duration::from_millis(300),
@@ -211,23 +220,31 @@ async fn aborted_session_ends_without_a_close_packet() {
     };
     let node = ClientPortFixture::with_settings(ClientPortLimits::default(), settings).await;
     node.add_namespace("/");
-    // The causes: no pong, no CONNECT in time, an event for a namespace that was not joined, and an invalid packet.
-    let cases: [&[&str]; 4] = [&["40"], &["3"], &["40", "42/other,[\"a\"]"], &["40", "42[rubbish"]];
+    node
+}
 
-    for (packets, is_browser) in cases.into_iter().flat_map(|packets| [(packets, true), (packets, false)]) {
+#[tokio::test(flavor = "multi_thread")]
+async fn aborted_websocket_session_ends_without_a_close_packet() {
+    let node = start_node_with_short_timeouts().await;
+    for (packets, is_browser) in ABORTED_SESSIONS.into_iter().flat_map(|packets| [(packets, true), (packets, false)]) {
         let mut ws = if is_browser { node.open_browser_websocket().await } else { node.open_websocket().await };
         for packet in packets {
             send_packet(&mut ws, packet).await;
         }
         let mut last = None;
         while let Some(Ok(message)) = timeout(TEST_WAIT_TIMEOUT, ws.next()).await.expect("it ends") {
-            assert_ne!(message, Message::text("1"), "{packets:?}");
+            assert_ne!(message, Message::text(CLOSE_PACKET), "{packets:?}");
             last = Some(message);
         }
-        assert_eq!(matches!(last, Some(Message::Close(_))), is_browser, "{packets:?}: {last:?}");
+        let has_close_frame = matches!(last, Some(Message::Close(_)));
+        assert_eq!(has_close_frame, is_browser, "only a browser gets a WebSocket close frame: {packets:?}: {last:?}");
     }
+}
 
-    for packets in cases {
+#[tokio::test(flavor = "multi_thread")]
+async fn aborted_polling_session_ends_without_a_close_packet() {
+    let node = start_node_with_short_timeouts().await;
+    for packets in ABORTED_SESSIONS {
         let path = node.open_polling_session().await;
         let mut responses = Vec::new();
         for packet in packets {
@@ -236,7 +253,7 @@ async fn aborted_session_ends_without_a_close_packet() {
         while responses.last().is_none_or(|(status, _)| *status == 200) {
             responses.push(node.get(&path).await);
         }
-        let has_close_packet = |body: &str| body.split('\x1e').any(|packet| packet == "1");
+        let has_close_packet = |body: &str| body.split('\x1e').any(|packet| packet == CLOSE_PACKET);
         assert!(!responses.iter().any(|(_, body)| has_close_packet(body)), "{packets:?}: {responses:?}");
         assert_eq!(responses.pop(), Some(unknown_sid_response()), "{packets:?}");
     }

@@ -100,35 +100,44 @@ fn rewriting_any_packet_preserves_the_framing() {
         let packet = random.mutated_packet();
         event_name_escapes::strip_event_name_mark(&packet);
         event_name_escapes::plan_name_rewrite(packet.as_bytes());
-
-        let old = packet.as_bytes();
-        let new = b"40{\"sid\":\"ours\"}";
-        let edit = |framed: FramedPacket<'_>| match framed {
-            FramedPacket::Text(text) if text == old => Some(PacketEdit::Replace(new.to_vec())),
-            _ => None,
-        };
-        // The frames around the replaced one must stay as they are.
-        let written = [frame::text_frame(b"before"), frame::text_frame(old), frame::text_frame(b"after")].concat();
-        let expected = [frame::text_frame(b"before"), frame::text_frame(new), frame::text_frame(b"after")].concat();
-        assert_eq!(frame::edit_framed_packets(&written, edit), Some(expected), "seed {seed}: {packet:?}");
-        // Bytes that are not frames may stay or be replaced, but must not cause a panic.
-        let cut = &written[random.below(written.len())..];
-        frame::edit_framed_packets(cut, edit);
-
-        let body = [VALID_PACKET_CORPUS[2], &packet, VALID_PACKET_CORPUS[6]].join("\x1e");
-        assert_eq!(
-            polling_body::body_packets(body.as_bytes()).count(),
-            3 + packet.matches('\x1e').count(),
-            "seed {seed}"
-        );
-        polling_body::edit_body_packets(body.as_bytes(), edit);
-        event_name_escapes::rewrite_event_names_in_post(body.clone().into());
-        moim::workarounds::outbound_packet_editor::strip_close_packet(body.clone().into());
-
-        let (first, rest) = polling_body::split_body_after_packets(body.clone().into(), 1 + random.below(4));
-        let joined = if rest.is_empty() { first.to_vec() } else { [&first[..], b"\x1e", &rest[..]].concat() };
-        assert_eq!(String::from_utf8_lossy(&joined), body, "seed {seed}");
+        check_websocket_rewriting(&packet, &mut random, seed);
+        check_polling_rewriting(&packet, &mut random, seed);
     }
+}
+
+const REPLACEMENT_PACKET: &[u8] = b"40{\"sid\":\"ours\"}";
+
+fn replace_if_equal(framed: FramedPacket<'_>, packet: &str) -> Option<PacketEdit> {
+    match framed {
+        FramedPacket::Text(text) if text == packet.as_bytes() => Some(PacketEdit::Replace(REPLACEMENT_PACKET.to_vec())),
+        _ => None,
+    }
+}
+
+fn check_websocket_rewriting(packet: &str, random: &mut FuzzRng, seed: u64) {
+    let between_other_frames =
+        |middle: &[u8]| [frame::text_frame(b"before"), frame::text_frame(middle), frame::text_frame(b"after")].concat();
+    let written = between_other_frames(packet.as_bytes());
+    let edited = frame::edit_framed_packets(&written, |framed| replace_if_equal(framed, packet));
+    assert_eq!(edited, Some(between_other_frames(REPLACEMENT_PACKET)), "seed {seed}: {packet:?}");
+
+    let broken_frames = &written[random.below(written.len())..];
+    frame::edit_framed_packets(broken_frames, |framed| replace_if_equal(framed, packet));
+}
+
+fn check_polling_rewriting(packet: &str, random: &mut FuzzRng, seed: u64) {
+    let packets = ["40", packet, r#"42["message",{"room":"lobby","text":"\ud55c"}]"#];
+    let body = packets.join("\x1e");
+    let extra_separators = packet.matches('\x1e').count();
+    assert_eq!(polling_body::body_packets(body.as_bytes()).count(), packets.len() + extra_separators, "seed {seed}");
+
+    polling_body::edit_body_packets(body.as_bytes(), |framed| replace_if_equal(framed, packet));
+    event_name_escapes::rewrite_event_names_in_post(body.clone().into());
+    moim::workarounds::outbound_packet_editor::strip_close_packet(body.clone().into());
+
+    let (first, rest) = polling_body::split_body_after_packets(body.clone().into(), 1 + random.below(4));
+    let joined = if rest.is_empty() { first.to_vec() } else { [&first[..], b"\x1e", &rest[..]].concat() };
+    assert_eq!(String::from_utf8_lossy(&joined), body, "seed {seed}: a split loses nothing");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -220,14 +229,13 @@ async fn server_survives_mutated_proxy_headers() {
     let proxy_protocol = true;
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", proxy_protocol).unwrap();
     let node = ClientPortFixture::start(ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;
+    let v2_prefix = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x10";
+    let v2_addresses_and_ports = [203, 0, 113, 9, 10, 0, 0, 1, 0xc3, 0xcb, 0x0b, 0xb8];
+    let v2_noop_extension = [4, 0, 1, 0];
     let headers = [
         b"PROXY TCP4 203.0.113.9 10.0.0.1 50123 3000\r\n".to_vec(),
         b"PROXY TCP6 2001:db8::1 2001:db8::2 50123 3000\r\n".to_vec(),
-        [
-            &b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x10"[..],
-            &[203, 0, 113, 9, 10, 0, 0, 1, 0xc3, 0xcb, 0x0b, 0xb8, 4, 0, 1, 0],
-        ]
-        .concat(),
+        [&v2_prefix[..], &v2_addresses_and_ports[..], &v2_noop_extension[..]].concat(),
     ];
     enum Header {
         Intact,
@@ -259,6 +267,7 @@ async fn server_survives_mutated_proxy_headers() {
             }
         }
         let status = probe_status(&header, Header::Mutated).await;
-        assert!([0, 200, 400].contains(&status), "seed {seed}: {status} for {header:?}");
+        let no_response = 0;
+        assert!([no_response, 200, 400].contains(&status), "seed {seed}: {status} for {header:?}");
     }
 }

@@ -11,11 +11,20 @@ use moim::{
 use socketioxide::extract::Data;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
     sync::mpsc,
     time::timeout,
 };
+use tokio_tungstenite::WebSocketStream;
 
 use crate::harness::client_port::*;
+
+async fn open_probed_websocket(node: &ClientPortFixture, path: &str) -> WebSocketStream<TcpStream> {
+    let mut ws = node.try_upgrade(path).await.expect("accepted");
+    send_packet(&mut ws, "2probe").await;
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
+    ws
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_reply_is_replaced_over_long_polling() {
@@ -73,7 +82,7 @@ async fn large_poll_response_is_compressed_for_a_client_that_accepts_gzip() {
     let path = node.open_ready_polling_session().await;
     for (bytes, accepted, is_compressed) in [(5000, "gzip, br", true), (5000, "identity", false), (50, "gzip", false)] {
         node.post(&path, &format!(r#"42["say",{bytes}]"#)).await;
-        let mut tcp = tokio::net::TcpStream::connect(&node.address).await.unwrap();
+        let mut tcp = TcpStream::connect(&node.address).await.unwrap();
         let request =
             format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\naccept-encoding: {accepted}\r\n\r\n");
         tcp.write_all(request.as_bytes()).await.unwrap();
@@ -126,6 +135,7 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     let path = node.open_ready_polling_session().await;
+    let noop_response = (200, "6".to_owned());
     let response_after_loss = async {
         // The session may end while the last poll's noop is being written. The next poll then reports the end.
         while !node.transports.all().is_empty() {
@@ -134,7 +144,7 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
             assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
             // Each poll is released with a noop, and the next one may wait longer.
             for _ in 0..6 {
-                assert_eq!(node.get(&path).await, (200, "6".to_owned()));
+                assert_eq!(node.get(&path).await, noop_response);
             }
 
             let mut waiting = node.start_request("GET", &path, "").await;
@@ -147,8 +157,7 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
                     pending_response.await
                 }
             };
-            // The node may release the poll before it notices the loss. The client then retries the upgrade.
-            if response != (200, "6".to_owned()) {
+            if response != noop_response {
                 return response;
             }
         }
@@ -162,15 +171,10 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
 async fn upgrade_timeout_ends_the_session_only_if_its_client_has_stopped_polling() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let probe = async || {
-        let path = node.open_ready_polling_session().await;
-        let mut ws = node.try_upgrade(&path).await.expect("accepted");
-        send_packet(&mut ws, "2probe").await;
-        assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
-        (path, ws)
-    };
-    let (polling_path, mut first_ws) = probe().await;
-    let (silent_path, mut second_ws) = probe().await;
+    let polling_path = node.open_ready_polling_session().await;
+    let mut polling_ws = open_probed_websocket(&node, &polling_path).await;
+    let silent_path = node.open_ready_polling_session().await;
+    let mut silent_ws = open_probed_websocket(&node, &silent_path).await;
 
     let keep_polling = async {
         loop {
@@ -178,10 +182,10 @@ async fn upgrade_timeout_ends_the_session_only_if_its_client_has_stopped_polling
         }
     };
     let mut keep_polling = pin!(keep_polling);
-    for ws in [&mut first_ws, &mut second_ws] {
+    for ws in [&mut polling_ws, &mut silent_ws] {
         tokio::select! {
             _ = &mut keep_polling => {}
-            text = next_websocket_text(ws) => assert_eq!(text, None),
+            text = next_websocket_text(ws) => assert_eq!(text, None, "the upgrade times out"),
         }
     }
 
@@ -195,9 +199,7 @@ async fn accepted_websocket_outlives_its_session_until_the_upgrade_packet() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     let path = node.open_ready_polling_session().await;
-    let mut ws = node.try_upgrade(&path).await.expect("accepted");
-    send_packet(&mut ws, "2probe").await;
-    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
+    let mut ws = open_probed_websocket(&node, &path).await;
     node.transports.all()[0].cut();
     assert_eq!(node.get(&path).await, unknown_sid_response());
     let early = timeout(Duration::from_millis(100), next_websocket_text(&mut ws)).await;
@@ -313,7 +315,7 @@ async fn graceful_close_does_not_wait_after_a_refused_post() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_end_of_a_polling_session_is_detected() {
+async fn silent_or_closed_polling_session_ends() {
     let settings = service::SocketIoSettings {
         ping_interval: Duration::from_millis(100),
         ping_timeout: Duration::from_millis(200),
@@ -324,21 +326,23 @@ async fn every_end_of_a_polling_session_is_detected() {
     node.add_namespace("/");
     let no_transports = || node.transports.is_empty();
     node.open_polling_session().await;
-    wait_until("no CONNECT, no pong", no_transports).await;
+    wait_until("a silent session without a CONNECT ends", no_transports).await;
     node.open_ready_polling_session().await;
-    wait_until("no pong", no_transports).await;
+    wait_until("a session without pongs ends", no_transports).await;
     let path = node.open_polling_session().await;
     node.post(&path, "40\x1e1").await;
-    wait_until("its own close", no_transports).await;
+    wait_until("a session that its client closes ends", no_transports).await;
+}
 
-    // Pings are 25 s apart on this node.
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_poll_ends_the_session_without_a_ping_timeout() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     let path = node.open_ready_polling_session().await;
     let waiting = node.start_request("GET", &path, "").await;
     wait_for_pending_poll(&node).await;
     drop(waiting);
-    wait_until("an abandoned poll", || node.transports.is_empty()).await;
+    wait_until("the session ends", || node.transports.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -367,7 +371,7 @@ async fn client_that_does_not_poll_is_cut_at_the_queue_limit() {
     let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     let (sent, close_reason) = timeout(TEST_WAIT_TIMEOUT, outcome_rx.recv()).await.unwrap().unwrap();
-    assert!((15..=20).contains(&sent), "{sent}");
+    assert!((15..=20).contains(&sent), "about 20 events fill the queue: {sent}");
     assert_eq!(close_reason, Some(SocketSinkError::Full));
     assert_eq!(node.get(&path).await, unknown_sid_response());
 }
@@ -383,9 +387,7 @@ async fn session_may_poll_and_upgrade_during_a_drain() {
     assert_eq!(node.get("/socket.io/?EIO=4&transport=polling").await, (503, "draining".to_owned()));
     node.post(&path, "3").await;
     // If upgrades were refused, a client whose upgrade failed would poll until it reconnects.
-    let mut ws = node.try_upgrade(&path).await.unwrap();
-    send_packet(&mut ws, "2probe").await;
-    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
+    open_probed_websocket(&node, &path).await;
 }
 
 /// python-engineio discards a longer response entirely.
@@ -397,7 +399,8 @@ async fn poll_response_has_at_most_16_packets() {
     let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     let mut seen = Vec::new();
-    while seen.len() < 51 {
+    let connect_reply_and_events = 1 + 50;
+    while seen.len() < connect_reply_and_events {
         let packets = node.poll_packets(&path).await;
         assert!(packets.len() <= 16, "{packets:?}");
         seen.extend(packets);

@@ -168,39 +168,49 @@ async fn tls_polls_work_with_and_without_a_proxy_header() {
     assert_eq!(node.transports.all()[0].client_address().to_string(), "203.0.113.9:50123");
 }
 
+async fn start_one_slot_node(files: &CertFiles, header_timeout: Duration) -> ClientPortFixture {
+    let tls = Some(files.load_port_tls().unwrap());
+    let capacity = ConnectionCapacity::new(1, Default::default());
+    ClientPortFixture::start(ClientPortLimits { tls, header_timeout, capacity, ..ClientPortLimits::default() }).await
+}
+
+async fn begin_stalled_handshake(node: &ClientPortFixture) -> TcpStream {
+    let mut stalled = TcpStream::connect(&node.address).await.unwrap();
+    let start_of_client_hello = [0x16, 3, 1, 2, 0, 1];
+    stalled.write_all(&start_of_client_hello).await.unwrap();
+    stalled
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn plain_http_gets_an_error_and_a_stalled_handshake_times_out() {
+async fn plain_http_gets_an_error() {
     let files = CertFiles::new();
-    let start_one_slot_node = async |header_timeout| {
-        let tls = Some(files.load_port_tls().unwrap());
-        let capacity = ConnectionCapacity::new(1, Default::default());
-        ClientPortFixture::start(ClientPortLimits { tls, header_timeout, capacity, ..ClientPortLimits::default() })
-            .await
-    };
-    let begin_stalled_handshake = async |node: &ClientPortFixture| {
-        let mut silent = TcpStream::connect(&node.address).await.unwrap();
-        let start_of_client_hello = [0x16, 3, 1, 2, 0, 1];
-        silent.write_all(&start_of_client_hello).await.unwrap();
-        silent
-    };
-
-    let long_timeout_node = start_one_slot_node(TEST_WAIT_TIMEOUT).await;
-    let (status, why) = long_timeout_node.get("/livez").await;
+    let node = start_one_slot_node(&files, TEST_WAIT_TIMEOUT).await;
+    let (status, why) = node.get("/livez").await;
     assert!(status == 400 && why.contains("https://"), "{status} {why}");
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_handshake_holds_a_slot() {
+    let files = CertFiles::new();
+    let node = start_one_slot_node(&files, TEST_WAIT_TIMEOUT).await;
     let full = async {
         loop {
-            // The previous connection may still hold the only slot.
-            let _silent = begin_stalled_handshake(&long_timeout_node).await;
-            if https_get(&long_timeout_node, &files, "", "/readyz").await.ends_with("full") {
+            // An earlier connection may still hold the only slot.
+            let _stalled = begin_stalled_handshake(&node).await;
+            if https_get(&node, &files, "", "/readyz").await.ends_with("full") {
                 return;
             }
         }
     };
     timeout(TEST_WAIT_TIMEOUT, full).await.expect("a handshake counts as a connection");
+}
 
-    let mut silent = begin_stalled_handshake(&start_one_slot_node(Duration::from_millis(50)).await).await;
-    assert_eq!(timeout(TEST_WAIT_TIMEOUT, silent.read(&mut [0; 8])).await.expect("closed").unwrap_or(0), 0);
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_handshake_times_out() {
+    let files = CertFiles::new();
+    let node = start_one_slot_node(&files, Duration::from_millis(50)).await;
+    let mut stalled = begin_stalled_handshake(&node).await;
+    assert_eq!(timeout(TEST_WAIT_TIMEOUT, stalled.read(&mut [0; 8])).await.expect("closed").unwrap_or(0), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -87,21 +87,19 @@ async fn broadcasts_select_by_room_sender_and_node() {
     a.emit_and_await_ack("to_all_but_me", json!(null)).await;
     assert_eq!(event_recipients(a, &clients, "to_all_but_me").await, without(&[a]));
     c.emit_and_await_ack("to_room", json!(["few"])).await;
-    assert_eq!(event_recipients(c, &clients, "to_room").await, client_sids(&clients[..2]));
+    let a_and_b = client_sids(&clients[..2]);
+    assert_eq!(event_recipients(c, &clients, "to_room").await, a_and_b);
     c.emit_and_await_ack("to_room", json!(["few", "other"])).await;
-    assert_eq!(
-        event_recipients(c, &clients, "to_room").await,
-        client_sids(&clients[..2]),
-        "a client in both rooms gets it once"
-    );
+    assert_eq!(event_recipients(c, &clients, "to_room").await, a_and_b, "a client in both rooms gets it once");
     a.emit_and_await_ack("to_room", json!(["few"])).await;
     let only_b = client_sids(&clients[1..2]);
-    assert_eq!(event_recipients(a, &clients, "to_room").await, only_b);
+    assert_eq!(event_recipients(a, &clients, "to_room").await, only_b, "`to` excludes the sender");
     c.emit_and_await_ack("to_room", json!([a.sid])).await;
-    assert_eq!(event_recipients(c, &clients, "to_room").await, client_sids(&clients[..1]), "a socket's own room");
+    let only_a = client_sids(&clients[..1]);
+    assert_eq!(event_recipients(c, &clients, "to_room").await, only_a, "a socket's own room");
 
     a.emit_and_await_ack("within_room", json!(["few"])).await;
-    assert_eq!(event_recipients(a, &clients, "within_room").await, client_sids(&clients[..2]));
+    assert_eq!(event_recipients(a, &clients, "within_room").await, a_and_b, "`within` includes the sender");
     c.emit_and_await_ack("except_rooms", json!(["other"])).await;
     assert_eq!(event_recipients(c, &clients, "except_rooms").await, without(&[b]));
     c.emit_and_await_ack("except_rooms", json!([a.sid, b.sid])).await;
@@ -187,9 +185,9 @@ async fn remote_socket_operations_reach_only_their_target() {
         assert!(client.take_events("emit").is_empty(), "no other client received it");
     }
 
-    for (from, to) in [(0, 3), (0, 4), (0, 5)] {
-        clients[from].emit_and_await_ack("disconnect_remote_sock", json!(clients[to].sid)).await;
-        clients[to].wait_disconnected().await;
+    for to in &clients[3..6] {
+        clients[0].emit_and_await_ack("disconnect_remote_sock", json!(to.sid)).await;
+        to.wait_disconnected().await;
     }
     let rest: Vec<SocketIoTestClient> = clients.into_iter().filter(|client| !client.is_disconnected()).collect();
     assert_eq!(rest.len(), 7);
@@ -251,21 +249,18 @@ async fn slow_consumer_is_cut_without_affecting_others() {
 async fn dead_node_does_not_block_the_others() {
     let mut cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(9).await;
-    let (survivors, doomed): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
-        clients.into_iter().partition(|client| client.node != 2);
-    for client in &doomed[1..] {
-        client.set_auto_ack(false);
-    }
+    let (survivors, doomed) = split_by_doomed_node(clients);
+    let (acking, silent) = silence_all_but_first(&doomed);
     // Acks that a dead node still owes fail immediately, not after the 30 s timeout.
     let pending = survivors[0].emit_with_ack("acks_within", json!(30_000)).await;
-    wait_for_ack_from(&survivors[0], &doomed[0]).await;
-    cluster.kill_node(2).await;
+    wait_for_ack_from(&survivors[0], acking).await;
+    cluster.kill_node(DOOMED_NODE).await;
     let acks = pending.await.unwrap();
     for client in &survivors {
         assert_eq!(acks[0][&client.sid], json!("ok"), "{acks}");
     }
-    assert_eq!(acks[0][&doomed[0].sid], json!("ok"), "acks that had come are kept");
-    for client in &doomed[1..] {
+    assert_eq!(acks[0][&acking.sid], json!("ok"), "acks that had come are kept");
+    for client in silent {
         assert!(acks[0][&client.sid].as_str().unwrap().contains("Closed"), "{acks}");
     }
     assert_surviving_nodes_work(&survivors).await;
@@ -276,21 +271,32 @@ async fn dead_node_does_not_block_the_others() {
 async fn hung_node_does_not_block_the_others() {
     let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(9).await;
-    let (survivors, doomed): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
-        clients.into_iter().partition(|client| client.node != 2);
-    for client in &doomed[1..] {
-        client.set_auto_ack(false);
-    }
+    let (survivors, doomed) = split_by_doomed_node(clients);
+    let (acking, silent) = silence_all_but_first(&doomed);
     let pending = survivors[0].emit_with_ack("acks_within", json!(30_000)).await;
-    wait_for_ack_from(&survivors[0], &doomed[0]).await;
-    cluster.pause_node(2);
+    wait_for_ack_from(&survivors[0], acking).await;
+    cluster.pause_node(DOOMED_NODE);
     let acks = pending.await.unwrap();
     assert_eq!(acks[0].as_object().unwrap().len(), 9, "{acks}");
-    for client in &doomed[1..] {
+    for client in silent {
         assert!(acks[0][&client.sid].as_str().unwrap().contains("Closed"), "{acks}");
     }
     assert_surviving_nodes_work(&survivors).await;
     cluster.stop().await;
+}
+
+const DOOMED_NODE: usize = 2;
+
+fn split_by_doomed_node(clients: Vec<SocketIoTestClient>) -> (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) {
+    clients.into_iter().partition(|client| client.node != DOOMED_NODE)
+}
+
+fn silence_all_but_first(clients: &[SocketIoTestClient]) -> (&SocketIoTestClient, &[SocketIoTestClient]) {
+    let (acking, silent) = clients.split_first().unwrap();
+    for client in silent {
+        client.set_auto_ack(false);
+    }
+    (acking, silent)
 }
 
 /// Waits until `requester` has received the ack of `responder`, whose node has by then reported which acks are due.

@@ -135,24 +135,28 @@ async fn admin_lists_are_paged_without_gaps_and_are_consistent() {
     node.stop().await;
 }
 
+async fn emit(node: &SingleNodeFixture, body: Value) -> (u16, Value) {
+    node.admin_post("/v1/emit", &body.to_string()).await
+}
+
+async fn emit_and_count_recipients(node: &SingleNodeFixture, body: Value) -> Value {
+    let (_, mut response) = emit(node, body).await;
+    response["sockets"].take()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_emit_reaches_rooms_users_and_sids_once() {
     let node = SingleNodeFixture::start().await;
     let mut ann = node.connect_client("ann", &["here"]).await;
     let mut bo = node.connect_client("bo", &["here", "there"]).await;
-    let sids = node.admin_get_json("/v1/sids?user=bo").await;
-    let emit = async |body: Value| node.admin_post("/v1/emit", &body.to_string()).await;
-
-    let recipient_count = async |body: Value| {
-        let (_, mut response) = emit(body).await;
-        response["sockets"].take()
-    };
+    let bo_sid = node.admin_get_json("/v1/sids?user=bo").await["sids"][0]["sid"].clone();
+    let recipient_count = async |body: Value| emit_and_count_recipients(&node, body).await;
 
     let everything = json!({
-        "rooms": ["here", "there"], "users": ["ann", "bo"], "sids": [sids["sids"][0]["sid"]],
+        "rooms": ["here", "there"], "users": ["ann", "bo"], "sids": [bo_sid],
         "event": "note", "args": [{ "n": 1.0 }, "text"],
     });
-    assert_eq!(emit(everything).await, (200, json!({ "ok": true, "sockets": 2, "unreachable": [] })));
+    assert_eq!(emit(&node, everything).await, (200, json!({ "ok": true, "sockets": 2, "unreachable": [] })));
     assert_eq!(recipient_count(json!({ "users": ["bo"], "event": "bell" })).await, json!(1));
     assert_eq!(
         recipient_count(json!({ "users": ["bo"], "event": "dot", "args": [1], "volatile": true })).await,
@@ -171,7 +175,12 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
     assert_eq!(recipient_count(json!({ "all": true, "event": "say", "args": ["text"] })).await, json!(3));
     wait_for_packet(&mut ann, r#"42["say","text",null]"#).await;
     wait_for_packet(&mut plain, r#"42["say","text"]"#).await;
+    node.stop().await;
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_admin_emit_is_refused() {
+    let node = SingleNodeFixture::start().await;
     let refused = [
         json!({ "event": "x" }),
         json!({ "all": true, "event": "" }),
@@ -186,25 +195,37 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
         json!(["/", ["here"], [], [], false, "x", [], false]),
     ];
     for body in refused {
-        let (status, response) = emit(body.clone()).await;
+        let (status, response) = emit(&node, body.clone()).await;
         assert_eq!((status, &response["error"]["code"]), (400, &json!("bad_request")), "{body}");
     }
 
-    // Database ids are often numbers, so operators may send them unquoted, as clients can.
+    let (status, response) = emit(&node, json!({ "ns": "/nothing", "rooms": ["here"], "event": "x" })).await;
+    assert_eq!((status, &response["error"]["code"]), (404, &json!("not_found")), "nobody can be there");
+    node.stop().await;
+}
+
+/// Database ids are often numbers, so operators may send them unquoted, as clients can.
+#[tokio::test(flavor = "multi_thread")]
+async fn rooms_and_users_may_be_given_as_numbers() {
+    let node = SingleNodeFixture::start().await;
+    let _bo = node.connect_client("bo", &["here"]).await;
     let (status, joined) = node.admin_post("/v1/users/bo/join", r#"{ "room": 42 }"#).await;
     assert_eq!((status, &joined["room"]), (200, &json!("42")));
-    assert_eq!(recipient_count(json!({ "rooms": [42], "users": [7], "event": "x" })).await, json!(1));
+    assert_eq!(emit_and_count_recipients(&node, json!({ "rooms": [42], "users": [7], "event": "x" })).await, json!(1));
     assert_eq!(node.admin_post("/v1/rooms/42/messages", r#"{ "text": "x", "user": 7 }"#).await.0, 200);
     assert_eq!(node.admin_get_json("/v1/rooms/42/messages").await["messages"][1]["user"], json!("7"));
+    node.stop().await;
+}
 
-    let (status, response) = emit(json!({ "ns": "/nothing", "rooms": ["here"], "event": "x" })).await;
-    assert_eq!((status, &response["error"]["code"]), (404, &json!("not_found")), "nobody can be there");
-
-    // A body one byte over the limit is refused.
-    let event = json!({ "rooms": ["here"], "event": "x", "args": [""] });
-    let blob = "x".repeat((1 << 20) + 1 - event.to_string().len());
-    assert_eq!(emit(json!({ "rooms": ["here"], "event": "x", "args": [blob] })).await.0, 413);
-    assert_eq!(recipient_count(json!({ "rooms": ["here"], "event": "x", "args": [blob[1..]] })).await, json!(2));
+#[tokio::test(flavor = "multi_thread")]
+async fn admin_emit_accepts_a_body_up_to_the_limit() {
+    const BODY_BYTES_MAX: usize = 1 << 20;
+    let node = SingleNodeFixture::start().await;
+    let _members = [node.connect_client("ann", &["here"]).await, node.connect_client("bo", &["here"]).await];
+    let with_text = |text: &str| json!({ "rooms": ["here"], "event": "x", "args": [text] });
+    let body_of_size = |bytes: usize| with_text(&"x".repeat(bytes - with_text("").to_string().len()));
+    assert_eq!(emit(&node, body_of_size(BODY_BYTES_MAX + 1)).await.0, 413);
+    assert_eq!(emit_and_count_recipients(&node, body_of_size(BODY_BYTES_MAX)).await, json!(2));
     node.stop().await;
 }
 

@@ -50,7 +50,7 @@ fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
         .iter()
         .any(|prefix| path.starts_with(prefix));
     // Unknown routes respond with 404 or 405, not 403.
-    let is_unknown = !ROUTES.iter().any(|route| route.path == path && route.method == method);
+    let is_unknown = !route_exists(method, path);
     match role {
         Role::Monitor => method == "GET" && (is_status || is_unknown),
         Role::Backend => role_may_use_route(Role::Read, method, path) || is_chat || is_unknown,
@@ -59,6 +59,21 @@ fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
         Role::Operate => true,
         Role::Worker => (method, path) == ("GET", "/v1/workers/link"),
     }
+}
+
+fn route_exists(method: &str, path: &str) -> bool {
+    ROUTES.iter().any(|route| route.path == path && route.method == method)
+}
+
+fn sample_url_path(path: &str) -> String {
+    // By default, this route responds with an endless stream.
+    if path == "/v1/events" {
+        return format!("{path}?follow=false");
+    }
+    let url_path = path.replace("{name}", "nobody").replace("{room}", "nobody").replace("{sid}", "nobody");
+    let url_path = url_path.replace("{user}", "nobody").replace("{id}", "00000000001");
+    assert!(!url_path.contains('{'), "{path}: add a value for its parameter");
+    url_path
 }
 
 struct RoleToken {
@@ -78,16 +93,13 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
     fs::write(&file, tokens.each_ref().map(|entry| format!("{}\n", entry.line)).concat()).expect("written");
     let node = start_node_with_admin_tokens(&file).await;
 
-    let hash = tokens[2].line.rsplit(' ').next().expect("a hash");
-    let invalid_tokens = [None, Some("0".repeat(64)), Some(hash.to_owned()), Some(String::new())];
+    let token_of = |role: Role| tokens.iter().find(|entry| entry.role == role).expect("every role has a token");
+    let hash_of_valid_token = token_of(Role::Read).line.rsplit(' ').next().expect("a hash");
+    let invalid_tokens = [None, Some("0".repeat(64)), Some(hash_of_valid_token.to_owned()), Some(String::new())];
     let mut paths: Vec<&str> = ROUTES.iter().map(|route| route.path).chain(["/v1/nothing"]).collect();
     paths.dedup();
     for path in paths {
-        let url_path = path.replace("{name}", "nobody").replace("{room}", "nobody").replace("{sid}", "nobody");
-        let url_path = url_path.replace("{user}", "nobody").replace("{id}", "00000000001");
-        // By default, this route responds with an endless stream.
-        let url_path = if path == "/v1/events" { format!("{path}?follow=false") } else { url_path };
-        assert!(!url_path.contains('{'), "{path}: add a value for its parameter");
+        let url_path = sample_url_path(path);
         let is_probe = ["/", "/livez", "/readyz"].contains(&path);
         for method in HTTP_METHODS {
             let is_open = is_probe && method == "GET";
@@ -100,15 +112,15 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
                 let refused = !is_open && !role_may_use_route(*role, method, path);
                 assert_eq!(status == 403, refused, "{method} {path} for {role}: {status}");
                 assert_ne!(status, 401, "{method} {path} for {role}");
-                let route_exists = ROUTES.iter().any(|route| route.path == path && route.method == method);
                 if *role == Role::Operate && path != "/v1/nothing" {
-                    assert_eq!(status == 405, !route_exists, "{method} {path}: {status}");
+                    assert_eq!(status == 405, !route_exists(method, path), "{method} {path}: {status}");
                 }
             }
         }
     }
 
-    let [RoleToken { token: metrics_token, .. }, RoleToken { token: monitor_token, .. }, ..] = &tokens;
+    let metrics_token = &token_of(Role::Metrics).token;
+    let monitor_token = &token_of(Role::Monitor).token;
     let (_, scraped) = node
         .admin_request("GET", "/metrics", &format!("Host: a\r\nAuthorization: Bearer {metrics_token}\r\n"))
         .await
@@ -116,7 +128,7 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
     for cause in ["no_token", "unknown_token", "role"] {
         let name = format!("moim_admin_refused_total{{cause=\"{cause}\"}} ");
         let count = scraped.lines().find_map(|line| line.strip_prefix(&name)).expect("it exists");
-        assert_ne!(count, "0", "{cause}");
+        assert_ne!(count, "0", "the refusals above are counted as {cause}");
     }
 
     let verbose = async |token| remote_admin_request_status(&node, "GET", "/readyz?verbose", token).await;

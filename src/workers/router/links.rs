@@ -1,6 +1,6 @@
 //! Opens and closes the links to workers, and runs the periodic checks.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{collections::btree_map::Entry, mem, sync::Arc, time::Duration};
 
 use moim_raft::command::WorkerId;
 use tokio::sync::oneshot;
@@ -42,9 +42,6 @@ impl Router {
             return Err(LinkRefusal::Pausing);
         }
         let worker = hello.worker;
-        let confirmed = hello.confirmed;
-        let worker_features = hello.features.clone();
-        let handover_version = hello.handover_version.clone();
         let resumed = hello.resume && self.tables.links.get(&worker).is_some_and(|link| link.is_paused);
         if !resumed {
             self.check_program(&hello, &hello.program).map_err(LinkRefusal::OtherProgram)?;
@@ -52,14 +49,20 @@ impl Router {
             tracing::info!(worker = hello.name, "a worker has connected");
         }
 
-        // The state may be ahead of the player, so `applied` only counts if the player has not seen this worker.
-        let fallback = if applied > 0 { applied } else { confirmed };
+        // Prefer the sequence number that the player has recorded, because the state may be ahead of the player.
+        let fallback = if applied > 0 { applied } else { hello.confirmed };
         let played = self.unlinked_sequences.remove(&worker).unwrap_or(fallback);
-        let link = self.tables.links.entry(worker).or_insert_with(|| Link::new(hello));
+        let link = match self.tables.links.entry(worker) {
+            Entry::Vacant(entry) => entry.insert(Link::new(hello)),
+            Entry::Occupied(paused) => {
+                // A process that ran an earlier release did not pass these fields on in the upgrade.
+                let link = paused.into_mut();
+                link.hello.features = hello.features;
+                link.hello.handover_version = hello.handover_version;
+                link
+            }
+        };
         link.played = link.played.max(played);
-        // A predecessor that ran an earlier release did not pass these fields on.
-        link.hello.features = worker_features;
-        link.hello.handover_version = handover_version;
 
         let session_ttl_ms = self.session_ttl.as_millis() as u64;
         let settings = &self.engine_settings;
@@ -192,7 +195,8 @@ impl Router {
 
     /// Runs the frequent checks.
     pub fn tick(&mut self) {
-        self.tables.links.values_mut().for_each(|link| link.confirm(1));
+        let unconfirmed_min = 1;
+        self.tables.links.values_mut().for_each(|link| link.confirm(unconfirmed_min));
         self.close_links_where("too many messages are queued on its link", Link::is_overloaded);
         self.assign_waiting_clients();
         if !self.has_announced_stop && self.node.is_stopping() {

@@ -129,14 +129,15 @@ impl Router {
             }
         }
         let moves_sockets = self.tables.links.get(&worker).is_some_and(|link| link.hello.moves_sockets());
-        let why = unmovable.as_deref().unwrap_or(if moves_sockets {
-            "the app closed its connection"
-        } else {
-            "its worker does not use the handover option"
-        });
+        let why = match unmovable.as_deref() {
+            Some(why) => why,
+            None if moves_sockets => "the app closed its connection",
+            None => "its worker does not use the handover option",
+        };
         self.abort_move(id, worker, AbortCause::ClosedClient, claims);
-        let was_moving = self.end_move_with_reconnect(id, why);
-        if !was_moving && self.is_stopping(worker) {
+        if self.moving_from(id).is_some() {
+            self.end_move(id, MoveOutcome::Reconnected(why));
+        } else if self.is_stopping(worker) {
             self.tables.stops.count_reconnect(worker, why);
         }
         self.close_client(id);
@@ -155,16 +156,17 @@ impl Router {
         for id in clients {
             self.totals.worker_lost += 1;
             self.abort_move(id, worker, AbortCause::WorkerLost, None);
-            let is_from_other_worker =
-                self.tables.clients.get(&id).is_some_and(|client| client.moves_from != Some(worker));
-            let why_in_move = if is_from_other_worker { "the new worker was lost during the move" } else { &why };
-            let was_moving = self.end_move_with_reconnect(id, why_in_move);
-            if !was_moving {
-                if !is_in_stop_log {
-                    self.tables.stops.begin_stop(&link.hello, self.node.time());
-                    is_in_stop_log = true;
+            match self.moving_from(id) {
+                Some(from) if from == worker => self.end_move(id, MoveOutcome::Reconnected(&why)),
+                Some(_) => self.end_move(id, MoveOutcome::Reconnected("the new worker was lost during the move")),
+                None => {
+                    // A worker that never began to stop enters the stop log with the first client that it has lost.
+                    if !is_in_stop_log {
+                        self.tables.stops.begin_stop(&link.hello, self.node.time());
+                        is_in_stop_log = true;
+                    }
+                    self.tables.stops.count_reconnect(worker, &why);
                 }
-                self.tables.stops.count_reconnect(worker, &why);
             }
             self.close_client(id);
         }
@@ -177,11 +179,8 @@ impl Router {
         }
     }
 
-    /// Returns false if the client is not moving.
-    fn end_move_with_reconnect(&mut self, id: ClientId, why: &str) -> bool {
-        let is_moving = self.tables.clients.get(&id).is_some_and(|client| client.moves_from.is_some());
-        self.end_move(id, MoveOutcome::Reconnected(why));
-        is_moving
+    fn moving_from(&self, id: ClientId) -> Option<WorkerId> {
+        self.tables.clients.get(&id)?.moves_from
     }
 
     /// Takes a client from its worker. Returns false if that worker does not own it.

@@ -21,8 +21,7 @@ use crate::{
 };
 
 impl Router {
-    /// `node` is this node's name.
-    pub fn respond_to_operator(&mut self, request: &OperatorRequest, node: &str) -> JsonText {
+    pub fn respond_to_operator(&mut self, request: &OperatorRequest, node_name: &str) -> JsonText {
         match request {
             OperatorRequest::Census { after, limit } => {
                 let after = after.as_ref().map(|(ns, room)| (ns.as_str(), room.as_deref()));
@@ -36,7 +35,7 @@ impl Router {
                 JsonText::of(&self.list_memberships(ns, after, *limit))
             }
             OperatorRequest::Sockets { filter, with_rooms, after, limit } => {
-                JsonText::of(&self.list_sockets(filter, *with_rooms, after.as_deref(), *limit, node))
+                JsonText::of(&self.list_sockets(filter, *with_rooms, after.as_deref(), *limit, node_name))
             }
             OperatorRequest::Emit(emit) => JsonText::of(&self.emit_for_operator(emit)),
             OperatorRequest::Disconnect { sid, reconnect } => JsonText::of(&self.disconnect_sid(sid, *reconnect)),
@@ -49,7 +48,8 @@ impl Router {
         limit: usize,
     ) -> Page<(&'a str, Option<&'a str>), usize> {
         let rows = self.tables.sockets.accepted().flat_map(|(_, socket)| {
-            rooms_of(socket).map(Some).chain([None]).map(|room| ((socket.ns.as_str(), room), 1))
+            let rooms_and_namespace = rooms_of(socket).map(Some).chain([None]);
+            rooms_and_namespace.map(|room| ((socket.ns.as_str(), room), 1))
         });
         let counts = smallest_keys(rows, after, limit, |sum, more| *sum += more);
         Page::first_of(counts, limit, |(ns, room), _| ns.len() + room.map_or(0, str::len))
@@ -63,7 +63,8 @@ impl Router {
         limit: usize,
     ) -> Page<&'a str, usize> {
         let rows = self.memberships(ns).filter(|(room, _)| room.starts_with(prefix)).map(|(room, _)| (room, 1));
-        Page::first_of(smallest_keys(rows, after, limit, |sum, more| *sum += more), limit, |room, _| room.len())
+        let counts = smallest_keys(rows, after, limit, |sum, more| *sum += more);
+        Page::first_of(counts, limit, |room, _| room.len())
     }
 
     fn list_memberships<'a>(
@@ -88,13 +89,13 @@ impl Router {
         with_rooms: bool,
         after: Option<&'a str>,
         limit: usize,
-        node: &str,
+        node_name: &str,
     ) -> Page<&'a str, SocketReport> {
-        let room = room.as_deref().map(|room| BTreeSet::from(stored_names(room)));
+        let room_names = room.as_deref().map(|room| BTreeSet::from(stored_names(room)));
         let is_selected = |socket: &Socket| {
             ns.as_ref().is_none_or(|ns| socket.ns == ns.as_str())
                 && sid.as_ref().is_none_or(|sid| socket.sid.as_str() == sid)
-                && room.as_ref().is_none_or(|names| socket.is_in_any(names))
+                && room_names.as_ref().is_none_or(|names| socket.is_in_any(names))
         };
         let selected = self.tables.sockets.accepted().filter(|(_, socket)| is_selected(socket));
 
@@ -102,18 +103,18 @@ impl Router {
         let rows = selected.inspect(|_| total += 1).map(|(id, socket)| (socket.sid.as_str(), id));
         let ids_by_sid = smallest_keys(rows, after, limit, |_, _| {});
         let reports =
-            ids_by_sid.into_iter().filter_map(|(sid, id)| Some((sid, self.report_socket(id, with_rooms, node)?)));
+            ids_by_sid.into_iter().filter_map(|(sid, id)| Some((sid, self.report_socket(id, with_rooms, node_name)?)));
         let page = Page::first_of(reports, limit, |_, report| report.rooms.iter().map(String::len).sum());
         Page { total, ..page }
     }
 
-    fn report_socket(&self, id: SocketId, with_rooms: bool, node: &str) -> Option<SocketReport> {
+    fn report_socket(&self, id: SocketId, with_rooms: bool, node_name: &str) -> Option<SocketReport> {
         let socket = self.tables.sockets.get(id)?;
         let mut rooms = if with_rooms { rooms_of(socket).map(str::to_owned).collect() } else { Vec::new() };
         rooms.sort_unstable();
         Some(SocketReport {
             ns: Namespace::new(&socket.ns)?,
-            node: node.to_owned(),
+            node: node_name.to_owned(),
             worker: self.worker_of(id).map(|worker| worker.name.clone()),
             generation: socket.generation,
             is_websocket: self.transport_of(socket.client).map(|transport| transport.is_websocket()),

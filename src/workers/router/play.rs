@@ -75,7 +75,8 @@ impl Router {
     /// Gives a socket that could not recover a new sid. Release its session first.
     pub fn continue_as_new_socket(&mut self, id: SocketId, sid: Sid) {
         self.await_session(id, sid);
-        self.replace_seat(id, Position(0), None);
+        let seam = Position(0);
+        self.replace_seat(id, seam, None);
     }
 
     fn socket_of_session(&self, epoch: &SessionEpoch) -> Option<SocketId> {
@@ -117,7 +118,8 @@ impl Router {
     }
 
     fn bind_session(&mut self, AttachedSession { holder: epoch, node, incarnation, gap_ms, .. }: &AttachedSession) {
-        if (*node, *incarnation) != (self.node.id(), self.node.incarnation()) {
+        let is_attached_here = (*node, *incarnation) == (self.node.id(), self.node.incarnation());
+        if !is_attached_here {
             return;
         }
         let awaiting = self.awaited_sessions.remove(&epoch.sid);

@@ -20,19 +20,21 @@ impl Router {
             return self.tables.sockets.with_sids(ns, rooms);
         }
         let own_sids = BTreeSet::from_iter(own.iter().map(|socket| socket.sid.as_str()));
-        let except = BTreeSet::from_iter(except.iter().filter(|room| !own_sids.contains(room.as_str())).cloned());
-        let is_selected = |socket: &Socket| !socket.is_in_any(&except) && !own_sids.contains(socket.sid.as_str());
+        // An own sid in `except` excludes only that socket, and not the other members of the room with that name.
+        let excluded_rooms =
+            BTreeSet::from_iter(except.iter().filter(|room| !own_sids.contains(room.as_str())).cloned());
+        let is_selected =
+            |socket: &Socket| !socket.is_in_any(&excluded_rooms) && !own_sids.contains(socket.sid.as_str());
         let mut ids = self.tables.sockets.in_rooms(ns, rooms);
-        let has_exclusions = !except.is_empty() || !own.is_empty();
+        let has_exclusions = !excluded_rooms.is_empty() || !own.is_empty();
         if has_exclusions {
             ids.retain(|id| self.tables.sockets.get(*id).is_some_and(is_selected));
         }
-        ids.extend(own.iter().filter_map(|socket| self.successor_of(socket)));
+        ids.extend(own.iter().filter_map(|socket| self.replacement_of(socket)));
         ids
     }
 
-    /// Returns the socket on this node that has replaced one of the caller's own, if any.
-    fn successor_of(&self, OwnSocket { sid, generation }: &OwnSocket) -> Option<SocketId> {
+    fn replacement_of(&self, OwnSocket { sid, generation }: &OwnSocket) -> Option<SocketId> {
         let id = *self.sessions.get(sid)?;
         let generation = (*generation)?;
         (self.node.last_resume(sid)?.generation > generation).then_some(id)
@@ -54,9 +56,9 @@ impl Router {
             let needs_change = rooms.iter().any(|room| socket.rooms().contains(room) != join);
             needs_change || self.tables.backlogged.contains(&socket.client)
         });
-        let handled = self.sockets_by_worker(call, &ids);
+        let handled_by_worker = self.group_for_other_workers(call, &ids);
         let epochs = ids.into_iter().filter_map(|id| self.change_rooms_remotely(id, rooms, join)).collect();
-        for (worker, handled) in &handled {
+        for (worker, handled) in &handled_by_worker {
             self.with_link(*worker, |link| link.send(&NodeMessage::ChangeRooms { to, rooms, join, call, handled }));
         }
         epochs
@@ -64,11 +66,11 @@ impl Router {
 
     pub(super) fn disconnect_selected(&mut self, call: Call, to: &Selection, close: bool) {
         let ids = self.select(to);
-        let handled = self.sockets_by_worker(call, &ids);
+        let handled_by_worker = self.group_for_other_workers(call, &ids);
         for id in ids {
             self.disconnect(id, close);
         }
-        for (worker, handled) in &handled {
+        for (worker, handled) in &handled_by_worker {
             self.with_link(*worker, |link| link.send(&NodeMessage::DisconnectSockets { to, close, call, handled }));
         }
     }
@@ -81,10 +83,11 @@ impl Router {
         }
     }
 
-    /// Groups these sockets by worker, listing every worker with clients here except the caller. An unnumbered call
-    /// goes to no worker, because none could order it.
-    fn sockets_by_worker(&self, call: Call, ids: &[SocketId]) -> BTreeMap<WorkerId, Vec<SocketId>> {
-        if call.number == 0 {
+    /// Returns the workers that get the call too, each with its sockets among `ids`. These are all that have clients
+    /// here, except the caller. An unnumbered call goes to no worker, because none could order it.
+    fn group_for_other_workers(&self, call: Call, ids: &[SocketId]) -> BTreeMap<WorkerId, Vec<SocketId>> {
+        let is_unnumbered = call.number == 0;
+        if is_unnumbered {
             return BTreeMap::new();
         }
         let others = self.tables.links.iter().filter(|(worker, link)| **worker != call.worker && link.clients > 0);

@@ -76,14 +76,14 @@ impl Router {
         let ns = &socket.ns;
         let sid = &socket.sid;
         let recovered = socket.generation.map(|_| Recovered { rooms: socket.rooms(), data: &socket.data });
-        let session = WorkerSession {
+        let new_session = WorkerSession {
             sid: sid.clone(),
             ns: Namespace::new(ns)?,
             pid,
             node: self.node.id(),
             incarnation: self.node.incarnation(),
         };
-        let session = recovered.is_none().then(|| to_json(&session));
+        let session = recovered.is_none().then(|| to_json(&new_session));
         if session.is_some() {
             self.awaited_sessions.insert(sid.clone(), id);
         }
@@ -188,17 +188,16 @@ impl Router {
         {
             return;
         }
-        let mut ack_id = None;
-        if let Some(route) = ack {
+        let ack_id = ack.map(|route| {
             self.tables.last_ack += 1;
             let id_count = REWRITTEN_ACK_IDS.end - REWRITTEN_ACK_IDS.start;
-            let new_id = REWRITTEN_ACK_IDS.start + self.tables.last_ack % id_count;
+            let ack_id = REWRITTEN_ACK_IDS.start + self.tables.last_ack % id_count;
             if acks.len() >= OWED_ACKS_MAX {
                 acks.pop_first();
             }
-            acks.insert(new_id, route);
-            ack_id = Some(new_id);
-        }
+            acks.insert(ack_id, route);
+            ack_id
+        });
         self.write(id, |seat| seat.write_packet(event, PacketType::Event(ack_id)));
     }
 }

@@ -47,9 +47,7 @@ struct RouterRunner {
     router: Router,
     transports: Transports,
     clients: BTreeMap<String, ScriptClient>,
-    /// Each worker's last sequence number.
-    sequences: BTreeMap<WorkerId, u64>,
-    /// The `session` field of the last `connect`.
+    last_sequences: BTreeMap<WorkerId, u64>,
     last_session: String,
     output: Vec<String>,
 }
@@ -66,7 +64,7 @@ struct ScriptClient {
 fn new_router(node: &Arc<ScriptNode>) -> Router {
     let namespaces = WorkerNamespaces { entries: vec!["/".to_owned()], hub: Default::default() };
     let mut router = Router::new(node.clone(), &FullConfig::default(), namespaces, Arc::default());
-    router.tables.last_ack = 0;
+    router.tables.last_ack = 0; // Otherwise, ack ids start at random.
     router
 }
 
@@ -88,6 +86,14 @@ fn format_fields(mut object: Value) -> String {
     fields.map(|(name, value)| format!(" {name}={value}")).collect()
 }
 
+fn variant_name(command: &Command) -> String {
+    let debug = match command {
+        Command::Worker(command) => format!("{:?}", command.operation),
+        command => format!("{command:?}"),
+    };
+    debug.chars().take_while(char::is_ascii_alphabetic).collect()
+}
+
 impl RouterRunner {
     fn new() -> Self {
         let node = Arc::new(ScriptNode::start());
@@ -96,7 +102,7 @@ impl RouterRunner {
             node,
             transports: Transports::default(),
             clients: BTreeMap::new(),
-            sequences: BTreeMap::new(),
+            last_sequences: BTreeMap::new(),
             last_session: String::new(),
             output: Vec::new(),
         }
@@ -119,7 +125,7 @@ impl RouterRunner {
             }
             "unlink" => self.router.close_link(worker, "it was killed"),
             "propose" => {
-                let sequence = self.sequences.entry(worker).or_default();
+                let sequence = self.last_sequences.entry(worker).or_default();
                 *sequence += 1;
                 let message = json!({ "type": "propose", "sequence": sequence, "confirmed": 0, "operation": fields });
                 let payload = if args == ["open"] { self.last_session.clone().into() } else { payload };
@@ -179,11 +185,7 @@ impl RouterRunner {
     fn commit(&mut self) {
         let commands = mem::take(&mut *self.node.proposed.lock());
         for command in commands {
-            let debug = match &command {
-                Command::Worker(command) => format!("{:?}", command.operation),
-                command => format!("{command:?}"),
-            };
-            let name: String = debug.chars().take_while(char::is_ascii_alphabetic).collect();
+            let name = variant_name(&command);
             let applied = self.node.apply(command);
             let refusal =
                 if let Reply::Refused(why) = &applied.reply { format!(", refused: {why:?}") } else { String::new() };
@@ -235,7 +237,9 @@ impl RouterRunner {
             if let Some(Value::String(session)) = fields.remove("session") {
                 self.last_session = session;
             }
-            fields.retain(|name, _| kind != "welcome" || name == "resumed");
+            if kind == "welcome" {
+                fields.retain(|name, _| name == "resumed");
+            }
             if kind != "status" {
                 self.output.push(format!("worker {worker} ◀ {kind}{} {}", format_fields(fields.into()), payload.json));
             }
