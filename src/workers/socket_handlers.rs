@@ -30,6 +30,7 @@ impl MessageHandler<PeerAdapter, Self> for SocketForwarder {
     fn call(&self, _: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
         let Value::Str(text, attachments) = data else { return };
         let attachments = attachments.unwrap_or_default().into();
+        // A client's ack arrives disguised as an event.
         if let Some((json, id)) = ack_arguments(&text).zip(id) {
             return self.workers.router().receive_ack(self.socket, id, &Payload { json, attachments });
         }

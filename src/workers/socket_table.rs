@@ -39,7 +39,6 @@ pub struct Socket {
     pub decision: Option<oneshot::Sender<ConnectDecision>>,
 }
 
-/// Where a client's ack has to go.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct AckRoute {
     pub worker: WorkerId,
@@ -47,7 +46,6 @@ pub struct AckRoute {
     pub is_broadcast: bool,
 }
 
-/// A worker's decision on a CONNECT.
 pub enum ConnectDecision {
     Accept(Arc<Seat>),
     /// Holds the JSON of the CONNECT_ERROR. The client does not retry.

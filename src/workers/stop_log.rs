@@ -13,7 +13,6 @@ const REASONS_MAX: usize = 8;
 const REASON_CHARS_MAX: usize = 400;
 const OTHER_REASONS: &str = "of other reasons, listed in the workers' logs";
 
-/// How one client's move ended.
 #[derive(Clone, Copy)]
 pub enum MoveOutcome<'a> {
     /// The next worker has the client. With `gap`, no worker had it for a while.

@@ -39,7 +39,6 @@ impl Workers {
         }
     }
 
-    /// Ends the inherited sockets whose connection was not kept.
     pub fn end_unkept_sockets(&self) {
         self.router().end_unkept_sockets();
     }

@@ -66,6 +66,7 @@ impl Api {
         Ok(())
     }
 
+    /// Chooses a type's canonical path: its shortest public one, preferably among those that are not aliases.
     fn add_type(&mut self, definition: &[String], public_paths: Vec<String>) {
         let [crate_name, .., name] = definition else { return };
         // A signature may mention a type without a public path. Such a type may move freely.
@@ -122,6 +123,7 @@ fn is_promise(item: &Item, parent: Option<&Item>) -> bool {
             Some(name) => !block.is_negative && !UNSTABLE_TRAITS.contains(&name.path.as_str()),
             None => !block.generics.params.is_empty(),
         },
+        // The methods of a trait's `impl` follow from that `impl`.
         (ItemEnum::Function(_), Some(ItemEnum::Impl(block))) => block.trait_.is_none(),
         _ => true,
     }

@@ -18,7 +18,6 @@ enum AddressSource {
     ProxyProtocol,
 }
 
-/// Starts a node that trusts balancers on this machine.
 async fn start_node_behind_balancer(source: AddressSource) -> ClientPortFixture {
     let proxy_protocol = source == AddressSource::ProxyProtocol;
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", proxy_protocol).unwrap();

@@ -104,11 +104,13 @@ async fn transport_can_be_cut_while_events_wait_for_a_connect_reply() {
 async fn duplicate_connect_gets_one_reply() {
     let (node, slow_permits) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
+    // The reply from `/never` shows that the node has read both CONNECTs before it.
     send_packets(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":1}", "40/never,{\"n\":2}"]).await;
     expect_packet_prefixes(&mut ws, &["40/never,{", "42/never,"]).await;
     slow_permits.add_permits(2);
     expect_packet_prefixes(&mut ws, &["40/slow,{", "42/slow,"]).await;
 
+    // A second reply from `/slow` would arrive ahead of the reply from `/`.
     tokio::time::sleep(Duration::from_millis(50)).await;
     send_packets(&mut ws, &["40"]).await;
     expect_packet_prefixes(&mut ws, &["40{", "42["]).await;
@@ -176,7 +178,7 @@ async fn connects_sent_by_post_are_remembered_after_the_upgrade() {
     send_packets(&mut ws, &["5", "41/never,", "40/never,{\"n\":2}"]).await;
     while !next_websocket_text(&mut ws).await.unwrap().starts_with("40/never,") {}
 
-    // `/` was already joined by POST.
+    // `/` was already joined by POST, so this CONNECT closes the WebSocket.
     send_packets(&mut ws, &["40"]).await;
     while next_websocket_text(&mut ws).await.is_some() {}
     wait_until("no transport is left", || node.transports.is_empty()).await;

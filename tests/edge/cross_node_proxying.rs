@@ -259,7 +259,7 @@ async fn leaving_node_releases_its_proxied_clients() {
 async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
     let NodePair { a, b, peers, .. } = start_proxying_node_pair().await;
     let path = b.open_ready_polling_session().await;
-    // This node accepts tunnels and never responds.
+    // Replace `b` with a listener that accepts tunnels and never responds.
     let unresponsive = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let real_endpoint = peers.lock().unwrap().insert(2, TunnelEndpoint::new(&unresponsive)).unwrap();
     let acceptor = tokio::spawn(async move {
@@ -277,7 +277,6 @@ async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
     // The session works again once `b` is back, until it dies while a poll waits.
     peers.lock().unwrap().insert(2, real_endpoint);
     a.post(&path, "3").await;
-    // The node dies while a poll waits.
     let mut waiting = a.start_request("GET", &path, "").await;
     wait_for_pending_poll(&b).await;
     b.shutdown.cancel();
@@ -302,6 +301,7 @@ async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
         let transport = service::transport_of_socket(&socket).unwrap();
         let sink = SocketSink::new(&hub, socket, transport).unwrap().with_limit(200_000);
         let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
+        // Keep pace with the writer until TCP blocks it, then overflow the queue.
         let mut stuck = false;
         while sink.send_event(&filler).is_ok() {
             if !stuck {

@@ -20,7 +20,6 @@ use crate::harness::{binary::rerun_in_subprocess, client_port::*};
 /// How much the process may grow during one group. Each group sends or announces more than this.
 const MEMORY_GROWTH_MAX: usize = 24 << 20;
 
-/// A server and a well-behaved client that is connected to it.
 struct ServerWithBystander {
     node: ClientPortFixture,
     bystander: WebSocketStream<TcpStream>,

@@ -74,7 +74,6 @@ async fn start_acking_node() -> ClientPortFixture {
     node
 }
 
-/// An event's arguments as text.
 struct RawEventArguments(String);
 
 impl socketioxide::handler::FromMessageParts<moim::socketio::PeerAdapter> for RawEventArguments {

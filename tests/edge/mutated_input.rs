@@ -25,7 +25,6 @@ const PARSER_FUZZ_CASE_COUNT: u64 = 2000;
 /// The same for tests that need a server.
 const SERVER_FUZZ_CASE_COUNT: u64 = 50;
 
-/// Valid packets, as clients and servers write them.
 const VALID_PACKET_CORPUS: [&str; 14] = [
     "2",
     "3",
@@ -98,6 +97,7 @@ fn rewriting_any_packet_preserves_the_framing() {
     for seed in fuzz_seeds(PARSER_FUZZ_CASE_COUNT) {
         let mut random = FuzzRng::new(seed);
         let packet = random.mutated_packet();
+        // Here and below, a call whose result is unused only has to return without a panic.
         event_name_escapes::strip_event_name_mark(&packet);
         event_name_escapes::plan_name_rewrite(packet.as_bytes());
         check_websocket_rewriting(&packet, &mut random, seed);
@@ -171,7 +171,6 @@ async fn server_survives_mutated_packets() {
     }
 }
 
-/// Fragments of the headers that report a client's address.
 const FORWARDED_HEADER_FRAGMENTS: [&str; 16] = [
     "6.6.6.6",
     "10.0.0.9",

@@ -130,6 +130,8 @@ async fn failed_upgrade_leaves_the_session_polling() {
     assert!(!node.transports.all()[0].is_websocket());
 }
 
+/// This needs a poll to be pending when the WebSocket is lost. During an upgrade, however, the node releases each poll
+/// with a noop, so the test races that release, and repeats the upgrade until it wins.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
     let node = ClientPortFixture::start_default().await;
@@ -137,12 +139,11 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
     let path = node.open_ready_polling_session().await;
     let noop_response = (200, "6".to_owned());
     let response_after_loss = async {
-        // The session may end while the last poll's noop is being written. The next poll then reports the end.
         while !node.transports.all().is_empty() {
             let Ok(mut ws) = node.try_upgrade(&path).await else { continue };
             send_packet(&mut ws, "2probe").await;
             assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
-            // Each poll is released with a noop, and the next one may wait longer.
+            // The node waits longer before each release, so these polls widen the window for the next one.
             for _ in 0..6 {
                 assert_eq!(node.get(&path).await, noop_response);
             }
@@ -161,6 +162,7 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
                 return response;
             }
         }
+        // The session ended while the last poll's noop was being written, so the next poll reports the end.
         node.get(&path).await
     };
     assert_eq!(timeout(TEST_WAIT_TIMEOUT, response_after_loss).await.expect("in time"), unknown_sid_response());

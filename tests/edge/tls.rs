@@ -101,7 +101,6 @@ async fn open_tls_websocket(node: &ClientPortFixture, files: &CertFiles) -> TlsW
     ws
 }
 
-/// Returns the next text message, or `None` if the connection has ended.
 async fn next_tls_websocket_text(ws: &mut TlsWebSocket) -> Option<String> {
     match timeout(TEST_WAIT_TIMEOUT, ws.next()).await.expect("a message in time") {
         Some(Ok(Message::Text(text))) => Some(text.to_string()),

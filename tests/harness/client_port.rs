@@ -153,7 +153,6 @@ impl ClientPortFixture {
         tokio_tungstenite::client_async(url, tcp).await.map(|(ws, _)| ws)
     }
 
-    /// Opens a WebSocket with the headers of a browser.
     pub async fn open_browser_websocket(&self) -> WebSocketStream<TcpStream> {
         let tcp = TcpStream::connect(&self.address).await.unwrap();
         let (mut ws, _) = tokio_tungstenite::client_async(self.browser_handshake(), tcp).await.expect("upgraded");
@@ -177,7 +176,6 @@ impl ClientPortFixture {
         read_http_response(&mut tcp).await
     }
 
-    /// Sends a request, and leaves reading the response to the caller.
     pub async fn start_request(&self, method: &str, path: &str, body: &str) -> TcpStream {
         let mut tcp = TcpStream::connect(&self.address).await.unwrap();
         let length = body.len();
@@ -291,7 +289,6 @@ pub async fn poll_for_packet(node: &ClientPortFixture, path: &str, start: &str) 
     }
 }
 
-/// Checks the packets that a client receives when it connects to the namespaces `/` and `/group-chat`.
 pub fn assert_both_namespaces_connected(mut packets: Vec<String>) {
     packets.sort();
     let wanted = [

@@ -79,7 +79,6 @@ async fn on_connect(socket: SocketRef, State(players): State<PlayerCount>) {
     socket.on_disconnect(async |State(players): State<PlayerCount>| _ = players.fetch_sub(1, Relaxed));
 }
 
-/// Middleware: checks every event before its handler runs.
 async fn validate_event(_: SocketRef, event: Event) -> Result<(), &'static str> {
     match event.name.as_str() {
         "move" if event.data::<u32>().is_err() => Err("a move is a number"),

@@ -1,5 +1,8 @@
 //! Tests moim's socketioxide adapter with 10 clients on 3 nodes. This covers socketioxide's end-to-end tests for its
 //! Redis adapter, and nodes that die or hang. The handlers for the events are in `processes/adapter_test_app.rs`.
+//!
+//! Client `n` connects to node `n % 3`. Each starts in `room1`, `room2`, `room4` and `room5`. The `join_room` event
+//! adds all clients to `room7`, and `leave_room` removes all from `room4`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -205,7 +208,7 @@ async fn remote_socket_follows_its_client_across_nodes() {
     let cluster = ChildProcessCluster::start().await;
     let [holder, _, mut client] = cluster.connect_clients(3).await.try_into().ok().unwrap();
     holder.emit_and_await_ack("keep_remote_sock", json!(client.sid)).await;
-    // The client moves to a third node, to the handler's own node, and back to where it was fetched.
+    // The client is fetched on node 2. It moves to node 1, to the handler's own node 0, and back.
     for node in [2, 1, 0, 2] {
         if client.node != node {
             let auth = json!({ "pid": client.pid });
@@ -304,7 +307,6 @@ async fn wait_for_ack_from(requester: &SocketIoTestClient, responder: &SocketIoT
     while requester.expect_event("acked").await[0] != json!({ "by": responder.sid }) {}
 }
 
-/// Checks that everything works for the clients of the surviving nodes.
 async fn assert_surviving_nodes_work(survivors: &[SocketIoTestClient]) {
     let request = async |name: &str| survivors[0].emit_and_await_ack(name, json!(null)).await;
     assert_eq!(json_to_unique_strings(&request("fetch_sockets").await[0]), client_sids(survivors));

@@ -1,4 +1,4 @@
-//! Opens and closes the links to workers, and runs the periodic checks.
+//! Opens and closes the links to workers, chooses a worker for a client or a CORS check, and runs the periodic checks.
 
 use std::{collections::btree_map::Entry, mem, sync::Arc, time::Duration};
 
@@ -20,13 +20,12 @@ use crate::{
 
 /// A worker that is silent this long counts as dead. This is generous, because a handler can block its event loop.
 const WORKER_SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a new link gets no clients while a worker known from other nodes has no link here, since they would miss
-/// its broadcasts.
+/// A worker's *peers* are the workers that other nodes have listed to it. It gets no clients until all of them have a
+/// link here, because those clients would miss their broadcasts. This is the longest that it waits.
 const MISSING_WORKERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 static REFUSAL_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
-/// Why a worker gets no link.
 pub enum LinkRefusal {
     /// An upgrade in place has begun, and would have to wait for this worker too. It dials the successor instead.
     Pausing,
@@ -35,7 +34,7 @@ pub enum LinkRefusal {
 }
 
 impl Router {
-    /// Opens a link, or resumes a paused one. `applied` is the worker's sequence number in the state.
+    /// Opens a link, or resumes a paused one. `applied` is the worker's sequence number in the state, or 0 if none.
     pub fn open_link(&mut self, hello: Hello, applied: u64) -> Result<Arc<LinkSignals>, LinkRefusal> {
         if self.is_pausing {
             tracing::info!(worker = hello.name, "a worker connected during the pause of an upgrade, and has to retry");
@@ -74,7 +73,6 @@ impl Router {
         Ok(signals)
     }
 
-    /// Sends `pause` on all links, and refuses new ones.
     pub fn pause_links(&mut self) {
         self.is_pausing = true;
         self.tables.links.values_mut().for_each(Link::pause);
@@ -153,7 +151,7 @@ impl Router {
         }
     }
 
-    /// Takes the frames to write, and refills the link from the inboxes.
+    /// Takes the frames to write. If that relieves a congested link, the clients' inboxes refill it.
     pub fn take_output(&mut self, worker: WorkerId) -> Vec<u8> {
         let Some(link) = self.tables.links.get_mut(&worker) else { return Vec::new() };
         let was_congested = link.is_congested();
@@ -164,7 +162,7 @@ impl Router {
         output
     }
 
-    /// The ready worker with the fewest clients, including those that are still in their handshake.
+    /// Clients that are still in their handshake count too.
     pub(super) fn least_loaded_worker(&self) -> Option<WorkerId> {
         let ready = self.tables.links.values().filter(|link| link.current_phase() == WorkerPhase::Ready);
         ready
@@ -173,13 +171,13 @@ impl Router {
             .map(|link| link.hello.worker)
     }
 
-    /// True if all workers that other nodes have listed to this one have a link here too, or the wait has timed out.
+    /// True if all of a worker's peers have a link here, or the wait for them has timed out.
     pub(super) fn has_linked_peers(&self, link: &Link) -> bool {
         link.opened_at.elapsed() >= MISSING_WORKERS_TIMEOUT
             || link.hello.peers.iter().all(|peer| self.tables.links.contains_key(peer))
     }
 
-    /// Responds to `sync` requests, unless another worker is about to release a batch of clients.
+    /// Responds to `sync` requests. Those of ready workers wait while any worker is releasing a batch of clients.
     pub(super) fn respond_to_syncs(&mut self) {
         let is_any_releasing = self.tables.links.values().any(|link| link.is_releasing);
         for link in self.tables.links.values_mut() {
@@ -193,7 +191,6 @@ impl Router {
         }
     }
 
-    /// Runs the frequent checks.
     pub fn tick(&mut self) {
         let unconfirmed_min = 1;
         self.tables.links.values_mut().for_each(|link| link.confirm(unconfirmed_min));
@@ -205,7 +202,7 @@ impl Router {
         }
     }
 
-    /// Sends the heartbeat, and runs the checks that visit every client.
+    /// Sends the status as a heartbeat, closes silent links, and runs the checks that visit every client.
     pub fn heartbeat(&mut self) {
         self.close_links_where("it stopped sending heartbeats", |link| {
             link.heard_at.elapsed() > WORKER_SILENCE_TIMEOUT

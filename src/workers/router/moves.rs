@@ -4,12 +4,16 @@
 //! commits, and the inbox stays on this node.
 //!
 //! ```text
-//! old worker   release ─┐                ┌─▶ restored ─▶ commit ─┬─▶ committed
-//! new worker            └─▶ attach ─▶ restored                   └─▶ committed, and then the inbox
+//! old worker                node                new worker
+//!     ├───── release ──────▶ ├───── attach ───────▶ │
+//!     │ ◀─── restored ───────┤ ◀─── restored ───────┤
+//!     ├───── commit ───────▶ │                      │
+//!     │ ◀─── committed ──────┼───── committed ────▶ │
+//!     │                      ├───── the inbox ────▶ │
 //! ```
 //!
 //! Invariant: each such move ends with `committed` for both workers, or with `aborted` for the worker that did not end
-//! it. A client that is released without a successor has no worker until the next one is ready.
+//! it. A client that is released without a successor has a *gap*: it has no worker until the next one is ready.
 
 use std::time::{Duration, Instant};
 
@@ -50,6 +54,7 @@ impl Router {
         link.phase == WorkerPhase::Ready && link.hello.has(Feature::Commit) && self.has_linked_peers(link)
     }
 
+    /// Keeps a client's further messages in its inbox, because `worker` is stopping.
     pub(super) fn hold_client(&mut self, worker: WorkerId, id: ClientId) {
         let Some(client) = self.tables.clients.get_mut(&id) else { return };
         match &mut client.assignment {
@@ -59,7 +64,7 @@ impl Router {
         }
     }
 
-    /// Takes a client from its worker, and lets it wait for the next one.
+    /// Begins a move with a gap.
     pub(super) fn release_client(&mut self, worker: WorkerId, id: ClientId, snapshot: String) {
         let waiting = Assignment::Waiting { state: snapshot, moved: true, since: Instant::now() };
         let has_begun = self.begin_move(worker, id, waiting);
@@ -84,6 +89,8 @@ impl Router {
         }
     }
 
+    /// Handles the new worker's `restored`. A two-phase move still needs the old worker's commit, whereas a move with a
+    /// gap is complete.
     pub(super) fn mark_restored(&mut self, worker: WorkerId, id: ClientId, claims: Option<Vec<SocketId>>) {
         match self.tables.clients.get(&id).map(|client| &client.assignment) {
             Some(&Assignment::Moving { from, to, .. }) if to == worker => {

@@ -42,6 +42,7 @@ impl Router {
         }
     }
 
+    /// Counts the sockets by `(namespace, room)`. The room `None` stands for the whole namespace.
     fn census<'a>(
         &'a self,
         after: Option<(&'a str, Option<&'a str>)>,
@@ -129,7 +130,7 @@ impl Router {
         };
         let ids = &selected - &self.select_recipients(ns, except);
         let event = EncodedEvent::broadcast(json, &[], None);
-        // Forget the seats that this fills, so that no worker is slowed down for an event that it did not send.
+        // A worker is slowed down by the seats in `half_full`. It did not send this event, so undo any additions.
         let half_full_before = self.half_full.len();
         for id in &ids {
             self.emit(*id, &event, None, *volatile);

@@ -1,4 +1,7 @@
 //! Plays the log's effects to the workers' sockets that have a session. The *player* task calls this in log order.
+//!
+//! A socket first *awaits* its session, is *bound* to it when the player reaches the command that attaches it, and
+//! finally *releases* it. The player also tracks each worker's sequence number, to confirm its operations.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -28,7 +31,8 @@ impl Router {
             }
             Effect::SocketRooms { sid, rooms, joined } if let Some(&id) = self.sessions.get(sid) => {
                 self.tables.sockets.change_rooms(id, rooms, *joined);
-                // A replay is refused unless the client's offset is past all broadcasts of a room that it has left.
+                // Advance the client's offset, because a replay is refused if it would start before a broadcast to a
+                // room that the client has left.
                 if !joined {
                     let encoder = self.node.encoder().clone();
                     self.write(id, |seat| seat.write_offset_if_skipped(&encoder, position));
@@ -43,6 +47,7 @@ impl Router {
                 for id in BTreeSet::from_iter(self.sessions.values().copied()) {
                     self.cut_socket(id);
                 }
+                // The effect also concerns the chat's sockets.
                 return false;
             }
             _ => return false,
@@ -59,7 +64,7 @@ impl Router {
         }
     }
 
-    /// Gives a socket this sid. It gets the session when the player reaches the command that attaches it.
+    /// Gives a socket this sid, and makes it await that session.
     pub fn await_session(&mut self, id: SocketId, sid: Sid) {
         // In an earlier attempt, the socket may have received the session through another connection's command.
         if self.sessions.get(&sid) == Some(&id) {
@@ -101,6 +106,7 @@ impl Router {
         socket.generation = None;
     }
 
+    /// Cuts a socket's transport, and with it the client's other sockets.
     pub(super) fn cut_socket(&mut self, id: SocketId) {
         if let Some(socket) = self.tables.sockets.get(id) {
             self.cut_client(socket.client);
@@ -161,6 +167,7 @@ impl Router {
 
     fn advance_sequence(&mut self, worker: WorkerId, sequence: u64) {
         let Some(link) = self.tables.links.get_mut(&worker).filter(|link| !link.is_paused) else {
+            // The worker has no link, or a paused one. `open_link` reads this, and falls back on the state.
             if self.unlinked_sequences.len() >= UNLINKED_WORKERS_MAX {
                 self.unlinked_sequences.clear();
             }
@@ -170,6 +177,7 @@ impl Router {
         link.played = link.played.max(sequence);
         link.confirm(CONFIRM_BATCH);
         let is_stopping = link.phase == WorkerPhase::Stopping;
+        // A barrier in the worker's input may have been waiting for this operation.
         self.dispatch_input(worker);
         if is_stopping {
             self.changed.notify_waiters();

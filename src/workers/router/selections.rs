@@ -15,6 +15,8 @@ use crate::workers::{
 };
 
 impl Router {
+    /// Returns the sockets that a call selects. The caller has already handled those in `own`, so they are left out,
+    /// unless a newer connection has taken over their session.
     pub(super) fn select(&self, Selection { ns, rooms, except, own }: &Selection) -> Vec<SocketId> {
         if selects_by_sid(except) {
             return self.tables.sockets.with_sids(ns, rooms);
@@ -40,7 +42,7 @@ impl Router {
         (self.node.last_resume(sid)?.generation > generation).then_some(id)
     }
 
-    /// Returns the sessions whose change has to go through the log.
+    /// Makes the selected sockets join or leave rooms. Returns the sessions whose change has to go through the log.
     pub(super) fn change_selected_rooms(
         &mut self,
         call: Call,
@@ -48,8 +50,8 @@ impl Router {
         rooms: &[String],
         join: bool,
     ) -> Vec<SessionEpoch> {
-        // A socket that needs no change is left to its worker, which may have just made the opposite change. The
-        // exception is a backlogged client, whose worker cannot tell if earlier changes are still in the inbox.
+        // A socket that needs no change here is left to its worker, which may have just made the opposite change. A
+        // backlogged client is always handled here, because its worker cannot tell if earlier changes are in the inbox.
         let mut ids = self.select(to);
         ids.retain(|id| {
             let Some(socket) = self.tables.sockets.get(*id) else { return false };

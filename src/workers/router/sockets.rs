@@ -45,6 +45,7 @@ impl Router {
         self.replace_seat(id, Position(0), None);
         self.tables.clients.entry(client).and_modify(|client| client.sockets.push(id));
 
+        // A ticket names the worker that has checked the client's handshake, so a waiting client goes to that one.
         if let Some(worker) = ticket.and_then(|ticket| self.redeem_ticket(ticket)) {
             let was_waiting = self.tables.waiting.remove(&client);
             if was_waiting {
@@ -61,7 +62,8 @@ impl Router {
         Some(&self.tables.links.get(&worker)?.hello)
     }
 
-    /// Asks the socket's worker to run its middleware. `pid` lets the worker open a session.
+    /// Asks the socket's worker to run its middleware. A socket that has recovered a session brings its rooms and data.
+    /// Any other is offered a new session with this `pid`, which the worker may propose to open.
     pub fn request_decision(
         &mut self,
         id: SocketId,
@@ -99,7 +101,7 @@ impl Router {
         let Some(decision) = socket.decision.take() else { return };
         let Some(seat) = &socket.seat else { return };
         let has_session = socket.generation.is_some();
-        // The log refused the session. The client gets no decision, and therefore reconnects.
+        // If the log has refused the session, drop `decision` unsent. That makes the client reconnect.
         if wants_recovery != has_session {
             return;
         }
@@ -135,7 +137,8 @@ impl Router {
         self.release_session(id, reason.is_recoverable());
         let Some(Socket { client, sid, seat, is_accepted, acks, .. }) = self.tables.sockets.remove(id) else { return };
 
-        // `end` may wait in the inbox for the next worker, and a stopping one must not wait for these acks meanwhile.
+        // Tell workers at once that their acks will not come. `end` says so too, but it may wait in the inbox for the
+        // next worker, while a stopping one is still waiting for them.
         let owed_workers = BTreeSet::from_iter(acks.values().filter(|ack| !ack.is_broadcast).map(|ack| ack.worker));
         for worker in owed_workers {
             self.with_link(worker, |link| link.send(&NodeMessage::NoAcks { client, socket: id }));

@@ -227,7 +227,7 @@ impl RouterRunner {
         self.output.extend(status.stops.iter().map(|stop| format!("stop:{}", format_fields(json!(stop)))));
     }
 
-    /// Prints the messages for a worker, except for its heartbeats.
+    /// Prints the messages for a worker, except for its heartbeats, and remembers the session that a `connect` offers.
     fn print_frames(&mut self, worker: WorkerId) -> ScriptResult {
         let output = self.router.take_output(worker);
         let mut frames = &output[..];
@@ -249,7 +249,6 @@ impl RouterRunner {
 }
 
 impl ScriptClient {
-    /// Describes what has happened to this client since the last call.
     fn take_news(&mut self) -> Vec<String> {
         let mut news = Vec::new();
         match take_if_ready(&mut self.decision) {
