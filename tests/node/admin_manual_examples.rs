@@ -73,7 +73,7 @@ async fn each_manual_example_gets_the_documented_response() {
         let documented: Value = serde_json::from_str(&response.replace("{sid}", sid)).expect("the page shows JSON");
         assert_eq!(json_shape(&actual, &documented), json_shape(&documented, &actual), "{method} {path}");
         for level in ["/level", "/nodes/0/max_level"].iter().filter_map(|field| documented.pointer(field)) {
-            assert_eq!(level, moim_raft::level::KNOWN.max, "{path}");
+            assert_eq!(level, moim_raft::level::KNOWN.max, "{path}: the manual must show the newest level");
         }
         count += 1;
     }

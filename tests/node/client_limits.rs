@@ -98,9 +98,14 @@ async fn event_flood_is_throttled_and_then_rate_limited() {
 
     let began = Instant::now();
     let acks = flood_events(&mut loud, 1800).await;
-    assert!(began.elapsed() > Duration::from_secs(2), "500 at once, then 400 a second: {:?}", began.elapsed());
+    assert!(
+        began.elapsed() > Duration::from_secs(2),
+        "the node reads 500 events at once, and then 400 per second: {:?}",
+        began.elapsed()
+    );
     let (ok, refused): (Vec<Value>, Vec<Value>) = acks.into_iter().partition(|response| response["ok"] == true);
-    assert!(ok.len() >= 1000 && !refused.is_empty(), "{} and {}", ok.len(), refused.len());
+    assert!(ok.len() >= 1000, "the burst of 1000 events is accepted, but only {} were", ok.len());
+    assert!(!refused.is_empty(), "all {} events were accepted", ok.len());
     assert!(
         refused
             .iter()
@@ -143,15 +148,17 @@ async fn a_client_that_sends_too_many_bytes_is_read_more_slowly() {
 
     // The ack ids are `100` to `1011`.
     let began = Instant::now();
-    let long = "x".repeat(50 << 10);
-    for n in 0..12 {
-        ws.feed(Message::text(format!("4210{n}[\"message\",{{\"room\":\"a\",\"text\":\"{long}\"}}]"))).await.unwrap();
+    let text = "x".repeat(50 << 10);
+    for ack_id in 100..=111 {
+        let packet = format!(r#"42{ack_id}["message",{{"room":"a","text":"{text}"}}]"#);
+        ws.feed(Message::text(packet)).await.unwrap();
     }
     ws.flush().await.unwrap();
-    while !next_websocket_text(&mut ws).await.expect("nothing is refused").starts_with("431011[{\"ok\":true") {}
+    let last_ack = r#"43111[{"ok":true"#;
+    while !next_websocket_text(&mut ws).await.expect("nothing is refused").starts_with(last_ack) {}
     assert!(
         began.elapsed() > Duration::from_millis(1900),
-        "200 KiB at once, 400 in two seconds: {:?}",
+        "of 600 KiB, 200 are read at once and the other 400 take two seconds: {:?}",
         began.elapsed()
     );
     assert!(node.limit_hit_count("bytes").await > 0);
@@ -190,9 +197,9 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
         }
         accepted.push(count);
     }
-    assert_eq!(accepted[..2], [30, 30], "older messages are evicted there");
+    assert_eq!(accepted[..2], [30, 30], "these rooms fill up, and then evict older messages");
     assert!(accepted[3] < 20, "{accepted:?}");
-    assert!(send_message("a").await, "a full room");
+    assert!(send_message("a").await, "a full room still accepts messages");
     assert!(node.limit_hit_count("history-per-user").await > 0);
 }
 
@@ -240,7 +247,7 @@ async fn connect_rate_limit_admits_returning_clients_first() {
     for ws in &mut new_clients {
         wait_for_packet_containing(ws, "ready").await;
     }
-    assert!(began.elapsed() > Duration::from_secs(2), "{:?}", began.elapsed());
+    assert!(began.elapsed() > Duration::from_secs(2), "20 clients at 5 per second took only {:?}", began.elapsed());
     assert!(node.limit_hit_count("handshakes").await >= 10);
 }
 
@@ -285,10 +292,15 @@ async fn start_address_limited_port(source: AddressSource) -> client_port::Clien
     .await
 }
 
-async fn send_polling_handshake(node: &client_port::ClientPortFixture, preamble: &str, address: &str) -> TcpStream {
+async fn send_polling_handshake(
+    node: &client_port::ClientPortFixture,
+    proxy_header: &str,
+    forwarded_for: &str,
+) -> TcpStream {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
-    let request =
-        format!("{preamble}GET {POLLING_HANDSHAKE_PATH} HTTP/1.1\r\nhost: x\r\nx-forwarded-for: {address}\r\n\r\n");
+    let request = format!(
+        "{proxy_header}GET {POLLING_HANDSHAKE_PATH} HTTP/1.1\r\nhost: x\r\nx-forwarded-for: {forwarded_for}\r\n\r\n"
+    );
     tcp.write_all(request.as_bytes()).await.unwrap();
     tcp
 }

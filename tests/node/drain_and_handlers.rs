@@ -262,7 +262,7 @@ async fn rejoined_socket_stays_listed_when_its_old_socket_is_dropped() {
     send_packet(&mut ws, "41/kept,").await;
     connect_until_ready(&mut ws, "/kept,").await;
     send_packet(&mut ws, r#"42/kept,1["who"]"#).await;
-    assert_eq!(wait_for_packet(&mut ws, "43/kept,1").await, "43/kept,1[1]");
+    assert_eq!(wait_for_packet(&mut ws, "43/kept,1").await, "43/kept,1[1]", "one socket is listed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,6 +29,7 @@ use crate::harness::{
 };
 
 const LARGE_ROOM_MEMBER_COUNT: usize = 20_000;
+const LISTED_MEMBERS_MAX: usize = 100;
 /// How many members' commands are in flight at once.
 const JOIN_BATCH_SIZE: usize = 100;
 
@@ -42,8 +43,8 @@ fn nth_sid_and_pid(n: usize) -> (Sid, [u8; 32]) {
     (Sid::parse(&format!("{n:_>16}")).unwrap(), pid)
 }
 
-/// Fills the room and returns the effects of each join.
-async fn fill_room_with_members(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
+/// Opens a store at the newest level. The returned task resolves tickets, as a node's player would.
+async fn open_store(data: &Path, port: TcpListener) -> (Store, tokio::task::JoinHandle<()>) {
     port.set_nonblocking(true).unwrap();
     let peer = port.local_addr().unwrap().to_string();
     let config = moim_raft::StoreConfig {
@@ -79,7 +80,12 @@ async fn fill_room_with_members(data: &Path, port: TcpListener) -> Vec<Vec<Effec
         }
     };
     timeout(TEST_WAIT_TIMEOUT, at_level).await.unwrap();
+    (store, player)
+}
 
+/// Fills the room and returns the effects of each join.
+async fn fill_room_with_members(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
+    let (store, player) = open_store(data, port).await;
     let ns = Namespace::new("/").unwrap();
     let room = Room::new("large").unwrap();
     let mut effects = Vec::new();
@@ -165,6 +171,37 @@ impl ChatTestClient {
     }
 }
 
+/// Up to the presence limit, a join is announced to the room (`Entry`). Beyond it, only the user is told (`User`).
+fn assert_join_effects_are_bounded(effects_per_join: &[Vec<Effect>]) {
+    let presence_limit = Limits::default().presence_limit;
+    let first_without_receipts = moim_raft::access::RECEIPT_MEMBERS_MAX + 1;
+    for (members, effects) in (1..).zip(effects_per_join) {
+        match effects.as_slice() {
+            [Effect::Member { .. }, Effect::Entry { .. }, Effect::ReceiptsSwitched { .. }]
+                if members == first_without_receipts => {}
+            [Effect::Member { .. }, Effect::Entry { .. }] if members <= presence_limit => {}
+            [Effect::Member { .. }, Effect::User { .. }] if members > presence_limit => {}
+            _ => panic!("member number {members}: {effects:?}"),
+        }
+    }
+}
+
+async fn fetch_members_and_count_pages(client: &mut ChatTestClient) -> (BTreeSet<String>, usize) {
+    let mut members = BTreeSet::new();
+    let mut query = json!({ "room": "large", "limit": 1000 });
+    let mut pages = 0;
+    loop {
+        let (mut page, bytes) = client.request("users", query.clone()).await;
+        assert!(bytes < 1000 * 50, "a page takes under 50 bytes per member, but has {bytes} bytes");
+        pages += 1;
+        members.extend(page["users"].as_array().unwrap().iter().map(|row| row["user"].as_str().unwrap().to_owned()));
+        if page["next"].is_null() {
+            return (members, pages);
+        }
+        query["after"] = page["next"].take();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn join_cost_is_bounded_in_a_room_of_20_000() {
     let data = tempfile::tempdir().unwrap();
@@ -172,14 +209,7 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     let directory = data.path().join("data");
     let effects = fill_room_with_members(&directory, TcpListener::bind(peer).unwrap()).await;
     assert_eq!(effects.len(), LARGE_ROOM_MEMBER_COUNT);
-    for (count, effects) in (1..).zip(&effects) {
-        match effects.as_slice() {
-            [Effect::Member { .. }, Effect::Entry { .. }, Effect::ReceiptsSwitched { .. }] if count == 101 => {}
-            [Effect::Member { .. }, Effect::Entry { .. }] if count <= Limits::default().presence_limit => {}
-            [Effect::Member { .. }, Effect::User { .. }] if count > Limits::default().presence_limit => {}
-            _ => panic!("member number {count}: {effects:?}"),
-        }
-    }
+    assert_join_effects_are_bounded(&effects);
 
     let mut running =
         InProcessNode::start(in_process_node::single_node_config("one", directory, [client, admin, peer]));
@@ -190,37 +220,22 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     let mut joiner = ChatTestClient::connect(client, "joiner").await;
     let (ack, bytes) = joiner.request("join", json!("large")).await;
     assert_eq!(ack["count"], json!(LARGE_ROOM_MEMBER_COUNT + 2));
-    let first_members: Vec<String> = (0..99).map(|n| nth_room_member(n).as_str().to_owned()).collect();
+    let first_members: Vec<String> =
+        (0..LISTED_MEMBERS_MAX - 1).map(|n| nth_room_member(n).as_str().to_owned()).collect();
     let listed: Vec<&str> = ack["users"].as_array().unwrap().iter().map(|user| user.as_str().unwrap()).collect();
-    assert_eq!(listed.len(), 100, "the first of them");
+    assert_eq!(listed.len(), LISTED_MEMBERS_MAX);
     assert_eq!(listed[0], "joiner");
     assert_eq!(listed[1..], first_members);
-    assert!(bytes < 100 * 20 + 200, "{bytes} bytes");
+    assert!(bytes < LISTED_MEMBERS_MAX * 20 + 200, "an ack takes about 20 bytes per name, but has {bytes} bytes");
 
     // No client is notified of the joins, leaves or presence of others.
     let mut member = ChatTestClient::connect(client, "member-19999").await;
-    assert_eq!(member.events[0][1]["rooms"], json!(["large"]));
+    assert_eq!(member.events[0][1]["rooms"], json!(["large"]), "the first event, `ready`, lists the room");
     member.send("41".to_owned()).await;
     joiner.send("41".to_owned()).await;
 
-    let mut members = BTreeSet::new();
-    let mut after = Value::Null;
-    let mut pages = 0;
-    loop {
-        let mut query = json!({ "room": "large", "limit": 1000 });
-        if !after.is_null() {
-            query["after"] = after;
-        }
-        let (mut page, bytes) = watcher.request("users", query).await;
-        assert!(bytes < 1000 * 50, "{bytes} bytes");
-        pages += 1;
-        members.extend(page["users"].as_array().unwrap().iter().map(|row| row["user"].as_str().unwrap().to_owned()));
-        after = page["next"].take();
-        if after.is_null() {
-            break;
-        }
-    }
-    assert_eq!((pages, members.len()), (21, LARGE_ROOM_MEMBER_COUNT + 2), "each once");
+    let (members, pages) = fetch_members_and_count_pages(&mut watcher).await;
+    assert_eq!((pages, members.len()), (21, LARGE_ROOM_MEMBER_COUNT + 2), "each member is listed once");
 
     watcher.request("message", json!({ "room": "large", "text": "mark" })).await;
     let received = watcher.events_named(&["joined", "left", "online", "offline"]);

@@ -139,19 +139,11 @@ fn node_names_with_role<'a>(nodes: &'a Value, role: &str) -> Vec<&'a str> {
     rows.map(|row| row["name"].as_str().expect("a name")).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
-    let mut cluster = MembershipTestCluster::start().await;
-    let node4_addresses = reserve_addresses(3);
-    cluster.add_node("node4", &node4_addresses, None);
-    cluster.wait_ready(3).await;
-    let leader = cluster.leader().await;
-    let queried = (leader + 1) % 3;
-    let other = (leader + 2) % 3;
-
+async fn assert_node4_is_reported_as_learner(cluster: &MembershipTestCluster, followers: [usize; 2]) {
+    let [api_node, cli_node] = followers;
     let why = "3 were expected; ";
     let nodes = cluster
-        .wait_for_node_list(queried, "the list shows why it is a learner", |nodes| {
+        .wait_for_node_list(api_node, "the list shows why it is a learner", |nodes| {
             find_node_row(nodes, "name", &json!("node4"))
                 .is_some_and(|row| row["note"].as_str().is_some_and(|note| note.contains(why)))
         })
@@ -172,21 +164,33 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     let text = timeout(TEST_WAIT_TIMEOUT, reported).await.expect("the node reports the reason itself");
     assert!(text.starts_with("ready\n"), "a learner may have clients: {text}");
     assert_eq!(cluster.admin_request(3, "GET", "/readyz", "").await.expect("a response"), (200, "ready".to_owned()));
-    let CliOutput { code, out, .. } = cluster.run_node_command(other, &["list"]).await;
+    let CliOutput { code, out, .. } = cluster.run_node_command(cli_node, &["list"]).await;
     assert!(
         code == Some(0) && out.contains("node4 (learner): ") && out.contains("3 voters; can tolerate losing 1 of them"),
         "{out}"
     );
+}
 
-    let CliOutput { code, out, error } = cluster.run_node_command(other, &["promote", "node4"]).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
+    let mut cluster = MembershipTestCluster::start().await;
+    let node4_addresses = reserve_addresses(3);
+    cluster.add_node("node4", &node4_addresses, None);
+    cluster.wait_ready(3).await;
+    let leader = cluster.leader().await;
+    let api_node = (leader + 1) % 3;
+    let cli_node = (leader + 2) % 3;
+    assert_node4_is_reported_as_learner(&cluster, [api_node, cli_node]).await;
+
+    let CliOutput { code, out, error } = cluster.run_node_command(cli_node, &["promote", "node4"]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("node4 votes: 4 voters, 3 were expected; can tolerate losing 1 of them"), "{out}");
-    let (status, body) = cluster.admin_request_json(queried, "POST", "/v1/nodes", json!({ "name": "node4" })).await;
+    let (status, body) = cluster.admin_request_json(api_node, "POST", "/v1/nodes", json!({ "name": "node4" })).await;
     assert_eq!((status, &body["role"]), (200, &json!("voter")), "a second request succeeds at once");
 
     // Ask another node to remove the leader, which transfers leadership first.
     let CliOutput { code, out, error } =
-        cluster.run_node_command(other, &["remove", &cluster.nodes[leader].name]).await;
+        cluster.run_node_command(cli_node, &["remove", &cluster.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("was removed for good: 3 voters; can tolerate losing 1 of them"), "{out}");
     let removed = cluster.nodes.remove(leader);
@@ -194,7 +198,7 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     assert_eq!(ended.expect("no error"), ExitReason::Removed);
     let (status, body) =
         cluster.admin_request_json(1, "DELETE", &format!("/v1/nodes/{}", removed.name), Value::Null).await;
-    assert_eq!((status, &body["error"]["code"]), (404, &json!("not_found")));
+    assert_eq!((status, &body["error"]["code"]), (404, &json!("not_found")), "a node cannot be removed twice");
     let nodes = cluster.list_nodes(0).await;
     assert!(
         node_names_with_role(&nodes, "voter").len() == 3 && node_names_with_role(&nodes, "learner").is_empty(),
@@ -215,13 +219,10 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
-    let mut cluster = MembershipTestCluster::start().await;
+async fn invalid_membership_requests_are_refused() {
+    let cluster = MembershipTestCluster::start().await;
     let leader = cluster.leader().await;
-    let dead = (leader + 1) % 3;
-    let alive = (leader + 2) % 3;
-    let dead_name = cluster.nodes[dead].name.clone();
-    let alive_name = cluster.nodes[alive].name.clone();
+    let follower = (leader + 2) % 3;
     let invalid_requests = [
         ("POST", "/v1/nodes", json!({}), 400, "bad_request"),
         ("POST", "/v1/nodes", json!({ "name": "node1", "id": "1" }), 400, "bad_request"),
@@ -240,35 +241,44 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
         ("POST", "/v1/nodes/node9/upgrade", Value::Null, 404, "not_found"),
     ];
     for (method, path, body, status, code) in invalid_requests {
-        let (actual_status, response) = cluster.admin_request_json(alive, method, path, body.clone()).await;
+        let (actual_status, response) = cluster.admin_request_json(follower, method, path, body.clone()).await;
         assert_eq!(
             (actual_status, &response["error"]["code"]),
             (status, &json!(code)),
             "{method} {path} {body}: {response}"
         );
     }
-    let CliOutput { code, error, .. } = cluster.run_node_command(leader, &["replace", &alive_name]).await;
+    let CliOutput { code, error, .. } =
+        cluster.run_node_command(leader, &["replace", &cluster.nodes[follower].name]).await;
     assert!(code == Some(3) && error.contains("no new node") && error.contains("an empty data directory"), "{error}");
+    cluster.stop().await;
+}
 
-    // Any node can transfer leadership to a named node, and back.
-    let (status, body) =
-        cluster.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": alive_name })).await;
-    assert_eq!(status, 200, "{body}");
-    cluster
-        .wait_for_node_list(dead, "it leads", |nodes| {
-            leader_row(nodes).is_some_and(|row| row["name"] == alive_name.as_str())
-        })
-        .await;
-    let leader_name = cluster.nodes[leader].name.clone();
-    assert_eq!(
-        cluster.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": leader_name })).await.0,
-        200
-    );
-    cluster
-        .wait_for_node_list(alive, "it leads again", |nodes| {
-            leader_row(nodes).is_some_and(|row| row["name"] == leader_name.as_str())
-        })
-        .await;
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_transfers_leadership_to_a_named_node_and_back() {
+    let cluster = MembershipTestCluster::start().await;
+    let leader = cluster.leader().await;
+    let asked = (leader + 1) % 3;
+    let successor = (leader + 2) % 3;
+    for (target, observer) in [(successor, asked), (leader, successor)] {
+        let name = cluster.nodes[target].name.as_str();
+        let (status, body) =
+            cluster.admin_request_json(asked, "POST", "/v1/cluster/leader", json!({ "node": name })).await;
+        assert_eq!(status, 200, "{body}");
+        let target_leads = |nodes: &Value| leader_row(nodes).is_some_and(|row| row["name"] == name);
+        cluster.wait_for_node_list(observer, "the target leads", target_leads).await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
+    let mut cluster = MembershipTestCluster::start().await;
+    let leader = cluster.leader().await;
+    let dead = (leader + 1) % 3;
+    let alive = (leader + 2) % 3;
+    let dead_name = cluster.nodes[dead].name.clone();
+    let alive_name = cluster.nodes[alive].name.clone();
 
     // With one voter down, only that voter may be removed.
     cluster.nodes[dead].running.request_stop();
@@ -334,7 +344,7 @@ async fn without_a_quorum_no_leader_is_shown_and_errors_name_the_quorum() {
 
     // The leader takes a while to notice.
     others.iter().for_each(|other| cluster.nodes[*other].running.request_stop());
-    cluster.wait_for_node_list(leader, "it has no quorum", |nodes| leader_row(nodes).is_none()).await;
+    cluster.wait_for_node_list(leader, "the leader notices the lost quorum", |nodes| leader_row(nodes).is_none()).await;
     let (_, metrics) = cluster.admin_request(leader, "GET", "/metrics", "").await.expect("a response");
     assert!(metrics.contains("\nmoim_raft_leader 0\n"), "{metrics}");
     assert!(cluster.list_nodes(leader).await["nodes"].as_array().expect("rows").iter().all(|row| row["up"].is_null()));

@@ -183,7 +183,8 @@ async fn moved_clients_are_counted_on_their_new_node() {
     let gaps: Vec<SessionGaps> = scrapes.iter().map(|node| node.session_gaps("killed")).collect();
     assert_eq!(gaps.iter().map(|gap| gap.count).collect::<Vec<_>>(), [3.0, 0.0], "{gaps:?}");
     assert!(gaps.iter().all(|gap| gap.seconds >= gap.count * CLIENT_RECONNECT_DELAY.as_secs_f64()), "{gaps:?}");
-    assert_eq!(scrapes.iter().map(|node| node.get("moim_sessions_resumed_total")).collect::<Vec<_>>(), [6.0, 0.0]);
+    let resumed: Vec<f64> = scrapes.iter().map(|node| node.get("moim_sessions_resumed_total")).collect();
+    assert_eq!(resumed, [6.0, 0.0], "node 0 resumed three sessions after the drain, and three after the kill");
 
     // No node considers this connection dead, so resuming its session is a takeover.
     let auth = json!({ "pid": moved[0].pid });

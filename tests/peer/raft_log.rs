@@ -213,8 +213,8 @@ async fn compare_with_reference_log(seed: u64) {
                 logs.truncate(from, last_kept).await;
                 let older_term = last_kept.map_or(1, |(term, _)| term);
                 let count = 1 + rng.below(4);
-                let term = if rng.below(2) == 0 { older_term } else { term };
-                logs.append(term, from..from + count).await;
+                let new_entries_term = if rng.below(2) == 0 { older_term } else { term };
+                logs.append(new_entries_term, from..from + count).await;
             }
             3 if first_uncommitted > 0 => {
                 if let Some(upto) = id_at(rng.below(first_uncommitted)).filter(|id| Some(*id) > state.purged) {

@@ -15,6 +15,8 @@ use tempfile::TempDir;
 
 use crate::harness::{TEST_WAIT_TIMEOUT, binary::becomes_true_within, ports};
 
+const OVERFULL_PERCENT: u64 = 200;
+
 /// A 16 MiB tmpfs that is unmounted when dropped.
 struct SmallTmpfsDisk(TempDir);
 
@@ -169,7 +171,7 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
     let reserve = disk.0.path().join("data/reserve");
     assert!(becomes_true_within(TEST_WAIT_TIMEOUT.as_secs(), || reserve.exists()), "no new reserve");
     node.kill();
-    disk.fill_to_percent(200);
+    disk.fill_to_percent(OVERFULL_PERCENT);
     let mut node = SmallDiskNode::start(&disk);
     // The reserve is a quarter of this small disk, so releasing it makes the node ready for now.
     node.wait_for_readiness("200 OK");
@@ -180,7 +182,7 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
 
     // Without a reserve, the node reports the lack of space. It exits if it needs space to start, and waits otherwise.
     disk.remove_filler();
-    disk.fill_to_percent(200);
+    disk.fill_to_percent(OVERFULL_PERCENT);
     let mut node = SmallDiskNode::start(&disk);
     let mut response = String::new();
     let has_reacted = || {
@@ -203,8 +205,9 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
 fn a_failed_sync_ends_the_node_with_a_line_that_says_what_to_do() {
     let dir = tempfile::tempdir().unwrap();
     let mut strace = Command::new("strace");
-    let fault = "inject=fdatasync:error=EIO:when=3+";
-    strace.args(["-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", fault, env!("CARGO_BIN_EXE_moim")]);
+    let fail_from_third_sync = "inject=fdatasync:error=EIO:when=3+";
+    strace.args(["-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", fail_from_third_sync]);
+    strace.arg(env!("CARGO_BIN_EXE_moim"));
     let mut child = spawn_node_process(&mut strace, &dir.path().join("data"), ports::reserve_address());
     let status = wait_for_exit_or_kill(&mut child);
     let why = read_stderr(&mut child);

@@ -20,27 +20,43 @@ struct MockAdminCluster {
     /// Refuses every drain and upgrade.
     refuses_requests: bool,
     unready_node: Option<&'static str>,
-    /// Interrupts the command with `signal` during this node's restart.
-    interrupt_during: Option<&'static str>,
-    signal: &'static str,
-    /// The node whose restart command fails.
-    failing_node: Option<&'static str>,
-    /// Interrupts the command after this node returns, while it waits for clients that never come.
-    interrupt_after: Option<&'static str>,
     learner: Option<&'static str>,
+    failing_node: Option<&'static str>,
     /// The node that never comes back from its restart.
     lost_node: Option<&'static str>,
     /// The one node that cannot be upgraded in place. Setting it adds `--in-place`.
     needs_restart: Option<&'static str>,
+
+    /// Passes `--in-place`. The nodes then also report a level, which rises with their upgrade or restart.
+    in_place: bool,
+    /// Sends `interrupt_signal` to `moim` during this node's restart.
+    interrupt_during: Option<&'static str>,
+    interrupt_signal: &'static str,
+    /// Sends SIGINT to `moim` after this node returns, while it waits for clients that never come.
+    interrupt_after: Option<&'static str>,
+    output_closed: bool,
+
     drained: Vec<String>,
     upgraded: Vec<String>,
-    /// Closes the command's stdout and stderr pipes.
-    output_closed: bool,
 }
 
 type SharedMockCluster = Arc<Mutex<MockAdminCluster>>;
 
 impl MockAdminCluster {
+    /// The shell script for `--restart`. `moim` replaces `{name}` with the node's name, and is the script's `$PPID`.
+    fn restart_script(&self) -> String {
+        let on_node = |node: Option<&str>, action: &str| {
+            format!("test {{name}} != '{}' || {{ {action}; }}", node.unwrap_or_default())
+        };
+        let interrupt_now =
+            on_node(self.interrupt_during, &format!("kill -{} $PPID; exec sleep 30", self.interrupt_signal));
+        let interrupt_later = on_node(self.interrupt_after, "sleep 0.5; kill -INT $PPID");
+        let in_background = ">&- 2>&- &";
+        let unless_failing = format!("test {{name}} != '{}'", self.failing_node.unwrap_or_default());
+        let record_restart = format!("echo {{name}} >> {0}/order && touch {0}/{{name}}", self.directory.display());
+        format!("{interrupt_now}; {interrupt_later} {in_background} {unless_failing} && {record_restart}")
+    }
+
     fn node_status(&self, name: &str) -> Value {
         let upgraded = self.upgraded.iter().any(|other| other == name);
         let restarted = upgraded || self.directory.join(name).exists();
@@ -54,7 +70,7 @@ impl MockAdminCluster {
             "id": name, "name": name, "role": role, "leader": name == self.leader, "lag": 0, "version": "0.1.0",
             "ready": if away { Value::Null } else { json!(ready) }, "why": ["sick"], "draining": drained && !restarted,
             "sockets": if drained { 0 } else { 2 }, "incarnation": incarnation,
-            "max_level": self.needs_restart.is_some().then_some(max_level),
+            "max_level": self.in_place.then_some(max_level),
             "upgraded": upgraded.then(|| json!({ "kept": 2, "closed": 0, "silence_ms": 7 })),
         })
     }
@@ -133,22 +149,21 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
         refuses_requests: false,
         unready_node: None,
         interrupt_during: None,
-        signal: "INT",
+        interrupt_signal: "INT",
         failing_node: None,
         interrupt_after: None,
         learner: None,
         lost_node: None,
         needs_restart: None,
+        in_place: false,
         output_closed: false,
         drained: Vec::new(),
         upgraded: Vec::new(),
     };
     change(&mut mock);
-    let [failing_node, interrupt_during, interrupt_after] =
-        [mock.failing_node, mock.interrupt_during, mock.interrupt_after].map(Option::unwrap_or_default);
+    let restart = mock.restart_script();
     let output_closed = mock.output_closed;
-    let signal = mock.signal;
-    let in_place = mock.needs_restart.is_some().then_some("--in-place");
+    let in_place = mock.in_place.then_some("--in-place");
     let shared = Arc::new(Mutex::new(mock));
     let routes = Router::new()
         .route("/v1/cluster", get(mock_cluster_status_route))
@@ -160,13 +175,6 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
     let address = listener.local_addr().expect("bound").to_string();
     let _server = AbortOnDropHandle::new(tokio::spawn(async move { axum::serve(listener, routes).await }));
 
-    // Each line of the script handles one option. The last also records the restart.
-    let restart = format!(
-        "test {{name}} != '{interrupt_during}' || {{ kill -{signal} $PPID; exec sleep 30; }}; \
-         test {{name}} != '{interrupt_after}' || {{ sleep 0.5; kill -INT $PPID; }} >&- 2>&- & \
-         test {{name}} != '{failing_node}' && echo {{name}} >> {0}/order && touch {0}/{{name}}",
-        directory.path().display()
-    );
     let output_pipe = || {
         if output_closed {
             let (_, closed_pipe) = std::io::pipe().expect("a pipe");
@@ -225,7 +233,11 @@ async fn closed_output_does_not_stop_the_restart() {
 
 #[tokio::test]
 async fn a_node_that_cannot_be_upgraded_in_place_is_restarted() {
-    let run = run_rolling_restart(|mock| mock.needs_restart = Some("c")).await;
+    let run = run_rolling_restart(|mock| {
+        mock.in_place = true;
+        mock.needs_restart = Some("c");
+    })
+    .await;
     assert_eq!(run.code, Some(0), "{}", run.stderr);
     assert_eq!((run.upgraded, run.restarted), (vec!["b".to_owned(), "a".to_owned()], vec!["c".to_owned()]));
     assert!(run.stderr.contains("c: its version cannot be upgraded in place; restarting it instead"), "{}", run.stderr);
@@ -240,6 +252,7 @@ async fn a_node_that_cannot_be_upgraded_in_place_is_restarted() {
 #[tokio::test]
 async fn refused_upgrade_does_not_fall_back_to_a_restart() {
     let run = run_rolling_restart(|mock| {
+        mock.in_place = true;
         mock.needs_restart = Some("c");
         mock.refuses_requests = true;
     })
@@ -292,7 +305,7 @@ async fn interrupt_reports_the_state_of_the_current_node() {
     for signal in ["INT", "TERM"] {
         let run = run_rolling_restart(|mock| {
             mock.interrupt_during = Some("c");
-            mock.signal = signal;
+            mock.interrupt_signal = signal;
         })
         .await;
         assert_eq!(run.code, Some(1), "{}", run.stderr);

@@ -27,11 +27,10 @@ use crate::{
 /// This exit code tells a supervisor to keep restarting the node until the error goes away.
 #[test]
 fn serve_exits_1_on_transient_errors() {
-    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let taken = listener.local_addr().expect("bound").to_string();
     let directory = tempfile::tempdir().expect("a directory");
-    let taken = taken.local_addr().expect("bound").to_string();
     let data = directory.path().join("node");
-    let _taken = TcpListener::bind(&taken);
     std::fs::create_dir(&data).expect("made");
     let lock = File::create(data.join("lock")).expect("made");
     lock.lock().expect("nobody else has it");
@@ -198,7 +197,7 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
 
     let mut node =
         serve_as_nobody(directory.path(), &suggested).stderr(Stdio::null()).spawn().expect("the binary runs");
-    assert!(becomes_true_within(20, || data.join("n1.cluster").exists()), "as it says");
+    assert!(becomes_true_within(20, || data.join("n1.cluster").exists()), "the suggested directory works");
     node.kill().expect("it runs");
     node.wait().expect("it ends");
     std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).expect("its owner may");
@@ -327,7 +326,8 @@ fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
     let client = ports::reserve_address();
     let template = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
     let mut command = Command::new("sh");
-    command.args(["-c", "ulimit -n 600; ulimit -S -n 100; exec \"$0\" \"$@\""]).arg(template.get_program());
+    let limit_files_and_exec = "ulimit -n 600; ulimit -S -n 100; exec \"$0\" \"$@\"";
+    command.args(["-c", limit_files_and_exec]).arg(template.get_program());
     command.args(template.get_args()).args(["--client", &client.to_string(), "--data"]).arg(data.path());
     template.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
     let node = NodeProcessWithLog::spawn_from_command(command);

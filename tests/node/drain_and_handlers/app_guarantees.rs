@@ -69,7 +69,8 @@ async fn emit_to_a_chat_room_fails_and_suggests_send_to_room() {
     let why = io.to("lobby").emit("poll", &3).await.expect_err("it reaches nobody").to_string();
     assert!(why.contains("send_to_room"), "{why}");
     io.to("empty").emit("poll", &4).await.expect("an empty room is not an error");
-    io.emit("poll", &"x".repeat(25 << 20)).await.expect_err("it cannot reach the other node");
+    let too_large_for_peers = "x".repeat(25 << 20);
+    io.emit("poll", &too_large_for_peers).await.expect_err("it cannot reach the other node");
     emit_with_ack(&mut member, json!(["sit"])).await;
     io.to("lobby").emit("poll", &5).await.expect("a handler has put a socket there");
     assert_eq!(wait_for_packet(&mut member, r#"42["poll""#).await, r#"42["poll",5]"#);
@@ -139,6 +140,7 @@ async fn a_wait_for_a_node_that_has_failed_ends_with_the_reason() {
     let waiting = tokio::spawn(async move { waiter.started().await });
 
     let why = server.run().await.expect_err("a file is not a directory").to_string();
-    assert!(timeout(TEST_WAIT_TIMEOUT, waiting).await.expect("it ends").is_err_and(|ended| ended.is_panic()));
+    let waited = timeout(TEST_WAIT_TIMEOUT, waiting).await.expect("it ends");
+    assert!(waited.is_err_and(|ended| ended.is_panic()), "`started` panics if the node has failed");
     assert!(cluster.try_started().await.is_err_and(|error| error.message.ends_with(&why)));
 }

@@ -26,46 +26,48 @@ async fn emit_with_ack(ws: &mut WebSocketStream<TcpStream>, ns: &str, event: Val
     serde_json::from_str::<Value>(&ack["43,7".len() + ns.len()..]).expect("JSON")[0].clone()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() {
+const UNLUCKY_NUMBER: u32 = 13;
+
+/// Each connect waits for a permit from `gate`. The `team` event counts its calls, and a disconnect reports the total.
+fn team_handlers(gate: Arc<Semaphore>, total_calls: mpsc::UnboundedSender<u32>) -> Handlers {
     #[derive(serde::Deserialize)]
-    struct TeamNameAuthPayload {
+    struct TeamAuth {
         team: String,
     }
     #[derive(Clone)]
     struct TeamName(String);
-    type SharedEventCounter = Arc<AtomicU32>;
+    type CallCounter = Arc<AtomicU32>;
 
+    Handlers::default()
+        .state(CallCounter::default())
+        .state(gate)
+        .on("/game", async move |socket: SocketRef, Data(auth): Data<TeamAuth>, State(gate): State<Arc<Semaphore>>| {
+            socket.on_disconnect(async move |State(calls): State<CallCounter>| {
+                total_calls.send(calls.load(Relaxed)).ok();
+            });
+            gate.acquire().await.expect("never closed").forget();
+            socket.extensions.insert(TeamName(auth.team));
+        })
+        .event("/game", "team", async |socket: SocketRef, State(calls): State<CallCounter>, ack: AckSender| {
+            let TeamName(team) = socket.extensions.get().expect("the connect handler has returned");
+            ack.send(&json!({ "team": team, "count": calls.fetch_add(1, Relaxed) })).expect("connected");
+        })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() {
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
-    let (disconnect_counts_tx, mut disconnect_counts) = mpsc::unbounded_channel();
-    let handlers = Handlers::default()
-        .state(SharedEventCounter::default())
-        .state(gate.clone())
-        .on(
-            "/game",
-            async move |socket: SocketRef,
-                        Data(auth): Data<TeamNameAuthPayload>,
-                        State(gate): State<Arc<Semaphore>>| {
-                socket.on_disconnect(async move |State(count): State<SharedEventCounter>| {
-                    _ = disconnect_counts_tx.send(count.load(Relaxed))
-                });
-                gate.acquire().await.expect("never closed").forget();
-                socket.extensions.insert(TeamName(auth.team));
-            },
-        )
-        .event("/game", "team", async |socket: SocketRef, State(count): State<SharedEventCounter>, ack: AckSender| {
-            let TeamName(team) = socket.extensions.get().expect("the connect handler has returned");
-            ack.send(&json!({ "team": team, "count": count.fetch_add(1, Relaxed) })).expect("connected");
-        })
+    let (total_calls_tx, mut total_calls) = mpsc::unbounded_channel();
+    let handlers = team_handlers(gate.clone(), total_calls_tx)
         .middleware("/game", async |socket: SocketRef, event: Event| match event.name.as_str() {
-            "team" if event.data::<(u32,)>().is_ok_and(|(n,)| n == 13) => {
+            "team" if event.data::<(u32,)>().is_ok_and(|(n,)| n == UNLUCKY_NUMBER) => {
                 Err(format!("{} has bad luck", socket.user()))
             }
             _ => Ok(()),
         })
         .middleware("/game", async |_: SocketRef, event: Event| match event.data::<(u32,)>() {
-            Ok((13,)) => Err("this one comes too late"),
+            Ok((UNLUCKY_NUMBER,)) => Err("this one comes too late"),
             _ if event.name == "join" => Err("nobody joins"),
             _ => Ok(()),
         });
@@ -80,7 +82,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
 
     // The first middleware that refuses an event decides the error.
     let refused = |message| json!({ "ok": false, "error": { "code": "refused", "message": message, "retry": false } });
-    assert_eq!(emit_with_ack(&mut ws, "/game", json!(["team", 13])).await, refused("ada has bad luck"));
+    assert_eq!(emit_with_ack(&mut ws, "/game", json!(["team", UNLUCKY_NUMBER])).await, refused("ada has bad luck"));
     assert_eq!(
         emit_with_ack(&mut ws, "/game", json!(["join", "lobby"])).await,
         refused("nobody joins"),
@@ -91,7 +93,8 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("nobody joins"), "without an ack");
 
     send_packet(&mut ws, "41/game,").await;
-    assert_eq!(timeout(TEST_WAIT_TIMEOUT, disconnect_counts.recv()).await.expect("called"), Some(2));
+    let total = timeout(TEST_WAIT_TIMEOUT, total_calls.recv()).await.expect("called");
+    assert_eq!(total, Some(2), "the refused event did not reach its handler");
 
     // A client whose `auth` the handler cannot parse gets an error event.
     connect_namespace(&mut ws, "/game", r#"{"user":"eve"}"#).await;
@@ -184,10 +187,10 @@ async fn stored_selection_of_a_dynamic_namespace_reaches_later_clients() {
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     connect_namespace(&mut ws, "/t/left", r#"{"user":"ada"}"#).await;
-    let [without_clients, of_gone_socket] = selections_rx.recv().await.expect("selections");
+    let [before_first_client, after_last_client] = selections_rx.recv().await.expect("selections");
     send_packet(&mut ws, "41/t/left,").await;
 
-    for (ns, selection) in [("/t/later", without_clients), ("/t/left", of_gone_socket)] {
+    for (ns, selection) in [("/t/later", before_first_client), ("/t/left", after_last_client)] {
         connect_namespace(&mut ws, ns, r#"{"user":"bob"}"#).await;
         selections_rx.recv().await.expect("the handler has run");
         selection.emit("news", &1).await.expect("sent");
@@ -254,8 +257,9 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
     assert_eq!(sorted("all rooms"), with_table(&both));
 
     let debug = report["debug"].as_str().expect("text");
-    assert_eq!(debug.matches(&second_sid).count(), 2, "{debug}");
-    assert!(!debug.contains("sid:") && main_namespace_sockets == 0, "{debug}");
+    assert_eq!(debug.matches(&second_sid).count(), 2, "`socket` and `local` both print the client's id: {debug}");
+    assert!(!debug.contains("sid:"), "{debug}");
+    assert_eq!(main_namespace_sockets, 0, "`io` itself refers to `/`");
 }
 
 /// Handlers for any adapter, as in socketioxide's examples.

@@ -43,39 +43,15 @@ struct Disconnect {
     received: Vec<u32>,
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
-    let (disconnects_tx, mut disconnects) = mpsc::unbounded_channel();
-    #[expect(clippy::disallowed_methods, reason = "a test")]
-    let may_register = Arc::new(Semaphore::new(0));
-    #[expect(clippy::disallowed_methods, reason = "a test")]
-    let has_started = Arc::new(Semaphore::new(0));
-    let register_late = {
-        let disconnects_tx = disconnects_tx.clone();
-        let may_register = may_register.clone();
-        let has_started = has_started.clone();
-        move |socket: SocketRef| {
-            has_started.add_permits(1);
-            let may_register = may_register.clone();
-            let disconnects_tx = disconnects_tx.clone();
-            async move {
-                may_register.acquire().await.expect("never closed").forget();
-                socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
-                    let disconnect =
-                        Disconnect { sid: socket.id.to_string(), reason, in_table: false, received: vec![] };
-                    disconnects_tx.send(disconnect).expect("the test listens");
-                });
-            }
-        }
-    };
-    let handlers = Handlers::default().on_connect("/late", register_late);
-    let handlers = handlers.on_connect("/game", move |socket: SocketRef| {
+fn disconnect_reporting_handlers() -> (Handlers, mpsc::UnboundedReceiver<Disconnect>) {
+    let (disconnects_tx, disconnects) = mpsc::unbounded_channel();
+    let handlers = Handlers::default().on_connect("/game", move |socket: SocketRef| {
         socket.join("table");
         let disconnects_tx = disconnects_tx.clone();
         let received = Arc::new(Mutex::new(Vec::new()));
         let writer = received.clone();
-        socket.on("say", async move |Data::<u32>(word)| writer.lock().expect("no panic").push(word));
-        socket.on("go", async |socket: SocketRef| _ = socket.disconnect());
+        socket.on("say", async move |Data::<u32>(number)| writer.lock().expect("no panic").push(number));
+        socket.on("kick", async |socket: SocketRef| _ = socket.disconnect());
         socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
             let in_table = socket.rooms().iter().any(|room| room == "table");
             let received = received.lock().expect("no panic").clone();
@@ -84,9 +60,16 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         });
         std::future::ready(())
     });
+    (handlers, disconnects)
+}
 
-    let mut next_disconnect =
-        async || timeout(TEST_WAIT_TIMEOUT, disconnects.recv()).await.expect("called").expect("open");
+async fn next_report<T>(reports: &mut mpsc::UnboundedReceiver<T>) -> T {
+    timeout(TEST_WAIT_TIMEOUT, reports.recv()).await.expect("the handler is called").expect("an open channel")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
+    let (handlers, mut disconnects) = disconnect_reporting_handlers();
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.connect_client().await;
 
@@ -97,37 +80,69 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         send_packet(&mut ws, r#"42/game,["say",2]"#).await;
         let (last_packet, reason) = match n % 2 {
             0 => ("41/game,", DisconnectReason::ClientNSDisconnect),
-            _ => (r#"42/game,["go"]"#, DisconnectReason::ServerNSDisconnect),
+            _ => (r#"42/game,["kick"]"#, DisconnectReason::ServerNSDisconnect),
         };
         send_packet(&mut ws, last_packet).await;
         let sid = reply["sid"].as_str().expect("text").to_owned();
-        assert_eq!(next_disconnect().await, Disconnect { sid, reason, in_table: true, received: vec![1, 2] });
+        let expected = Disconnect { sid, reason, in_table: true, received: vec![1, 2] };
+        assert_eq!(next_report(&mut disconnects).await, expected);
     }
 
     // The chat still works. This join also follows the end of the last session in the log.
     send_packet(&mut ws, r#"421["join","lobby"]"#).await;
-    assert!(wait_for_packet(&mut ws, "431").await.contains(r#""ok":true"#));
+    assert!(wait_for_packet(&mut ws, "431").await.contains(r#""ok":true"#), "the chat still works");
     assert_eq!(list_sessions(&node, "/game").await, Vec::<Value>::new());
+}
 
-    // A disconnect is reported even if it happens before the connect handler has registered for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_connection_is_reported_while_its_session_waits_for_the_client() {
+    let (handlers, mut disconnects) = disconnect_reporting_handlers();
+    let node = NodeWithAppHandlers::start(handlers).await;
+    let mut ws = node.connect_client().await;
+    connect_namespace_and_wait(&mut ws, "/game", "").await;
+    drop(ws);
+    let Disconnect { reason, in_table, .. } = next_report(&mut disconnects).await;
+    assert!(in_table && reason != DisconnectReason::ClientNSDisconnect, "{reason:?}");
+    assert_eq!(list_sessions(&node, "/game").await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disconnect_is_reported_to_a_handler_that_is_registered_after_it() {
+    let (disconnects_tx, mut disconnects) = mpsc::unbounded_channel();
+    #[expect(clippy::disallowed_methods, reason = "a test")]
+    let may_register = Arc::new(Semaphore::new(0));
+    #[expect(clippy::disallowed_methods, reason = "a test")]
+    let has_started = Arc::new(Semaphore::new(0));
+    let register_late = {
+        let may_register = may_register.clone();
+        let has_started = has_started.clone();
+        move |socket: SocketRef| {
+            has_started.add_permits(1);
+            let may_register = may_register.clone();
+            let disconnects_tx = disconnects_tx.clone();
+            async move {
+                may_register.acquire().await.expect("never closed").forget();
+                socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
+                    disconnects_tx.send((socket.id.to_string(), reason)).expect("the test listens");
+                });
+            }
+        }
+    };
+    let node = NodeWithAppHandlers::start(Handlers::default().on_connect("/late", register_late)).await;
+    let mut ws = node.connect_client().await;
     send_packet(&mut ws, "40/late,").await;
-    let reply: Value =
-        serde_json::from_str(&wait_for_packet(&mut ws, "40/late,").await["40/late,".len()..]).expect("JSON");
+    let reply = wait_for_packet(&mut ws, "40/late,").await;
+    let reply: Value = serde_json::from_str(&reply["40/late,".len()..]).expect("JSON");
     has_started.acquire().await.expect("never closed").forget();
+
     send_packet(&mut ws, "41/late,").await;
     while !list_sessions(&node, "/late").await.is_empty() {
         sleep(Duration::from_millis(20)).await;
     }
     may_register.add_permits(1);
-    let Disconnect { sid, reason, .. } = next_disconnect().await;
-    assert_eq!((sid.as_str(), reason), (reply["sid"].as_str().expect("text"), DisconnectReason::ClientNSDisconnect));
-
-    // A lost connection is reported too, while its session waits for the client to return.
-    connect_namespace_and_wait(&mut ws, "/game", "").await;
-    drop(ws);
-    let Disconnect { reason, in_table, .. } = next_disconnect().await;
-    assert!(in_table && reason != DisconnectReason::ClientNSDisconnect, "{reason:?}");
-    assert_eq!(list_sessions(&node, "/game").await.len(), 1);
+    let (sid, reason) = next_report(&mut disconnects).await;
+    assert_eq!(reply["sid"], sid);
+    assert_eq!(reason, DisconnectReason::ClientNSDisconnect);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,7 +156,7 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
         async move {
             permits.acquire().await.expect("never closed").forget();
             socket.on("move", async |socket: SocketRef, Data::<usize>(n)| _ = socket.emit("moved", &n));
-            socket.on("slow", async |socket: SocketRef| {
+            socket.on("hang", async |socket: SocketRef| {
                 std::future::pending::<()>().await;
                 drop(socket);
             });
@@ -155,7 +170,7 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
     for n in 0..ORDERED_EVENT_COUNT {
         send_packet(&mut ws, &format!(r#"42/game,["move",{n}]"#)).await;
     }
-    send_packet(&mut ws, r#"42/game,["slow"]"#).await;
+    send_packet(&mut ws, r#"42/game,["hang"]"#).await;
     send_packet(&mut ws, r#"42/game,7["join","lobby"]"#).await;
 
     gate.add_permits(1);
@@ -164,11 +179,11 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
     }
     assert!(
         wait_for_packet(&mut ws, "43/game,7").await.contains(r#""ok":true"#),
-        "an event without a handler goes to the chat"
+        "an event without a handler goes to the chat, although an earlier handler never returns"
     );
     // An event with wrong arguments gets an error as its ack.
     send_packet(&mut ws, r#"42/game,8["move","north"]"#).await;
-    assert!(wait_for_packet(&mut ws, "43/game,8").await.contains(r#""code":"bad_request""#));
+    assert!(wait_for_packet(&mut ws, "43/game,8").await.contains(r#""code":"bad_request""#), "wrong arguments");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -393,7 +408,7 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
     let request = wait_for_packet(&mut other, r#"421["#).await;
     assert_eq!(request, r#"421["asked","you"]"#);
     send_packet(&mut other, "431[7]").await;
-    assert_eq!(ada.next_event().await, json!(["answered", 2]), "nothing follows an event with an ack");
+    assert_eq!(ada.next_event().await, json!(["answered", 2]), "no `moim:offset` follows an event with an ack");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -422,7 +437,7 @@ async fn app_admits_clients_and_reads_their_identity() {
     send_packet(&mut ws, r#"40/t/a/game,{"user":"eve"}"#).await;
     assert_eq!(next_websocket_text(&mut ws).await.expect("a refusal"), r#"44/t/a/game,{"message":"not invited"}"#);
     send_packet(&mut ws, r#"40/t/a/game,{"user":"late"}"#).await;
-    assert_eq!(next_websocket_text(&mut ws).await, None, "its client retries");
+    assert_eq!(next_websocket_text(&mut ws).await, None, "`ForNow` cuts the transport, so that the client retries");
 
     let next_identity = async |ws: &mut WebSocketStream<TcpStream>| -> Value {
         let event = wait_for_packet(ws, r#"42/t/a/game,["known""#).await;

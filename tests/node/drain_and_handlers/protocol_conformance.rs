@@ -98,12 +98,17 @@ async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
         assert_eq!(open, wanted);
     }
 
-    for query in ["transport=", "EIO=abc&transport=", "EIO=4", "EIO=4&transport=abc"] {
-        let query_for = |transport| if query.ends_with('=') { format!("{query}{transport}") } else { query.to_owned() };
-        assert_eq!(polling("GET", &query_for("polling")).await.0, 400, "{query}");
-        match websocket(&query_for("websocket")).await {
-            Err(tungstenite::Error::Http(response)) => assert_eq!(response.status(), 400, "{query}"),
-            other => panic!("{query}: {other:?}"),
+    for (query, why) in [
+        ("transport={transport}", "no version"),
+        ("EIO=abc&transport={transport}", "an invalid version"),
+        ("EIO=4", "no transport"),
+        ("EIO=4&transport=abc", "an invalid transport"),
+    ] {
+        let (status, _) = polling("GET", &query.replace("{transport}", "polling")).await;
+        assert_eq!(status, 400, "{why}");
+        match websocket(&query.replace("{transport}", "websocket")).await {
+            Err(tungstenite::Error::Http(response)) => assert_eq!(response.status(), 400, "{why}"),
+            other => panic!("{why}: {other:?}"),
         }
     }
     for method in ["POST", "PUT"] {
@@ -136,17 +141,26 @@ async fn client_stays_connected_while_it_responds_to_pings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_and_acks_come_back_as_they_were_sent() {
+async fn connect_to_an_unknown_namespace_is_refused() {
     let node = start_echo_node().await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40/random").await;
     assert_eq!(next_websocket_text(&mut ws).await.expect("a response"), r#"44/random,{"message":"Invalid namespace"}"#);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connect_handler_receives_the_auth_payload() {
+    let node = start_echo_node().await;
     for (auth, shown) in [("", "{}"), (r#"{"token":"abc"}"#, r#"{"token":"abc"}"#)] {
         let mut ws = node.open_websocket().await;
         send_packet(&mut ws, &format!("40/echo,{auth}")).await;
         assert_eq!(wait_for_packet(&mut ws, "42/echo,[\"auth\"").await, format!(r#"42/echo,["auth",{shown}]"#));
     }
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn events_and_acks_come_back_as_they_were_sent() {
+    let node = start_echo_node().await;
     let mut ws = connect_to_echo_namespace(&node).await;
     for (sent, response) in [
         (r#"42/echo,["message",1,"2",{"3":[true]}]"#, r#"42/echo,["back",1,"2",{"3":[true]}]"#),
@@ -162,8 +176,12 @@ async fn events_and_acks_come_back_as_they_were_sent() {
     assert_eq!(back, format!(r#"452-/echo,["back",{files}"#));
     let ack = assert_attachments_echoed(&mut ws, &format!(r#"452-/echo,789["files-ack",{files}"#)).await;
     assert_eq!(ack, format!("462-/echo,789[{files}"));
+}
 
-    // A client that leaves one namespace stays in the other.
+#[tokio::test(flavor = "multi_thread")]
+async fn client_that_leaves_one_namespace_stays_in_the_other() {
+    let node = start_echo_node().await;
+    let mut ws = connect_to_echo_namespace(&node).await;
     send_packet(&mut ws, "40").await;
     wait_for_packet(&mut ws, r#"42["ready""#).await;
     send_packet(&mut ws, "41").await;
@@ -174,7 +192,8 @@ async fn events_and_acks_come_back_as_they_were_sent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_packet_that_breaks_the_protocol_ends_the_connection() {
     let node = start_echo_node().await;
-    for broken in ["abc", "4abc", "42/echo,{}", r#"42/echo,abc["message-ack",1,"2",{}]"#, "1"] {
+    let engineio_close = "1";
+    for broken in ["abc", "4abc", "42/echo,{}", r#"42/echo,abc["message-ack",1,"2",{}]"#, engineio_close] {
         let mut ws = connect_to_echo_namespace(&node).await;
         send_packet(&mut ws, broken).await;
         let response = next_websocket_text(&mut ws).await;
@@ -208,10 +227,10 @@ async fn events_of_one_post_are_handled_in_their_order() {
     ];
     assert_eq!(request("POST", &path, &packets.join("\x1e")).await, "ok");
     let mut seen = Vec::new();
-    while seen.len() < 5 {
-        let packets = request("GET", &path, "").await;
+    while seen.len() < packets.len() {
+        let body = request("GET", &path, "").await;
         let is_echo = |packet: &&str| packet.contains("\"back\"") || packet.starts_with('b');
-        seen.extend(packets.split('\x1e').filter(is_echo).map(str::to_owned));
+        seen.extend(body.split('\x1e').filter(is_echo).map(str::to_owned));
     }
     let wanted = [
         r#"42/echo,["back",1,"",{}]"#,

@@ -133,7 +133,7 @@ fn register_socket_query_events(socket: &SocketRef) {
 type PeerRemoteSocket = socketioxide::socket::RemoteSocket<moim::adapter::PeerAdapter>;
 
 /// A remote socket that one handler stores for another.
-static SAVED_REMOTE_SOCKET: Mutex<Option<PeerRemoteSocket>> = Mutex::new(None);
+static KEPT_REMOTE_SOCKET: Mutex<Option<PeerRemoteSocket>> = Mutex::new(None);
 
 async fn fetch_remote_socket(io: &SocketIo, id: Sid) -> PeerRemoteSocket {
     let mut sockets = namespace_operators(io).to(id).fetch_sockets().await.unwrap();
@@ -165,11 +165,11 @@ fn register_remote_socket_ops(socket: &SocketRef) {
         ack.send(&fetch_remote_socket(&io, id).await.rooms().await.unwrap()).unwrap();
     });
     socket.on("keep_remote_sock", async |io: SocketIo, Data::<Sid>(id), ack: AckSender| {
-        *SAVED_REMOTE_SOCKET.lock().unwrap() = Some(fetch_remote_socket(&io, id).await);
+        *KEPT_REMOTE_SOCKET.lock().unwrap() = Some(fetch_remote_socket(&io, id).await);
         ack.send(&()).unwrap();
     });
     socket.on("emit_to_kept_sock", async |me: SocketRef, ack: AckSender| {
-        let kept = SAVED_REMOTE_SOCKET.lock().unwrap().clone().unwrap();
+        let kept = KEPT_REMOTE_SOCKET.lock().unwrap().clone().unwrap();
         kept.emit("kept", &greeting_text(&me)).await.unwrap();
         ack.send(&()).unwrap();
     });

@@ -12,10 +12,11 @@ use std::{
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use tokio::{
+    net::TcpStream,
     sync::{Notify, mpsc, oneshot, watch},
     time::timeout,
 };
-use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, tungstenite::Message};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::adapter_test_app::ADAPTER_NAMESPACE;
@@ -33,6 +34,12 @@ pub struct SocketIoTestClient {
     shared: Arc<TestClientSharedState>,
     next_ack_id: AtomicU64,
     _task: AbortOnDropHandle<()>,
+}
+
+#[derive(Clone, Default)]
+struct SessionIds {
+    sid: String,
+    pid: String,
 }
 
 struct TestClientSharedState {
@@ -58,7 +65,6 @@ impl SocketIoTestClient {
     async fn try_to_connect(address: SocketAddr, node: usize, auth: &Value) -> Option<Self> {
         let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
         let (ws, _) = tokio_tungstenite::connect_async(url).await.ok()?;
-        let (mut sink, mut stream) = ws.split();
         let (send_queue, mut outgoing) = mpsc::unbounded_channel();
         let shared = Arc::new(TestClientSharedState {
             send_queue,
@@ -71,42 +77,11 @@ impl SocketIoTestClient {
             changed: Notify::new(),
         });
 
-        let state = shared.clone();
-        let (ids_sender, ids_receiver) = oneshot::channel();
-        let mut ids_sender = Some(ids_sender);
-        let task = tokio::spawn(async move {
-            let mut own_sid = String::new();
-            let mut pid = String::new();
-            loop {
-                tokio::select! {
-                    Some(message) = outgoing.recv() => if sink.send(message).await.is_err() { break },
-                    message = state.next_message(&mut stream) => match message {
-                        Some(Ok(Message::Text(text))) => {
-                            if let Some(connected) = text.strip_prefix(&format!("40{ADAPTER_NAMESPACE},")) {
-                                let reply: Value = serde_json::from_str(connected).unwrap();
-                                own_sid = reply["sid"].as_str().unwrap().to_owned();
-                                pid = reply["pid"].as_str().unwrap().to_owned();
-                            }
-                            state.handle_packet(&text, &own_sid);
-                            if text.contains("[\"ready\"") && let Some(sender) = ids_sender.take() {
-                                sender.send((own_sid.clone(), pid.clone())).ok();
-                            }
-                        }
-                        Some(Ok(Message::Binary(bytes))) => {
-                            state.attachments.lock().unwrap().push(bytes.to_vec());
-                            state.changed.notify_waiters();
-                        }
-                        Some(Ok(_)) => {}
-                        Some(Err(_)) | None => break,
-                    },
-                }
-            }
-            state.disconnected.store(true, SeqCst);
-            state.changed.notify_waiters();
-        });
+        let (ready_sender, ready) = oneshot::channel();
+        let task = tokio::spawn(shared.clone().run_connection(ws, outgoing, ready_sender));
 
         shared.send_queue.send(Message::text(format!("40{ADAPTER_NAMESPACE},{auth}"))).ok()?;
-        let (sid, pid) = ids_receiver.await.ok()?;
+        let SessionIds { sid, pid } = ready.await.ok()?;
         Some(Self { sid, pid, node, shared, next_ack_id: AtomicU64::new(0), _task: AbortOnDropHandle::new(task) })
     }
 
@@ -187,6 +162,42 @@ impl SocketIoTestClient {
 }
 
 impl TestClientSharedState {
+    /// Writes and reads messages until the connection ends. Reports the session's ids once `ready` has arrived.
+    async fn run_connection(
+        self: Arc<Self>,
+        ws: WebSocketStream<MaybeTlsStream<TcpStream>>,
+        mut outgoing: mpsc::UnboundedReceiver<Message>,
+        ready_sender: oneshot::Sender<SessionIds>,
+    ) {
+        let (mut sink, mut stream) = ws.split();
+        let mut ready_sender = Some(ready_sender);
+        let mut ids = SessionIds::default();
+        loop {
+            tokio::select! {
+                Some(message) = outgoing.recv() => if sink.send(message).await.is_err() { break },
+                message = self.next_message(&mut stream) => match message {
+                    Some(Ok(Message::Text(text))) => {
+                        if let Some(assigned) = parse_connect_reply(&text) {
+                            ids = assigned;
+                        }
+                        self.handle_packet(&text, &ids.sid);
+                        if text.contains("[\"ready\"") && let Some(sender) = ready_sender.take() {
+                            sender.send(ids.clone()).ok();
+                        }
+                    }
+                    Some(Ok(Message::Binary(bytes))) => {
+                        self.attachments.lock().unwrap().push(bytes.to_vec());
+                        self.changed.notify_waiters();
+                    }
+                    Some(Ok(_)) => {}
+                    Some(Err(_)) | None => break,
+                },
+            }
+        }
+        self.disconnected.store(true, SeqCst);
+        self.changed.notify_waiters();
+    }
+
     /// Reads the next message, waiting first while reading is paused.
     async fn next_message<S: futures_util::Stream + Unpin>(&self, stream: &mut S) -> Option<S::Item> {
         self.paused.subscribe().wait_for(|paused| !paused).await.ok()?;
@@ -225,6 +236,12 @@ impl TestClientSharedState {
                 .ok();
         }
     }
+}
+
+fn parse_connect_reply(text: &str) -> Option<SessionIds> {
+    let reply: Value = serde_json::from_str(text.strip_prefix(&format!("40{ADAPTER_NAMESPACE},"))?).unwrap();
+    let field = |name: &str| reply[name].as_str().unwrap().to_owned();
+    Some(SessionIds { sid: field("sid"), pid: field("pid") })
 }
 
 struct Packet {
