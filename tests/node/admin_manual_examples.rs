@@ -34,8 +34,8 @@ fn parse_admin_manual_examples() -> impl Iterator<Item = AdminManualExample<'sta
     })
 }
 
-/// Reduces a value to its keys and leaf types, and a list to its first element. A `null` in `value` or at the same
-/// place in `other` matches anything.
+/// Reduces a value to its keys and leaf types, and a list to its first element. Wherever `value` or `other` has a
+/// `null`, so does the result, so that `null` matches anything.
 fn json_shape(value: &Value, other: &Value) -> Value {
     match (value, other) {
         (Value::Null, _) | (_, Value::Null) => Value::Null,

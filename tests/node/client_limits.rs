@@ -146,7 +146,6 @@ async fn a_client_that_sends_too_many_bytes_is_read_more_slowly() {
     send_packet(&mut ws, r#"421["join","a"]"#).await;
     while !next_websocket_text(&mut ws).await.unwrap().starts_with("431") {}
 
-    // The ack ids are `100` to `1011`.
     let began = Instant::now();
     let text = "x".repeat(50 << 10);
     for ack_id in 100..=111 {
@@ -187,6 +186,7 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
         }
     };
 
+    // A room keeps 20 messages of 1 KiB, so the quota runs out before the fourth room is full.
     let mut accepted = Vec::new();
     for room in ["a", "b", "c", "d"] {
         let mut count = 0;

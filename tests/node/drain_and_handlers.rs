@@ -133,6 +133,7 @@ async fn drain_does_not_wait_for_a_client_that_has_left() {
     .await;
     let mut one = node.connect_client().await;
     let mut two = node.connect_client().await;
+    // The drain closes one client now, and the other only much later in its window. That one leaves by itself.
     node.running.request_stop();
     tokio::select! {
         () = wait_for_websocket_close(&mut one) => drop(two),
@@ -253,6 +254,7 @@ async fn rejoined_socket_stays_listed_when_its_old_socket_is_dropped() {
             let all = io.of("/kept").expect("it is served").fetch_sockets().await.expect("fetched");
             ack.send(&all.len()).ok();
         });
+        // Keeping a socket until the next one connects makes the old socket drop after the client has rejoined.
         drop(last_socket.lock().expect("no panic").replace(socket));
         std::future::ready(())
     });

@@ -228,7 +228,7 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     assert_eq!(listed[1..], first_members);
     assert!(bytes < LISTED_MEMBERS_MAX * 20 + 200, "an ack takes about 20 bytes per name, but has {bytes} bytes");
 
-    // No client is notified of the joins, leaves or presence of others.
+    // A member comes online, and two go offline. The watcher must be told none of this, nor of the join above.
     let mut member = ChatTestClient::connect(client, "member-19999").await;
     assert_eq!(member.events[0][1]["rooms"], json!(["large"]), "the first event, `ready`, lists the room");
     member.send("41".to_owned()).await;
@@ -237,6 +237,7 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     let (members, pages) = fetch_members_and_count_pages(&mut watcher).await;
     assert_eq!((pages, members.len()), (21, LARGE_ROOM_MEMBER_COUNT + 2), "each member is listed once");
 
+    // Acks and events share one order, so after this ack the watcher has received all earlier events.
     watcher.request("message", json!({ "room": "large", "text": "mark" })).await;
     let received = watcher.events_named(&["joined", "left", "online", "offline"]);
     assert!(matches!(received[..], [event] if event[0] == "joined" && event[1]["user"] == "watcher"), "{received:?}");

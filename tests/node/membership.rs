@@ -106,7 +106,6 @@ impl MembershipTestCluster {
         self.run_cli_command(node, &[&["node"], args].concat()).await
     }
 
-    /// Runs a command against `node`.
     async fn run_cli_command(&self, node: usize, args: &[&str]) -> CliOutput {
         let mut command = Command::new(env!("CARGO_BIN_EXE_moim"));
         command.args(args).args(["--admin", &self.nodes[node].admin.to_string()]);
@@ -205,7 +204,7 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
         "{nodes}"
     );
 
-    // Ask the leader to remove itself. Afterwards it no longer knows the voters.
+    // Ask the new leader to remove itself. Afterwards it no longer knows the voters.
     let leader = cluster.leader().await;
     let CliOutput { code, out, error } =
         cluster.run_node_command(leader, &["remove", &cluster.nodes[leader].name]).await;
@@ -342,7 +341,6 @@ async fn without_a_quorum_no_leader_is_shown_and_errors_name_the_quorum() {
         CliOutput { code: Some(0), out: String::new(), error: String::new() }
     );
 
-    // The leader takes a while to notice.
     others.iter().for_each(|other| cluster.nodes[*other].running.request_stop());
     cluster.wait_for_node_list(leader, "the leader notices the lost quorum", |nodes| leader_row(nodes).is_none()).await;
     let (_, metrics) = cluster.admin_request(leader, "GET", "/metrics", "").await.expect("a response");

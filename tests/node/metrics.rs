@@ -86,7 +86,7 @@ async fn scrape_all_node_metrics(cluster: &ChildProcessCluster) -> Vec<MetricsSc
     scrapes
 }
 
-/// Reconnects the clients of a stopped node to other nodes, after `CLIENT_RECONNECT_DELAY`.
+/// Reconnects the clients of a stopped node after `CLIENT_RECONNECT_DELAY`, alternating between `target_nodes`.
 async fn reconnect_to_other_nodes(
     cluster: &ChildProcessCluster,
     clients: Vec<SocketIoTestClient>,

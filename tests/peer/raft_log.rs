@@ -176,7 +176,6 @@ fn log_entry_payload_text(entry: LogEntry) -> String {
     }
 }
 
-/// A small seeded random number generator.
 struct SeededRng(u64);
 
 impl SeededRng {
@@ -197,6 +196,7 @@ async fn compare_with_reference_log(seed: u64) {
         let next_index = index_after(state.last);
         let first_uncommitted = index_after(state.committed).max(index_after(state.purged));
         let has_uncommitted = next_index > first_uncommitted;
+        // An index without an entry has been purged, and maps to the last purged id.
         let id_at = |wanted: u64| {
             let mut ids = state.entries.iter().map(|(id, _)| *id);
             ids.find(|(_, index)| *index == wanted).or(state.purged)

@@ -422,6 +422,7 @@ fn dev_names_a_port_in_use_before_it_starts_anything() {
 
 #[test]
 fn dev_warns_of_ports_that_browsers_refuse() {
+    // Browsers refuse port 6000. The second base port reaches it at offset 102.
     for (port, refused) in [(6000, 6000), (5898, 6000)] {
         // Make sure that a port is in use, so that no node starts.
         let _taken = TcpListener::bind(("127.0.0.1", port + 203));

@@ -71,6 +71,7 @@ fn configuration_file_that_was_not_read_is_named() {
 
 #[test]
 fn bash_completes_values() {
+    // Loads the completions of the binary (`$0`), and prints what they offer for the last of the arguments.
     const COMPLETE: &str = r#"source <("$0" completions bash); COMP_WORDS=(moim "$@"); COMP_CWORD=$#
         _moim moim "${COMP_WORDS[$#]}" "${COMP_WORDS[$#-1]}" 2>/dev/null; echo "${COMPREPLY[@]}""#;
     for (line, expected) in [

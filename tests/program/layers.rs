@@ -189,7 +189,7 @@ fn used_module_paths(text: &str, module: &[String]) -> Vec<ModulePath> {
     paths
 }
 
-/// Parses one path, or a tree of them in braces, relative to `path`. Returns the remaining text.
+/// Parses one path, or a tree of them in braces, relative to `path`. Adds each to `paths`, and returns the rest.
 fn parse_use_tree<'a>(text: &'a str, mut path: ModulePath, paths: &mut Vec<ModulePath>) -> &'a str {
     if let Some(mut rest) = text.strip_prefix('{') {
         while !rest.trim_start().starts_with('}') {

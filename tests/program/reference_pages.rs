@@ -76,6 +76,7 @@ fn explained_under(page: &'static str, heading: &str) -> BTreeSet<&'static str> 
 
 #[test]
 fn each_word_of_readyz_is_explained() {
+    // Finds the words in match arms such as `Self::Stopping => "stopping"`, after removing their whitespace.
     let lines = include_str!("../../src/observe/health/decision.rs").lines();
     let source: String = lines.filter(|line| line.contains("Self::")).flat_map(str::split_whitespace).collect();
     assert_eq!(explained_under(TROUBLESHOOTING_PAGE, "A node is not ready"), words_after(&source, &["=>\""]));

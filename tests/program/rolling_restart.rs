@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use tokio::{net::TcpListener, process::Command, sync::Mutex};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Three nodes behind one admin listener. A node counts as restarted once the restart command has created a file with
-/// its name.
+/// Three nodes, `a`, `b` and `c`, behind one admin listener, and the options of one `moim rolling-restart` run against
+/// them. A node counts as restarted once the restart script has created a file with its name in `directory`.
 struct MockAdminCluster {
     leader: &'static str,
     directory: PathBuf,
@@ -24,7 +24,6 @@ struct MockAdminCluster {
     failing_node: Option<&'static str>,
     /// The node that never comes back from its restart.
     lost_node: Option<&'static str>,
-    /// The one node that cannot be upgraded in place. Setting it adds `--in-place`.
     needs_restart: Option<&'static str>,
 
     /// Passes `--in-place`. The nodes then also report a level, which rises with their upgrade or restart.
@@ -108,7 +107,7 @@ async fn mock_upgrade_route(
         return refused("needs_restart", "its version cannot be upgraded in place");
     }
     mock.upgraded.push(name);
-    // Simulate a response that is lost when the process is replaced.
+    // The response to the first upgrade is lost, as can happen when the process is replaced.
     let status = if mock.upgraded.len() == 1 { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
     (status, Json(json!({ "ok": true })))
 }
@@ -118,7 +117,7 @@ struct SessionGapsQueryParams {
     after: usize,
 }
 
-/// Reports two client gaps for the nth drain: 100 ms and n seconds.
+/// Reports two client gaps, of 100 ms and n seconds, for the nth drain.
 async fn mock_session_gaps_route(
     State(mock): State<SharedMockCluster>,
     Query(SessionGapsQueryParams { after }): Query<SessionGapsQueryParams>,

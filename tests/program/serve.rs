@@ -64,7 +64,6 @@ fn serve_exits_3_on_a_data_directory_that_it_must_not_use() {
     }
 }
 
-/// A node process and the lines that it logs.
 struct NodeProcessWithLog {
     process: Child,
     log: Receiver<String>,
@@ -290,6 +289,7 @@ fn root_does_not_take_over_the_node_of_another_user() {
 fn node_that_always_runs_as_root_starts_in_the_directory_of_another_user() {
     let parent = tempfile::tempdir().expect("a directory");
     let data = parent.path().join("ada's node");
+    // These commands are built first, because `serve_as_nobody` detects root by the owner of `parent`.
     let [before_remedy, after_remedy] = [(); 2].map(|()| serve_as_nobody(parent.path(), &data));
     chown(parent.path(), Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
     // The restored files belong to the other user.

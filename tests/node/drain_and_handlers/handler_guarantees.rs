@@ -88,7 +88,7 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         assert_eq!(next_report(&mut disconnects).await, expected);
     }
 
-    // The chat still works. This join also follows the end of the last session in the log.
+    // This join follows the end of the last session in the log, so after its ack every session has ended.
     send_packet(&mut ws, r#"421["join","lobby"]"#).await;
     assert!(wait_for_packet(&mut ws, "431").await.contains(r#""ok":true"#), "the chat still works");
     assert_eq!(list_sessions(&node, "/game").await, Vec::<Value>::new());
@@ -181,7 +181,6 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
         wait_for_packet(&mut ws, "43/game,7").await.contains(r#""ok":true"#),
         "an event without a handler goes to the chat, although an earlier handler never returns"
     );
-    // An event with wrong arguments gets an error as its ack.
     send_packet(&mut ws, r#"42/game,8["move","north"]"#).await;
     assert!(wait_for_packet(&mut ws, "43/game,8").await.contains(r#""code":"bad_request""#), "wrong arguments");
 }
@@ -325,6 +324,7 @@ async fn a_client_recovers_after_an_event_that_ends_in_a_string() {
     assert_eq!(ada.wait_for_event("message").await[1]["text"], "second", "and the first does not come again");
 }
 
+/// Each event ends in a string, so it must be followed by `moim:offset`, or the client could not recover.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_emit_method_keeps_arguments_and_recovery_intact() {
     const EMIT_METHODS: [&str; 11] = [
@@ -345,7 +345,6 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
         socket.on("send", async |io: SocketIo, socket: SocketRef, Data::<String>(method)| {
             let ack_timeout = Duration::from_secs(5);
             let args = ("to you", "all");
-            // `to` and `broadcast` leave out the sender, so the other client triggers them.
             let sent = match method.as_str() {
                 "volatile" => socket.volatile().emit("sent", &args).is_ok(),
                 "timeout" => socket.timeout(ack_timeout).emit("sent", &args).is_ok(),
@@ -381,6 +380,7 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
     ada.wait_for_event("ready").await;
     for method in EMIT_METHODS {
         let trigger = format!(r#"42["send","{method}"]"#);
+        // `to` and `broadcast` leave out the sender, so the other client triggers them.
         match method {
             "to" | "broadcast" => send_packet(&mut other, &trigger).await,
             _ => send_packet(&mut ada.ws, &trigger).await,

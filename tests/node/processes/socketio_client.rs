@@ -125,6 +125,7 @@ impl SocketIoTestClient {
         .await
     }
 
+    /// Takes the attachment that arrived last, waiting for one if there is none.
     pub async fn next_attachment(&self) -> Vec<u8> {
         self.wait_for("an attachment", || self.shared.attachments.lock().unwrap().pop()).await
     }
