@@ -222,6 +222,10 @@ mod tests {
 
     #[test]
     fn the_index_that_most_nodes_have_is_compared() {
-        assert_eq!(common_index(&[&[6, 7, 8], &[6, 8], &[5, 6]]), Some(6), "all nodes have 6, but only two have 8");
+        let histories =
+            BTreeMap::from([(1, vec![(6, 1), (7, 2), (8, 3)]), (2, vec![(6, 1), (8, 3)]), (3, vec![(5, 0), (6, 9)])]);
+        let (index, hashes) = hashes_at_common_index(&histories).expect("comparable");
+        let divergence = compare_hashes(index, hashes, None).expect("they differ");
+        assert_eq!(divergence.index, 6, "all nodes have 6, but only two have 8");
     }
 }
