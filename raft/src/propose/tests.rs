@@ -159,31 +159,33 @@ fn level_2_commands_are_refused_until_the_cluster_reaches_level_2() {
     assert_eq!(proposals.try_start_batch(NODE, last_batch).unwrap().commands, level_2_commands);
 }
 
-fn one_proposal_in_flight_and_one_queued() -> (Proposals, TicketOutcomes) {
-    let outcomes = TicketOutcomes::default();
-    let (proposals, last_batch) = started_proposals();
-    proposals.push(publish("1".into()), recording_ticket(&outcomes, "in flight"));
-    proposals.try_start_batch(NODE, last_batch).unwrap();
-    proposals.push(publish("2".into()), recording_ticket(&outcomes, "queued"));
-    (proposals, outcomes)
-}
-
 #[test]
 fn every_ticket_is_resolved_whatever_ends_the_wait() {
-    let (proposals, outcomes) = one_proposal_in_flight_and_one_queued();
+    let (proposals, last_batch) = started_proposals();
+    let send_one_and_queue_one = |proposals: &Proposals| {
+        let outcomes = TicketOutcomes::default();
+        proposals.push(publish("1".into()), recording_ticket(&outcomes, "in flight"));
+        proposals.try_start_batch(NODE, last_batch).unwrap();
+        proposals.push(publish("2".into()), recording_ticket(&outcomes, "queued"));
+        outcomes
+    };
+
+    let outcomes = send_one_and_queue_one(&proposals);
     proposals.time_out(Instant::now() + PROPOSAL_TIMEOUT);
     assert_eq!(resolved_names(&outcomes), ["queued", "in flight"], "after a timeout");
 
-    let (proposals, outcomes) = one_proposal_in_flight_and_one_queued();
+    let outcomes = send_one_and_queue_one(&proposals);
     proposals.end_incarnation(1);
     proposals.refuse("starting again");
     assert_eq!(resolved_names(&outcomes), ["in flight", "queued"], "after the incarnation has ended");
 
-    let (proposals, outcomes) = one_proposal_in_flight_and_one_queued();
+    proposals.accept();
+    let outcomes = send_one_and_queue_one(&proposals);
     proposals.close("stopping");
     assert_eq!(resolved_names(&outcomes), ["queued", "in flight"], "after closing");
 
-    let (proposals, outcomes) = one_proposal_in_flight_and_one_queued();
+    let (proposals, _) = started_proposals();
+    let outcomes = send_one_and_queue_one(&proposals);
     drop(proposals);
     assert_eq!(resolved_names(&outcomes).len(), 2, "after a drop");
 }
