@@ -627,7 +627,7 @@ impl RotatedKeys {
 }
 
 #[tokio::test]
-async fn key_stays_valid_while_its_file_is_deleted_only_briefly() {
+async fn key_is_revoked_when_its_file_stays_deleted_and_returns_with_it() {
     let keys = RotatedKeys::new();
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
     // The file returns just in time. The second round shows that its return has reset the count of polls.
@@ -638,12 +638,7 @@ async fn key_stays_valid_while_its_file_is_deleted_only_briefly() {
         keys.write("old");
         assert_eq!(keys.poll(&ring, 1).await, [true, true]);
     }
-}
 
-#[tokio::test]
-async fn key_is_revoked_when_its_file_stays_deleted_and_returns_with_it() {
-    let keys = RotatedKeys::new();
-    let ring = keys.open(RotatedKeys::NAMES).unwrap();
     keys.delete("old");
     assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS).await, [false, true]);
     assert!(futures_util::FutureExt::now_or_never(ring.wait_for_key_removal()).is_some());
