@@ -159,6 +159,7 @@ mod tests {
         assert!(acquire(&limit, "203.0.113.8", &proxies).is_ok());
         drop(first);
         assert!(acquire(&limit, "203.0.113.9", &proxies).is_ok());
+        assert_eq!(limit.0.lock().len(), 1, "only the address that still has a connection keeps its entry");
     }
 
     #[test]

@@ -138,6 +138,8 @@ mod tests {
         assert_eq!(take_evictions(&states), [false; 3], "none has been idle long enough");
         pool.evict_oldest_at(Instant::now() + EVICTION_IDLE_TIME_MIN);
         assert_eq!(take_evictions(&states), [false, true, false]);
+        pool.set_close_all(true);
+        assert_eq!(take_evictions(&states), [true, false, true], "the evicted connection has left the pool");
     }
 
     #[test]
@@ -159,7 +161,9 @@ mod tests {
     #[test]
     fn dropped_connections_leave_the_pool() {
         let pool = IdleConnections::default();
-        drop(idle_states(&pool));
+        let states = idle_states(&pool);
+        serve_request(&states[0]);
+        drop(states);
         assert!(pool.0.connections.lock().is_empty());
     }
 }
