@@ -160,14 +160,17 @@ mod tests {
     fn a_delivery_clears_the_blame_and_restores_the_batch_size() {
         let mut policy = RetryPolicy::default();
         fail(&mut policy, &[Other; 15]);
+        fail(&mut policy, &[Unrelated]);
         assert_eq!((policy.repeated_failures_of(EVENT), policy.events_max()), (Some(6), 1));
         policy.record_delivery();
         assert_eq!((policy.repeated_failures_of(EVENT), policy.events_max()), (None, 500));
     }
 
     #[test]
-    fn unrelated_failures_only_lengthen_the_backoff() {
+    fn unrelated_failures_after_a_delivery_only_lengthen_the_backoff() {
         let mut policy = RetryPolicy::default();
+        fail(&mut policy, &[Other; 15]);
+        policy.record_delivery();
         assert_eq!(fail(&mut policy, &[Unrelated; 20]).last(), Some(&(500, 10_000)));
         assert_eq!(policy.repeated_failures_of(EVENT), None);
     }
