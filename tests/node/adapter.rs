@@ -68,7 +68,7 @@ async fn broadcasts_reach_all_nodes() {
     clients[0].emit_and_await_ack("emit_binary", json!(null)).await;
     for other in &clients {
         assert_eq!(other.expect_event("binary").await, json!([{ "_placeholder": true, "num": 0 }]));
-        assert_eq!(other.next_attachment().await, [1, 2, 3]);
+        assert_eq!(other.newest_attachment().await, [1, 2, 3]);
     }
     cluster.stop().await;
 }

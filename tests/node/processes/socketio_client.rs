@@ -65,7 +65,7 @@ impl SocketIoTestClient {
     async fn try_to_connect(address: SocketAddr, node: usize, auth: &Value) -> Option<Self> {
         let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
         let (ws, _) = tokio_tungstenite::connect_async(url).await.ok()?;
-        let (send_queue, mut outgoing) = mpsc::unbounded_channel();
+        let (send_queue, outgoing) = mpsc::unbounded_channel();
         let shared = Arc::new(TestClientSharedState {
             send_queue,
             events: Mutex::default(),
@@ -126,7 +126,7 @@ impl SocketIoTestClient {
     }
 
     /// Takes the attachment that arrived last, waiting for one if there is none.
-    pub async fn next_attachment(&self) -> Vec<u8> {
+    pub async fn newest_attachment(&self) -> Vec<u8> {
         self.wait_for("an attachment", || self.shared.attachments.lock().unwrap().pop()).await
     }
 
