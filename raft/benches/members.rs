@@ -52,13 +52,13 @@ fn main() -> ExitCode {
 
 async fn run_members_bench(members: u64) -> ExitCode {
     let dir = tempfile::tempdir().expect("a directory");
-    let first_dir = dir.path().join("a");
+    let node_dir = dir.path().join("a");
     let mut report = BenchLimitChecker { limit_missed: false };
-    let mut node = BenchStateMachine::open(&first_dir);
+    let mut node = BenchStateMachine::open(&node_dir);
     let mut workload = MemberWorkload::new(members);
     measure_filling(&mut node, &mut workload, &mut report).await;
-    let built = measure_snapshot_build(&mut node, &first_dir, &mut report).await;
-    let mut node = measure_restart(node, &first_dir, &mut report).await;
+    let built = measure_snapshot_build(&mut node, &node_dir, &mut report).await;
+    let mut node = measure_restart(node, &node_dir, &mut report).await;
     measure_random_joins(&mut node, &mut workload, &mut report).await;
     node.close().await;
     measure_install_on_empty_node(&built, dir.path(), &mut report).await;
@@ -170,14 +170,14 @@ async fn measure_random_joins(
 struct BenchStateMachine {
     machine: StateMachine,
     closed: oneshot::Receiver<()>,
-    index: u64,
+    applied_index: u64,
 }
 
 impl BenchStateMachine {
     fn open(dir: &Path) -> Self {
         let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a directory");
         let (checkpoints, loaded) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable directory");
-        let index = loaded.point.as_ref().and_then(|point| point.index()).unwrap_or(0);
+        let applied_index = loaded.point.as_ref().and_then(|point| point.index()).unwrap_or(0);
         let (feed, _receiver) = mpsc::channel(1);
         let proposals = Arc::new(Proposals::default());
         let node_id = PROPOSER_NODE_ID + 1;
@@ -185,12 +185,12 @@ impl BenchStateMachine {
         let opened =
             StateMachine::open(node_id, level::KNOWN, checkpoints, loaded, snapshots, proposals, feed, never_stop);
         let (machine, closed) = opened.expect("the checkpoint is usable");
-        Self { machine, closed, index }
+        Self { machine, closed, applied_index }
     }
 
     async fn apply(&mut self, batch: &Batch) {
-        self.index += 1;
-        let id = LogId::from(WireLogId { term: 1, node: PROPOSER_NODE_ID, index: self.index });
+        self.applied_index += 1;
+        let id = LogId::from(WireLogId { term: 1, node: PROPOSER_NODE_ID, index: self.applied_index });
         let body = codec::encode_with_envelope(EnvelopeKind::Batch, batch).expect("plain data");
         let entry = LogEntry::new(id, EntryPayload::Normal(EncodedBatch(body.into())));
         let no_responder = None;
@@ -238,7 +238,7 @@ impl MemberWorkload {
         self.apply_batch(node, vec![Command::SetLimits(Limits::default())]).await;
         for first in (0..self.members).step_by(USERS_PER_BATCH as usize) {
             let users = first..(first + USERS_PER_BATCH).min(self.members);
-            let commands = users.flat_map(|user| self.session_commands(user, initial_rooms(user))).collect();
+            let commands = users.flat_map(|user| self.open_join_and_close(user, initial_rooms(user))).collect();
             self.apply_batch(node, commands).await;
         }
     }
@@ -247,18 +247,18 @@ impl MemberWorkload {
     async fn join_random_rooms(&mut self, node: &mut BenchStateMachine, joins: u64) -> (u64, Duration) {
         const USER_STRIDE: u64 = 7_919_777;
         const NEW_ROOM_OFFSET: u64 = 50;
-        let before = self.apply_time;
-        let users = joins / ROOMS_PER_USER;
-        for first in (0..users).step_by(USERS_PER_BATCH as usize) {
+        let apply_time_before = self.apply_time;
+        let user_count = joins / ROOMS_PER_USER;
+        for first in (0..user_count).step_by(USERS_PER_BATCH as usize) {
             let users = (first..first + USERS_PER_BATCH).map(|nth| nth * USER_STRIDE % self.members);
             let new_rooms = |user: u64| initial_rooms(user).map(|room| room + NEW_ROOM_OFFSET);
-            let commands = users.flat_map(|user| self.session_commands(user, new_rooms(user))).collect();
+            let commands = users.flat_map(|user| self.open_join_and_close(user, new_rooms(user))).collect();
             self.apply_batch(node, commands).await;
         }
-        (users * ROOMS_PER_USER, self.apply_time - before)
+        (user_count * ROOMS_PER_USER, self.apply_time - apply_time_before)
     }
 
-    fn session_commands(&self, user: u64, rooms: impl Iterator<Item = u64>) -> Vec<Command> {
+    fn open_join_and_close(&self, user: u64, rooms: impl Iterator<Item = u64>) -> Vec<Command> {
         let ns = Namespace::new("/").expect("a name");
         let mut sid_bytes = [0; 16];
         sid_bytes[..8].copy_from_slice(&user.to_be_bytes());
@@ -300,11 +300,13 @@ impl BenchLimitChecker {
 
     fn check_peak_memory(&mut self, when: &str) {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let field =
-            |name: &str| status.lines().find(|line| line.starts_with(name))?.split_whitespace().nth(1)?.parse().ok();
-        let gib = |kib: Option<u64>| kib.unwrap_or(0) as f64 / (1 << 20) as f64;
-        println!("resident, {when}: {:.2} GiB", gib(field("VmRSS")));
-        self.check_at_most("  at its peak until then, GiB", gib(field("VmHWM")), 1.5);
+        let kib_of = |field: &str| -> Option<u64> {
+            let line = status.lines().find(|line| line.starts_with(field))?;
+            line.split_whitespace().nth(1)?.parse().ok()
+        };
+        let gib_of = |field: &str| kib_of(field).unwrap_or(0) as f64 / (1 << 20) as f64;
+        println!("resident, {when}: {:.2} GiB", gib_of("VmRSS"));
+        self.check_at_most("  at its peak until then, GiB", gib_of("VmHWM"), 1.5);
     }
 }
 

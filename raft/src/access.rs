@@ -118,47 +118,65 @@ pub enum Action {
 impl AccessFacts {
     /// Allows an action, or returns the first reason to refuse it.
     pub fn check(&self, action: Action) -> Result<(), Refusal> {
-        let Self { token, membership, room } = *self;
+        let Self { membership, room, .. } = *self;
         let require = |condition: bool, refusal| if condition { Ok(()) } else { Err(refusal) };
         let permit = |condition| require(condition, Refusal::Forbidden);
 
-        // The token's patterns override an operator's grant, but do not apply to the user's own conversations.
-        let is_conversation = matches!(room, RoomKind::Conversation(_));
-        let is_listed = !is_conversation && token.listed != Right::None;
-        let right = if is_listed {
-            token.listed
-        } else if is_conversation || membership.is_granted {
-            Right::Write
-        } else {
-            Right::None
-        };
-        let may_read = right >= Right::Read;
-        let may_write = right == Right::Write && !token.is_read_only;
-        let may_start_membership = is_listed || !token.is_read_only;
-        let may_join = (may_read || membership.may_rejoin) && (may_start_membership || membership.is_member);
-        // A conversation that has not begun is `Reserved`, and only beginning one needs a pattern.
-        let may_contact = !token.is_read_only && (room != RoomKind::Reserved || token.listed == Right::Write);
+        let may_read = self.right() >= Right::Read;
+        let may_write = self.right() == Right::Write && !self.token.is_read_only;
 
         let is_in_room = membership.has_entered || (membership.is_member && !membership.is_silenced);
         let in_room = require(is_in_room, Refusal::NotMember);
-        let in_list = require(membership.has_entered || membership.is_member, Refusal::NotMember);
+        let in_room_list = require(membership.has_entered || membership.is_member, Refusal::NotMember);
         let not_reserved = permit(room != RoomKind::Reserved);
         let unblocked = require(room != RoomKind::Conversation(ConversationStatus::Blocked), Refusal::Blocked);
         let has_recipient =
             require(room != RoomKind::Conversation(ConversationStatus::OtherUserDeleted), Refusal::RecipientDeleted);
 
         match action {
-            Action::Join => not_reserved.and(permit(may_join)),
+            Action::Join => not_reserved.and(permit(self.may_join())),
             Action::Leave | Action::Exit => Ok(()),
             Action::Enter => not_reserved.and(permit(may_read)),
-            Action::List => not_reserved.and(permit(may_read)).and(in_list),
+            Action::List => not_reserved.and(permit(may_read)).and(in_room_list),
             Action::Read => permit(may_read).and(in_room),
             Action::Send => permit(may_write).and(in_room).and(unblocked).and(has_recipient),
             Action::Write => permit(may_write).and(in_room).and(unblocked),
             Action::Delete => permit(may_write).and(in_room),
-            Action::Contact => permit(may_contact).and(unblocked),
+            Action::Contact => permit(self.may_contact()).and(unblocked),
             Action::See(other) => permit(may_read && other.is_member && !other.is_stranger).and(unblocked),
         }
+    }
+
+    /// The token's patterns override an operator's grant, but do not apply to the user's own conversations.
+    fn right(&self) -> Right {
+        if self.is_decided_by_pattern() {
+            self.token.listed
+        } else if self.is_own_conversation() || self.membership.is_granted {
+            Right::Write
+        } else {
+            Right::None
+        }
+    }
+
+    fn is_decided_by_pattern(&self) -> bool {
+        !self.is_own_conversation() && self.token.listed != Right::None
+    }
+
+    fn is_own_conversation(&self) -> bool {
+        matches!(self.room, RoomKind::Conversation(_))
+    }
+
+    /// A read-only token can start a membership only in a room that it lists.
+    fn may_join(&self) -> bool {
+        let has_access = self.right() >= Right::Read || self.membership.may_rejoin;
+        let may_start_membership = self.is_decided_by_pattern() || !self.token.is_read_only;
+        has_access && (self.membership.is_member || may_start_membership)
+    }
+
+    /// Beginning a conversation needs a pattern with the right to write, but continuing one does not.
+    fn may_contact(&self) -> bool {
+        let has_conversation_begun = self.room != RoomKind::Reserved;
+        !self.token.is_read_only && (has_conversation_begun || self.token.listed == Right::Write)
     }
 
     pub fn allows(&self, action: Action) -> bool {

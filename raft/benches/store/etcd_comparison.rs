@@ -60,7 +60,7 @@ impl EtcdCluster {
     /// Writes through the leader from `clients` concurrent clients. The first tenth of `time` is an uncounted warm-up.
     pub fn measure_puts(&self, clients: usize, time: Duration) -> EtcdPutStats {
         let leader = self.leader_address();
-        let from = Instant::now() + time / 10;
+        let warm_up_end = Instant::now() + time / 10;
         let until = Instant::now() + time;
         let run_client = |nth: usize| {
             let mut connection = EtcdConnection::open(leader);
@@ -72,7 +72,7 @@ impl EtcdCluster {
                 }
                 let put = format!(r#"{{"key":"{nth:04}{i:08}","value":"{}"}}"#, "A".repeat(ETCD_VALUE_BASE64_CHARS));
                 connection.post("/v3/kv/put", &put);
-                if begun >= from && Instant::now() <= until {
+                if begun >= warm_up_end && Instant::now() <= until {
                     latencies_ms.push(begun.elapsed().as_secs_f64() * 1e3);
                 }
             }
@@ -85,7 +85,7 @@ impl EtcdCluster {
         latencies_ms.sort_unstable_by(f64::total_cmp);
         let quantile = |q: f64| latencies_ms.get((latencies_ms.len() as f64 * q) as usize).copied().unwrap_or(0.0);
         EtcdPutStats {
-            rate: latencies_ms.len() as f64 / (until - from).as_secs_f64(),
+            rate: latencies_ms.len() as f64 / (until - warm_up_end).as_secs_f64(),
             p50_ms: quantile(0.5),
             p99_ms: quantile(0.99),
         }
@@ -132,20 +132,23 @@ impl EtcdConnection {
     fn post(&mut self, path: &str, body: &str) -> String {
         let request = format!("POST {path} HTTP/1.1\r\nHost: etcd\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         self.0.get_mut().write_all(request.as_bytes()).expect("etcd listens");
+        let mut response = vec![0; self.read_headers_for_content_length()];
+        self.0.read_exact(&mut response).expect("etcd responds");
+        String::from_utf8_lossy(&response).into_owned()
+    }
+
+    fn read_headers_for_content_length(&mut self) -> usize {
         let mut length = 0;
         loop {
             let mut line = String::new();
             assert!(self.0.read_line(&mut line).expect("etcd responds") > 0, "etcd has hung up");
             if line.trim().is_empty() {
-                break;
+                return length;
             }
             if let Some((_, n)) = line.to_ascii_lowercase().split_once("content-length:") {
                 length = n.trim().parse().expect("a length");
             }
         }
-        let mut response = vec![0; length];
-        self.0.read_exact(&mut response).expect("etcd responds");
-        String::from_utf8_lossy(&response).into_owned()
     }
 }
 

@@ -24,14 +24,14 @@ pub struct LoadStats {
     done: u64,
     failed: u64,
     duration: Duration,
-    /// Duration of each call in microseconds, sorted.
-    latencies_us: Vec<u32>,
+    sorted_latencies_us: Vec<u32>,
 }
 
 impl LoadStats {
     fn latency_quantile_us(&self, q: f64) -> u32 {
-        let at = ((self.latencies_us.len() as f64 * q) as usize).min(self.latencies_us.len().saturating_sub(1));
-        self.latencies_us.get(at).copied().unwrap_or(0)
+        let count = self.sorted_latencies_us.len();
+        let index = ((count as f64 * q) as usize).min(count.saturating_sub(1));
+        self.sorted_latencies_us.get(index).copied().unwrap_or(0)
     }
 }
 
@@ -75,10 +75,10 @@ async fn propose_per_session(
     let mut callers = JoinSet::new();
     for nth in 0..CONCURRENT_SESSION_CALLS {
         let store = store.clone();
-        let share = sessions.clone().skip(nth as usize).step_by(CONCURRENT_SESSION_CALLS as usize);
+        let own_sessions = sessions.clone().skip(nth as usize).step_by(CONCURRENT_SESSION_CALLS as usize);
         callers.spawn(async move {
             let mut failed = 0_u64;
-            for i in share {
+            for i in own_sessions {
                 let (reply, was_retried) = propose_with_retry(&store, command(i)).await;
                 match reply {
                     Reply::Seated { .. } => {}
@@ -112,36 +112,36 @@ async fn propose_with_retry(store: &Store, command: Command) -> (Reply, bool) {
 /// Splits the sessions among concurrent proposers, which join their users to one room after another. The first tenth of
 /// `time` is a warm-up and is not counted.
 pub async fn measure_join_load(store: &Store, sessions: Range<u64>, proposers: u64, time: Duration) -> LoadStats {
-    let from = Instant::now() + time / 10;
+    let warm_up_end = Instant::now() + time / 10;
     let until = Instant::now() + time;
     let mut callers = JoinSet::new();
     for nth in 0..proposers {
         let store = store.clone();
-        let share = sessions.clone().skip(nth as usize).step_by(proposers as usize);
-        callers.spawn(run_join_proposer(store, share.collect(), from, until));
+        let own_sessions = sessions.clone().skip(nth as usize).step_by(proposers as usize);
+        callers.spawn(run_join_proposer(store, own_sessions.collect(), warm_up_end..until));
     }
-    let mut stats = LoadStats { done: 0, failed: 0, duration: until - from, latencies_us: Vec::new() };
+    let mut stats = LoadStats { done: 0, failed: 0, duration: until - warm_up_end, sorted_latencies_us: Vec::new() };
     for (latencies_us, failed) in callers.join_all().await {
         stats.done += latencies_us.len() as u64;
         stats.failed += failed;
-        stats.latencies_us.extend(latencies_us);
+        stats.sorted_latencies_us.extend(latencies_us);
     }
-    stats.latencies_us.sort_unstable();
+    stats.sorted_latencies_us.sort_unstable();
     stats
 }
 
-/// Returns the latencies and the number of failures, counting only joins between `from` and `until`.
-async fn run_join_proposer(store: Store, users: Vec<u64>, from: Instant, until: Instant) -> (Vec<u32>, u64) {
+/// Returns the latencies and the number of failures.
+async fn run_join_proposer(store: Store, users: Vec<u64>, counted_period: Range<Instant>) -> (Vec<u32>, u64) {
     let mut latencies_us = Vec::new();
     let mut failed = 0;
     for round in 0.. {
         for &user in &users {
             let begun = Instant::now();
-            if begun >= until {
+            if begun >= counted_period.end {
                 return (latencies_us, failed);
             }
             let result = store.propose_and_wait(join_room_command(user, round)).await;
-            if begun < from || Instant::now() > until {
+            if begun < counted_period.start || Instant::now() > counted_period.end {
                 continue;
             }
             match result {
@@ -158,13 +158,13 @@ async fn run_join_proposer(store: Store, users: Vec<u64>, from: Instant, until: 
 /// A client that writes continuously, retries failed writes, and records its longest wait.
 pub struct WriteStallProbe {
     stop: oneshot::Sender<()>,
-    done: oneshot::Receiver<String>,
+    figures: oneshot::Receiver<String>,
 }
 
 impl WriteStallProbe {
     pub fn start(store: Store, session: u64) -> Self {
         let (stop, mut stopped) = oneshot::channel();
-        let (result, done) = oneshot::channel();
+        let (figures_sender, figures) = oneshot::channel();
         tokio::spawn(async move {
             let mut written = 0_u64;
             let mut longest_gap = Duration::ZERO;
@@ -181,14 +181,14 @@ impl WriteStallProbe {
                     Err(_) => sleep(WRITE_RETRY_DELAY).await,
                 }
             }
-            _ = result.send(format!("written={written} gap={}", longest_gap.as_micros()));
+            _ = figures_sender.send(format!("written={written} gap={}", longest_gap.as_micros()));
         });
-        Self { stop, done }
+        Self { stop, figures }
     }
 
     pub async fn stop(self) -> String {
         _ = self.stop.send(());
-        self.done.await.unwrap_or_default()
+        self.figures.await.unwrap_or_default()
     }
 }
 

@@ -92,6 +92,11 @@ struct JoinTarget {
     first_session: u64,
 }
 
+struct JoinCost {
+    median_latency_us: f64,
+    cpu_seconds: f64,
+}
+
 impl JoinTarget {
     fn new(mut cluster: BenchCluster) -> Self {
         let leader = cluster.leader();
@@ -99,11 +104,12 @@ impl JoinTarget {
         Self { cluster, leader, first_session }
     }
 
-    fn latency_and_cpu_per_join(&mut self, proposers: usize, time: Duration) -> (f64, f64) {
+    fn measure_join_cost(&mut self, proposers: usize, time: Duration) -> JoinCost {
         let before = self.cluster.cpu_time();
         let request = format!("join {} {SESSION_COUNT} {proposers} {}", self.first_session, time.as_millis());
         let stats = self.cluster.request_figures(self.leader, &request);
-        (stats["p50"], self.cluster.cpu_time().since(&before).total() / stats["done"])
+        let cpu_seconds = self.cluster.cpu_time().since(&before).total() / stats["done"];
+        JoinCost { median_latency_us: stats["p50"], cpu_seconds }
     }
 }
 
@@ -151,7 +157,8 @@ impl StoreBench {
         let sessions = 512;
         let first_session = cluster.open_sessions(leader, sessions);
         let round_time = self.measurement_time() / 20;
-        let request = format!("join {first_session} {sessions} 1 {}", round_time.as_millis());
+        let proposers = 1;
+        let request = format!("join {first_session} {sessions} {proposers} {}", round_time.as_millis());
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
         let mut rounds = Vec::new();
         for _ in 0..self.scaled_round_count(15) {
@@ -186,10 +193,10 @@ impl StoreBench {
             let mut latency_ratios = Vec::new();
             let mut cpu_ratios = Vec::new();
             for _ in 0..self.scaled_round_count(15) {
-                let (plain_latency, plain_cpu) = plain.latency_and_cpu_per_join(proposers, round_time);
-                let (encrypted_latency, encrypted_cpu) = encrypted.latency_and_cpu_per_join(proposers, round_time);
-                latency_ratios.push(encrypted_latency / plain_latency);
-                cpu_ratios.push(encrypted_cpu / plain_cpu);
+                let plain_cost = plain.measure_join_cost(proposers, round_time);
+                let encrypted_cost = encrypted.measure_join_cost(proposers, round_time);
+                latency_ratios.push(encrypted_cost.median_latency_us / plain_cost.median_latency_us);
+                cpu_ratios.push(encrypted_cost.cpu_seconds / plain_cost.cpu_seconds);
             }
             let row =
                 BenchReportRow::new(format!("{proposers} proposers, encrypted: latency"), median(latency_ratios), "x");
@@ -216,7 +223,8 @@ impl StoreBench {
             &format!("join {first_session} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.measurement_time().as_millis()),
         );
         // The count of joins excludes the warm-up, which is the first tenth of the time.
-        let cpu = cluster.cpu_time().since(&before).format_per_call(stats["done"] * 10.0 / 9.0);
+        let joins_with_warm_up = stats["done"] * 10.0 / 9.0;
+        let cpu = cluster.cpu_time().since(&before).format_per_call(joins_with_warm_up);
         let row = BenchReportRow::new(format!("{what}: joins"), stats["rate"], "/s").with_bound(AtLeast(min_rate));
         self.report(
             row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(format!("cpu of all nodes a join: {cpu}")),
@@ -255,7 +263,7 @@ impl StoreBench {
     /// Measures the longest wait of a client on a follower during a leadership transfer.
     fn measure_leader_transfers(&mut self) {
         let rounds = 9;
-        let gaps = self.measure_write_stalls(rounds, |cluster, leader| {
+        let gaps = self.measure_write_gaps(rounds, |cluster, leader| {
             cluster.request_figures(leader, "transfer");
         });
         let row =
@@ -265,26 +273,26 @@ impl StoreBench {
 
     fn measure_leader_kills(&mut self) {
         let rounds = 5;
-        let gaps = self.measure_write_stalls(rounds, BenchCluster::kill);
+        let gaps = self.measure_write_gaps(rounds, BenchCluster::kill);
         let row = BenchReportRow::new("kill -9 of the leader: write gap, longest", gaps[gaps.len() - 1], "ms");
         let note = format!("{} kills, p50 {:.0} ms", gaps.len(), gaps[gaps.len() / 2]);
         self.report(row.with_bound(Below(1500.0)).with_note(note));
     }
 
-    /// Disrupts the leader once per round. Returns each round's longest write stall in milliseconds, sorted.
-    fn measure_write_stalls(&mut self, rounds: usize, disrupt: impl Fn(&mut BenchCluster, usize)) -> Vec<f64> {
+    /// Disrupts the leader once per round. Returns each round's longest gap between writes in milliseconds, sorted.
+    fn measure_write_gaps(&mut self, rounds: usize, disrupt: impl Fn(&mut BenchCluster, usize)) -> Vec<f64> {
         let mut cluster = BenchCluster::start(NODE_COUNT);
         let mut gaps = Vec::new();
         for _ in 0..self.scaled_round_count(rounds) {
             let leader = cluster.leader();
-            let client = cluster.follower();
-            let session = cluster.open_sessions(client, 1);
-            // The node writes continuously from the `write` request until the `written` request.
-            cluster.request_figures(client, &format!("write {session}"));
+            let follower = cluster.follower();
+            let session = cluster.open_sessions(follower, 1);
+            // The follower writes continuously from the `write` request until the `written` request.
+            cluster.request_figures(follower, &format!("write {session}"));
             sleep(Duration::from_millis(500));
             disrupt(&mut cluster, leader);
             sleep(Duration::from_millis(2500));
-            gaps.push(cluster.request_figures(client, "written")["gap"] / 1e3);
+            gaps.push(cluster.request_figures(follower, "written")["gap"] / 1e3);
             if !cluster.is_running(leader) {
                 cluster.restart(leader);
             }
@@ -303,7 +311,8 @@ impl StoreBench {
             let raw = self.measure_disk_baseline();
             let before = etcd.cpu_seconds();
             let stats = etcd.measure_puts(clients, self.measurement_time());
-            let cpu = (etcd.cpu_seconds() - before) * 1e6 / (stats.rate * self.measurement_time().as_secs_f64());
+            let puts = stats.rate * self.measurement_time().as_secs_f64();
+            let cpu = (etcd.cpu_seconds() - before) * 1e6 / puts;
             let note =
                 format!("p50 {:.2} ms, p99 {:.1} ms; cpu of all nodes a put: {cpu:.0} us", stats.p50_ms, stats.p99_ms);
             let row =

@@ -23,14 +23,13 @@ const CPU_TICKS_PER_SECOND: f64 = 100.0;
 
 pub struct BenchCluster {
     dir: TempDir,
-    listen: Vec<String>,
+    listen_addresses: Vec<String>,
     /// The address that each node's peers dial, which may be a delay proxy.
-    peers: Vec<String>,
+    peer_addresses: Vec<String>,
     nodes: Vec<BenchNodeProcess>,
     /// If this is not empty, the nodes encrypt their links.
     secret: &'static str,
-    /// Number of sessions opened so far, which is also the next session's number.
-    sessions: u64,
+    next_session: u64,
 }
 
 struct BenchNodeProcess {
@@ -58,12 +57,19 @@ impl BenchCluster {
 
     fn start_with_link_options(size: usize, delay: Duration, secret: &'static str) -> Self {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the data");
-        let mut cluster = Self { dir, listen: Vec::new(), peers: Vec::new(), nodes: Vec::new(), secret, sessions: 0 };
+        let mut cluster = Self {
+            dir,
+            listen_addresses: Vec::new(),
+            peer_addresses: Vec::new(),
+            nodes: Vec::new(),
+            secret,
+            next_session: 0,
+        };
         for i in 0..size {
             let mut node = cluster.spawn_node(i, "127.0.0.1:0");
             let address = node.read_line();
-            cluster.peers.push(delayed_link::start_delay_proxy(address.clone(), delay));
-            cluster.listen.push(address);
+            cluster.peer_addresses.push(delayed_link::start_delay_proxy(address.clone(), delay));
+            cluster.listen_addresses.push(address);
             cluster.nodes.push(node);
         }
         (0..size).for_each(|i| cluster.send_addresses(i));
@@ -72,8 +78,8 @@ impl BenchCluster {
     }
 
     fn send_addresses(&mut self, i: usize) {
-        let peers = format!("{} {}", self.peers[i], self.peers.join(","));
-        self.nodes[i].write_line(&peers);
+        let own_and_all = format!("{} {}", self.peer_addresses[i], self.peer_addresses.join(","));
+        self.nodes[i].write_line(&own_and_all);
     }
 
     fn data_dir(&self, i: usize) -> PathBuf {
@@ -128,8 +134,8 @@ impl BenchCluster {
 
     /// Opens `count` sessions on a node, and returns the number of the first.
     pub fn open_sessions(&mut self, node: usize, count: u64) -> u64 {
-        let from = self.sessions;
-        self.sessions += count;
+        let from = self.next_session;
+        self.next_session += count;
         let opened = self.request_figures(node, &format!("open {from} {count}"));
         assert_eq!(opened["failed"], 0.0, "sessions were not opened");
         from
@@ -153,7 +159,7 @@ impl BenchCluster {
     }
 
     pub fn restart(&mut self, i: usize) {
-        let mut node = self.spawn_node(i, &self.listen[i]);
+        let mut node = self.spawn_node(i, &self.listen_addresses[i]);
         let _same_address = node.read_line();
         self.nodes[i] = node;
         self.send_addresses(i);
@@ -167,15 +173,19 @@ impl BenchCluster {
     /// Waits until all nodes have caught up with the most advanced one, and compares their hashes.
     fn states_match(&mut self) -> bool {
         let begun = Instant::now();
-        let index = (0..self.nodes.len()).map(|i| self.request_figures(i, "status")["applied"]).fold(0.0, f64::max);
-        while (0..self.nodes.len()).any(|i| self.request_figures(i, "status")["applied"] < index) {
+        let nodes = 0..self.nodes.len();
+        let index = nodes.clone().map(|i| self.applied_index(i)).fold(0.0, f64::max);
+        while nodes.clone().any(|i| self.applied_index(i) < index) {
             assert!(begun.elapsed() < WAIT_TIMEOUT, "a node does not catch up");
             sleep(Duration::from_millis(50));
         }
-        let hashes: Vec<f64> =
-            (0..self.nodes.len()).map(|i| self.request_figures(i, &format!("hash {index}"))["hash"]).collect();
-        let no_hash = 0.0;
-        hashes[0] != no_hash && hashes.windows(2).all(|pair| pair[0] == pair[1])
+        let hashes: Vec<f64> = nodes.map(|i| self.request_figures(i, &format!("hash {index}"))["hash"]).collect();
+        let unknown_hash = 0.0;
+        hashes[0] != unknown_hash && hashes.windows(2).all(|pair| pair[0] == pair[1])
+    }
+
+    fn applied_index(&mut self, i: usize) -> f64 {
+        self.request_figures(i, "status")["applied"]
     }
 }
 
@@ -235,9 +245,8 @@ impl CpuTimeByThread {
         self.log + self.checkpoint + self.other
     }
 
-    /// Formats the microseconds per call, given `count` calls.
-    pub fn format_per_call(&self, count: f64) -> String {
-        let each = |seconds: f64| seconds * 1e6 / count;
+    pub fn format_per_call(&self, calls: f64) -> String {
+        let each = |seconds: f64| seconds * 1e6 / calls;
         let all = each(self.total());
         let log = each(self.log);
         let checkpoint = each(self.checkpoint);

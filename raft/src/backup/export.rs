@@ -58,19 +58,20 @@ impl ExportSource {
             filter.add_banned_user(user);
             Ok(())
         })?;
-        if selection.user.is_some() {
+        let is_user_export = selection.user.is_some();
+        if is_user_export {
             self.read_memberships(&mut filter)?;
         }
 
         RoomReader::new(&self.tables).read_all(&mut filter)?;
-        self.read_users(&mut filter)?;
+        self.read_user_items(&mut filter)?;
         self.read_bans(|user, Ban { until, reason }| filter.push_ban(user, until, reason))?;
         Ok(filter.withheld_messages)
     }
 
     fn read_memberships(&self, filter: &mut RecordFilter) -> Result<()> {
         self.read_user_table(Table::FormerMembers, |row, spans: MembershipSpans| {
-            let left = spans.spans.last().and_then(|span| span.left).unwrap_or_default();
+            let left = spans.spans.last().and_then(|last_span| last_span.left).unwrap_or_default();
             filter.add_former_membership(&row.user, (row.ns.clone(), row.room()?), left);
             Ok(())
         })?;
@@ -82,7 +83,7 @@ impl ExportSource {
         })
     }
 
-    fn read_users(&self, filter: &mut RecordFilter) -> Result<()> {
+    fn read_user_items(&self, filter: &mut RecordFilter) -> Result<()> {
         let mut push = |row: &UserRow, item| filter.push_user_item(&row.ns, &row.user, item);
         self.read_user_table(Table::GrantedRooms, |row, rooms: NameSet| {
             rooms.names().filter_map(Room::new).try_for_each(|room| push(&row, UserItem::Grant(room)))
@@ -126,8 +127,9 @@ impl ExportSource {
         mut each: impl FnMut(&[u8], T) -> Result<()>,
     ) -> Result<()> {
         let mut cursor = self.tables.cursor(table as u8)?;
+        let any_key: &[u8] = &[];
         loop {
-            let row = cursor.next_with_prefix(&[], |key, value| each(key, decode_state_value(value)?))?;
+            let row = cursor.next_with_prefix(any_key, |key, value| each(key, decode_state_value(value)?))?;
             if row.is_none() {
                 return Ok(());
             }

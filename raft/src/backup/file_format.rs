@@ -65,14 +65,14 @@ impl BackupHeader {
 /// Writes a backup. `durable` says which rows to copy, and must come from a scan of the same snapshot.
 pub(super) fn write_backup<W: Write>(
     mut out: W,
-    about: &BackupHeader,
+    header: &BackupHeader,
     durable: &DurableRows,
     snapshot: SnapshotReader,
 ) -> Result<W> {
-    let about = codec::encode_with_envelope(EnvelopeKind::Backup, about)?;
-    let length = (about.len() as u32).to_be_bytes();
+    let header = codec::encode_with_envelope(EnvelopeKind::Backup, header)?;
+    let length = (header.len() as u32).to_be_bytes();
     let magic_line = format!("{BACKUP_MAGIC_PREFIX}{BACKUP_FORMAT_VERSION}\n");
-    let preamble = [magic_line.as_bytes(), &length, &about].concat();
+    let preamble = [magic_line.as_bytes(), &length, &header].concat();
     out.write_all(&preamble).map_err(|e| Error::unavailable(format!("the backup's receiver has disconnected: {e}")))?;
     let name_in_errors = Path::new("the backup");
     let mut writer = SnapshotWriter::begin(out, &applied_point_without_log(durable), name_in_errors)?;
@@ -157,9 +157,8 @@ impl Backup {
 
 /// Reads everything before the rows, and refuses what this version cannot restore.
 fn read_preamble(input: &mut impl BufRead, path: &Path) -> Result<BackupHeader> {
-    let line = read_magic_line(input).map_err(|e| read_error(path, &e))?;
-    let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(BACKUP_MAGIC_PREFIX)?.parse::<u32>().ok())
-    else {
+    let magic_line = read_magic_line(input).map_err(|e| read_error(path, &e))?;
+    let Some(format) = magic_line.as_deref().and_then(parse_format_version) else {
         return Err(Error::refused(format!(
             "{} is not a moim backup. Specify an unmodified file written by \"moim backup\"",
             path.display()
@@ -171,14 +170,18 @@ fn read_preamble(input: &mut impl BufRead, path: &Path) -> Result<BackupHeader> 
             &format!("its format is {format}, and this version reads {BACKUP_FORMAT_VERSION}"),
         ));
     }
-    let about = read_backup_header(input).map_err(|why| damaged_backup_error(&format!("{} {why}", path.display())))?;
-    if let Some(level) = about.level.filter(|level| *level > KNOWN.max) {
+    let header = read_backup_header(input).map_err(|why| damaged_backup_error(&format!("{} {why}", path.display())))?;
+    if let Some(level) = header.level.filter(|level| *level > KNOWN.max) {
         return Err(backup_too_new_error(
             path,
             &format!("its cluster was at level {level}, and this version supports {}", KNOWN.max),
         ));
     }
-    Ok(about)
+    Ok(header)
+}
+
+fn parse_format_version(magic_line: &str) -> Option<u32> {
+    magic_line.strip_prefix(BACKUP_MAGIC_PREFIX)?.parse().ok()
 }
 
 /// Reads the first line without its line feed. Returns `None` if it is too long, unterminated or not UTF-8.

@@ -282,9 +282,9 @@ fn read_meta_row<T: DeserializeOwned + Default>(kv: &Kv, name: &str) -> Result<T
 
 /// Applies the whole log on top of the newest snapshot, in `scratch`. Returns the path of a snapshot of the result.
 async fn apply_log_to_snapshot(log: &Log, snapshots: Snapshots, scratch: &Path) -> Result<PathBuf> {
-    let state = scratch.join("state");
-    // `state` is empty, so opening it loads the old node's newest snapshot.
-    let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &snapshots));
+    let empty_state_dir = scratch.join("state");
+    // Opening an empty state directory loads the old node's newest snapshot.
+    let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&empty_state_dir, &snapshots));
     let (checkpoints, loaded) = opening.await.map_err(Error::fatal)??;
     let applied = loaded.point.as_ref().and_then(|point| point.applied).map(LogId::from);
     // Nothing reads the feed. The token is cancelled up front, because a stopping node does not wait for its player.

@@ -258,10 +258,12 @@ impl DurableRows {
 
     /// Returns the value to back up for a row, or `None` if it is excluded. `meta` rows are copied separately.
     fn kept_value<'a>(&self, key: &[u8], value: &'a [u8]) -> Result<Option<Cow<'a, [u8]>>> {
+        let is_empty_room_row =
+            || is_key_in_any_table(key, &PER_ROOM_TABLES) && self.empty_rooms.contains_key(&room_or_user_prefix(key));
         let is_excluded = is_key_in_table(key, Table::Meta)
             || is_key_in_any_table(key, &BACKUP_EXCLUDED_TABLES)
             || self.is_guest_row(key)
-            || (is_key_in_any_table(key, &PER_ROOM_TABLES) && self.empty_rooms.contains_key(&room_or_user_prefix(key)));
+            || is_empty_room_row();
         if is_excluded {
             return Ok(None);
         }

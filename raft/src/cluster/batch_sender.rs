@@ -66,12 +66,12 @@ impl BatchSender {
                 return e;
             }
             let me = self.local.node();
-            if self.replica.read(|state| state.is_removed(me)) {
-                self.started.send_replace(false);
+            let is_removed = self.replica.read(|state| state.is_removed(me));
+            self.started.send_replace(false);
+            if is_removed {
                 self.proposals.refuse("this node was removed from its cluster");
                 return self.wait_for_expulsion().await;
             }
-            self.started.send_replace(false);
             self.proposals.refuse("this node was declared down, or has fallen behind the log, and is starting again");
             tokio::time::sleep(NEXT_INCARNATION_DELAY).await;
         }
@@ -158,7 +158,7 @@ impl BatchSender {
                 return Some(oldest.clone());
             }
             let newest_sent = window.batches().next_back().map_or(applied.sequence, |batch| batch.sequence);
-            let after_newest = OwnBatchProgress { sequence: newest_sent, ..applied };
+            let last_sent = OwnBatchProgress { sequence: newest_sent, ..applied };
             tokio::select! {
                 biased;
                 _ = progress.changed() => {}
@@ -169,7 +169,7 @@ impl BatchSender {
                     attempts = FuturesOrdered::new();
                 }
                 Some(sequence) = attempts.next() => attempts_ended_up_to = sequence,
-                Some(batch) = self.next_batch(window, after_newest) => {
+                Some(batch) = self.next_batch(window, last_sent) => {
                     attempts.push_back(attempt(batch.clone()));
                     window.push(batch, Instant::now());
                 }
@@ -178,7 +178,7 @@ impl BatchSender {
     }
 
     /// Waits for commands, and batches them once the window allows it. Returns `None` if the window is full.
-    async fn next_batch(&self, window: &BatchWindow, after: OwnBatchProgress) -> Option<Arc<Batch>> {
+    async fn next_batch(&self, window: &BatchWindow, last_sent: OwnBatchProgress) -> Option<Arc<Batch>> {
         self.proposals.wait_for_commands().await;
         // With a round trip of zero, the window holds a single batch.
         let round_trip = match self.local.round_trips.most_distant() {
@@ -189,7 +189,7 @@ impl BatchSender {
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        Some(Arc::new(self.proposals.next_batch(self.local.node(), after).await))
+        Some(Arc::new(self.proposals.next_batch(self.local.node(), last_sent).await))
     }
 
     /// Sends a batch, and waits until this node has applied its entry or the attempt has failed. Returns only fatal
@@ -235,7 +235,7 @@ impl BatchSender {
 
     /// Sends a batch until this node has applied it or its incarnation has ended.
     async fn send_until_applied(&self, batch: &Batch) -> Result<OwnBatchProgress> {
-        let until_applied = || self.wait_until_batch_applied(batch);
+        let until_applied = || self.wait_until_applied_or_ended(batch);
         loop {
             let mut leader_watch = self.leader.consensus.watch_leader();
             // Watch the leader's id rather than its address, which a leader that is no longer a member lacks.
@@ -255,7 +255,7 @@ impl BatchSender {
         }
     }
 
-    async fn wait_until_batch_applied(&self, batch: &Batch) -> Result<OwnBatchProgress> {
+    async fn wait_until_applied_or_ended(&self, batch: &Batch) -> Result<OwnBatchProgress> {
         let mut progress = self.proposals.watch_batch_progress();
         let is_done = |last: &OwnBatchProgress| {
             last.incarnation == batch.incarnation && (last.over || last.sequence >= batch.sequence)

@@ -174,12 +174,12 @@ impl Clock {
         }
     }
 
-    /// Estimates what a voter's clock showed at `since`. Returns `None` if the voter does not respond.
-    async fn fetch_voter_time(&self, voter: NodeId, peer: &Peer, since: Instant) -> Option<(NodeId, i64)> {
+    /// Estimates what a voter's clock showed at `sent_at`. Returns `None` if the voter does not respond.
+    async fn fetch_voter_time(&self, voter: NodeId, peer: &Peer, sent_at: Instant) -> Option<(NodeId, i64)> {
         match self.peers.call(voter, &peer.addr, &CallRequest::Probe, CLOCK_PROBE_TIMEOUT).await {
             // The voter read its clock about half-way between request and response.
             Ok(CallResponse::Probe(probed)) => {
-                let one_way_ms = saturating_millis(since.elapsed() / 2);
+                let one_way_ms = saturating_millis(sent_at.elapsed() / 2);
                 Some((voter, stamp_to_i64(probed.clock_ms.saturating_sub(one_way_ms))))
             }
             _ => None,
@@ -213,10 +213,10 @@ fn median_clock(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
         return None;
     }
     clocks.sort_unstable();
-    let low = clocks[(clocks.len() - 1) / 2];
-    let high = clocks[clocks.len() / 2];
-    let apart = high.saturating_sub(low);
-    (apart <= CLOCK_SKEW_MAX_MS).then_some(low + apart / 2)
+    let lower_middle = clocks[(clocks.len() - 1) / 2];
+    let upper_middle = clocks[clocks.len() / 2];
+    let apart = upper_middle.saturating_sub(lower_middle);
+    (apart <= CLOCK_SKEW_MAX_MS).then_some(lower_middle + apart / 2)
 }
 
 fn saturating_millis(duration: Duration) -> u64 {
@@ -256,8 +256,8 @@ mod tests {
         assert_eq!(median_clock(3, vec![0, HOUR_MS]), None);
         assert_eq!(median_clock(5, vec![0, 0, HOUR_MS, HOUR_MS]), None);
         assert_eq!(median_clock(5, vec![0, 0, 10, HOUR_MS]), Some(5));
-        // Two right clocks can be this far apart: each is within the limit of the middle.
-        assert_eq!(median_clock(2, vec![0, CLOCK_SKEW_MAX_MS]), Some(CLOCK_SKEW_MAX_MS / 2));
+        let at_the_limit = vec![0, CLOCK_SKEW_MAX_MS];
+        assert_eq!(median_clock(2, at_the_limit), Some(CLOCK_SKEW_MAX_MS / 2), "clocks this far apart still agree");
     }
 
     #[test]

@@ -57,21 +57,21 @@ pub(crate) struct DivergenceChecker {
     consensus: RaftHandle,
     peers: Arc<Peers>,
     replica: Arc<Replica>,
-    current: watch::Sender<Option<Divergence>>,
+    finding: watch::Sender<Option<Divergence>>,
 }
 
 impl DivergenceChecker {
     pub fn new(node: NodeId, consensus: RaftHandle, peers: Arc<Peers>, replica: Arc<Replica>) -> Self {
-        Self { node, consensus, peers, replica, current: watch::Sender::new(None) }
+        Self { node, consensus, peers, replica, finding: watch::Sender::new(None) }
     }
 
     /// Result of the last comparison; `None` if all states were equal.
     pub fn last_finding(&self) -> Option<Divergence> {
-        self.current.borrow().clone()
+        self.finding.borrow().clone()
     }
 
     pub fn has_node_diverged(&self, node: NodeId) -> bool {
-        self.current.borrow().as_ref().is_some_and(|divergence| divergence.wrong.contains(&node))
+        self.finding.borrow().as_ref().is_some_and(|divergence| divergence.wrong.contains(&node))
     }
 
     pub async fn run(self: Arc<Self>) {
@@ -95,13 +95,13 @@ impl DivergenceChecker {
         // Read the local hashes last, so that this node has had time to apply what the others reported.
         histories.insert(self.node, self.replica.hashes());
         let Some((index, hashes)) = hashes_at_common_index(&histories) else { return false };
-        let verdict = compare_hashes(index, hashes, self.last_finding().as_ref());
-        self.set_divergence(verdict);
+        let finding = compare_hashes(index, hashes, self.last_finding().as_ref());
+        self.store_and_log_finding(finding);
         true
     }
 
-    fn set_divergence(&self, new: Option<Divergence>) {
-        let old = self.current.send_replace(new.clone());
+    fn store_and_log_finding(&self, new: Option<Divergence>) {
+        let old = self.finding.send_replace(new.clone());
         if let Some(new) = new {
             if old.is_none_or(|old| old.wrong != new.wrong) {
                 tracing::error!(index = new.index, "{}", describe_divergence(&new, |id| self.consensus.name_of(id)));
@@ -126,12 +126,12 @@ fn hashes_at_common_index(histories: &BTreeMap<NodeId, StateHashHistory>) -> Opt
 
 /// Compares the hashes of one index. If none has a majority, a node that was wrong before stays wrong.
 fn compare_hashes(index: u64, hashes: BTreeMap<NodeId, u128>, before: Option<&Divergence>) -> Option<Divergence> {
-    let mut votes: BTreeMap<u128, usize> = BTreeMap::new();
-    hashes.values().for_each(|hash| *votes.entry(*hash).or_default() += 1);
-    if votes.len() == 1 {
+    let mut counts: BTreeMap<u128, usize> = BTreeMap::new();
+    hashes.values().for_each(|hash| *counts.entry(*hash).or_default() += 1);
+    if counts.len() == 1 {
         return None;
     }
-    let majority_hash = votes.into_iter().find(|(_, count)| *count >= majority(hashes.len())).map(|(hash, _)| hash);
+    let majority_hash = counts.into_iter().find(|(_, count)| *count >= majority(hashes.len())).map(|(hash, _)| hash);
     let is_wrong = |id: &NodeId, hash: &u128| match majority_hash {
         Some(majority_hash) => *hash != majority_hash,
         None => before.is_some_and(|before| before.wrong.contains(id)),

@@ -32,7 +32,7 @@ use self::{
 use super::{leadership::Leadership, raft_handle::RaftHandle, rollback::RollbackCheck};
 use crate::{
     net::{LocalNode, Peers},
-    raft::{TypeConfig, Vote},
+    raft::{NodeId, TypeConfig, Vote},
     tick::next_tick,
 };
 
@@ -90,9 +90,9 @@ impl Election {
     /// Responds to a pre-vote without asking openraft, whose lease is longer and which is silent while it syncs a vote.
     pub fn pre_vote(&self, request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
         let sample = self.sample();
-        let has_known_commits = self.rollback.may_lead(request.last_log_id);
-        let is_granted =
-            has_known_commits && self.state.lock().grants_pre_vote(&sample, request.vote, request.last_log_id);
+        let candidate_has_known_commits = self.rollback.may_lead(request.last_log_id);
+        let is_granted = candidate_has_known_commits
+            && self.state.lock().grants_pre_vote(&sample, request.vote, request.last_log_id);
         VoteResponse::new(sample.vote, sample.last_entry, is_granted)
     }
 
@@ -133,9 +133,9 @@ impl Election {
 
     async fn request_pre_votes(&self, vote: Vote) {
         let raft = &self.consensus.raft;
-        // Workaround: fake a leadership transfer to end openraft's lease, which would prevent the pre-vote. openraft
-        // ignores the notice if this node has voted since.
-        let any_other_node = !self.local.node();
+        // Workaround: openraft starts no pre-vote while its own lease for the leader lasts. A leadership transfer ends
+        // that lease, so fake a transfer to another node. openraft ignores the notice if this node has voted since.
+        let any_other_node: NodeId = !self.local.node();
         let last_log_id = None;
         let notice = TransferLeaderRequest::new(vote, any_other_node, last_log_id);
         // An error means that Raft has stopped, which is reported elsewhere.

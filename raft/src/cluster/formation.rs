@@ -86,13 +86,17 @@ pub struct Formation {
 }
 
 impl Formation {
-    /// `expect` is the number of voters that form a cluster.
-    pub fn new(local: Arc<LocalNode>, peers: Arc<Peers>, consensus: Arc<dyn Consensus>, expect: usize) -> Self {
+    pub fn new(
+        local: Arc<LocalNode>,
+        peers: Arc<Peers>,
+        consensus: Arc<dyn Consensus>,
+        expected_voters: usize,
+    ) -> Self {
         Self {
             local,
             peers,
             consensus,
-            expected_voters: expect.max(1),
+            expected_voters: expected_voters.max(1),
             listed_nodes: Mutex::default(),
             wait_reason: watch::Sender::default(),
             foreign_cluster: watch::Sender::default(),
@@ -337,7 +341,8 @@ impl Formation {
             )));
         }
         let ids: Vec<NodeId> = members.iter().map(|(id, _)| *id).collect();
-        let is_well_formed = ids.is_sorted_by(|a, b| a < b) && ids.first() == Some(&from) && ids.contains(&me);
+        let is_strictly_sorted = ids.is_sorted_by(|a, b| a < b);
+        let is_well_formed = is_strictly_sorted && ids.first() == Some(&from) && ids.contains(&me);
         if !is_well_formed {
             return Err(Error::refused("the member ids must be sorted, start with the founder and include this node"));
         }

@@ -43,7 +43,7 @@ impl<'a> RoomReader<'a> {
     pub fn read_all(&mut self, filter: &mut RecordFilter) -> Result<()> {
         while let Some(((ns, room), record)) = self.next_row(&[Table::Rooms as u8], keys::room_from_entry_key)? {
             if filter.selects_room(&ns, &room) {
-                filter.begin_room(&ns, &room, self.read_room(&ns, &room, &record)?);
+                filter.begin_room(&ns, &room, self.read_room_header(&ns, &room, &record)?);
                 self.read_entries(Table::Deletions, &ns, &room, filter)?;
                 self.read_entries(Table::History, &ns, &room, filter)?;
                 self.read_members(&ns, &room, filter)?;
@@ -54,7 +54,7 @@ impl<'a> RoomReader<'a> {
         Ok(())
     }
 
-    fn read_room(&mut self, ns: &Namespace, room: &Room, record: &RoomRecord) -> Result<ExportedRoom> {
+    fn read_room_header(&mut self, ns: &Namespace, room: &Room, record: &RoomRecord) -> Result<ExportedRoom> {
         let key = |table| keys::per_room_key(table, ns, room);
         let changes: Option<RoomChanges> = self.next_value(&key(Table::RoomChanges))?;
         let imports: ImportRecord = self.next_value(&key(Table::Imports))?.unwrap_or_default();
@@ -91,8 +91,8 @@ impl<'a> RoomReader<'a> {
     }
 
     fn read_entries(&mut self, table: Table, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {
-        let entries = keys::per_room_key(table, ns, room);
-        while let Some(entry) = self.next_value(&entries)? {
+        let entries_prefix = keys::per_room_key(table, ns, room);
+        while let Some(entry) = self.next_value(&entries_prefix)? {
             self.read_entry(ns, room, entry, filter)?;
         }
         Ok(())
@@ -128,14 +128,15 @@ impl<'a> RoomReader<'a> {
     }
 
     fn read_members(&mut self, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {
-        let [events, members] = [Table::MemberEvents, Table::Members].map(|table| keys::per_room_key(table, ns, room));
+        let events_prefix = keys::per_room_key(Table::MemberEvents, ns, room);
+        let members_prefix = keys::per_room_key(Table::Members, ns, room);
         // Join times come from the member events. These fit in memory, because a room keeps a bounded number.
         let mut event_times = BTreeMap::new();
-        while let Some(RoomEntry { position, at, .. }) = self.next_value(&events)? {
+        while let Some(RoomEntry { position, at, .. }) = self.next_value(&events_prefix)? {
             event_times.insert(position, at);
         }
-        let user_of = |key: &[u8]| User::new(keys::last_text_in_key(&members, key)?);
-        while let Some((user, MembershipSpans { spans, .. })) = self.next_row(&members, user_of)? {
+        let user_of = |key: &[u8]| User::new(keys::last_text_in_key(&members_prefix, key)?);
+        while let Some((user, MembershipSpans { spans, .. })) = self.next_row(&members_prefix, user_of)? {
             if let Some(span) = spans.last() {
                 filter.push_room_item(RoomItem::Member {
                     user,
@@ -148,9 +149,9 @@ impl<'a> RoomReader<'a> {
     }
 
     fn read_import_keys(&mut self, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {
-        let pages = keys::per_room_key(Table::ImportKeys, ns, room);
+        let pages_prefix = keys::per_room_key(Table::ImportKeys, ns, room);
         let mut pending = Vec::new();
-        while let Some((_, page)) = self.next_value::<ImportKeyPage>(&pages)? {
+        while let Some((_, page)) = self.next_value::<ImportKeyPage>(&pages_prefix)? {
             pending.extend(page);
             while pending.len() >= IMPORT_KEYS_PER_RECORD {
                 filter.push_room_item(RoomItem::ImportKeys(pending.drain(..IMPORT_KEYS_PER_RECORD).collect()))?;

@@ -65,8 +65,9 @@ impl<'a> RecordFilter<'a> {
         if !selects(&self.selection.user, &user) {
             return;
         }
-        // For a namespace or room, `select_ban` picks the ban later if the user turns out to be a member.
-        if self.selection.user.is_some() || self.selection.ns.is_none() {
+        // The export of a namespace or room selects a ban only later, if the user turns out to be a member.
+        let needs_membership = self.selection.ns.is_some() && self.selection.user.is_none();
+        if !needs_membership {
             self.selected_bans.insert(user.clone());
         }
         self.banned_users.insert(user);
@@ -94,7 +95,7 @@ impl<'a> RecordFilter<'a> {
     pub fn begin_room(&mut self, ns: &Namespace, room: &Room, mut header: ExportedRoom) {
         let conversation_users =
             header.conversation.as_ref().map_or(Vec::new(), |conversation| conversation.users.clone());
-        conversation_users.iter().for_each(|user| self.select_ban(user));
+        conversation_users.iter().for_each(|user| self.select_ban_if_any(user));
         let may_read_all = |user: &User| conversation_users.contains(user) && !self.banned_users.contains(user);
         let only_author = self.selection.user.clone().filter(|user| !may_read_all(user));
         if only_author.is_some() {
@@ -122,8 +123,8 @@ impl<'a> RecordFilter<'a> {
         let user = user.clone();
         keep_only_reactions_by(&user, &mut message);
         if message.user == user {
-            let access_end = self.access_ends.get(name).copied().unwrap_or_default();
-            if last_edit > access_end {
+            let has_edit_after_access = last_edit > self.access_ends.get(name).copied().unwrap_or_default();
+            if has_edit_after_access {
                 message.withhold_content();
                 self.withheld_messages += 1;
             }
@@ -140,7 +141,7 @@ impl<'a> RecordFilter<'a> {
     pub fn push_room_item(&mut self, item: RoomItem) -> Result<()> {
         let is_selected = match &item {
             RoomItem::Member { user, .. } => {
-                self.select_ban(user);
+                self.select_ban_if_any(user);
                 selects(&self.selection.user, user)
             }
             _ => self.selection.user.is_none(),
@@ -170,7 +171,7 @@ impl<'a> RecordFilter<'a> {
         if is_selected { (self.write)(ExportRecord::Ban { user, until, reason }) } else { Ok(()) }
     }
 
-    fn select_ban(&mut self, user: &User) {
+    fn select_ban_if_any(&mut self, user: &User) {
         if self.banned_users.contains(user) {
             self.selected_bans.insert(user.clone());
         }

@@ -47,11 +47,10 @@ impl ReplicatedTime {
 #[derive(Debug)]
 pub struct Timekeeper {
     reference: ReferencePoint,
-    /// The wall clocks' reading at the last comparison, and when it was taken.
-    last_wall: Option<(Stamp, Instant)>,
+    last_wall_reading: Option<(Stamp, Instant)>,
     /// True once the wall clocks have agreed with the time of day, since this process started.
     has_agreed: bool,
-    leap: Option<ClockLeap>,
+    observed_leap: Option<ClockLeap>,
 }
 
 /// A reading of the state's clock, from which later ones are extrapolated.
@@ -87,7 +86,7 @@ struct ClockLeap {
 impl Timekeeper {
     pub fn new(now: Instant) -> Self {
         let reference = ReferencePoint { state_clock: 0, read_at: now, shift_since: 0 };
-        Self { reference, last_wall: None, has_agreed: false, leap: None }
+        Self { reference, last_wall_reading: None, has_agreed: false, observed_leap: None }
     }
 
     /// The state's clock, extrapolated to `now`; zero as long as nobody has stamped a batch.
@@ -113,7 +112,7 @@ impl Timekeeper {
     /// Records that the wall clocks show `wall`, and corrects a small difference. Returns the length of a new leap
     /// that must be debounced.
     pub fn observe_wall_clock(&mut self, log: ReplicatedTime, wall: Stamp, now: Instant) -> Option<i64> {
-        self.last_wall = Some((wall, now));
+        self.last_wall_reading = Some((wall, now));
         let off_ms = match self.state_clock(log, now) {
             // A new cluster has no time to leap from.
             0 => 0,
@@ -125,9 +124,10 @@ impl Timekeeper {
             return None;
         }
 
-        let is_new_leap = self.leap.is_none_or(|leap| leap.off_ms.abs_diff(off_ms) > CLOCK_SKEW_MAX_MS.unsigned_abs());
+        let differs = |leap: ClockLeap| leap.off_ms.abs_diff(off_ms) > CLOCK_SKEW_MAX_MS.unsigned_abs();
+        let is_new_leap = self.observed_leap.is_none_or(differs);
         if is_new_leap {
-            self.leap = Some(ClockLeap { off_ms, first_seen: now });
+            self.observed_leap = Some(ClockLeap { off_ms, first_seen: now });
         }
         // If the log supports shifts, an accepted leap is left to `due_shift`. Otherwise the state's clock must leap.
         if !log.can_shift && self.accepts_leap(off_ms, now) {
@@ -141,21 +141,22 @@ impl Timekeeper {
     fn follow_wall_clocks(&mut self, log: ReplicatedTime, wall: Stamp, now: Instant) {
         self.reference = ReferencePoint::new(wall.saturating_add_signed(-log.shift.ms), log, now);
         self.has_agreed = true;
-        self.leap = None;
+        self.observed_leap = None;
     }
 
     /// The shift that the log should have, if the wall clocks have leapt and the leap is accepted.
     pub fn due_shift(&mut self, log: ReplicatedTime, now: Instant) -> Option<i64> {
         let clock = self.state_clock(log, now);
         let off_ms = self.wall_offset_ms(log, clock, now);
-        let is_due =
-            log.can_shift && log.clock > 0 && off_ms.abs() > CLOCK_SKEW_MAX_MS && self.accepts_leap(off_ms, now);
+        let has_time = log.clock > 0;
+        let is_leap = off_ms.abs() > CLOCK_SKEW_MAX_MS;
+        let is_due = log.can_shift && has_time && is_leap && self.accepts_leap(off_ms, now);
         is_due.then(|| log.shift.ms.saturating_add(off_ms))
     }
 
     /// Length of a leap that is being debounced. Right after a start, a leap under a year skips the debounce.
     pub fn pending_leap_ms(&self) -> Option<i64> {
-        self.leap.map(|leap| leap.off_ms).filter(|off_ms| self.has_agreed || off_ms.abs() >= YEAR_MS)
+        self.observed_leap.map(|leap| leap.off_ms).filter(|off_ms| !self.skips_debounce(*off_ms))
     }
 
     /// True if the first comparison has found a leap that the log does not have yet.
@@ -165,17 +166,21 @@ impl Timekeeper {
 
     /// The wall clocks minus the time of day.
     fn wall_offset_ms(&self, log: ReplicatedTime, clock: Stamp, now: Instant) -> i64 {
-        let Some((wall, at)) = self.last_wall else { return 0 };
+        let Some((wall, at)) = self.last_wall_reading else { return 0 };
         let wall_now = stamp_to_i64(wall + elapsed_ms(at, now));
         let time_of_day = stamp_to_i64(clock).saturating_add(log.shift.ms);
         wall_now.saturating_sub(time_of_day)
     }
 
     fn accepts_leap(&self, off_ms: i64, now: Instant) -> bool {
-        let has_persisted =
-            self.leap.is_some_and(|leap| now.saturating_duration_since(leap.first_seen) >= CLOCK_LEAP_DEBOUNCE);
-        let skips_debounce = !self.has_agreed && off_ms.abs() < YEAR_MS;
-        has_persisted || skips_debounce
+        let has_persisted = self
+            .observed_leap
+            .is_some_and(|leap| now.saturating_duration_since(leap.first_seen) >= CLOCK_LEAP_DEBOUNCE);
+        has_persisted || self.skips_debounce(off_ms)
+    }
+
+    fn skips_debounce(&self, off_ms: i64) -> bool {
+        !self.has_agreed && off_ms.abs() < YEAR_MS
     }
 }
 
@@ -238,10 +243,10 @@ mod tests {
             cluster.wall_error_ms = 0;
             assert_eq!(cluster.error_after(40), 0, "{leap}: the fault has passed without a trace");
             cluster.wall_error_ms = leap;
-            assert_eq!(cluster.error_after(24), leap / 1000, "{leap}: it has lasted");
+            assert_eq!(cluster.error_after(24), leap / 1000, "{leap}: after 20 s, the leap is accepted");
             assert_eq!(cluster.log.clock / 1000, cluster.true_time() / 1000, "{leap}: the state's clock has not leapt");
             cluster.wall_error_ms = 0;
-            assert_eq!(cluster.error_after(24), 0, "{leap}: and back");
+            assert_eq!(cluster.error_after(24), 0, "{leap}: the leap back is accepted too");
         }
     }
 

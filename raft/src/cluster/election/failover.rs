@@ -89,8 +89,8 @@ impl Failover {
         }
 
         if now >= suspicion.pre_vote_at {
-            let stands = self.lease_left(sample).is_zero() && may_campaign;
-            return stands.then_some(Action::RequestPreVotes);
+            let may_stand = self.lease_left(sample).is_zero() && may_campaign;
+            return may_stand.then_some(Action::RequestPreVotes);
         }
         let is_poll_due = suspicion.next_poll().is_some_and(|at| now >= at);
         if is_poll_due {

@@ -110,7 +110,7 @@ impl Cluster {
         self.run(time);
         let mut trace = std::mem::take(&mut self.trace);
         while let Some((at, step)) = trace.first().cloned() {
-            let count = trace.extract_if(.., |(_, other)| *other == step).count();
+            let count = trace.extract_if(.., |(_, other)| *other == step).count(); // Removes `step` and its repeats.
             let times = if count > 1 { format!(" ({count} times)") } else { String::new() };
             writeln!(output, "{:>5}  {step}{times}", (at - began).as_millis())?;
         }
@@ -175,11 +175,13 @@ fn after_any_faults_all_nodes_follow_one_leader_and_keep_it() {
             cluster.execute(words[0], &words[1..]).unwrap();
         }
 
-        cluster.run(Duration::from_secs(4));
+        let time_to_elect = Duration::from_secs(4);
+        cluster.run(time_to_elect);
         let roles = cluster.roles();
-        let leader = cluster.nodes.values().find(|node| node.leads()).map(|node| node.vote);
-        assert!(cluster.nodes.values().all(|node| Some(node.vote) == leader), "seed {seed}: {roles}\n{script:#?}");
+        let leader_vote = cluster.nodes.values().find(|node| node.leads()).map(|node| node.vote);
+        let all_follow_one_leader = cluster.nodes.values().all(|node| Some(node.vote) == leader_vote);
+        assert!(all_follow_one_leader, "seed {seed}: {roles}\n{script:#?}");
         cluster.run(Duration::from_secs(2));
-        assert_eq!(cluster.roles(), roles, "seed {seed}: {script:#?}");
+        assert_eq!(cluster.roles(), roles, "seed {seed}: the roles have changed\n{script:#?}");
     }
 }

@@ -39,7 +39,7 @@ pub enum Link {
 
 #[derive(Clone, Copy)]
 enum Message {
-    PreVote {
+    PreVoteRequest {
         vote: Vote,
         last_entry: LogId,
     },
@@ -48,7 +48,7 @@ enum Message {
         responder_vote: Vote,
         is_granted: bool,
     },
-    Vote {
+    VoteRequest {
         vote: Vote,
         last_entry: LogId,
     },
@@ -108,8 +108,8 @@ struct Process {
     leads_since: Option<Duration>,
     disconnected_peers: BTreeSet<NodeId>,
     /// Empty unless a pre-vote is running.
-    pre_votes: BTreeSet<NodeId>,
-    votes: BTreeSet<NodeId>,
+    pre_votes_received: BTreeSet<NodeId>,
+    votes_received: BTreeSet<NodeId>,
     /// Send time of the last heartbeat that each follower has acknowledged.
     acks: BTreeMap<NodeId, Duration>,
     poll: Option<RunningPoll>,
@@ -242,8 +242,10 @@ impl Cluster {
 
     /// Messages wait while their receiver is paused. Those that openraft handles also wait while it syncs a vote.
     fn is_deliverable(&self, InFlight { to, arrives_at, message, .. }: &InFlight) -> bool {
-        let needs_openraft =
-            matches!(message, Message::Vote { .. } | Message::VoteResponse { .. } | Message::PreVoteResponse { .. });
+        let needs_openraft = matches!(
+            message,
+            Message::VoteRequest { .. } | Message::VoteResponse { .. } | Message::PreVoteResponse { .. }
+        );
         *arrives_at <= self.now && !self.nodes[to].is_paused && (!needs_openraft || self.sync_left(*to).is_zero())
     }
 
@@ -253,10 +255,10 @@ impl Cluster {
         let has_ended =
             |poll: &mut RunningPoll| now >= poll.deadline || (now >= poll.dial_ends_at && poll.awaited.is_empty());
         if let Some(poll) = self.node_mut(id).process.poll.take_if(has_ended) {
-            self.decide(id, Event::Polled(poll.outcome));
+            self.decide_and_act(id, Event::Polled(poll.outcome));
         }
         if now >= self.nodes[&id].process.wakes_at || is_tick(ELECTION_TIMEOUT) {
-            self.decide(id, Event::Timeout);
+            self.decide_and_act(id, Event::Timeout);
         }
         let Process { leads_since, last_contact_at, .. } = self.nodes[&id].process;
         if let Some(since) = leads_since
@@ -283,7 +285,7 @@ impl Cluster {
         }
     }
 
-    fn decide(&mut self, id: NodeId, event: Event) {
+    fn decide_and_act(&mut self, id: NodeId, event: Event) {
         let sample = self.sample(id);
         let now = self.now;
         let node = self.node_mut(id);
@@ -340,14 +342,14 @@ impl Cluster {
         self.record(id, "requests pre-votes".to_owned());
         let vote = self.next_vote(id);
         let last_entry = self.nodes[&id].last_entry;
-        self.send_to_others(id, Duration::ZERO, Message::PreVote { vote, last_entry });
-        self.node_mut(id).process.pre_votes.clear();
+        self.send_to_others(id, Duration::ZERO, Message::PreVoteRequest { vote, last_entry });
+        self.node_mut(id).process.pre_votes_received.clear();
         self.count_pre_vote(id, id);
     }
 
     fn count_pre_vote(&mut self, id: NodeId, voter: NodeId) {
-        self.node_mut(id).process.pre_votes.insert(voter);
-        if self.is_quorum(&self.nodes[&id].process.pre_votes) {
+        self.node_mut(id).process.pre_votes_received.insert(voter);
+        if self.is_quorum(&self.nodes[&id].process.pre_votes_received) {
             self.request_votes(id);
         }
     }
@@ -357,16 +359,19 @@ impl Cluster {
         let last_entry = self.nodes[&id].last_entry;
         self.record(id, format!("stands in term {}", vote.leader_id().term));
         self.accept_vote(id, vote);
-        self.send_to_others(id, self.sync_left(id), Message::Vote { vote, last_entry });
+        self.send_to_others(id, self.sync_left(id), Message::VoteRequest { vote, last_entry });
         // The candidate's own vote arrives like any other, so it counts only once it is synced.
         self.send_after_sync(id, id, Message::VoteResponse { vote, is_granted: true });
     }
 
     fn count_vote(&mut self, id: NodeId, voter: NodeId) {
-        self.node_mut(id).process.votes.insert(voter);
-        if !self.is_quorum(&self.nodes[&id].process.votes) {
-            return;
+        self.node_mut(id).process.votes_received.insert(voter);
+        if self.is_quorum(&self.nodes[&id].process.votes_received) {
+            self.become_leader(id);
         }
+    }
+
+    fn become_leader(&mut self, id: NodeId) {
         let term = self.nodes[&id].term();
         let now = self.now;
         self.record(id, format!("leads in term {term}"));
@@ -389,7 +394,8 @@ impl Cluster {
         let Process { acks, last_contact_at, .. } = &self.nodes[&id].process;
         let acked = acks.iter().filter(|(_, at)| **at >= sent_at).map(|(other, _)| *other);
         if self.is_quorum(&acked.chain([id]).collect()) {
-            self.node_mut(id).process.last_contact_at = Some(sent_at).max(*last_contact_at);
+            let newest_contact = last_contact_at.map_or(sent_at, |at| at.max(sent_at));
+            self.node_mut(id).process.last_contact_at = Some(newest_contact);
         }
     }
 
@@ -397,14 +403,14 @@ impl Cluster {
         self.node_mut(id).process.disconnected_peers.remove(&from);
         let sample = self.sample(id);
         match message {
-            Message::PreVote { vote, last_entry } => self.respond_to_pre_vote(&sample, from, vote, last_entry),
+            Message::PreVoteRequest { vote, last_entry } => self.respond_to_pre_vote(&sample, from, vote, last_entry),
             Message::PreVoteResponse { requested, is_granted: true, .. } => {
-                let is_pre_voting = !self.nodes[&id].process.pre_votes.is_empty();
+                let is_pre_voting = !self.nodes[&id].process.pre_votes_received.is_empty();
                 if is_pre_voting && requested == self.next_vote(id) {
                     self.count_pre_vote(id, from);
                 }
             }
-            Message::Vote { vote, last_entry } => self.respond_to_vote(id, from, vote, last_entry),
+            Message::VoteRequest { vote, last_entry } => self.respond_to_vote(id, from, vote, last_entry),
             Message::VoteResponse { vote, is_granted: true } if vote == sample.vote => self.count_vote(id, from),
             Message::Heartbeat { vote, last_entry, sent_at } => {
                 if self.accept_vote(id, vote) {
@@ -435,7 +441,7 @@ impl Cluster {
             }
             Message::Disconnect => {
                 self.node_mut(id).process.disconnected_peers.insert(from);
-                self.decide(id, Event::PeerDisconnected);
+                self.decide_and_act(id, Event::PeerDisconnected);
             }
         }
     }
@@ -473,24 +479,28 @@ impl Cluster {
 
     /// Stores a vote, or returns false if the node has a higher one, or one for another candidate of that term.
     fn accept_vote(&mut self, id: NodeId, vote: Vote) -> bool {
-        let before = self.nodes[&id].vote;
-        let sync_begins = self.now + self.sync_left(id);
-        if vote > before {
-            if self.node_mut(id).process.leads_since.take().is_some() {
-                self.record(id, "steps down".to_owned());
-            }
-            let node = self.node_mut(id);
-            // Learning that the stored candidate has won needs no sync.
-            let sync_time = if vote.leader_id() == before.leader_id() { Duration::ZERO } else { node.sync_time };
-            node.vote = vote;
-            node.process.vote_synced_at = Some(sync_begins + sync_time);
-            node.process.votes.clear();
+        let stored = self.nodes[&id].vote;
+        if vote > stored {
+            self.store_higher_vote(id, vote);
         }
-        let is_accepted = vote >= before;
+        let is_accepted = vote >= stored;
         if is_accepted {
-            self.node_mut(id).process.pre_votes.clear();
+            self.node_mut(id).process.pre_votes_received.clear();
         }
         is_accepted
+    }
+
+    fn store_higher_vote(&mut self, id: NodeId, vote: Vote) {
+        let sync_begins = self.now + self.sync_left(id);
+        if self.node_mut(id).process.leads_since.take().is_some() {
+            self.record(id, "steps down".to_owned());
+        }
+        let node = self.node_mut(id);
+        // Learning that the stored candidate has won needs no sync.
+        let sync_time = if vote.leader_id() == node.vote.leader_id() { Duration::ZERO } else { node.sync_time };
+        node.vote = vote;
+        node.process.vote_synced_at = Some(sync_begins + sync_time);
+        node.process.votes_received.clear();
     }
 
     fn next_vote(&self, id: NodeId) -> Vote {
