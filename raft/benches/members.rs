@@ -213,7 +213,6 @@ struct MemberWorkload {
     members: u64,
     rooms: u64,
     sequence: u64,
-    /// Total time spent in `apply`, including waits.
     apply_time: Duration,
 }
 
@@ -232,7 +231,6 @@ impl MemberWorkload {
         self.apply_time += began.elapsed();
     }
 
-    /// For each user in name order, opens a session, joins the user's rooms and closes the session.
     async fn join_all_users(&mut self, node: &mut BenchStateMachine) {
         self.apply_batch(node, vec![Command::Started(NodeInfo::default())]).await;
         self.apply_batch(node, vec![Command::SetLimits(Limits::default())]).await;
@@ -246,6 +244,7 @@ impl MemberWorkload {
     /// Joins scattered users to rooms that are new to them. Returns the number of joins and the time they took.
     async fn join_random_rooms(&mut self, node: &mut BenchStateMachine, joins: u64) -> (u64, Duration) {
         const USER_STRIDE: u64 = 7_919_777;
+        // Less than the distance between two of a user's `initial_rooms`.
         const NEW_ROOM_OFFSET: u64 = 50;
         let apply_time_before = self.apply_time;
         let user_count = joins / ROOMS_PER_USER;
@@ -310,7 +309,6 @@ impl BenchLimitChecker {
     }
 }
 
-/// CPU seconds of all threads of this process.
 fn process_cpu_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // `utime` and `stime` are fields 12 and 13 after the command's name, which is in parentheses.

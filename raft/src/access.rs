@@ -16,7 +16,6 @@ use crate::command::Refusal;
 /// Rooms with more members have no read receipts, because receipts grow quadratically with the members.
 pub const RECEIPT_MEMBERS_MAX: u64 = 100;
 
-/// Everything that access depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessFacts {
     pub token: TokenRights,

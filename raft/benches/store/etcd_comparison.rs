@@ -32,7 +32,7 @@ pub struct EtcdPutStats {
 }
 
 impl EtcdCluster {
-    /// Starts the nodes. `None` if etcd is not installed.
+    /// Returns `None` if etcd is not installed.
     pub fn start(size: usize, dir: &Path) -> Option<Self> {
         let peer_addresses: Vec<String> = (0..size).map(|_| unused_loopback_address()).collect();
         let client_addresses: Vec<String> = (0..size).map(|_| unused_loopback_address()).collect();
@@ -119,7 +119,6 @@ impl Drop for EtcdNode {
     }
 }
 
-/// An HTTP connection that sends one request at a time.
 struct EtcdConnection(BufReader<TcpStream>);
 
 impl EtcdConnection {

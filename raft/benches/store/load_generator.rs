@@ -1,4 +1,5 @@
-//! Generates load on a node by proposing commands in-process, as the chat handlers do.
+//! Generates load on a node by proposing commands in-process, as the chat handlers do. Results are returned as
+//! `name=number` pairs. Session number `i` belongs to user number `i`.
 
 use std::{
     fmt,
@@ -45,7 +46,6 @@ impl fmt::Display for LoadStats {
     }
 }
 
-/// Opens these sessions. Session number `i` belongs to user number `i`.
 pub async fn open_sessions(store: &Store, sessions: Range<u64>) -> String {
     propose_per_session(store, sessions, open_session_command).await
 }

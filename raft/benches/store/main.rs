@@ -10,9 +10,8 @@
 //! Each node is a child process that generates its own load on request, and responds with named figures. For example,
 //! `join FIRST_SESSION SESSIONS PROPOSERS MS` returns `done`, `failed`, `rate` and latencies in microseconds.
 //!
-//! The scenarios are `alone`, `one`, `far`, `encrypted`, `join`, `session`, `transfer`, `kill` and `etcd` (if
-//! installed). All run by default, and `--quick` shortens them. Each starts a new cluster, whose nodes must end up with
-//! the same state.
+//! `main` lists the scenarios. All run by default, and `--quick` shortens them. Each starts a new cluster, whose nodes
+//! must end up with the same state.
 
 mod child_node;
 mod command_cpu_cost;
@@ -237,7 +236,6 @@ impl StoreBench {
         cluster.compare_states_and_stop();
     }
 
-    /// Opens and loses sessions on the leader, then resumes them on a follower.
     fn measure_session_commands(&mut self) {
         let count = if self.quick { 20_000 } else { 100_000 };
         let mut cluster = BenchCluster::start(NODE_COUNT);

@@ -1,4 +1,5 @@
-//! Starts and controls a cluster of child processes on loopback.
+//! Starts and controls a cluster of child processes on loopback, and measures their CPU time. A child prints its listen
+//! address, reads its peers' addresses, and then serves one request per line.
 
 use std::{
     collections::HashMap,
@@ -16,7 +17,7 @@ use crate::{
     delayed_link,
 };
 
-/// Far longer than any wait should take, even on a busy machine.
+/// Generous, even for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The unit of process times in `/proc`, which is the same on every Linux.
 const CPU_TICKS_PER_SECOND: f64 = 100.0;

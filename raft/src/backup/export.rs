@@ -46,7 +46,7 @@ impl ExportSource {
         self.write_records(selection, write).map(drop)
     }
 
-    /// Like [`ExportSource::for_each`], but returns the number of edited messages that a user's export left blank.
+    /// Like [`ExportSource::for_each`], but returns the number of messages that a user's export left blank.
     pub(crate) fn write_records(
         &self,
         selection: &ExportSelection,

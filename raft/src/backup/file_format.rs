@@ -52,7 +52,6 @@ pub struct BackupHeader {
     pub counts: BackupCounts,
 }
 
-/// Appended to the version if a node wrote the backup without contacting the others.
 pub const STALE_BACKUP_VERSION_SUFFIX: &str = " (stale)";
 
 impl BackupHeader {
@@ -62,7 +61,7 @@ impl BackupHeader {
     }
 }
 
-/// Writes a backup. `durable` says which rows to copy, and must come from a scan of the same snapshot.
+/// Writes a backup. `durable` says which rows to copy, and must come from a scan of `snapshot`.
 pub(super) fn write_backup<W: Write>(
     mut out: W,
     header: &BackupHeader,
@@ -138,7 +137,7 @@ impl Backup {
 
     pub(super) fn summarize_rows(&self) -> Result<DurableRows> {
         let rows = self.open_rows().and_then(DurableRows::scan_snapshot).map_err(|e| damaged_backup_error(e.why()))?;
-        // The header has its own checksum, so this only fails if two backups were mixed.
+        // Header and rows have passed their own checksums, so a mismatch means that two backups were mixed.
         if rows.last_command_position()? == self.about.position {
             Ok(rows)
         } else {

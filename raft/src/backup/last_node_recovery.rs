@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - The directory is left alone while another voter responds or a learner has a leader. Learners matter because votes
-//!   may have moved since this node stopped.
+//! - The directory is left alone while another voter responds or a learner has a leader. Learners matter because they
+//!   may have become voters since this node stopped.
 //! - The new cluster includes every log entry, even those not known to be committed, because the lost majority may have
 //!   acknowledged them.
 //! - The old files are only read until the new node is complete. The log is applied to a copy, because an uncommitted
@@ -62,7 +62,6 @@ pub struct SurvivingNode {
     files: NodeFiles,
     pub cluster: ClusterId,
     pub others: Vec<OldClusterPeer>,
-    /// Name and address of this node.
     pub me: Peer,
     /// Index of its last log entry, and the time of its last command.
     pub last: (u64, Stamp),
@@ -82,6 +81,7 @@ impl OldClusterPeer {
         match listener {
             // Another node may run at that address by now.
             ListenerAtAddress::Node(remote) => remote.node == self.id,
+            // A node whose disk hangs still accepts connections, and may resume.
             ListenerAtAddress::Silent => true,
             ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable | ListenerAtAddress::Unresolved => false,
         }
@@ -94,7 +94,7 @@ pub struct RecoveredCluster {
     pub counts: BackupCounts,
 }
 
-/// What holds after the last log entry, committed or not.
+/// The log's last index, and the membership and time as of that entry, committed or not.
 struct LogEnd {
     index: u64,
     members: Membership<NodeId, Peer>,
@@ -207,7 +207,6 @@ impl SurvivingNode {
         Ok(())
     }
 
-    /// Refuses if a node last known as a learner is in a cluster with a majority.
     pub(crate) async fn check_no_learner_has_leader(&self) -> Result<()> {
         let learners = self.others.iter().filter(|other| !other.voter);
         let probes = learners.map(async |other| (other, reports_majority(&other.peer.addr, other.id).await));
@@ -238,7 +237,7 @@ impl SurvivingNode {
                 snapshots.newest_header().and_then(|(path, _)| path.metadata().ok()).map_or(0, |file| file.len());
             check_space_for_node(&directory.path, snapshot_bytes + log.entry_bytes())?;
 
-            // The log is applied on top of the newest snapshot, so bring that up to the checkpoint first. This is
+            // The log is applied on top of the newest snapshot, so first take a snapshot of a newer checkpoint. This is
             // harmless to the old node, because the checkpoint holds only committed entries.
             let snapshot_index = snapshots.newest_header().and_then(|(_, point)| point.index());
             let checkpoint_index = initial_state.point.as_ref().and_then(|point| point.index());
@@ -287,7 +286,7 @@ async fn apply_log_to_snapshot(log: &Log, snapshots: Snapshots, scratch: &Path) 
     let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&empty_state_dir, &snapshots));
     let (checkpoints, loaded) = opening.await.map_err(Error::fatal)??;
     let applied = loaded.point.as_ref().and_then(|point| point.applied).map(LogId::from);
-    // Nothing reads the feed. The token is cancelled up front, because a stopping node does not wait for its player.
+    // No player reads the feed of effects. Cancelling `stop` up front keeps the state machine from waiting for one.
     let (feed, _) = mpsc::channel(1);
     let stop = CancellationToken::new();
     stop.cancel();

@@ -1,4 +1,5 @@
-//! Selects the rows that a backup keeps: everything except nodes, sessions and the data that ends with them.
+//! Selects the rows that a backup keeps: everything except nodes, sessions and the data that ends with them. Guests'
+//! memberships are thus left out, as are rooms that only sessions and guests occupy.
 //!
 //! The snapshot is read twice in key order, so that memory does not grow with the state. [`DurableRows::scan_snapshot`]
 //! selects the rows and computes their checksum, and [`DurableRows::copy_to`] copies them. A key is a table's byte
@@ -113,11 +114,11 @@ pub struct BackupCounts {
 #[derive(Debug, Default)]
 pub struct DurableRows {
     meta: BTreeMap<KeyBytes, ValueBytes>,
-    /// Guests, as `ns\0user\0`. Their memberships end with their sessions.
+    /// Guests, as `ns\0user\0`.
     guests: BTreeSet<Vec<u8>>,
     /// Number of guests in each room, by `ns\0room\0`.
     guests_per_room: BTreeMap<Vec<u8>, u64>,
-    /// Rooms that are empty once sessions and guests are removed. Only the end of the first pass fills this in.
+    /// Filled in at the end of the first pass, so that only the second pass skips these rooms.
     empty_rooms: EmptyRooms,
     checksum_without_meta: KvChecksum,
     pub counts: BackupCounts,
@@ -176,7 +177,8 @@ impl DurableRows {
         self.read_meta("level")
     }
 
-    /// Makes this the first state of a new cluster, whose positions and webhook events start after the skipped range.
+    /// Makes this the first state of a new cluster. Its positions and webhook events start after `predecessor.skipped`,
+    /// beyond any that the old cluster may have used.
     pub fn add_predecessor(&mut self, predecessor: Predecessor) -> Result<()> {
         self.put_meta("position", &predecessor.skipped);
         self.put_meta("outbox", &Outbox::with_gap_at(predecessor.skipped));
@@ -194,8 +196,8 @@ impl DurableRows {
         self.meta.insert(keys::meta_row_key(name), encode_state_value(value));
     }
 
-    /// Processes a row in the first pass. Sessions sort before members, and members before rooms, so guests are known
-    /// in time.
+    /// Processes a row in the first pass. This relies on the order of the tables: `Sessions` reveals the guests,
+    /// `Members` then counts them per room, and `Rooms` finally subtracts those counts.
     fn scan_row(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
         if is_key_in_table(key, Table::Meta) {
             if !NODE_META_KEYS.iter().any(|name| *keys::meta_row_key(name) == *key) {
@@ -291,12 +293,13 @@ impl DurableRows {
     }
 }
 
-/// A room without members or entries enters `maybe_empty`, and stays unless a later table shows that it has content.
+/// Adds a room without members or entries to `maybe_empty`, and removes it again if a later table has content for it.
 fn track_empty_rooms(key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
     if is_key_in_table(key, Table::Rooms) {
         let record: RoomRecord = decode_state_value(value)?;
         if record.members == 0 && record.entries == 0 {
             let mut empty = EmptyRoomRows { last_trimmed: record.floor, checksum: KvChecksum::default() };
+            // Sum the room's rows, so that `exclude_empty_rooms` can subtract them.
             empty.checksum.add(key, value);
             maybe_empty.insert(room_or_user_prefix(key), empty);
         }

@@ -131,7 +131,7 @@ impl BatchSender {
         let mut progress = self.proposals.watch_batch_progress();
         let mut leader_watch = self.leader.consensus.watch_leader();
         let mut known_leader = leader_watch.current();
-        // `unconstrained` keeps an attempt from yielding before it sends its batch, or a later one would overtake it.
+        // Without `unconstrained`, tokio could make an attempt yield before it sends, letting a later batch overtake.
         let attempt = |batch: Arc<Batch>| {
             unconstrained(async move {
                 // A failed batch stays unapplied and is retried. If the error is fatal, that retry reports it.
@@ -153,7 +153,7 @@ impl BatchSender {
             if let Some(oldest) = window.batches().next()
                 && oldest.sequence <= attempts_ended_up_to
             {
-                // Until the retry succeeds, only the applied batches count as committed.
+                // Later batches may already be marked as committed. Undo that until the retry succeeds.
                 self.proposals.mark_committed_up_to(applied.sequence);
                 return Some(oldest.clone());
             }
@@ -193,7 +193,7 @@ impl BatchSender {
     }
 
     /// Sends a batch, and waits until this node has applied its entry or the attempt has failed. Returns only fatal
-    /// errors. The wait has no timeout: if the feed's backpressure delays apply, a retry would only lengthen the log.
+    /// errors. The wait has no timeout: if a slow player delays apply, a retry would only lengthen the log.
     async fn send_once(&self, batch: &Batch) -> Result<()> {
         match self.send_to_leader(batch).await {
             Ok(index) => {
@@ -217,7 +217,7 @@ impl BatchSender {
         Ok(incarnation)
     }
 
-    /// After a *cold* start, when all voters start together and may have lost entries, positions skip ahead.
+    /// A start is *cold* if all voters start together. They may have lost entries, so positions then skip ahead.
     fn start_command(&self, is_cold: bool) -> Command {
         let info = self.node_info.clone();
         self.replica.read(|state| {
@@ -263,7 +263,7 @@ impl BatchSender {
         progress.wait_for(is_done).await.map(|last| *last).map_err(|_| Error::fatal("the state machine has stopped"))
     }
 
-    /// Sends a batch to the leader, which appends it. Returns its index once committed.
+    /// Returns the batch's log index once it is committed.
     async fn send_to_leader(&self, batch: &Batch) -> Result<u64> {
         let append_locally = async {
             stamp_and_append_batch(&self.leader.consensus, &self.clock, &self.replica, batch.clone())

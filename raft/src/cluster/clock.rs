@@ -40,8 +40,8 @@ const FIRST_CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A comparison can be off by half of this timeout, so it must be small compared with [`CLOCK_SKEW_MAX_MS`].
 const CLOCK_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long the time of day is extrapolated from a cached value. Every client event may need it, and the state behind
-/// it is locked while commands are applied.
+/// How long the time of day is extrapolated from a cached value. Every client event may need the time, and computing it
+/// reads the state, which is locked while commands are applied.
 const TIME_OF_DAY_CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// Milliseconds since the Unix epoch.
@@ -111,7 +111,8 @@ impl Clock {
         time
     }
 
-    /// The command that makes the cluster follow a leap of all wall clocks, if one is due. `seen` fences a late one.
+    /// The command that makes the cluster follow a leap of all wall clocks, if one is due. It names the current shift
+    /// in `seen`, so that it has no effect if another shift is applied first.
     pub fn due_shift_command(&self) -> Option<Command> {
         self.with_timekeeper(|timekeeper, replicated, now| {
             let ms = timekeeper.due_shift(replicated, now)?;
@@ -145,7 +146,8 @@ impl Clock {
         }
     }
 
-    /// Compares the clocks once, and passes the trusted time to the timekeeper. Without a median, nothing changes.
+    /// Compares the clocks once. The timekeeper then gets this node's clock, or the median if that clock is wrong.
+    /// Without a median, nothing changes.
     pub async fn compare_clocks(&self) {
         let voters = self.consensus.voters();
         let at = Instant::now();

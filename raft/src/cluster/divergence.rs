@@ -28,7 +28,6 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::cluster_divergence::*;
 
-/// Interval between comparisons. The shorter one applies while there is nothing to compare.
 const HASH_COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 const HASH_COMPARE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of one request for hashes. A node that takes longer is left out of the comparison.
@@ -124,7 +123,7 @@ fn hashes_at_common_index(histories: &BTreeMap<NodeId, StateHashHistory>) -> Opt
     by_index.into_iter().filter(|(_, hashes)| hashes.len() > 1).max_by_key(|(index, hashes)| (hashes.len(), *index))
 }
 
-/// Compares the hashes of one index. If none has a majority, a node that was wrong before stays wrong.
+/// Returns `None` if all hashes are equal. If no hash has a majority, a node that was wrong `before` stays wrong.
 fn compare_hashes(index: u64, hashes: BTreeMap<NodeId, u128>, before: Option<&Divergence>) -> Option<Divergence> {
     let mut counts: BTreeMap<u128, usize> = BTreeMap::new();
     hashes.values().for_each(|hash| *counts.entry(*hash).or_default() += 1);

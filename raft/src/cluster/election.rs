@@ -62,7 +62,7 @@ impl Election {
     /// Stands for election whenever there is no leader. Never returns.
     pub async fn run(self: Arc<Self>) {
         self.consensus.wait_until_members_are_known().await;
-        // A node whose disk went back in time must not stand.
+        // A node whose disk was restored from an old copy must not stand.
         self.rollback.wait_until_passed().await;
         let began = Instant::now();
         // The running poll of the voters. Without one, this never completes.
@@ -87,7 +87,7 @@ impl Election {
         }
     }
 
-    /// Responds to a pre-vote without asking openraft, whose lease is longer and which is silent while it syncs a vote.
+    /// Responds to a pre-vote here, because openraft's lease is longer and openraft is silent while it syncs a vote.
     pub fn pre_vote(&self, request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
         let sample = self.sample();
         let candidate_has_known_commits = self.rollback.may_lead(request.last_log_id);

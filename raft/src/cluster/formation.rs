@@ -20,9 +20,9 @@
 //! settle only that. Hence at most one of two overlapping proposals settles. A refusal in step 2 stores nothing, so it
 //! can only keep a proposal from settling.
 //!
-//! A proposal has `expect` members, so two disjoint ones require N ≥ 2 × `expect` known nodes. In that case a founder
-//! waits to see all N, so both would choose the same lowest ids. Nodes that were given disjoint lists are not
-//! protected.
+//! A proposal has `expected_voters` members, so two disjoint ones require at least twice that many known nodes. In that
+//! case a founder waits to see every known node, so both would choose the same lowest ids. Nodes that were given
+//! disjoint lists are not protected.
 //!
 //! # Crashes
 //!
@@ -143,7 +143,8 @@ impl Formation {
         if let Some(outcome) = self.existing_cluster().await? {
             return Ok(Some(outcome));
         }
-        // Another founder's proposal can change the binding during the probes, so later writes compare with this.
+        // The binding says which cluster or proposal this node belongs to. Another founder's proposal can change it
+        // during the probes, so later writes compare with this copy.
         let binding = self.cluster_binding();
         let seen = self.probe_addresses(join, &binding).await;
         // A node that is bound to another founder waits until that cluster has formed or was given up.
@@ -188,6 +189,7 @@ impl Formation {
             ClusterBinding::Settled { cluster, .. } if is_raft_initialized => {
                 Ok(Some(FormationOutcome::Member { cluster }))
             }
+            // Only the founder stores the founding members.
             ClusterBinding::Settled { cluster, founding: members } if !members.is_empty() => {
                 Ok(Some(FormationOutcome::Found { cluster, members }))
             }
@@ -236,7 +238,7 @@ impl Formation {
         }
     }
 
-    /// Adopts the cluster's id, then asks each of its nodes in turn until the leader adds this node.
+    /// Adopts the cluster's id, then asks each of its nodes until the leader adds this node.
     async fn join_existing_cluster(
         &self,
         before: &ClusterBinding,
@@ -424,12 +426,11 @@ fn has_cluster_formed(cluster: &ClusterId, seen: &FormationProbeResults) -> bool
     seen.nodes.values().any(|node| node.formed && node.cluster.as_ref() == Some(cluster))
 }
 
-/// A founder stores its proposal before sending it, so if a later probe finds it without, it has given it up.
+/// A founder stores its proposal before sending it, so its absence in a later probe means that it was given up.
 fn has_founder_given_up(founder: NodeId, cluster: &ClusterId, seen: &FormationProbeResults) -> bool {
     seen.nodes.get(&founder).is_some_and(|probed| probed.cluster.as_ref() != Some(cluster))
 }
 
-/// The binding of a node other than the founder, which alone keeps the founding members.
 fn settled_member_binding(cluster: ClusterId) -> ClusterBinding {
     ClusterBinding::Settled { cluster, founding: Vec::new() }
 }

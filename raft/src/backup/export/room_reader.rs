@@ -63,7 +63,7 @@ impl<'a> RoomReader<'a> {
             data: self.next_value(&key(Table::RoomData))?.and_then(|data: RoomData| data.json),
             conversation: self.read_conversation(ns, room)?,
             floor: record.floor,
-            // A floor is the position of the last thing that was trimmed: here, a deletion or an edit.
+            // A floor is the position of the last trimmed entry. `changes.floor` covers only deletions, not edits.
             changes_floor: changes.as_ref().map(|changes| changes.floor.max(changes.trimmed_edit)),
             reactions_closed: changes.map_or(Position(0), |changes| changes.closed),
             imported: imports.messages,
@@ -83,7 +83,7 @@ impl<'a> RoomReader<'a> {
                 rows.push((user, row));
             }
         }
-        // Older conversations lack these rows.
+        // Older conversations lack the per-user rows.
         let are_writers_known = rows.len() == users.len();
         let writers = rows.iter().filter(|(_, row)| row.has_written).map(|(user, _)| (*user).clone());
         let writers = are_writers_known.then(|| writers.collect());
@@ -165,6 +165,7 @@ impl<'a> RoomReader<'a> {
         Ok(self.next_row(prefix, ignore_key)?.map(|(_, value)| value))
     }
 
+    /// Consumes the next row whose key begins with `prefix`. Within a table, successive prefixes must not decrease.
     fn next_row<K, T: DeserializeOwned>(
         &mut self,
         prefix: &[u8],

@@ -17,7 +17,7 @@ use crate::{
     state::RoomName,
 };
 
-/// The part of a chat to export. `None` selects everything.
+/// The part of a chat to export. A field that is `None` does not restrict it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExportSelection {
     pub ns: Option<Namespace>,
@@ -30,6 +30,7 @@ pub struct ExportSelection {
 pub struct RecordFilter<'a> {
     selection: &'a ExportSelection,
     write: &'a mut dyn FnMut(ExportRecord) -> Result<()>,
+    /// The users whose ban could be exported. `selected_bans` is the subset whose ban will be.
     banned_users: BTreeSet<User>,
     selected_bans: BTreeSet<User>,
     /// For each room, the last position where the selected user is known to have had access.
@@ -43,6 +44,7 @@ struct CurrentRoom {
     name: RoomName,
     /// The room's header record, until it is written. It is omitted if nothing in the room is selected.
     pending_header: Option<Box<ExportedRoom>>,
+    /// Empty unless the room is a conversation.
     conversation_users: Vec<User>,
     /// If set, only this user's messages and reactions are selected.
     only_author: Option<User>,

@@ -1,8 +1,8 @@
 //! Tracks the cluster's time on one node, and decides which leaps of the wall clocks to accept.
 //!
 //! The *state's clock* stamps the log, and advances with each node's monotonic clock. The *time of day* is that clock
-//! plus a *shift*. Wall clocks correct it as long as they are within [`CLOCK_SKEW_MAX_MS`] of it. A larger difference
-//! means that all of them have leapt. One reading does not prove that, so leaps are debounced:
+//! plus a *shift*. Each *comparison* of the nodes' wall clocks corrects it, if they are within [`CLOCK_SKEW_MAX_MS`] of
+//! it. A larger difference means that all of them have leapt. One reading does not prove that, so leaps are debounced:
 //!
 //! | leap | accepted |
 //! | --- | --- |
@@ -59,7 +59,7 @@ struct ReferencePoint {
     /// Zero while the cluster has no time.
     state_clock: Stamp,
     read_at: Instant,
-    /// Identifies the shift that was in force at the reading.
+    /// The `since` of the shift that was in force at the reading.
     shift_since: Stamp,
 }
 
@@ -89,7 +89,8 @@ impl Timekeeper {
         Self { reference, last_wall_reading: None, has_agreed: false, observed_leap: None }
     }
 
-    /// The state's clock, extrapolated to `now`; zero as long as nobody has stamped a batch.
+    /// The state's clock, extrapolated to `now`; zero until the cluster has a time. Extrapolation restarts from the
+    /// log's clock if the estimate is void or has fallen behind.
     pub fn state_clock(&mut self, log: ReplicatedTime, now: Instant) -> Stamp {
         // Without shifts, the clock follows the wall clocks backwards too, so an estimate behind the log can be right.
         let may_lag_the_log = self.has_agreed && !log.can_shift;
@@ -154,7 +155,7 @@ impl Timekeeper {
         is_due.then(|| log.shift.ms.saturating_add(off_ms))
     }
 
-    /// Length of a leap that is being debounced. Right after a start, a leap under a year skips the debounce.
+    /// Length of a leap that is being debounced.
     pub fn pending_leap_ms(&self) -> Option<i64> {
         self.observed_leap.map(|leap| leap.off_ms).filter(|off_ms| !self.skips_debounce(*off_ms))
     }

@@ -13,6 +13,9 @@
 //! One voter's report is not enough, because a firewall between two nodes also refuses connections, and the voter
 //! behind it would depose a healthy leader.
 //!
+//! Each *poll* dials the leader and asks the other voters whether they have lost it. A leader is identified by its
+//! `Vote`: its term and id.
+//!
 //! Invariants:
 //! - Safety does not depend on the lease. Voters still compare terms and logs, and a quorum confirms each read. A false
 //!   suspicion costs one leader change.
@@ -27,7 +30,7 @@ use crate::{
     raft::{NodeId, Vote},
 };
 
-/// How often the voters are polled. They may notice the leader's death a moment later than this node.
+/// Polls repeat, because the voters may notice the leader's death a moment later than this node.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The response to a voter that asks whether this node has lost a leader.
@@ -41,7 +44,7 @@ pub enum LossResponse {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Failover {
     suspicion: Option<Suspicion>,
-    /// Vote of a leader whose lease has ended early, because a majority has lost it.
+    /// A leader whose lease has ended early, because a majority has lost it.
     lost_leader: Option<Vote>,
 }
 
@@ -50,7 +53,7 @@ pub struct Failover {
 struct Suspicion {
     leader: Vote,
     poll: PollState,
-    /// When this node stands, unless it has stood as rank 0 by then.
+    /// When this node stands with a pre-vote, unless it has stood as rank 0 by then.
     pre_vote_at: Duration,
 }
 
@@ -72,6 +75,7 @@ impl Failover {
         let may_campaign = eligibility.may_campaign(is_long_leaderless);
 
         if let Event::Polled(outcome) = event {
+            // A stale poll cannot show that the leader is alive, so it is repeated like an inconclusive one.
             let is_outcome_current = matches!(suspicion.poll, PollState::Running | PollState::Finished);
             match (outcome.dial, rank_if_majority_agrees(sample, &outcome.lost_by)) {
                 (DialOutcome::Alive, _) if is_outcome_current => return None,
@@ -100,7 +104,7 @@ impl Failover {
         is_poll_due.then_some(Action::PollVoters)
     }
 
-    /// Takes the suspicion of the current leader. If that leader has just disconnected, starts or renews it.
+    /// Takes the suspicion of the current leader out of `self`. A new disconnect starts one, or calls for a new poll.
     fn take_or_start_suspicion(&mut self, sample: &Sample, event: &Event, now: Duration) -> Option<Suspicion> {
         let current = self.suspicion.take().filter(|suspicion| suspicion.leader == sample.vote);
         let has_leader_disconnected = matches!(event, Event::PeerDisconnected) && suspects_leader(sample);
@@ -138,8 +142,8 @@ impl Failover {
         }
     }
 
-    /// Restores the lease of a leader that has sent a request. A request from a new leader also ends the failover, even
-    /// before its vote appears in a sample, so that a late poll cannot depose it.
+    /// Restores the lease of a leader that has sent a request. A request from a new leader also ends the suspicion of
+    /// the old one, even before a sample shows the new vote, so that a late poll cannot depose the new leader.
     pub fn record_leader_request(&mut self, leader: Vote) {
         self.lost_leader = None;
         self.suspicion = self.suspicion.filter(|suspicion| suspicion.leader == leader);

@@ -103,7 +103,7 @@ impl Cluster {
         self.links.extend(pairs(from, to).into_iter().map(|pair| (pair, link)));
     }
 
-    /// Runs the cluster, and prints each distinct step with the time it first occurred.
+    /// Lists each distinct step with the time it first occurred, and then the nodes' roles.
     fn run_and_describe(&mut self, time: Duration) -> ScriptResult<String> {
         let began = self.now;
         let mut output = String::new();
