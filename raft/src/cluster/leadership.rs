@@ -75,6 +75,11 @@ struct DueTransfer {
     retry_delay: Duration,
 }
 
+fn may_stand_after_failed_transfer(unfit: Option<UnfitToLead>) -> bool {
+    let leaderless = true;
+    unfit.is_none_or(|why| why.may_campaign(leaderless))
+}
+
 pub(crate) struct Leadership {
     pub local: Arc<LocalNode>,
     pub consensus: RaftHandle,
@@ -122,10 +127,7 @@ impl Leadership {
         loop {
             let unfit = self.unfit_reason(self.local.node());
             let leads = self.consensus.leading_term().is_some();
-            // A failed transfer leaves the cluster without a leader.
-            let leaderless = true;
-            let may_stand_again = unfit.is_none_or(|why| why.may_campaign(leaderless));
-            self.enable_openraft_election_timer(leads && may_stand_again);
+            self.enable_openraft_election_timer(leads && may_stand_after_failed_transfer(unfit));
 
             if let Some(DueTransfer { why, retry_delay }) = self.due_transfer(unfit, leads)
                 && leads
@@ -190,9 +192,9 @@ impl Leadership {
         self.check_may_lead(to)?;
         let fails_probes = self.consensus.probes.of(to).is_some_and(|node| !node.responds());
         let is_silent = fails_probes && !self.acks_heartbeats(to);
-        // A node that seems killed gets a moment to prove otherwise. A silent one is refused at once.
-        let unless_killed = || if self.seems_killed(to) { None } else { Some(to) };
-        if is_silent || self.wait_for_successor(unless_killed).await.is_none() {
+        // A silent node is refused at once, but one that seems killed may be restarting, and gets a moment to respond.
+        let once_alive = || if self.seems_killed(to) { None } else { Some(to) };
+        if is_silent || self.wait_for_successor(once_alive).await.is_none() {
             return Err(Error::refused(format!("{} does not respond", self.consensus.name_of(to))));
         }
         self.transfer_unchecked(to).await;

@@ -25,7 +25,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{task::spawn_blocking, time::Instant};
 
-use self::policy::{LOG_HELD_FOR_PEERS_BYTES_MAX, LogStats, NodeRank, RetentionPolicy, TRAILING_LOG_BYTES};
+use self::policy::{LOG_HOLD_BYTES_MAX, LogStats, NodeRank, RetentionPolicy, TRAILING_LOG_BYTES};
 use super::{limits::FOLLOWER_LOG_HOLD_TIMEOUT, raft_handle::RaftHandle};
 use crate::{
     command::NodeId,
@@ -75,7 +75,7 @@ struct LogRetentionHistory {
     files: Option<SnapshotFilesSummary>,
     last_request: Option<SnapshotAttempt>,
     last_verified: Option<SnapshotAttempt>,
-    last_warning: Option<Instant>,
+    last_space_warning: Option<Instant>,
 }
 
 /// An attempt to write or verify the snapshot that ends at `index`.
@@ -121,8 +121,8 @@ impl LogRetention {
                 history.last_request = Some(SnapshotAttempt { index: stats.applied, at: Instant::now() });
                 _ = self.consensus.raft.trigger().snapshot().await;
             }
-            Err(why) if history.last_warning.is_none_or(|at| at.elapsed() >= SPACE_WARNING_INTERVAL) => {
-                history.last_warning = Some(Instant::now());
+            Err(why) if history.last_space_warning.is_none_or(|at| at.elapsed() >= SPACE_WARNING_INTERVAL) => {
+                history.last_space_warning = Some(Instant::now());
                 tracing::warn!("a snapshot is due but cannot be written, so the log grows: {}", why.why());
             }
             Err(_) => {}
@@ -176,12 +176,11 @@ impl LogRetention {
         }
         let snapshot = files.map(|files| files.newest);
         let purged = metrics.purged.map(|id| id.index);
-        let is_sending = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX).is_some();
+        let is_sending_snapshot = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX).is_some();
         // If the newest snapshot is damaged, startup applies the log after the older one, or else the whole log.
         let first_needed_by_startup = files.map(|files| files.older.map_or(0, |index| index + 1));
         let first_needed_entries = self.first_entries_that_peers_need().into_iter().chain(first_needed_by_startup);
-        let is_within_hold_limit =
-            |first: &u64| self.log.bytes_after(first.saturating_sub(1)) < LOG_HELD_FOR_PEERS_BYTES_MAX;
+        let is_within_hold_limit = |first: &u64| self.log.bytes_after(first.saturating_sub(1)) < LOG_HOLD_BYTES_MAX;
         let members = self.consensus.members();
         let rank = members.iter().filter(|(node, _)| *node < self.node).count();
         LogStats {
@@ -193,7 +192,7 @@ impl LogRetention {
             first_trailing_by_bytes: snapshot
                 .map_or(0, |index| self.log.first_index_within_bytes(index, TRAILING_LOG_BYTES)),
             first_needed: first_needed_entries.filter(is_within_hold_limit).min(),
-            is_sending,
+            is_sending_snapshot,
             node_rank: NodeRank { rank: rank as u64, nodes: members.len() as u64 },
         }
     }
@@ -206,9 +205,9 @@ impl LogRetention {
             **node != self.node
                 && self.consensus.last_response_of(**node).is_some_and(|at| at.elapsed() < FOLLOWER_LOG_HOLD_TIMEOUT)
         });
-        // Nodes that need purged entries are waiting for a snapshot, so `transfers` accounts for them.
         let matched = reachable.filter_map(|(_, matched)| matched.map(|id| id.index));
-        let catching_up_from_log = matched.filter(|index| Some(*index) >= purged);
+        // Nodes that need purged entries are waiting for a snapshot, so `transfers` accounts for them.
+        let catching_up_from_log = matched.filter(|index| purged.is_none_or(|purged| *index >= purged));
         let receiving_snapshot = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX);
         catching_up_from_log.chain(receiving_snapshot).map(|last_index| last_index + 1).collect()
     }

@@ -160,25 +160,25 @@ impl StepFailures {
 impl MembershipManager {
     /// On the leader, makes the automatic changes. On a learner, keeps `learner_note` current.
     pub async fn run(self: Arc<Self>) {
-        let mut last_poll = None::<Instant>;
+        let mut last_poll_at = None::<Instant>;
         let mut failures = StepFailures::default();
         loop {
             next_tick(MEMBERSHIP_CHECK_INTERVAL).await;
             let now = Instant::now();
             self.track_members(now);
             let leads = self.consensus.leading_term().is_some();
-            if last_poll.is_none_or(|at| now.duration_since(at) >= LEARNER_REASON_POLL_INTERVAL) {
+            if last_poll_at.is_none_or(|at| now.duration_since(at) >= LEARNER_REASON_POLL_INTERVAL) {
                 self.raise_expected_voters();
                 if !leads {
-                    self.fetch_no_vote_reason().await;
+                    self.refresh_learner_note().await;
                 }
-                last_poll = Some(Instant::now());
+                last_poll_at = Some(Instant::now());
             }
 
             if !leads {
                 continue;
             }
-            self.clear_no_vote_reason();
+            self.clear_learner_note();
             if failures.is_backing_off(now) {
                 continue;
             }
@@ -472,24 +472,24 @@ impl MembershipManager {
         }
     }
 
-    async fn fetch_no_vote_reason(&self) {
+    async fn refresh_learner_note(&self) {
         // Until this node has declared that it takes votes, the leader would advise it like an ordinary learner.
         let is_undeclared =
             self.takes_votes && !self.replica.read(|state| state.availabilities().contains_key(&self.node));
         if self.consensus.is_voter(self.node) || is_undeclared {
-            return self.clear_no_vote_reason();
+            return self.clear_learner_note();
         }
         if let Ok(members) = self.list_via_leader(MEMBER_LIST_TIMEOUT).await {
             let me = members.into_iter().find(|member| member.node == self.node);
-            self.set_no_vote_reason(&me.and_then(|me| me.note).unwrap_or_default());
+            self.set_learner_note(&me.and_then(|me| me.note).unwrap_or_default());
         }
     }
 
-    fn clear_no_vote_reason(&self) {
-        self.set_no_vote_reason("");
+    fn clear_learner_note(&self) {
+        self.set_learner_note("");
     }
 
-    fn set_no_vote_reason(&self, text: &str) {
+    fn set_learner_note(&self, text: &str) {
         self.state.learner_note.send_if_modified(|note| {
             let has_changed = note != text;
             if has_changed {

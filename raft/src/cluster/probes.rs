@@ -100,17 +100,17 @@ impl Probes {
 
     /// Probes all members, each independently of the others. Never returns.
     pub async fn run(self, consensus: RaftHandle, network: PeerClientFactory) {
-        let mut probed = BTreeSet::new();
-        let mut running = FuturesUnordered::new();
+        let mut being_probed = BTreeSet::new();
+        let mut probe_loops = FuturesUnordered::new();
         consensus.wait_until_members_are_known().await;
         loop {
             for (id, _) in consensus.members() {
-                if id != consensus.own_node_id() && probed.insert(id) {
-                    running.push(self.probe_while_member(id, &consensus, &network));
+                if id != consensus.own_node_id() && being_probed.insert(id) {
+                    probe_loops.push(self.probe_while_member(id, &consensus, &network));
                 }
             }
             tokio::select! {
-                Some(former_member) = running.next() => { probed.remove(&former_member); }
+                Some(former_member) = probe_loops.next() => { being_probed.remove(&former_member); }
                 () = next_tick(PROBE_INTERVAL) => {}
             }
         }
@@ -119,11 +119,11 @@ impl Probes {
     async fn probe_while_member(&self, id: NodeId, consensus: &RaftHandle, network: &PeerClientFactory) -> NodeId {
         while let Some(peer) = consensus.member_by_id(id) {
             let began = Instant::now();
-            let next = next_tick(PROBE_INTERVAL);
+            let next_probe_due = next_tick(PROBE_INTERVAL);
             let known_durable = self.of(id).unwrap_or_default().durable;
             let outcome = network.probe(id, &peer, known_durable).await;
             self.0.send_modify(|nodes| nodes.entry(id).or_default().record(outcome, began));
-            next.await;
+            next_probe_due.await;
         }
         self.0.send_modify(|nodes| _ = nodes.remove(&id));
         id

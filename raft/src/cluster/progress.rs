@@ -144,7 +144,7 @@ impl ProgressMonitor {
     async fn run_sampling(&self) {
         let mut sampler = Sampler::new();
         let mut history = History::default();
-        let mut logged = None;
+        let mut logged_stall = None;
         loop {
             let before = Instant::now();
             next_tick(SAMPLE_INTERVAL).await;
@@ -156,7 +156,7 @@ impl ProgressMonitor {
             let sample = sampler.sample(self, has_started);
             let (next_history, progress) = decision::decide(history, &sample, SAMPLE_INTERVAL);
             history = next_history;
-            log_stall_change(&mut logged, &progress, history.has_recovered());
+            log_stall_change(&mut logged_stall, &progress, history.has_recovered());
 
             // Apply may hold the state's lock while it reads a hung disk. The previous ranges are then reused.
             let skipped = self.replica.try_read(|state| state.last_skipped_ranges(REPORTED_SKIPS_MAX));

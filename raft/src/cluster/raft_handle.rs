@@ -49,11 +49,16 @@ pub(crate) struct RaftHandle {
     pub log: Log,
     pub probes: Probes,
     leader_contact: LeaderContact,
-    /// The vote and commit index in the last request from a leader.
-    leader_request: Arc<Mutex<Option<(Vote, u64)>>>,
+    last_leader_request: Arc<Mutex<Option<LeaderRequest>>>,
     node: NodeId,
     /// True while this leader pauses its heartbeats, because no quorum responds and others have to elect a new leader.
     is_paused: Arc<AtomicBool>,
+}
+
+#[derive(Clone, Copy)]
+struct LeaderRequest {
+    vote: Vote,
+    commit_index: u64,
 }
 
 type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
@@ -82,7 +87,7 @@ impl RaftHandle {
             log,
             probes: Probes::default(),
             leader_contact,
-            leader_request: Arc::default(),
+            last_leader_request: Arc::default(),
             node,
             is_paused: Arc::default(),
         }
@@ -116,12 +121,12 @@ impl RaftHandle {
     /// Records a leader's request on arrival, before it waits for the disk.
     pub fn record_leader_request(&self, vote: Vote, commit: Option<LogId>) {
         self.leader_contact.record();
-        *self.leader_request.lock() = Some((vote, commit.map_or(0, |id| id.index)));
+        *self.last_leader_request.lock() = Some(LeaderRequest { vote, commit_index: commit.map_or(0, |id| id.index) });
     }
 
     /// The last commit index that a leader sent. This node may not have the entries up to it.
     pub fn leader_commit_index(&self) -> u64 {
-        self.leader_request.lock().map_or(0, |(_, commit)| commit)
+        self.last_leader_request.lock().map_or(0, |request| request.commit_index)
     }
 
     /// The leader and its term, even if openraft has not processed that leader's requests yet.
@@ -129,7 +134,7 @@ impl RaftHandle {
         // The full metrics are published later than these, so a task woken by `LeaderWatch` would find no leader there.
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let current_term = metrics.vote.leader_id().term;
-        if let Some((vote, _)) = *self.leader_request.lock()
+        if let Some(LeaderRequest { vote, .. }) = *self.last_leader_request.lock()
             && vote.leader_id().term > current_term
         {
             return Some((vote.leader_id().voted_for, vote.leader_id().term));

@@ -46,7 +46,7 @@ const FIRST_CLAIM_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 const CLAIM_WARNING_DURATION: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy)]
-struct ClaimedCluster {
+struct OwnCluster {
     is_alone: bool,
     /// Time since the founding of the cluster; `None` if it is not known.
     age: Option<Duration>,
@@ -55,7 +55,7 @@ struct ClaimedCluster {
     has_predecessor: bool,
 }
 
-impl ClaimedCluster {
+impl OwnCluster {
     fn must_yield(self) -> bool {
         let is_new = self.age.is_some_and(|age| age < NEW_CLUSTER_AGE_MAX);
         self.is_alone && !self.has_predecessor && (is_new || !self.has_data)
@@ -140,14 +140,14 @@ impl AddressClaimMonitor {
         if self.local.cluster().as_ref() == Some(&cluster) {
             return;
         }
-        let own = ClaimedCluster {
+        let own_cluster = OwnCluster {
             is_alone: self.is_alone(),
             age: if is_founder { Some(self.opened_at.elapsed()) } else { data_directory_age(self.local.dir()) },
             has_data: self.replica.read(|state| state.namespaces_after(None).next().is_some()),
             has_predecessor: self.replica.read(|state| !state.predecessors().is_empty()),
         };
         let claim = format!("cluster {cluster}, in which {caller} runs, has a member at this node's address");
-        if own.must_yield() {
+        if own_cluster.must_yield() {
             self.stop_serving(&claim);
             self.store_claim(claim).await;
         } else {
@@ -209,13 +209,13 @@ mod tests {
     #[test]
     fn only_a_lone_node_that_is_new_or_empty_yields() {
         let lone_and_empty =
-            ClaimedCluster { is_alone: true, age: Some(Duration::ZERO), has_data: false, has_predecessor: false };
-        assert!(ClaimedCluster { has_data: true, ..lone_and_empty }.must_yield(), "it is new");
-        assert!(!ClaimedCluster { is_alone: false, ..lone_and_empty }.must_yield());
-        assert!(!ClaimedCluster { has_predecessor: true, ..lone_and_empty }.must_yield());
+            OwnCluster { is_alone: true, age: Some(Duration::ZERO), has_data: false, has_predecessor: false };
+        assert!(OwnCluster { has_data: true, ..lone_and_empty }.must_yield(), "it is new");
+        assert!(!OwnCluster { is_alone: false, ..lone_and_empty }.must_yield());
+        assert!(!OwnCluster { has_predecessor: true, ..lone_and_empty }.must_yield());
         for age in [Some(NEW_CLUSTER_AGE_MAX), None] {
-            assert!(ClaimedCluster { age, ..lone_and_empty }.must_yield(), "it is not new, but empty");
-            assert!(!ClaimedCluster { age, has_data: true, ..lone_and_empty }.must_yield());
+            assert!(OwnCluster { age, ..lone_and_empty }.must_yield(), "it is not new, but empty");
+            assert!(!OwnCluster { age, has_data: true, ..lone_and_empty }.must_yield());
         }
     }
 }

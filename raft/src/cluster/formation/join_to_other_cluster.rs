@@ -63,10 +63,9 @@ impl Formation {
     /// Checks whether the `join` addresses refuse this node: once if it has peers, and repeatedly while it is alone.
     pub async fn watch_foreign_cluster(self: Arc<Self>, join: Vec<String>, own_facts: impl Fn() -> OwnClusterFacts) {
         let mut history = History::new(self.local.identity().has_served_clients());
-        let (mut step, cluster) = match self.cluster_binding() {
-            ClusterBinding::Settled { cluster, .. } if !join.is_empty() => (Step::Probe, cluster),
-            // There is nothing to check. The loop only lets the node start, and never reads this placeholder id.
-            _ => (Step::Stop, ClusterId::default()),
+        let cluster = match self.cluster_binding() {
+            ClusterBinding::Settled { cluster, .. } if !join.is_empty() => cluster,
+            _ => return self.finish_join_check(),
         };
         let new_sample = |refusals| Sample {
             node: self.local.node(),
@@ -75,6 +74,7 @@ impl Formation {
             refusals,
             listeners: Vec::new(),
         };
+        let mut step = Step::Probe;
         let mut sample = new_sample(Vec::new());
         loop {
             if history.allows_start_before(step, &sample.own) {
@@ -123,8 +123,7 @@ impl Formation {
             *status = decision.status.clone();
             has_changed
         });
-        // The mark tells the next process that this node was serving first.
-        if decision.stores_mark
+        if decision.marks_served_clients
             && let Err(error) = self.local.identity().mark_served_clients()
         {
             tracing::warn!("{}", error.why());

@@ -24,33 +24,32 @@ pub(super) struct FormationProbeResults {
 pub(super) struct ListedNodes {
     addresses: Vec<String>,
     ids: BTreeSet<NodeId>,
-    /// The proposed clusters that a listed node has agreed to.
-    proposals: BTreeSet<ClusterId>,
-    /// The number of nodes, including this one and those that did not respond.
-    count: usize,
+    proposals_agreed_to: BTreeSet<ClusterId>,
+    /// Includes this node and those that did not respond.
+    node_count: usize,
 }
 
 impl ListedNodes {
     /// Before the first round, each address is assumed to be a different node.
     pub(super) fn unprobed(join: &[String]) -> Self {
-        Self { count: join.len() + 1, ..Self::probed(join, &FormationProbeResults::default()) }
+        Self { node_count: join.len() + 1, ..Self::probed(join, &FormationProbeResults::default()) }
     }
 
     pub(super) fn probed(join: &[String], seen: &FormationProbeResults) -> Self {
         Self {
             addresses: join.to_vec(),
             ids: seen.nodes.keys().copied().collect(),
-            proposals: seen.nodes.values().filter_map(|node| node.cluster.clone()).collect(),
-            count: seen.nodes.len() + seen.missing.len() + 1,
+            proposals_agreed_to: seen.nodes.values().filter_map(|node| node.cluster.clone()).collect(),
+            node_count: seen.nodes.len() + seen.missing.len() + 1,
         }
     }
 
     /// True if this node may accept the first of `members` as its founder. An unlisted founder is accepted only if the
     /// listed nodes cannot form a cluster without it: they are too few, or one of them has already agreed to it.
     pub(super) fn allows_founder(&self, cluster: &ClusterId, members: &FoundingMembers) -> bool {
-        let is_listed =
+        let is_founder_listed =
             members.first().is_some_and(|(id, peer)| self.ids.contains(id) || self.addresses.contains(&peer.addr));
-        is_listed || self.count < members.len() || self.proposals.contains(cluster)
+        is_founder_listed || self.node_count < members.len() || self.proposals_agreed_to.contains(cluster)
     }
 }
 
@@ -105,7 +104,8 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
     }
     // If the missing nodes could form a cluster too, wait until all respond, so that all choose the same members.
     let known = found + seen.missing.len();
-    if known >= 2 * expect && !seen.missing.is_empty() {
+    let is_expect_a_majority = known < 2 * expect;
+    if !is_expect_a_majority && !seen.missing.is_empty() {
         return FormationStep::Wait(formation_wait_message(
             &format!("all {known} nodes, because {expect} of them are not a majority"),
             seen,
@@ -210,15 +210,13 @@ mod tests {
 
     /// The step of `me`, if `missing` addresses do not respond to its probes and `others` do.
     fn step_with_missing(
-        missing: usize,
+        unresponsive_addresses: usize,
         me: ProbeResponse,
         others: impl IntoIterator<Item = ProbeResponse>,
     ) -> FormationStep {
         let nodes = others.into_iter().map(|node| (node.node, node)).collect();
-        next_formation_step(
-            &me,
-            &FormationProbeResults { nodes, missing: vec!["it does not respond".to_owned(); missing] },
-        )
+        let missing = vec!["it does not respond".to_owned(); unresponsive_addresses];
+        next_formation_step(&me, &FormationProbeResults { nodes, missing })
     }
 
     fn proposed(step: FormationStep) -> Vec<NodeId> {
@@ -297,8 +295,8 @@ mod tests {
         assert!(!allows(&[unformed(3)], one_missing), "the missing node may still start");
         assert!(allows(&[unformed(3)], none_missing), "two nodes are too few");
         assert!(allows(&[unformed(1)], one_missing), "the founder is listed");
-        let bound = ProbeResponse { cluster: Some(cluster.clone()), ..unformed(3) };
-        assert!(allows(&[bound], one_missing), "a listed node has agreed, as an earlier version does to any founder");
+        let agreed = ProbeResponse { cluster: Some(cluster.clone()), ..unformed(3) };
+        assert!(allows(&[agreed], one_missing), "a listed node has agreed, as an earlier version does to any founder");
 
         let before_first_round = |join: [&str; 2]| ListedNodes::unprobed(&join.map(str::to_owned));
         assert!(!before_first_round(["b:1", "c:1"]).allows_founder(&cluster, &members));

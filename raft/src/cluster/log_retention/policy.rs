@@ -6,7 +6,7 @@ pub const SNAPSHOT_AFTER_LOG_BYTES: u64 = 64 << 20;
 pub const TRAILING_LOG_BYTES: u64 = 64 << 20;
 pub const TRAILING_LOG_ENTRIES: u64 = 200_000;
 /// The most log that is kept for other nodes or for the older snapshot. A node further behind gets a snapshot.
-pub const LOG_HELD_FOR_PEERS_BYTES_MAX: u64 = 1 << 30;
+pub const LOG_HOLD_BYTES_MAX: u64 = 1 << 30;
 
 /// The state of the log. Indexes are inclusive.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,8 +23,7 @@ pub struct LogStats {
     pub first_trailing_by_bytes: u64,
     /// First entry that another node needs, or that startup needs to continue from the older snapshot.
     pub first_needed: Option<u64>,
-    /// True while a snapshot is being sent to another node.
-    pub is_sending: bool,
+    pub is_sending_snapshot: bool,
     pub node_rank: NodeRank,
 }
 
@@ -50,7 +49,7 @@ impl RetentionPolicy {
         let bytes_max = SNAPSHOT_AFTER_LOG_BYTES.max(stats.state_bytes / 2);
         let is_log_long =
             stats.bytes_since_snapshot >= staggered(bytes_max) || new_entries >= staggered(self.snapshot_every);
-        let is_deferred = stats.is_sending && stats.bytes_since_snapshot < LOG_HELD_FOR_PEERS_BYTES_MAX;
+        let is_deferred = stats.is_sending_snapshot && stats.bytes_since_snapshot < LOG_HOLD_BYTES_MAX;
         new_entries > 0 && is_log_long && !is_deferred
     }
 
@@ -113,10 +112,14 @@ mod tests {
 
     #[test]
     fn a_transfer_defers_the_next_snapshot_up_to_a_limit() {
-        let stats =
-            |since| LogStats { applied: 9, bytes_since_snapshot: since, is_sending: true, ..LogStats::default() };
-        assert!(!BYTES_ONLY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX - 1)));
-        assert!(BYTES_ONLY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX)));
+        let stats = |since| LogStats {
+            applied: 9,
+            bytes_since_snapshot: since,
+            is_sending_snapshot: true,
+            ..LogStats::default()
+        };
+        assert!(!BYTES_ONLY.is_snapshot_due(&stats(LOG_HOLD_BYTES_MAX - 1)));
+        assert!(BYTES_ONLY.is_snapshot_due(&stats(LOG_HOLD_BYTES_MAX)));
     }
 
     fn log() -> LogStats {

@@ -131,10 +131,10 @@ impl LocalView {
     /// Why the cluster cannot yet afford to lose a voter, even with this new node running; `None` if it can.
     pub fn unready_reason(&self, takes_votes: bool) -> Option<String> {
         let me = self.members.get(&self.me)?;
-        if takes_votes { self.unready_reason_of_spare(me) } else { self.unready_reason_of_learner(me) }
+        if takes_votes { self.unready_reason_of_vote_taker(me) } else { self.unready_reason_of_plain_node(me) }
     }
 
-    fn unready_reason_of_spare(&self, me: &LocalMember) -> Option<String> {
+    fn unready_reason_of_vote_taker(&self, me: &LocalMember) -> Option<String> {
         let voters = self.voters.len();
         if voters < TRANSFER_VOTERS_MIN {
             return Some(format!(
@@ -162,12 +162,11 @@ impl LocalView {
                     .to_owned(),
             );
         }
-        // Without an outgoing voter, no swap is due and the spare is ready.
-        let outgoing = self.outgoing_voter(me)?;
-        Some(format!("the voter {} is down or stopping, and a spare is about to take its vote", outgoing.name))
+        self.outgoing_voter(me)
+            .map(|voter| format!("the voter {} is down or stopping, and a spare is about to take its vote", voter.name))
     }
 
-    fn unready_reason_of_learner(&self, me: &LocalMember) -> Option<String> {
+    fn unready_reason_of_plain_node(&self, me: &LocalMember) -> Option<String> {
         if self.voters.contains(&self.me) {
             return None;
         }

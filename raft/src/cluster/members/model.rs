@@ -18,12 +18,12 @@ use crate::{cluster::majority, command::Availability, raft::NodeId, seeded_rng::
 
 const SEEDS: u64 = 100;
 const NIGHTLY_SEEDS: u64 = 5000;
-/// Stops and faults begin within `FAULT_STEPS`, and the cluster must have settled after `STEPS`. A step lasts 1 ms.
-const FAULT_STEPS: u64 = 600;
-const STEPS: u64 = 4000;
-/// The others notice a failure after `DETECTION_STEPS`. `TIMEOUT_STEPS` stands for `node.timeout`.
-const DETECTION_STEPS: u64 = 60;
-const TIMEOUT_STEPS: u64 = 300;
+/// Stops and faults begin within `FAULT_TICKS`, and the cluster must have settled after `TICKS`. A tick lasts 1 ms.
+const FAULT_TICKS: u64 = 600;
+const TICKS: u64 = 4000;
+/// The others notice a failure after `DETECTION_TICKS`. `TIMEOUT_TICKS` stands for `node.timeout`.
+const DETECTION_TICKS: u64 = 60;
+const TIMEOUT_TICKS: u64 = 300;
 /// The nodes below this id begin as voters.
 const FIRST_SPARE: NodeId = 4;
 
@@ -53,7 +53,7 @@ struct Node {
     term: u64,
     has_exited: bool,
     is_stopping: bool,
-    silent_since_step: Option<u64>,
+    silent_since_tick: Option<u64>,
 }
 
 /// How a stopping node decides to exit. The deliberately wrong rules show that the model can fail.
@@ -69,8 +69,8 @@ enum Event {
     Stop(NodeId),
     Crash(NodeId),
     CrashLeader,
-    Cut(NodeId),
-    Heal(NodeId),
+    Disconnect(NodeId),
+    Reconnect(NodeId),
 }
 
 struct Model {
@@ -150,7 +150,7 @@ impl Model {
             term: 1,
             has_exited: false,
             is_stopping: false,
-            silent_since_step: None,
+            silent_since_tick: None,
         };
         let mut random = FaultRng::new(seed);
         let nodes = (1..FIRST_SPARE + spares).map(|id| (id, node.clone())).collect();
@@ -159,18 +159,18 @@ impl Model {
 
     /// Picks the step of each event. Stops often come close together, as in a deploy, while faults come at any time.
     fn schedule(&mut self, events: &[Event]) -> Vec<u64> {
-        let stop_spread = self.random.pick(&[1, FAULT_STEPS / 10, FAULT_STEPS]);
+        let stop_spread = self.random.pick(&[1, FAULT_TICKS / 10, FAULT_TICKS]);
         let stop_times: Vec<_> = events.iter().map(|_| self.random.below(stop_spread)).collect();
         let time_of = |(event, stop_time): (&Event, u64)| match event {
             Event::Stop(_) => stop_time,
-            _ => self.random.below(FAULT_STEPS),
+            _ => self.random.below(FAULT_TICKS),
         };
         events.iter().zip(stop_times).map(time_of).collect()
     }
 
     fn run(&mut self, events: &[Event]) {
         let times = self.schedule(events);
-        for now in 0..STEPS {
+        for now in 0..TICKS {
             self.now = now;
             for (event, _) in events.iter().zip(&times).filter(|(_, time)| **time == now) {
                 self.begin(*event);
@@ -198,9 +198,9 @@ impl Model {
                     self.exit(leader);
                 }
             }
-            Event::Cut(id) => self.silence(id),
-            Event::Heal(id) if !self.nodes[&id].has_exited => self.node(id).silent_since_step = None,
-            Event::Heal(_) => {}
+            Event::Disconnect(id) => self.silence(id),
+            Event::Reconnect(id) if !self.nodes[&id].has_exited => self.node(id).silent_since_tick = None,
+            Event::Reconnect(_) => {}
         }
     }
 
@@ -211,20 +211,20 @@ impl Model {
 
     fn silence(&mut self, id: NodeId) {
         let now = self.now;
-        self.node(id).silent_since_step.get_or_insert(now);
+        self.node(id).silent_since_tick.get_or_insert(now);
         self.leader.take_if(|leader| *leader == id);
     }
 
     fn is_connected(&self, id: NodeId) -> bool {
-        self.nodes[&id].silent_since_step.is_none()
+        self.nodes[&id].silent_since_tick.is_none()
     }
 
-    fn silent_steps(&self, id: NodeId) -> u64 {
-        self.nodes[&id].silent_since_step.map_or(0, |since| self.now - since)
+    fn silent_ticks(&self, id: NodeId) -> u64 {
+        self.nodes[&id].silent_since_tick.map_or(0, |since| self.now - since)
     }
 
     fn seems_up(&self, id: NodeId) -> bool {
-        self.silent_steps(id) < DETECTION_STEPS
+        self.silent_ticks(id) < DETECTION_TICKS
     }
 
     /// Elects a node if there is no leader. As in openraft, it may stand until its demotion is committed.
@@ -290,7 +290,7 @@ impl Model {
         if leader.committed_len != leader.log.len() {
             return None;
         }
-        self.nodes.keys().copied().find(|id| self.silent_steps(*id) >= TIMEOUT_STEPS && leader.counts_as_started(*id))
+        self.nodes.keys().copied().find(|id| self.silent_ticks(*id) >= TIMEOUT_TICKS && leader.counts_as_started(*id))
     }
 
     /// openraft refuses a change until the previous one and an entry of this term are committed.
@@ -327,7 +327,7 @@ impl Model {
     fn membership_view(&self, me: NodeId) -> MembershipView {
         let leader = &self.nodes[&me];
         let member = |id: NodeId| {
-            let silent_for = Duration::from_millis(self.silent_steps(id));
+            let silent_for = Duration::from_millis(self.silent_ticks(id));
             let status = MemberStatus {
                 name: format!("n{id}"),
                 lag: Some(0),
@@ -351,37 +351,41 @@ impl Model {
             expected_voters: Some(3),
             draining: None,
             replace_after: Duration::MAX,
-            node_timeout: Duration::from_millis(TIMEOUT_STEPS),
+            node_timeout: Duration::from_millis(TIMEOUT_TICKS),
         }
     }
 
     fn announce_or_exit(&mut self, id: NodeId) {
-        let node = &self.nodes[&id];
-        let leaving = Payload::Announce(id, Availability::Leaving);
-        let times_announced = node.applied().filter(|payload| **payload == leaving).count();
-        let takes_votes = id >= FIRST_SPARE;
         if !self.is_connected(id) {
+            return;
+        }
+        let node = &self.nodes[&id];
+        let takes_votes = id >= FIRST_SPARE;
+        if !node.is_stopping {
+            if takes_votes && !node.counts_as_started(id) {
+                self.announce(id, Availability::Spare);
+            }
             return;
         }
         // The leader may give a spare a vote just before it applies that spare's first `Leaving`. The second `Leaving`
         // follows any such swap in the log, so a spare that has applied both knows whether it votes.
         let announcements_needed = if takes_votes { 2 } else { 1 };
-        if node.is_stopping && times_announced >= announcements_needed {
-            if self.may_exit(id) {
-                self.exit(id);
-            }
-            return;
+        let leaving = Payload::Announce(id, Availability::Leaving);
+        let times_announced = node.applied().filter(|payload| **payload == leaving).count();
+        if times_announced < announcements_needed {
+            self.announce(id, Availability::Leaving);
+        } else if self.may_exit(id) {
+            self.exit(id);
         }
-        let due = if node.is_stopping {
-            leaving
-        } else if takes_votes && !node.counts_as_started(id) {
-            Payload::Announce(id, Availability::Spare)
-        } else {
-            return;
-        };
-        let is_in_flight = |leader: &Node| leader.log[node.committed_len..].iter().any(|entry| entry.payload == due);
-        if self.leader.is_some_and(|leader| !is_in_flight(&self.nodes[&leader])) {
-            self.append(due);
+    }
+
+    fn announce(&mut self, id: NodeId, availability: Availability) {
+        let Some(leader) = self.leader else { return };
+        let announcement = Payload::Announce(id, availability);
+        let not_applied_by_node = &self.nodes[&leader].log[self.nodes[&id].committed_len..];
+        let is_in_flight = not_applied_by_node.iter().any(|entry| entry.payload == announcement);
+        if !is_in_flight {
+            self.append(announcement);
         }
     }
 
@@ -490,7 +494,7 @@ fn flapping_node_costs_at_most_one_swap() {
     let spares = 2;
     let events = |random: &mut FaultRng| {
         let victim = random.between(1, 3 + spares);
-        [[Event::Cut(victim), Event::Heal(victim)]; 3].concat()
+        [[Event::Disconnect(victim), Event::Reconnect(victim)]; 3].concat()
     };
     let is_right = |model: &Model| keeps_quorum(model) && model.swaps <= 1;
     assert_eq!(failing_seed(spares, ExitRule::Real, events, is_right), None);
@@ -508,7 +512,8 @@ fn committed_entries_survive_any_faults() {
     let events = |random: &mut FaultRng| {
         let event = |_| {
             let id = random.between(1, 3 + spares);
-            random.pick(&[Event::Stop(id), Event::Crash(id), Event::Cut(id), Event::Heal(id), Event::Heal(id)])
+            let reconnect = Event::Reconnect(id);
+            random.pick(&[Event::Stop(id), Event::Crash(id), Event::Disconnect(id), reconnect, reconnect])
         };
         (0..8).map(event).collect()
     };

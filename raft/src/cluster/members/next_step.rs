@@ -142,19 +142,9 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
     let is_plain_learner = member.availability.is_none();
     if let Some(voter) = view.voter_with_same_name(id)
         && is_plain_learner
-        && view.members[&voter].silent_for < view.replace_after
+        && !view.is_dead(voter)
     {
-        return Some(if view.is_up(voter) {
-            format!("a running voter is also named {name} (id {voter}): stop one of the two processes, or rename it")
-        } else {
-            format!(
-                "the name {name} belongs to a voter that is down (id {voter}); this node replaces it when it has been \
-                 down for {} s (now {} s), or at once with \"moim node replace {name}\". If the disk of {name} was \
-                 just not mounted, stop this node, mount the disk and start it again",
-                view.replace_after.as_secs(),
-                view.members[&voter].silent_for.as_secs()
-            )
-        });
+        return Some(name_conflict_reason(view, name, voter));
     }
     if let Err(why) = view.check_promotable(id) {
         return Some(why);
@@ -174,6 +164,21 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
         "there are {voters} voters and {expected} were expected; \"moim node promote {name}\" adds it as a voter, as \
          does a larger --expect"
     ))
+}
+
+fn name_conflict_reason(view: &MembershipView, name: &str, voter: NodeId) -> String {
+    if view.is_up(voter) {
+        return format!(
+            "a running voter is also named {name} (id {voter}): stop one of the two processes, or rename it"
+        );
+    }
+    format!(
+        "the name {name} belongs to a voter that is down (id {voter}); this node replaces it when it has been down for \
+         {} s (now {} s), or at once with \"moim node replace {name}\". If the disk of {name} was just not mounted, \
+         stop this node, mount the disk and start it again",
+        view.replace_after.as_secs(),
+        view.members[&voter].silent_for.as_secs()
+    )
 }
 
 /// Checks that no other running node has this name.

@@ -63,10 +63,10 @@ impl OwnVote {
             return None;
         }
         let is_fit = false;
-        self.availability(is_fit).map(Command::DeclareAvailability)
+        self.availability_to_declare(is_fit).map(Command::DeclareAvailability)
     }
 
-    fn availability(&self, is_fit: bool) -> Option<Availability> {
+    fn availability_to_declare(&self, is_fit: bool) -> Option<Availability> {
         if self.is_leaving.load(Ordering::Relaxed) {
             Some(Availability::Leaving)
         } else if self.takes_votes {
@@ -87,7 +87,7 @@ impl OwnVote {
             }
             let is_fit =
                 catch_up == CatchUp::Done && self.has_sound_disk_clock_and_state() && self.view().reaches_live_voters();
-            let Some(availability) = self.availability(is_fit) else { continue };
+            let Some(availability) = self.availability_to_declare(is_fit) else { continue };
             if self.declared() != Some(availability) && pending_declarations.is_empty() && self.can_move_votes() {
                 self.proposals.push(Command::DeclareAvailability(availability), pending_declarations.new_ticket());
             }
@@ -153,10 +153,10 @@ impl OwnVote {
         }
     }
 
-    /// Waits until this node has gone `time` without contact with a leader that has a quorum, starting from now.
-    async fn wait_for_loss_of_contact(&self, time: Duration) {
+    /// Waits until this node has had no contact with a leader that has a quorum for `timeout`, counted from now.
+    async fn wait_for_loss_of_contact(&self, timeout: Duration) {
         let mut last_contact = Instant::now();
-        while last_contact.elapsed() < time {
+        while last_contact.elapsed() < timeout {
             sleep(HOLD_POLL_INTERVAL).await;
             if let Some(contact) = self.leadership.consensus.last_cluster_contact() {
                 last_contact = last_contact.max(contact);

@@ -42,14 +42,14 @@ async fn cluster_with_learner() -> (InProcessCluster, Roles) {
     (cluster, Roles { leader, learner, old, other })
 }
 
-/// Commits a command that changes nothing, through this node.
-async fn assert_cluster_commits(cluster: &InProcessCluster, node: usize) {
-    cluster.node(node).execute_with_retry(Command::EndDrain { node: 0 }).await;
+async fn assert_cluster_commits(cluster: &InProcessCluster, through_node: usize) {
+    let no_op = Command::EndDrain { node: 0 };
+    cluster.node(through_node).execute_with_retry(no_op).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_whose_leader_stopped_between_the_two_steps_is_finished_by_the_next() {
-    stop_leader_in_joint_config().await;
+    assert_next_leader_leaves_joint_config().await;
 }
 
 /// The removed voter may keep leading for a while after the change. A node that waited for its successor without
@@ -60,7 +60,7 @@ fn waiting_for_a_removed_leader_does_not_block_the_runtime() {
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         for _ in 0..3 {
-            runtime.block_on(stop_leader_in_joint_config());
+            runtime.block_on(assert_next_leader_leaves_joint_config());
         }
         done.send(()).unwrap();
     });
@@ -90,7 +90,7 @@ fn voter_sets(store: &Store) -> Vec<BTreeSet<NodeId>> {
     sets
 }
 
-async fn stop_leader_in_joint_config() {
+async fn assert_next_leader_leaves_joint_config() {
     let (mut cluster, Roles { leader, learner, old, other }) = cluster_with_learner().await;
     let new_id = cluster.store(learner).node();
     let old_id = cluster.store(old).node();
@@ -152,7 +152,7 @@ async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_
         cluster.node(leader).execute_with_retry(Command::Removed { node: old_id }).await;
         wait_until(|| cluster.running_nodes().all(|node| node.store.read(|state| state.is_removed(old_id)))).await;
         tokio::time::sleep(MEMBERSHIP_TASK_WAIT).await;
-        assert!(store.status().voters.contains(&old_id));
+        assert!(store.status().voters.contains(&old_id), "the configuration has not changed yet");
         cluster.stop_node(leader).await;
     }
     // The change needs the removed voter's vote, because only one other voter of three is left.

@@ -58,11 +58,10 @@ pub struct OtherVoter {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct History {
     episode: Episode,
-    since_stall: Duration,
+    recovering_for: Duration,
     cluster_slow_hold_left: Duration,
     others_unwell_for: Duration,
-    /// How many recent episodes degraded the node and then ended.
-    relapses: u32,
+    recent_degradations: u32,
 }
 
 /// A run of stalls that are less than the recovery time apart. It counts as one fault, to catch a flapping link.
@@ -94,22 +93,22 @@ impl History {
     }
 
     pub fn has_recovered(&self) -> bool {
-        let doublings = if self.is_degraded() { self.relapses.min(RECOVERY_DOUBLINGS_MAX) } else { 0 };
-        self.since_stall >= RECOVERY_TIME * 2_u32.pow(doublings)
+        let doublings = if self.is_degraded() { self.recent_degradations.min(RECOVERY_DOUBLINGS_MAX) } else { 0 };
+        self.recovering_for >= RECOVERY_TIME * 2_u32.pow(doublings)
     }
 
     fn end_episode_if_recovered(&mut self) {
         if self.has_recovered() {
             if self.is_degraded() {
-                self.relapses += 1;
+                self.recent_degradations += 1;
             }
             self.episode = Episode::default();
         }
     }
 
-    fn forget_old_relapses(&mut self) {
-        if self.since_stall >= RELAPSE_WINDOW {
-            self.relapses = 0;
+    fn forget_old_degradations(&mut self) {
+        if self.recovering_for >= RELAPSE_WINDOW {
+            self.recent_degradations = 0;
         }
     }
 
@@ -136,7 +135,7 @@ pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History
 
     // An entry that is already halfway to a stall keeps the episode going.
     let is_recovering = stall.is_none() && sample.ages.link < sample.link_stall_age() / 2;
-    history.since_stall = if is_recovering { history.since_stall + step } else { Duration::ZERO };
+    history.recovering_for = if is_recovering { history.recovering_for + step } else { Duration::ZERO };
     history.others_unwell_for = if are_others_well { Duration::ZERO } else { history.others_unwell_for + step };
 
     let episode = &mut history.episode;
@@ -153,7 +152,7 @@ pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History
         episode.since_first_cut = (episode.since_first_cut + step).max(sample.ages.link);
     }
     history.end_episode_if_recovered();
-    history.forget_old_relapses();
+    history.forget_old_degradations();
 
     let cut_off_for = if is_cut_off { history.episode.since_first_cut } else { Duration::ZERO };
     let service = history.service_level();

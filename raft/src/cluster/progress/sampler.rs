@@ -119,7 +119,8 @@ impl Sampler {
         let large_packet_age =
             self.leader.and_then(|leader| monitor.large_packets.failing_since(leader)).map(|since| now - since);
         let outbound = batch_age_without_apply.max(probe_age).max(large_packet_age).unwrap_or_default();
-        inbound.max(outbound.min(now - self.leader_since))
+        let outbound_under_this_leader = outbound.min(now - self.leader_since);
+        inbound.max(outbound_under_this_leader)
     }
 
     fn awaited_nodes(&self, consensus: &RaftHandle, leads: bool) -> Vec<String> {

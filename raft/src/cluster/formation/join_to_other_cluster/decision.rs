@@ -53,8 +53,8 @@ enum Seniority {
 pub struct Decision {
     pub status: ForeignClusterStatus,
     pub logs_refusals: bool,
-    /// True if the node must now record on disk that it has served clients.
-    pub stores_mark: bool,
+    /// True if the node must now record on disk, for its next process, that it served clients first.
+    pub marks_served_clients: bool,
     pub polls_again: bool,
 }
 
@@ -95,7 +95,7 @@ pub fn decide(history: History, sample: &Sample) -> (History, Decision) {
     let decision = Decision {
         status: if is_alone { resolve_cluster_conflict(sample, seniority) } else { ForeignClusterStatus::default() },
         logs_refusals: is_refused && !history.has_logged_refusals,
-        stores_mark: has_served && history.seniority != Seniority::Served,
+        marks_served_clients: has_served && history.seniority != Seniority::Served,
         polls_again: is_alone,
     };
     (History { seniority, has_logged_refusals: history.has_logged_refusals || is_refused }, decision)

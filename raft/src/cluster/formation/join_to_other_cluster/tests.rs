@@ -42,13 +42,13 @@ fn listener(word: &str) -> ScriptResult<ListenerAtAddress> {
     })
 }
 
-fn describe(Decision { status, logs_refusals, stores_mark, polls_again }: Decision) -> String {
+fn describe(Decision { status, logs_refusals, marks_served_clients, polls_again }: Decision) -> String {
     let effects = [
         (status.gives_way.is_empty(), "ready"),
         (!status.gives_way.is_empty(), "not ready"),
         (!status.warning.is_empty(), "warns of a newcomer"),
         (logs_refusals, "logs the refusal"),
-        (stores_mark, "stores that it has served"),
+        (marks_served_clients, "stores that it has served"),
         (!polls_again, "stops polling"),
     ];
     effects.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text).collect::<Vec<_>>().join(", ")
@@ -72,7 +72,7 @@ impl JoinRunner {
             }
             let (history, decision) = decide(self.history, &sample);
             self.history = history;
-            self.has_mark |= decision.stores_mark;
+            self.has_mark |= decision.marks_served_clients;
             output = describe(decision);
         }
         Ok(output)

@@ -17,22 +17,26 @@ fn view_of(me: NodeId) -> LocalView {
         members: BTreeMap::new(),
     };
     for id in [1, 2, 3, me] {
-        view.member(id);
+        view.add_healthy_member(id);
     }
     view
 }
 
 impl LocalView {
-    /// The member with this id, which is added as a healthy learner if it is new.
-    fn member(&mut self, id: NodeId) -> &mut LocalMember {
-        self.members.entry(id).or_insert(LocalMember {
+    fn add_healthy_member(&mut self, id: NodeId) {
+        let member = LocalMember {
             name: format!("n{id}"),
             is_reachable: true,
             is_up: true,
             started: true,
             availability: None,
             can_move_votes: true,
-        })
+        };
+        self.members.insert(id, member);
+    }
+
+    fn member(&mut self, id: NodeId) -> &mut LocalMember {
+        self.members.get_mut(&id).unwrap()
     }
 
     fn kill(&mut self, id: NodeId) {
@@ -45,7 +49,7 @@ impl LocalView {
 #[test]
 fn voter_waits_for_a_spare_until_its_demotion_is_committed() {
     let mut view = view_of(1);
-    view.member(4);
+    view.add_healthy_member(4);
     assert_eq!(view.reason_to_stay(), None, "the learner takes no votes");
     view.member(4).availability = Some(Spare);
     view.kill(4);
@@ -56,12 +60,13 @@ fn voter_waits_for_a_spare_until_its_demotion_is_committed() {
     view.is_changing = true;
     assert_eq!(view.reason_to_stay(), Some(ReasonToStay::UnfinishedChange));
     view.committed_voters = view.voters.clone();
-    assert_eq!(view.reason_to_stay(), None);
+    assert_eq!(view.reason_to_stay(), None, "the demotion is committed");
 }
 
 #[test]
 fn only_a_voter_that_the_quorum_needs_waits_for_a_new_node() {
     let mut view = view_of(1);
+    view.add_healthy_member(4);
     view.member(4).started = false;
     assert_eq!(view.reason_to_stay(), None, "n2 and n3 are a quorum");
     view.member(2).availability = Some(Leaving);
@@ -117,10 +122,14 @@ fn learner_that_takes_no_votes_is_ready_when_the_next_voter_may_be_stopped() {
     view.kill(2);
     assert!(reason(&view).unwrap().ends_with("\"moim node replace n2 --by n4\""));
     assert_eq!(reason(&LocalView { me: 1, ..view.clone() }), None, "a voter stays ready");
+}
 
+#[test]
+fn learner_with_a_voters_name_is_not_ready_until_it_has_replaced_that_voter() {
     let mut view = view_of(4);
     view.member(4).name = "n3".to_owned();
-    assert!(reason(&view).unwrap().ends_with("\"moim node replace n3\""), "the old n3 may only seem to be up");
+    let reason = view.unready_reason(TAKES_NO_VOTES).unwrap();
+    assert!(reason.ends_with("\"moim node replace n3\""), "the old n3 may only seem to be up");
 }
 
 #[test]

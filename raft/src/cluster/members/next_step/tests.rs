@@ -93,7 +93,7 @@ fn a_healthy_cluster_needs_no_membership_step() {
 }
 
 #[test]
-fn learner_beside_a_voter_that_just_failed_is_told_to_be_promoted_instead_of_replacing_it() {
+fn a_learner_is_not_told_to_replace_a_voter_that_has_only_just_failed() {
     let mut view = view_with_three_voters();
     view.add_member(4, "n4");
     view.set_down(3, Duration::ZERO);
@@ -129,9 +129,8 @@ fn a_vacancy_is_filled_by_the_first_learner_that_is_fit() {
     let view = view_with_vacancy();
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(4)));
 
-    // Each case makes node 4 unfit, so that node 5 is promoted instead, and gives the reason that the operator sees.
-    type NotPromotableCase = (fn(MemberStatus) -> MemberStatus, &'static str);
-    let cases: [NotPromotableCase; 4] = [
+    type MakeUnfit = fn(MemberStatus) -> MemberStatus;
+    let faults_and_reasons: [(MakeUnfit, &str); 4] = [
         (|member| MemberStatus { lag: Some(5000), caught_up: false, ..member }, "5000 entries are missing"),
         (|member| MemberStatus { lag: Some(0), caught_up: false, ..member }, "kept up for 3 s"),
         (
@@ -140,11 +139,11 @@ fn a_vacancy_is_filled_by_the_first_learner_that_is_fit() {
         ),
         (|member| MemberStatus { started: false, ..member }, "not started"),
     ];
-    for (change, why) in cases {
+    for (make_unfit, why) in faults_and_reasons {
         let mut view = view.clone();
-        let changed = change(view.members[&4].clone());
-        view.members.insert(4, changed);
-        assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(5)));
+        let unfit = make_unfit(view.members[&4].clone());
+        view.members.insert(4, unfit);
+        assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(5)), "node 4 is skipped");
         assert_no_vote_reason_contains(&view, 4, why);
         assert!(plan_promotion(&view, 4).unwrap_err().contains(why));
     }
@@ -225,7 +224,7 @@ fn a_removal_that_would_lose_the_quorum_is_refused() {
     view.set_down(3, Duration::from_secs(30));
     let why = plan_removal(&view, 2).unwrap_err();
     assert!(why.contains("without n2, 1 of 2 voters would be up, and 2 are needed"), "{why}");
-    assert!(plan_removal(&view, 1).is_err());
+    assert!(plan_removal(&view, 1).is_err(), "the quorum needs the leader too");
     assert_eq!(plan_removal(&view, 3), Ok(Some(MembershipStep::Remove(3))), "the dead one may go");
 }
 
@@ -285,7 +284,7 @@ fn a_removal_that_was_decided_is_finished_by_whoever_leads() {
     assert_eq!(learner_no_vote_reason(&view, 3).unwrap(), "it is being removed");
 
     view.add_member(9, "n3");
-    assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }), "a namesake takes over");
     view.removed.insert(9);
     assert_eq!(
         next_membership_step(&view),
@@ -314,7 +313,7 @@ fn a_removed_voter_is_replaced_by_any_learner_if_its_namesake_cannot_vote_yet() 
     assert_eq!(
         next_membership_step(&view),
         Some(MembershipStep::Replace { old: 3, new: 10 }),
-        "two changes would leave one of two voters up"
+        "removing n3 first would leave only one of two voters up"
     );
 }
 
@@ -324,7 +323,7 @@ fn down_voters_are_swapped_first_and_the_leader_last() {
     view.add_spare(4, "n4");
     assert_eq!(next_membership_step(&view), None);
     view.declare(1, Availability::Leaving);
-    assert_eq!(next_membership_step(&view), Some(MembershipStep::TransferLeadership));
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::TransferLeadership), "only the leader is leaving");
     view.declare(2, Availability::Leaving);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Swap { old: 2, new: 4 }));
     view.set_down(3, NODE_TIMEOUT / 2);
@@ -372,7 +371,7 @@ fn vacancy_is_not_filled_by_a_node_that_is_leaving_or_unfit() {
 }
 
 #[test]
-fn learner_beside_a_down_voter_is_told_the_command_that_works() {
+fn a_learner_is_told_to_replace_a_voter_that_is_down_for_the_node_timeout() {
     let mut view = view_with_three_voters();
     view.add_member(4, "n4");
     view.set_down(3, NODE_TIMEOUT);
@@ -391,7 +390,7 @@ fn only_an_unreachable_learner_is_forgotten() {
     for id in [3, 4] {
         view.members.get_mut(&id).unwrap().unreachable_for = DEAD_NODE_REPLACE_DELAY;
     }
-    assert_eq!(next_membership_step(&view), Some(MembershipStep::Forget(4)));
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Forget(4)), "the voter n3 is not forgotten");
     assert_eq!(next_membership_step(&MembershipView { may_forget: false, ..view.clone() }), None);
 
     view.members.remove(&4);
@@ -406,7 +405,7 @@ fn former_voter_whose_name_a_spare_has_taken_is_forgotten_and_not_removed() {
     view.declare(3, Availability::Spare);
     view.add_member(4, "n3");
     view.set_down(4, DEAD_NODE_TIMEOUT);
-    assert_eq!(next_membership_step(&view), None);
+    assert_eq!(next_membership_step(&view), None, "node 4 is not removed as an orphaned learner");
     view.members.get_mut(&4).unwrap().unreachable_for = DEAD_NODE_TIMEOUT;
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Forget(4)));
 }

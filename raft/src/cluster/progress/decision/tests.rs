@@ -53,6 +53,11 @@ fn cut_off(sample: &mut Sample, age: Duration) {
     sample.others.clear();
 }
 
+fn node_and_b_wait_for_commits(sample: &mut Sample, age: Duration) {
+    sample.ages.link = age;
+    sample.others[NODE_B].ages.link = age;
+}
+
 #[test]
 fn a_hung_disk_is_named_then_the_node_withdraws_and_then_it_releases_its_clients() {
     let cause_and_service_at = |time| {
@@ -81,12 +86,8 @@ fn equally_slow_nodes_keep_their_clients_and_their_leader() {
 
 #[test]
 fn a_leader_that_commits_nothing_withdraws_and_its_followers_do_not() {
-    let all_wait = |sample: &mut Sample, age| {
-        sample.ages.link = age;
-        sample.others[NODE_B].ages.link = age;
-    };
-    assert_eq!(after(LEADER, 4.0, all_wait).service, Withdraw);
-    let follower = after(FOLLOWER, 60.0, all_wait);
+    assert_eq!(after(LEADER, 4.0, node_and_b_wait_for_commits).service, Withdraw);
+    let follower = after(FOLLOWER, 60.0, node_and_b_wait_for_commits);
     assert_eq!((follower.service, follower.cut_off_for), (Serve, Duration::ZERO));
 }
 
@@ -103,14 +104,14 @@ fn a_leader_withdraws_if_a_majority_cannot_reach_it() {
 
 #[test]
 fn long_round_trips_and_slow_disks_do_not_count_as_a_stalled_link() {
-    for latency in
-        [Latency { round_trip: seconds(0.3), sync: seconds(0.0) }, Latency { round_trip: STEP, sync: seconds(0.9) }]
-    {
+    let long_round_trip = Latency { round_trip: seconds(0.3), sync: seconds(0.0) };
+    let slow_disk = Latency { round_trip: seconds(0.1), sync: seconds(0.9) };
+    for latency in [long_round_trip, slow_disk] {
         let progress = after(FOLLOWER, 60.0, |sample, _| {
             sample.latency = latency;
             sample.ages.link = seconds(3.0);
         });
-        assert_eq!(progress, Progress::default());
+        assert_eq!(progress, Progress::default(), "the limit is 2 s plus four times the latency");
     }
 }
 
@@ -121,7 +122,8 @@ fn a_backlog_of_a_few_seconds_disconnects_nobody() {
         Serve,
         "apply stalls at 10 s"
     );
-    assert_eq!(after(LEADER, 15.0, |sample, age| sample.ages.apply = age).service, Release);
+    let hung_apply = |sample: &mut Sample, age| sample.ages.apply = age;
+    assert_eq!(after(LEADER, 15.0, hung_apply).service, Release, "a backlog that keeps growing is a stall");
 }
 
 #[test]
@@ -173,11 +175,7 @@ fn a_leader_withdraws_even_if_a_follower_has_blamed_itself_first() {
 #[test]
 fn the_backlog_at_the_end_of_a_common_stall_disconnects_nobody() {
     let mut history = History::default();
-    let leader_commits_nothing = |sample: &mut Sample, age| {
-        sample.ages.link = age;
-        sample.others[NODE_B].ages.link = age;
-    };
-    run(&mut history, FOLLOWER, 20.0, leader_commits_nothing);
+    run(&mut history, FOLLOWER, 20.0, node_and_b_wait_for_commits);
     // The leader `b` has recovered, but both followers still have entries from the start of the stall.
     let followers_have_backlog = |sample: &mut Sample, _| {
         sample.ages.link = seconds(20.0);
