@@ -13,7 +13,7 @@
 //! - Leadership is transferred only to fit nodes, whether a drain, an operator or a membership change requests it. The
 //!   old leader checks this, because openraft lets a node take over even when its elections are disabled.
 //! - A leader transfers leadership when it becomes unfit, or is no longer a voter, since openraft would let it keep
-//!   leading. It also does when its disk is full, which does not count as unfit because all others may be as full.
+//!   leading. It also does when its disk is full. That does not count as unfit, because all disks may be full.
 //! - A cluster is never left without a node that may lead. If a node with a wrong clock has the longest log, it leads
 //!   until another has caught up.
 
@@ -38,9 +38,8 @@ use crate::{
 const LEADER_FITNESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before an unfit leader that found no successor, or was elected again, retries the transfer.
 const UNFIT_LEADER_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The same delay for a leader whose disk is full. It is long, because all others may be as full.
+/// The same delay for a leader whose disk is full. It is long, because the other disks may be full too.
 const FULL_DISK_LEADER_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// How long a leader waits for a voter that can take over.
 const FIND_SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -111,7 +110,7 @@ impl Leadership {
         }
         let Some(report) = self.progress.report_of(node) else { return false };
         let Some(stall) = report.stall else { return false };
-        // If this node has stalled too, the other's stalled link to it is not the other's fault.
+        // If this node has stalled too, it may be what the other node's link is waiting for.
         let is_caused_by_this_node = has_this_node_stalled && stall.cause == StallCause::Link;
         report.is_degraded && !is_caused_by_this_node
     }
@@ -153,8 +152,8 @@ impl Leadership {
         Some(DueTransfer { why, retry_delay: FULL_DISK_LEADER_RETRY_DELAY })
     }
 
-    /// A leader accepts no writes after a failed transfer until it is elected again, and no other node may be able to
-    /// win. Only openraft's own election timer can make a leader stand, so that timer runs while this node leads.
+    /// A failed transfer leaves the cluster without a leader: this node accepts no writes until it is elected again,
+    /// and may be the only one that can win. Only openraft's timer can make a leader stand, so it runs on a leader.
     fn enable_openraft_election_timer(&self, enabled: bool) {
         let settings = self.consensus.raft.runtime_config();
         if settings.is_elect_enabled() != enabled {
@@ -243,7 +242,7 @@ impl Leadership {
         self.local.peer_liveness(node).is_gone_after(self.consensus.last_response_of(node).map(|at| at.elapsed()))
     }
 
-    /// The fit voter best placed to take over, preferably one that is not shutting down. Ties go to the next higher id.
+    /// The first fit voter in succession order, preferably one that is not shutting down.
     fn best_successor(&self) -> Option<NodeId> {
         let me = self.local.node();
         let lags = self.consensus.replication_lags();

@@ -9,11 +9,11 @@
 //! * Purged entries are in a snapshot file that is synced and has its final name. (openraft only checks the snapshot
 //!   that it knows; this module also checks the directory.)
 //! * Two snapshots are kept, and within a size limit the log reaches back to the older one (or to the beginning, while
-//!   there is only one). Startup falls back to it if both the newest snapshot and the checkpoint are damaged.
+//!   there is only one). Startup uses the older one if the newest and the checkpoint (the state on disk) are damaged.
 //! * Trailing entries stay behind each snapshot, so that a restarted node can catch up from the log alone.
-//! * While a snapshot is being sent, no other is written and the log after it is kept, as is any log that a reachable
-//!   node still needs. Otherwise a slow node would never catch up, because each snapshot would be too old on arrival.
-//!   This is limited in both time and bytes.
+//! * Within limits of time and bytes, the log that a reachable node still needs is kept.
+//! * Within such limits, no snapshot is written while one is being sent, and the log after the sent one is kept.
+//!   Otherwise a slow node would never catch up, because each snapshot would be too old on arrival.
 //! * A damaged snapshot is not sent forever. When a node rejects one, the file is verified, and rewritten if damaged.
 //! * No snapshot starts without enough free space, because it would fail and take the space that the log needs. The log
 //!   grows until there is space again, or until the disk runs low and the node compacts.
@@ -54,7 +54,6 @@ pub(crate) struct LogRetention {
     pub consensus: RaftHandle,
     pub log: Log,
     pub snapshots: Snapshots,
-    /// The snapshots being sent to other nodes.
     pub transfers: Arc<OutgoingSnapshots>,
     /// A snapshot is due after this many entries, however small. It also caps the entries kept behind the newest
     /// snapshot, except for any that another node needs.
@@ -158,7 +157,8 @@ impl LogRetention {
         if is_overwritten { Ok(()) } else { self.snapshots.quarantine(&path) }
     }
 
-    /// Rereads the directory when Raft reports a new snapshot, which counts only once its file is there.
+    /// Rereads the directory when Raft reports a new snapshot. Until its file is there, `files` is `None`, which
+    /// prevents any purge.
     fn refresh_snapshot_files(&self, files: &mut Option<SnapshotFilesSummary>, newest: u64) {
         if files.is_some_and(|files| files.newest == newest) {
             return;

@@ -92,10 +92,9 @@ pub(crate) struct MembershipManager {
     pub proposals: Arc<Proposals>,
     pub leader: LeaderClient,
     pub acked: Arc<FollowerAcks>,
-    /// The `node.replace-after` and `node.timeout` settings.
+    /// The `node.replace-after`, `node.timeout` and `node.take-votes` settings.
     pub replace_after: Duration,
     pub node_timeout: Duration,
-    /// The `node.take-votes` setting.
     pub takes_votes: bool,
     /// Number of voters that this node is configured to expect. `None` if it only joins.
     pub expect: Option<u64>,
@@ -134,7 +133,6 @@ impl LeaderTracker {
     }
 }
 
-/// The automatic steps that have failed since the last success.
 #[derive(Default)]
 struct StepFailures {
     last_at: Option<Instant>,
@@ -148,7 +146,7 @@ impl StepFailures {
 
     fn record_and_log(&mut self, error: &Error) {
         let text = error.to_string();
-        // The first attempt may come before the node has started, so only a repeated failure is logged.
+        // The first attempt may come before the node has started, so its failure is not logged.
         if self.last_at.is_some() && text != self.logged_error {
             tracing::warn!("retrying a membership change: {text}");
             self.logged_error = text;
@@ -158,7 +156,8 @@ impl StepFailures {
 }
 
 impl MembershipManager {
-    /// On the leader, makes the automatic changes. On a learner, keeps `learner_note` current.
+    /// On the leader, makes the automatic changes. On a learner, keeps `learner_note` current. Any node may also raise
+    /// the expected number of voters.
     pub async fn run(self: Arc<Self>) {
         let mut last_poll_at = None::<Instant>;
         let mut failures = StepFailures::default();
@@ -233,7 +232,7 @@ impl MembershipManager {
         if self.consensus.leading_term().is_some() {
             return Ok(FromLeader::Leader(Err(self.leadership.why_no_successor())));
         }
-        // The transfer was only the first step. This sends the caller to the new leader, which makes the change itself.
+        // The transfer was only the first step. This response makes the caller repeat its request at the new leader.
         Ok(FromLeader::not_leader())
     }
 
@@ -338,6 +337,7 @@ impl MembershipManager {
             *slot = None;
             return;
         };
+        // Discard the observations of an earlier term.
         slot.take_if(|tracker| tracker.term != term);
         let tracker = slot.get_or_insert_with(|| LeaderTracker::new(term, now));
 
@@ -409,8 +409,9 @@ impl MembershipManager {
         Some((view, config_id))
     }
 
-    /// True if learners may be forgotten. A learner on an older version holds back the cluster's level, which keeps a
-    /// rollback possible. Forgetting may raise that level only if the cluster has opted in to moving votes.
+    /// True if learners may be forgotten. The cluster's [`level`] is the newest feature set that all members support,
+    /// so forgetting an outdated learner may raise it and prevent a rollback. That is allowed only if the cluster has
+    /// opted in, by setting `node.take-votes` on a node.
     fn may_forget(&self, state: &State, voters: impl Iterator<Item = NodeId>) -> bool {
         let level_of_voters = level::common(voters.map(|id| state.node(id).map(|node| node.info.levels)));
         let has_opted_in = self.takes_votes || state.has_node_that_takes_votes();
@@ -445,8 +446,8 @@ impl MembershipManager {
         }
         log_step(view, &step);
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: config_id };
-        // A joint configuration does not show whether it is a swap or a removal, so its outgoing voter stays as a
-        // learner. If it was removed, a later step takes it out.
+        // `LeaveJoint` cannot tell whether it completes a swap or a removal, so it keeps the outgoing voter as a
+        // learner. If that node was removed, a later step takes it out.
         let keeps_outgoing_voter = matches!(step, MembershipStep::Swap { .. } | MembershipStep::LeaveJoint);
         let changed = self.consensus.raft.change_membership_if(change, keeps_outgoing_voter, [unchanged]);
         match timeout(MEMBERSHIP_STEP_TIMEOUT, changed).await {

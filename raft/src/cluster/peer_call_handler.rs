@@ -1,4 +1,5 @@
-//! Dispatches each [`CallRequest`] from another node to the component that serves it.
+//! Dispatches each [`CallRequest`] from another node to the component that serves it. Also passes bus messages and
+//! tunnels (client connections that another node proxies) to the layers above.
 
 use std::{
     future,
@@ -98,7 +99,7 @@ impl PeerCallHandler {
         })
     }
 
-    /// Adds a node to the cluster, or forwards its request once, because it may not know where the leader is.
+    /// Admits a node if this one leads. Otherwise forwards the request, because the joiner may not know the leader.
     async fn admit_or_forward(&self, id: NodeId, peer: Peer) -> FromLeader<Result<(), String>> {
         // A node that was given a list of all nodes may also send the request to itself.
         let is_this_node = id == self.members.node;

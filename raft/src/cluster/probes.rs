@@ -30,8 +30,8 @@ pub(crate) struct ProbedNode {
     pub round_trip: Duration,
     /// The report in the last response. Versions before level 9 send none.
     pub last_report: Option<ProgressReport>,
-    /// The highest term and index that the node is known to have synced. Probes tell it, so that it can detect a
-    /// rollback.
+    /// The highest term and index that the node is known to have synced. Each probe sends this back to the node, so
+    /// that it can detect a rollback of its disk.
     pub durable: DurablePoint,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Heartbeats do not prove that a node works: they need no disk, and get through a link that drops large packets. Each
 //! node therefore samples the ages of its entries, compares them with the other voters' reports, and decides for itself
-//! whether it has *stalled*.
+//! whether it has *stalled*. Its own report also carries the evidence that [`rollback`](super::rollback) needs.
 //!
 //! Invariants:
 //! - A node gives up leadership and clients only while a majority of the other voters is healthy. If all are equally
@@ -47,7 +47,7 @@ const PROCESS_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// An idle log is synced this often, so that the start and end of a disk stall show even without writes.
 const IDLE_SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A report lists the last ranges of positions that cold starts have skipped. This many fit in a small packet.
+/// How many ranges of skipped positions (see `rollback`) a report lists. This many fit in a small packet.
 const REPORTED_SKIPS_MAX: usize = 16;
 
 /// A node's verdict on its own progress.
@@ -190,8 +190,8 @@ impl ProgressMonitor {
         }
     }
 
-    /// Syncs the log if it is idle. This is urgent if another node's disk has become slow, because the two may share
-    /// storage, and this node must not look healthier than it is.
+    /// Syncs the log if it is idle, to measure the disk. This is urgent if another node's disk has become slow, because
+    /// the two may share storage, and this node must not look healthier than it is.
     fn sync_idle_log(&self, sample: &Sample) {
         let is_slow = |sync: Duration| sync >= DISK_STALL_AGE / 4;
         let is_urgent = !is_slow(sample.ages.sync) && sample.others.iter().any(|other| is_slow(other.ages.sync));

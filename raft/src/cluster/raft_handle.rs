@@ -1,4 +1,5 @@
 //! Wraps openraft for the rest of the crate: who leads, when each node last responded, and what a read must wait for.
+//! It also sends the leader's heartbeats, and builds openraft's settings.
 //!
 //! Metrics are always copied, because holding a borrow would block Raft. They are not updated while openraft syncs a
 //! vote, which may take forever, so the vote is read from the log instead.
@@ -131,7 +132,7 @@ impl RaftHandle {
 
     /// The leader and its term, even if openraft has not processed that leader's requests yet.
     pub fn newest_leader(&self) -> Option<(NodeId, u64)> {
-        // The full metrics are published later than these, so a task woken by `LeaderWatch` would find no leader there.
+        // openraft publishes the full metrics later, so a task woken by `LeaderWatch` would find no leader in them.
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let current_term = metrics.vote.leader_id().term;
         if let Some(LeaderRequest { vote, .. }) = *self.last_leader_request.lock()
@@ -161,7 +162,6 @@ impl RaftHandle {
         Latency { round_trip: quorum.round_trip.max(to_leader.unwrap_or_default()), ..quorum }
     }
 
-    /// A node's name, or its id if it is not a member.
     pub fn name_of(&self, id: NodeId) -> String {
         self.member_by_id(id).map_or_else(|| format!("node {id:016x}"), |peer| peer.name)
     }
@@ -230,7 +230,6 @@ impl RaftHandle {
         Some(to_tokio_instant(*at))
     }
 
-    /// True if a node has responded to this leader within [`NODE_UP_TIMEOUT`].
     pub(crate) fn has_responded_recently(&self, node: NodeId) -> bool {
         self.last_response_of(node).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT)
     }
@@ -267,7 +266,7 @@ impl RaftHandle {
         }
     }
 
-    /// Fails while this leader pauses its heartbeats, because a read or a write would act as one.
+    /// Fails while this leader pauses its heartbeats, because a read or a write would act as a heartbeat.
     pub fn check_not_paused(&self) -> Result<()> {
         if self.is_paused.load(Ordering::Relaxed) {
             Err(Error::unavailable("no quorum responds to this node"))
@@ -321,7 +320,6 @@ pub(crate) fn map_write_error(error: RaftError<TypeConfig, ClientWriteError<Type
     }
 }
 
-/// True if a leader that last heard from a quorum `since_ack` ago is in a heartbeat pause.
 pub(super) fn should_pause_heartbeats(since_ack: Duration) -> bool {
     let Some(since_first_pause) = since_ack.checked_sub(HEARTBEAT_PAUSE_THRESHOLD) else { return false };
     // Pauses alternate with equally long phases of sending.
@@ -363,7 +361,7 @@ impl LeaderWatch {
 }
 
 /// Builds openraft's settings from the base [election timeout](super::limits::ELECTION_TIMEOUT) and the heartbeat
-/// interval. [`crate::cluster::log_retention`] snapshots and purges, because openraft can only count entries.
+/// interval. Snapshots and purges are left to [`crate::cluster::log_retention`], as openraft can only count entries.
 pub fn raft_config(election: Duration, heartbeat: Duration) -> Result<openraft::Config> {
     let millis = |time: Duration| time.as_millis() as u64;
     let lease = millis(NO_QUORUM_TIMEOUT.max(election * 2));

@@ -9,7 +9,7 @@
 //! | was restored or recovered | serves, and warns: the caller is probably from the cluster that it replaces |
 //! | is alone, and has founded its cluster within [`NEW_CLUSTER_AGE_MAX`] | yields |
 //! | is alone, and holds no data | yields |
-//! | is established, or has other nodes | serves, and warns: the claim may be stale |
+//! | is any other node | serves, and warns: the claim may be stale |
 //!
 //! A node that *yields* refuses all proposals and peers and is not ready, but deletes nothing. It stays so even after a
 //! restart, because it is still a second cluster when the first is down or has replaced the member.
@@ -42,7 +42,7 @@ const CLAIM_FILE: &str = "identity.claimed";
 const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long a lone founder waits for a claim after opening its peer port. A leader redials at each heartbeat.
 const FIRST_CLAIM_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
-/// How long an established node warns of a claim. It outlasts the caller's backoff.
+/// How long the warning stays after the last claim. It outlasts the caller's backoff.
 const CLAIM_WARNING_DURATION: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy)]
@@ -103,13 +103,13 @@ impl AddressClaimMonitor {
         Ok(claim.map(|claim| String::from_utf8_lossy(&claim).into_owned()))
     }
 
-    /// Warning of an established node whose address is claimed.
+    /// The warning of a node that keeps serving although its address is claimed.
     pub fn warning(&self) -> Option<String> {
         self.warning.borrow().clone()
     }
 
-    /// Reacts to any claims before the node serves. A lone founder briefly waits for one, so that it never becomes
-    /// ready next to a running cluster.
+    /// Reacts to any claims before the node serves. `is_founder` means that this process has founded its cluster. A
+    /// lone founder briefly waits for a claim, so that it never becomes ready next to a running cluster.
     pub async fn check_before_start(&self, is_founder: bool) {
         let mut claims = self.local.address_claims.newest.subscribe();
         if is_founder && self.is_alone() {
@@ -136,7 +136,7 @@ impl AddressClaimMonitor {
         }
         let newest = self.local.address_claims.newest.borrow().clone();
         let Some(AddressClaim { cluster, caller }) = newest else { return };
-        // Ignore a claim by this node's own cluster, which calls a lost node's replacement before that has joined.
+        // The replacement for a lost node is called by its own cluster before it has joined. That is no conflict.
         if self.local.cluster().as_ref() == Some(&cluster) {
             return;
         }

@@ -6,8 +6,8 @@
 //!
 //! | the lone node | the other cluster | outcome for the lone node |
 //! | --- | --- | --- |
-//! | served clients before any node refused it | | stays ready, and warns |
-//! | did not | | is not ready until it is no longer alone, or `--join` is corrected |
+//! | served clients before any node refused it | any | stays ready, and warns |
+//! | did not, so it is the newcomer | any | is not ready until it is no longer alone, or `--join` is corrected |
 //! | started from the other cluster's data | has its majority | is not ready: that cluster was not lost |
 //!
 //! A node that may be the newcomer does not finish starting until it has polled `--join` once. The scripts in
@@ -54,7 +54,7 @@ impl Formation {
         self.is_join_unchecked.send_replace(true);
     }
 
-    /// Waits for the first poll of a possible newcomer, so that it admits no client before it sees a refusal.
+    /// Holds back a possible newcomer until it has probed `--join`, so that it admits no client before a refusal.
     pub(crate) async fn wait_for_join_check(&self) {
         // The sender lives in `self`, so there is no error.
         _ = self.is_join_unchecked.subscribe().wait_for(|is_unchecked| !is_unchecked).await;

@@ -1,8 +1,8 @@
-//! Decides from its probes of the `--join` addresses whether a node joins a cluster, proposes one or waits. Does no
-//! I/O.
+//! Decides from its probes of the `--join` addresses whether a node joins a cluster, proposes one or waits, and whether
+//! it accepts another node's proposal. Does no I/O.
 //!
 //! The proposer is the *founder*: the node with the lowest id. A node is `formed` once its cluster id is final, even if
-//! it is not admitted yet.
+//! it is not admitted yet. A `barred` node may join a cluster, but not help to form one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,7 @@ impl ListedNodes {
     }
 
     /// True if this node may accept the first of `members` as its founder. An unlisted founder is accepted only if the
-    /// listed nodes cannot form a cluster without it: they are too few, or one of them has already agreed to it.
+    /// listed nodes cannot form their own cluster: they are too few, or one of them has already agreed to `cluster`.
     pub(super) fn allows_founder(&self, cluster: &ClusterId, members: &FoundingMembers) -> bool {
         let is_founder_listed =
             members.first().is_some_and(|(id, peer)| self.ids.contains(id) || self.addresses.contains(&peer.addr));
@@ -102,7 +102,7 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
     if found < expect {
         return FormationStep::Wait(formation_wait_message(&format!("{} of {expect} nodes", expect - found), seen));
     }
-    // If the missing nodes could form a cluster too, wait until all respond, so that all choose the same members.
+    // Without a majority, the other nodes could form a second cluster. Once all respond, all choose the same members.
     let known = found + seen.missing.len();
     let is_expect_a_majority = known < 2 * expect;
     if !is_expect_a_majority && !seen.missing.is_empty() {
@@ -182,7 +182,6 @@ mod tests {
     use super::*;
     use crate::raft::Peer;
 
-    /// A node without a cluster, started with `--expect 3`.
     fn unformed(id: NodeId) -> ProbeResponse {
         expecting(3, id)
     }
@@ -208,7 +207,7 @@ mod tests {
         step_with_missing(0, me, others)
     }
 
-    /// The step of `me`, if `missing` addresses do not respond to its probes and `others` do.
+    /// The step of `me`, if some addresses do not respond to its probes and `others` do.
     fn step_with_missing(
         unresponsive_addresses: usize,
         me: ProbeResponse,
@@ -236,7 +235,6 @@ mod tests {
         assert_eq!(proposed(step(expecting_one(1), [])), [1]);
     }
 
-    /// The missing nodes could be forming a cluster at the same time.
     #[test]
     fn nodes_that_are_no_majority_wait_for_all_known_nodes() {
         assert_eq!(proposed(step_with_missing(2, unformed(1), [unformed(2), unformed(3)])), [1, 2, 3]);
@@ -283,6 +281,7 @@ mod tests {
 
     #[test]
     fn unlisted_founder_is_allowed_only_if_the_listed_nodes_cannot_do_without_it() {
+        // Node 1 proposes this cluster to node 2, whose `--join` leads to `others`.
         let members: FoundingMembers = [1, 2, 3].map(|id| (id, unformed(id).peer)).to_vec();
         let cluster = "one".to_owned();
         let allows = |others: &[ProbeResponse], missing: usize| {

@@ -2,7 +2,7 @@
 
 /// A snapshot is due after this many bytes of log, or after half the size of the state if that is more.
 pub const SNAPSHOT_AFTER_LOG_BYTES: u64 = 64 << 20;
-/// How much log *trails* a snapshot, so that a restarted node can catch up without one. The tighter limit applies.
+/// How much log *trails* (is kept before) a snapshot, so that a restarted node can catch up. The tighter limit applies.
 pub const TRAILING_LOG_BYTES: u64 = 64 << 20;
 pub const TRAILING_LOG_ENTRIES: u64 = 200_000;
 /// The most log that is kept for other nodes or for the older snapshot. A node further behind gets a snapshot.
@@ -14,7 +14,6 @@ pub struct LogStats {
     pub applied: u64,
     /// Last index of the newest snapshot.
     pub snapshot: Option<u64>,
-    /// Size of the state, which the next snapshot has to write.
     pub state_bytes: u64,
     /// Last index that was purged.
     pub purged: Option<u64>,

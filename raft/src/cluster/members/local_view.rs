@@ -1,5 +1,5 @@
-//! What each node decides for itself while votes move to *spares* (learners that are fit to take one): whether it may
-//! exit, and whether it is ready.
+//! What each node decides for itself while votes move: whether it may exit, and whether it is ready. A node *takes
+//! votes* if it has the `node.take-votes` setting, and is a *spare* once it is fit to replace a voter.
 //!
 //! Together these let a tool that knows only SIGTERM and `/readyz` replace every machine:
 //! - A node that takes votes is ready only if the cluster can afford the next stop.
@@ -29,7 +29,7 @@ pub(super) struct LocalView {
     pub committed_voters: BTreeSet<NodeId>,
     /// True while the newest configuration is joint or not committed.
     pub is_changing: bool,
-    /// True if the cluster's level lets votes move.
+    /// True if all members run a version that lets votes move.
     pub can_move_votes: bool,
     pub members: BTreeMap<NodeId, LocalMember>,
 }
@@ -39,9 +39,9 @@ pub(super) struct LocalMember {
     pub name: String,
     /// True unless this node's last probe of it has failed.
     pub is_reachable: bool,
-    /// True unless its process seems to be gone, or it has stalled.
+    /// True if it is reachable or has recently sent anything, unless its process seems to be gone or has stalled.
     pub is_up: bool,
-    /// True if an incarnation of the node is live.
+    /// True once the log records the node's start, until it is declared down.
     pub started: bool,
     pub availability: Option<Availability>,
     /// True if the node has announced a version that supports moving votes.
@@ -76,8 +76,8 @@ impl LocalMember {
         self.started && self.availability == Some(Availability::Spare)
     }
 
-    /// A node declares `Unfit` when it starts if it takes votes, and `Spare` once it has caught up. Before it has
-    /// started, any running learner may turn out to be such a node.
+    /// A node that takes votes declares `Unfit` when it starts, and `Spare` once it has caught up. A learner that has
+    /// not started has declared nothing, so it may be such a node.
     fn may_become_spare(&self) -> bool {
         if self.started { self.availability == Some(Availability::Unfit) } else { self.is_reachable || self.is_up }
     }

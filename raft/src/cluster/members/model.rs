@@ -34,7 +34,6 @@ type VoterSets = Vec<BTreeSet<NodeId>>;
 enum Payload {
     Blank,
     Voters(VoterSets),
-    /// A node announces that it is a spare, or is leaving.
     Announce(NodeId, Availability),
     Down(NodeId),
 }
@@ -66,6 +65,7 @@ enum ExitRule {
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
+    /// A graceful shutdown.
     Stop(NodeId),
     Crash(NodeId),
     CrashLeader,
@@ -157,7 +157,7 @@ impl Model {
         Self { nodes, leader: Some(random.between(1, 3)), exit_rule, random, now: 0, swaps: 0, committed: log }
     }
 
-    /// Picks the step of each event. Stops often come close together, as in a deploy, while faults come at any time.
+    /// Picks the tick of each event. Stops often come close together, as in a deploy, while faults come at any time.
     fn schedule(&mut self, events: &[Event]) -> Vec<u64> {
         let stop_spread = self.random.pick(&[1, FAULT_TICKS / 10, FAULT_TICKS]);
         let stop_times: Vec<_> = events.iter().map(|_| self.random.below(stop_spread)).collect();

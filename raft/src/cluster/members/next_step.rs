@@ -1,10 +1,10 @@
 //! Plans the leader's next membership change, and explains why it refuses an operator's change or why a learner has no
-//! vote yet. The functions are pure, so that each case is one test.
+//! vote yet. The functions are pure. The steps that swap or forget a node are planned in [`vote_transfer`].
 //!
 //! Invariants:
 //! - Each decision is one step, based on one view. Nothing else happens while Raft's configuration is joint.
 //! - After each step, a majority of the remaining voters is up.
-//! - A dead voter is removed only after `replace_after`, or at an operator's request.
+//! - A voter is removed only if it is *dead* (silent for `replace_after`), or at an operator's request.
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +28,6 @@ use crate::{
 /// The cluster's nodes as its leader sees them.
 #[derive(Clone, Debug)]
 pub(super) struct MembershipView {
-    /// The leader.
     pub me: NodeId,
     /// Sets of voters. A joint configuration has two: the old one and the new one.
     pub voter_sets: Vec<BTreeSet<NodeId>>,
@@ -52,7 +51,7 @@ pub(super) struct MemberStatus {
     pub name: String,
     /// Number of log entries that the node lacks.
     pub lag: Option<u64>,
-    /// True if the node has been near the end of the log for long enough.
+    /// True if the node has been near the end of the log for [`LEARNER_PROMOTION_DELAY`].
     pub caught_up: bool,
     /// True if the node has recently responded to this leader and has not stalled.
     pub up: bool,
@@ -62,7 +61,7 @@ pub(super) struct MemberStatus {
     pub down_for: Duration,
     /// How long the node has been failing both this leader's heartbeats and its probes.
     pub unreachable_for: Duration,
-    /// True if an incarnation of the node is live.
+    /// True once the log records the node's start, until it is declared down.
     pub started: bool,
     /// `None` unless the node is leaving, or *takes votes*: it offers itself as a *spare* for a voter that goes.
     pub availability: Option<Availability>,
@@ -87,7 +86,6 @@ pub(super) enum MembershipStep {
     },
     /// Take a learner out of the configuration, but let it join again.
     Forget(NodeId),
-    /// Store the new name or address of a node.
     UpdatePeer(NodeId, Peer),
     /// The change concerns this leader, so another node has to lead first.
     TransferLeadership,
@@ -231,7 +229,7 @@ impl MembershipView {
         self.members.get(&id).map_or("it", |member| &member.name)
     }
 
-    /// Another voter with the same name, which is usually this node's former self from before it lost its disk.
+    /// Another voter with the name of `id`. Usually both are the same machine, before and after it lost its disk.
     fn voter_with_same_name(&self, id: NodeId) -> Option<NodeId> {
         let name = self.member_name(id);
         self.voters().into_iter().find(|voter| *voter != id && self.member_name(*voter) == name)
@@ -309,7 +307,7 @@ impl MembershipView {
         self.members.keys().copied().filter(|id| !self.is_voter(*id))
     }
 
-    /// Completes a removal that was decided, perhaps by an earlier leader.
+    /// Completes a removal that was logged, perhaps by an earlier leader.
     fn plan_unfinished_removal(&self) -> Option<MembershipStep> {
         self.members.keys().filter(|id| self.removed.contains(id)).find_map(|old| {
             if self.is_voter(*old)
@@ -324,7 +322,7 @@ impl MembershipView {
     }
 
     /// The learner that replaces a departing voter: one with the same name, or else the next in line for promotion.
-    /// Doing both in one change means the cluster is never a voter short.
+    /// Removing and promoting in one change means the cluster is never a voter short.
     fn replacement_for(&self, old: NodeId) -> Option<NodeId> {
         let namesake = self.promotable_learners().find(|id| self.voter_with_same_name(*id) == Some(old));
         let leaves_vacancy = (self.voters().len() as u64) <= self.expected_voters.unwrap_or(0);
@@ -351,7 +349,7 @@ impl MembershipView {
         })
     }
 
-    /// A learner that lost its disk has no vote to transfer, so it is only removed once another node has its name.
+    /// Removes a learner that is orphaned, or that is dead and whose name another node has taken after a lost disk.
     fn plan_dead_learner_removal(&self) -> Option<MembershipStep> {
         let has_replacement = |old: NodeId| {
             let name = self.member_name(old);
@@ -363,7 +361,8 @@ impl MembershipView {
     }
 
     /// True for a learner that will never return. A voter was started before its disk was mounted, so it joined as this
-    /// learner, and it is now back on its disk. If either takes votes, the learner may be a former voter instead.
+    /// learner, and it is now back on its disk. If either node takes votes, the two may instead have swapped roles, and
+    /// the learner may return.
     fn is_orphaned_learner(&self, learner: NodeId) -> bool {
         let Some(voter) = self.voter_with_same_name(learner) else { return false };
         let is_silent = !self.is_up(learner) && self.members[&learner].silent_for >= DEAD_NODE_TIMEOUT;

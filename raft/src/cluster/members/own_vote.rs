@@ -55,8 +55,8 @@ impl OwnVote {
         Self { leadership, proposals, takes_votes, is_leaving: AtomicBool::new(false) }
     }
 
-    /// The declaration that accompanies the start of an incarnation. Without it, a stopping voter could mistake this
-    /// node for one that never takes a vote.
+    /// The declaration that accompanies the start of an incarnation. Without it, a stopping voter could take this node
+    /// for one that never takes a vote, and exit without waiting for it.
     pub fn first_declaration(&self) -> Option<Command> {
         let is_supported = self.leadership.replica.read(|state| state.cluster_supports(level::VOTE_TRANSFER));
         if !is_supported {

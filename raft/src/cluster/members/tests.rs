@@ -1,5 +1,6 @@
-//! Tests membership changes whose leader stops halfway. They are unit tests because only code inside the crate can
-//! leave a change half done.
+//! Tests membership changes that stop halfway. A replacement has three steps: the `Removed` command, a joint
+//! configuration and the final one. The tests take steps by hand, and hold the membership lock to keep the leader
+//! from taking the next. They are unit tests because only code inside the crate can do that.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,8 +53,8 @@ async fn a_change_whose_leader_stopped_between_the_two_steps_is_finished_by_the_
     assert_next_leader_leaves_joint_config().await;
 }
 
-/// The removed voter may keep leading for a while after the change. A node that waited for its successor without
-/// yielding would block a single-threaded runtime.
+/// The outgoing voter may be elected, and keep leading for a while after the change. A node that waited for the next
+/// leader without yielding would block a single-threaded runtime.
 #[test]
 fn waiting_for_a_removed_leader_does_not_block_the_runtime() {
     let (done, finished) = mpsc::channel();
@@ -97,7 +98,6 @@ async fn assert_next_leader_leaves_joint_config() {
     let leader_id = cluster.store(leader).node();
     {
         let store = cluster.store(leader);
-        // Keeps the leader's own task from finishing the change first.
         let _held = store.membership_manager().state.lock.lock().await;
         let [joint, _] = joint_and_final_configs(&store, new_id, old_id);
         append_membership_config(&store, joint).await;
@@ -125,7 +125,8 @@ async fn assert_next_leader_leaves_joint_config() {
     }
 }
 
-/// A node may win an election while its own demotion is in the log, and then commits it.
+/// A node may win an election while its own demotion is in the log, and then commits it. Here, the leader finishes a
+/// joint configuration that demotes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_has_lost_its_vote_transfers_leadership() {
     let (cluster, Roles { leader, learner, .. }) = cluster_with_learner().await;
@@ -140,7 +141,6 @@ async fn a_leader_that_has_lost_its_vote_transfers_leadership() {
     assert_cluster_commits(&cluster, leader).await;
 }
 
-/// The removal was decided, and the leader stopped before it changed the configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_next() {
     let (mut cluster, Roles { leader, learner, old, .. }) = cluster_with_learner().await;
@@ -176,7 +176,8 @@ async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
     wait_until(|| cluster.running_nodes().all(|node| voter_sets(&node.store).len() == 2)).await;
     wait_until(|| cluster.store(old).read(|state| state.is_removed(old_id))).await;
 
-    // Keep the final configuration from being committed. The read in between renews the lease while a quorum is left.
+    // Halt both other voters of the final configuration, so that it cannot be committed. The read in between renews
+    // the leader's lease while a quorum is left, because the append needs a lease.
     let other_halted = halt_raft(&cluster.store(other)).await;
     store.linearizable().await.unwrap();
     let learner_halted = halt_raft(&cluster.store(learner)).await;

@@ -6,6 +6,8 @@
 //!   ▲                                     │                                    │
 //!   └──── no stall for RECOVERY_TIME, or the others are not well either ───────┘
 //! ```
+//!
+//! A second cut of the link within one [`Episode`] also leads to `Withdraw`, because the link is flapping.
 
 use std::time::Duration;
 
@@ -25,12 +27,11 @@ const WELL_FACTOR: u32 = 4;
 const OTHERS_UNWELL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A cluster still counts as slow for this long after it recovers, so that the backlog is not blamed on one node.
 const CLUSTER_SLOW_HOLD: Duration = Duration::from_secs(3);
-/// The recovery time doubles with each relapse, at most this many times.
+/// The recovery time doubles with each episode that degraded the node, at most this many times.
 const RECOVERY_DOUBLINGS_MAX: u32 = 4;
 /// After this long without a stall, the recovery time is reset.
 const RELAPSE_WINDOW: Duration = Duration::from_secs(120);
 
-/// Everything that the decision depends on, at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
     /// How long the oldest entry has waited for the disk (`sync`), for other nodes (`link`) and for `apply`.
@@ -86,7 +87,7 @@ impl Episode {
 }
 
 impl History {
-    /// True if the node should withdraw, provided that the others are well.
+    /// A *degraded* node withdraws, provided that the others are well.
     pub fn is_degraded(&self) -> bool {
         let is_link_flapping = self.episode.cuts > 1;
         self.episode.stalled_alone_for >= DEGRADED_AFTER || is_link_flapping
@@ -123,7 +124,7 @@ impl History {
     }
 }
 
-/// Decides from a sample taken one `step` after the previous one.
+/// `step` is the time since the previous sample.
 pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History, Progress) {
     let stall = sample.stall();
     let are_others_well = sample.are_others_well(stall.as_ref());

@@ -24,7 +24,7 @@ pub struct Sampler {
     /// When this node learned of that leader. A leader is not blamed for earlier delays.
     leader_since: Instant,
     last_contact: Instant,
-    /// When slow disks alone last explained a stall. A link is not blamed for delays before that.
+    /// When a disk was last slow enough to explain a stalled link. The link is not blamed for earlier delays.
     last_slow_sync: Instant,
     /// On a leader, entries waiting for a quorum. On other nodes, committed entries that have not arrived yet.
     in_transit: EntryAges,
@@ -66,6 +66,7 @@ impl Sampler {
                 self.follower_transit_age(monitor, committed, ages.apply, now)
             };
             let not_explained_by_disks = transit_age.min(now - self.last_slow_sync);
+            // Time without any contact with the cluster also counts as a delay of the link.
             ages.link = not_explained_by_disks.max(silence);
         }
         Sample {
@@ -99,7 +100,8 @@ impl Sampler {
         self.in_transit.sample(committed, last.min(committed + 1), now)
     }
 
-    /// Age of the oldest entry on its way from the leader, or of the oldest batch or probe on its way there.
+    /// Age of the oldest entry on its way from the leader, or of the oldest batch, probe or large test packet that has
+    /// not got through to the leader.
     fn follower_transit_age(
         &mut self,
         monitor: &ProgressMonitor,

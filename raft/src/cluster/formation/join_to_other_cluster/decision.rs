@@ -66,7 +66,7 @@ impl History {
     }
 
     /// True if the node may start before `step` is executed. A possible newcomer waits until it has probed and acted on
-    /// any refusal. It reaches `IdentifyListeners` only if nobody refused it, and need not wait for that slow step.
+    /// any refusal. `IdentifyListeners` comes only if nobody refused the node, so that slow step need not delay it.
     pub fn allows_start_before(&self, step: Step, own: &OwnClusterFacts) -> bool {
         match step {
             Step::Probe | Step::Decide => !self.may_be_newcomer(own),
@@ -122,8 +122,8 @@ fn decide_seniority(sample: &Sample, polls: u32) -> Seniority {
     }
 }
 
-/// A newcomer gives way to any refusal. A node that has served only warns, unless it started from the refusing
-/// cluster's data and that cluster still has its majority. A refusal's text names its cluster.
+/// A newcomer *gives way* to any refusal: it is not ready. A node that has served only warns, unless it started from
+/// the refusing cluster's data and that cluster still has its majority. The refusal's text shows both.
 fn resolve_cluster_conflict(sample: &Sample, seniority: Seniority) -> ForeignClusterStatus {
     let Sample { cluster, refusals, own, .. } = sample;
     let is_from_live_predecessor = |why: &&String| {

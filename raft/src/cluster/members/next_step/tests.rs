@@ -1,4 +1,4 @@
-//! Tests the leader's membership decisions, case by case, starting from a cluster of three voters.
+//! Tests the leader's membership decisions. A *spare* is a learner that offers to take over a vote.
 
 use super::*;
 

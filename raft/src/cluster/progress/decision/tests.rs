@@ -36,6 +36,7 @@ fn run(history: &mut History, leads: bool, time: f64, fault: impl Fn(&mut Sample
     progress
 }
 
+/// Like [`run`], for a node that has never stalled before.
 fn after(leads: bool, time: f64, fault: impl Fn(&mut Sample, Duration)) -> Progress {
     run(&mut History::default(), leads, time, fault)
 }
@@ -141,7 +142,8 @@ fn a_slow_node_serves_again_when_the_quorum_needs_it() {
 #[test]
 fn a_flapping_link_counts_as_one_fault() {
     let mut history = History::default();
-    // Each round is a 4 s outage and a 2 s recovery. `cut_off_for` counts from the start of the first outage.
+    // Each round is a 4 s outage and a 2 s recovery. `cut_off_for` counts from the start of the first outage. The
+    // second outage shows that the link is flapping.
     for (round, service_in_recovery) in [(0, Serve), (1, Withdraw), (2, Withdraw)] {
         let outage = run(&mut history, FOLLOWER, 4.0, cut_off);
         assert_eq!(outage.cut_off_for.as_secs(), round * (4 + 2) + 4);
