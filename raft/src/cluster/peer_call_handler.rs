@@ -1,5 +1,5 @@
 //! Dispatches each [`CallRequest`] from another node to the component that serves it. Also passes bus messages and
-//! tunnels (client connections that another node proxies) to the layers above.
+//! tunnels (plain byte streams between nodes) to the layers above.
 
 use std::{
     future,
