@@ -55,9 +55,9 @@ pub(crate) fn body_length<T: Serialize>(value: &T) -> usize {
     bincode::serde::encode_into_std_write(value, &mut std::io::sink(), bincode_config()).expect("values are plain data")
 }
 
-pub fn append_bincode_body<T: Serialize>(mut start: Vec<u8>, value: &T) -> Result<Vec<u8>> {
-    let written = bincode::serde::encode_into_std_write(value, &mut start, bincode_config());
-    written.map(|_| start).map_err(|e| Error::refused(format!("cannot encode: {e}")))
+pub fn append_bincode_body<T: Serialize>(mut buffer: Vec<u8>, value: &T) -> Result<Vec<u8>> {
+    let written = bincode::serde::encode_into_std_write(value, &mut buffer, bincode_config());
+    written.map(|_| buffer).map_err(|e| Error::refused(format!("cannot encode: {e}")))
 }
 
 /// Decodes a bare body. Every byte must be used.
@@ -76,9 +76,9 @@ pub fn decode_leading_fields<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 }
 
 pub fn encode_with_envelope<T: Serialize>(kind: EnvelopeKind, value: &T) -> Result<Vec<u8>> {
-    let mut start = Vec::with_capacity(ENVELOPE_HEADER_BYTES + ENCODE_BUFFER_INITIAL_BYTES);
-    start.resize(ENVELOPE_HEADER_BYTES, 0);
-    let mut out = append_bincode_body(start, value)?;
+    let mut blank_header = Vec::with_capacity(ENVELOPE_HEADER_BYTES + ENCODE_BUFFER_INITIAL_BYTES);
+    blank_header.resize(ENVELOPE_HEADER_BYTES, 0);
+    let mut out = append_bincode_body(blank_header, value)?;
     let (header, body) = out.split_at_mut(ENVELOPE_HEADER_BYTES);
     if body.len() > ENVELOPE_BODY_BYTES_MAX {
         return Err(Error::refused(format!(

@@ -26,7 +26,7 @@ const HEARTBEAT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(50);
 const APPEND_BACKPRESSURE_AGE: Duration = Duration::from_secs(5);
 
 pub(crate) struct RaftRequestFilter {
-    pub inner: RaftConsensus<StateMachine>,
+    pub openraft: RaftConsensus<StateMachine>,
     pub consensus: RaftHandle,
     pub election: Arc<Election>,
     pub rollback: Arc<RollbackCheck>,
@@ -40,7 +40,7 @@ impl RaftRequestFilter {
         let prev = rpc.prev_log_id;
         let is_heartbeat = rpc.entries.is_empty();
         let log_ids = prev.into_iter().chain(rpc.entries.iter().map(|entry| entry.log_id));
-        let is_current_leader = self.check_leader(vote, log_ids)?;
+        let is_current_leader = self.check_sender(vote, log_ids)?;
         if is_current_leader {
             self.consensus.record_leader_request(vote, rpc.leader_commit);
             self.election.record_leader_request(vote);
@@ -48,23 +48,24 @@ impl RaftRequestFilter {
         if !is_heartbeat && self.consensus.log.sync_timer().pending() >= APPEND_BACKPRESSURE_AGE {
             return Err(Error::unavailable("this node's disk is stalled"));
         }
-        let mut response = self.inner.append(rpc);
+        let mut response = self.openraft.append(rpc);
         if !is_heartbeat {
             return response.await;
         }
         match timeout(HEARTBEAT_RESPONSE_TIMEOUT, &mut response).await {
             Ok(response) => response,
             Err(_) if self.consensus.log.confirms_heartbeat(vote, prev) => {
-                let matches_up_to_prev = Ok(prev);
-                Ok(matches_up_to_prev)
+                let log_matches_up_to_prev: AppendResult<TypeConfig> = Ok(prev);
+                Ok(log_matches_up_to_prev)
             }
             Err(_) => response.await,
         }
     }
 
-    /// Returns whether the sender is the current leader (openraft rejects others). Fails if its log contradicts ours.
-    fn check_leader(&self, vote: Vote, entries: impl Iterator<Item = LogId>) -> Result<bool> {
-        // Read before the vote, so that a later leader's commit point is never compared with this sender's log.
+    /// Returns whether the sender is the current leader; openraft rejects other senders. If the current leader's
+    /// `entries` contradict this node's log, fails and stops the node.
+    fn check_sender(&self, vote: Vote, entries: impl Iterator<Item = LogId>) -> Result<bool> {
+        // Read before this node's vote, so that a later leader's commit point is never compared with the sender's log.
         let committed = self.consensus.log.committed();
         let is_current = vote >= self.consensus.vote();
         if is_current && let Some(committed) = committed {
@@ -82,7 +83,7 @@ impl RaftRequestFilter {
         // moim has its own lease. openraft skips its lease check if the request poses as a transfer from the last
         // leader.
         rpc.leadership_transfer_from = Some(self.consensus.vote());
-        self.inner.vote(rpc).await
+        self.openraft.vote(rpc).await
     }
 }
 
@@ -103,19 +104,19 @@ impl Consensus for RaftRequestFilter {
         &self,
         rpc: TransferLeaderRequest<TypeConfig>,
     ) -> BoxFuture<'_, Result<TransferLeaderResponse<TypeConfig>>> {
-        self.rollback.wait_until_passed().then(|_| self.inner.transfer(rpc)).boxed()
+        self.rollback.wait_until_passed().then(|_| self.openraft.transfer(rpc)).boxed()
     }
 
     fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>> {
         Box::pin(async move {
             self.rollback.wait_until_passed().await;
-            self.check_leader(vote, meta.last_log_id.into_iter())?;
-            self.inner.install(vote, meta, file).await
+            self.check_sender(vote, meta.last_log_id.into_iter())?;
+            self.openraft.install(vote, meta, file).await
         })
     }
 
     fn initialized(&self) -> BoxFuture<'_, Result<bool>> {
-        self.inner.initialized()
+        self.openraft.initialized()
     }
 
     fn release_disk_reserve(&self) -> BoxFuture<'_, Option<ReserveGuard>> {
@@ -124,7 +125,7 @@ impl Consensus for RaftRequestFilter {
     }
 
     fn progress(&self, requester: NodeId, durable: DurablePoint) -> Option<ProgressReport> {
-        self.rollback.compare_with(requester, durable);
+        self.rollback.record_if_went_back(requester, durable);
         Some(self.progress.report(requester))
     }
 }

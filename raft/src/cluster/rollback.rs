@@ -62,8 +62,8 @@ pub(crate) struct RollbackCheck {
 
 impl RollbackCheck {
     pub fn new(local: Arc<LocalNode>, consensus: RaftHandle, replica: Arc<Replica>) -> Self {
-        // A node without a log knows no voters to probe.
-        let passed = watch::Sender::new(consensus.log.last_index().is_none().then_some(Start::Warm));
+        let has_no_voters_to_probe = consensus.log.last_index().is_none();
+        let passed = watch::Sender::new(has_no_voters_to_probe.then_some(Start::Warm));
         Self { local, consensus, replica, passed, went_back: OnceLock::new() }
     }
 
@@ -76,7 +76,7 @@ impl RollbackCheck {
         loop {
             let probed = changes.borrow_and_update().clone();
             for (id, report) in probed.iter().filter_map(|(id, node)| Some((*id, node.report()?))) {
-                self.compare_with(id, report.requester_durable);
+                self.record_if_went_back(id, report.requester_durable);
             }
             if let Some(why) = self.went_back.get() {
                 // Leave Raft at once, but stop only when the verdict is on disk.
@@ -88,7 +88,8 @@ impl RollbackCheck {
                 return self.stop_node(&why);
             }
             let is_stopping = self.local.superseded().borrow().is_some();
-            if self.passed.borrow().is_none() && !is_stopping {
+            let has_passed = self.passed.borrow().is_some();
+            if !has_passed && !is_stopping {
                 let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != self.local.node());
                 let other_voters: Vec<_> = others.map(|(id, _)| probed.get(&id)).collect();
                 self.passed.send_replace(decide_start(&other_voters, began.elapsed()));
@@ -104,13 +105,14 @@ impl RollbackCheck {
         start.expect("the wait ends only with a value")
     }
 
-    /// True if a candidate with this last entry has everything that the other nodes have recently reported as
-    /// committed. Any other candidate can win only with the votes of nodes that went back.
-    pub fn may_lead(&self, last: Option<LogId>) -> bool {
-        let is_recent = |node: &ProbedNode| node.failing_since.is_none_or(|at| at.elapsed() < COLD_START_PROBE_TIMEOUT);
-        let reports = self.consensus.probes.all().into_values().filter(is_recent).filter_map(|node| node.last_report);
-        let highest_committed = reports.filter_map(|report| report.committed).map(LogId::from).max();
-        self.passed.borrow().is_some() && last >= highest_committed
+    /// True if this node has passed the check, and the candidate has every entry that other nodes have recently
+    /// reported as committed. A candidate that lacks one can win only with the votes of nodes that went back.
+    pub fn may_lead(&self, candidate_last_entry: Option<LogId>) -> bool {
+        let responded_recently =
+            |node: &ProbedNode| node.failing_since.is_none_or(|at| at.elapsed() < COLD_START_PROBE_TIMEOUT);
+        let recent_nodes = self.consensus.probes.all().into_values().filter(responded_recently);
+        let highest_committed = recent_nodes.filter_map(|node| node.last_report?.committed).map(LogId::from).max();
+        self.passed.borrow().is_some() && candidate_last_entry >= highest_committed
     }
 
     /// Checks entries of a leader's log against this node's commit point. openraft assumes that they agree, and would
@@ -132,9 +134,9 @@ impl RollbackCheck {
         Err(Error::refused(why))
     }
 
-    /// Sets `went_back` if this node holds less than `other` knows it to have synced. Probe requests carry that
-    /// knowledge too, because a restored node may not know `other` as a member, and so never probes it.
-    pub fn compare_with(&self, other: NodeId, known: DurablePoint) {
+    /// Sets `went_back` if this node holds less than `other` knows it to have synced. `known` comes from a response to
+    /// a probe, or from `other`'s own probe, since a restored node may not know `other` and so never probe it.
+    pub fn record_if_went_back(&self, other: NodeId, known: DurablePoint) {
         let index = self.consensus.log.last_index().unwrap_or(0).max(*self.replica.applied().borrow());
         let held = DurablePoint { term: self.consensus.vote().leader_id().term, index };
         let lost = if known.index > held.index {
@@ -221,8 +223,8 @@ fn decide_start(voters: &[Option<&ProbedNode>], waited: Duration) -> Option<Star
     } else {
         (Start::Cold, COLD_START_PROBE_TIMEOUT)
     };
-    let none_is_silent = voters.iter().all(|node| node.is_some_and(|node| !node.is_silent));
-    (waited >= timeout || none_is_silent).then_some(start)
+    let all_responded_or_refused = voters.iter().all(|node| node.is_some_and(|node| !node.is_silent));
+    (waited >= timeout || all_responded_or_refused).then_some(start)
 }
 
 /// True if two entries cannot be in the same log, since terms never decrease within a log.
@@ -268,7 +270,8 @@ mod tests {
         let cold = Some(Start::Cold);
         assert_eq!(over_time(&[]), [cold; 3]);
         assert_eq!(over_time(&[Some(&running), Some(&down)]), [warm; 3]);
-        assert_eq!(over_time(&[Some(&running), None]), [None, warm, warm]);
+        let not_yet_probed = None;
+        assert_eq!(over_time(&[Some(&running), not_yet_probed]), [None, warm, warm]);
         assert_eq!(over_time(&[Some(&starting), Some(&down)]), [cold; 3]);
         assert_eq!(over_time(&[Some(&starting), Some(&silent)]), [None, None, cold]);
     }

@@ -36,15 +36,13 @@ use crate::{
 };
 
 const TIMER_TICK_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a leader checks the nodes and the lost sessions.
-const LEADER_TIMERS_INTERVAL: Duration = Duration::from_millis(500);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Shortens `node_timeout` for a node whose connections have closed, because a dead process cannot merely be slow.
 /// Its sessions then expire at most 5 s late, even with an election in between.
 const GONE_NODE_TIMEOUT_DIVISOR: u32 = 3;
 /// Most lost sessions that one check scans for *away* users: online, but without any transport.
-const AWAY_USER_SCAN_MAX: usize = 4 * AWAY_USER_SCAN_BATCH;
-/// Sessions scanned under one lock.
-const AWAY_USER_SCAN_BATCH: usize = 1000;
+const AWAY_USER_SCAN_MAX: usize = 4 * AWAY_USER_SCAN_SESSIONS_PER_LOCK;
+const AWAY_USER_SCAN_SESSIONS_PER_LOCK: usize = 1000;
 /// Most users that one check declares offline. The rest follow later, so that rooms do not get all the events at once.
 const OFFLINE_USERS_PER_CHECK_MAX: usize = 1000;
 
@@ -87,8 +85,8 @@ struct LeaderTimers {
     expiry: SessionExpiryQueue,
     old_entry_scan: ExpiredRowScan<RoomName>,
     old_mid_scan: ExpiredRowScan<User>,
-    backfill_steps: PendingTicketCounter,
-    node_commands: PendingTicketCounter,
+    pending_backfill_steps: PendingTicketCounter,
+    pending_node_commands: PendingTicketCounter,
 }
 
 impl ClusterTimers {
@@ -96,7 +94,7 @@ impl ClusterTimers {
         let mut ticker = Ticker::new(TIMER_TICK_INTERVAL);
         let mut leading: Option<LeaderTimers> = None;
         let mut intake = ProposalIntake::NoQuorum;
-        let declarations = PendingTicketCounter::default();
+        let pending_declarations = PendingTicketCounter::default();
         loop {
             let now = tokio::select! {
                 now = ticker.tick() => now,
@@ -111,7 +109,7 @@ impl ClusterTimers {
             self.proposals.time_out(now);
             self.share_members_and_level();
 
-            let has_quorum = self.update_last_contact().is_some_and(|at| now.duration_since(at) < NO_QUORUM_TIMEOUT);
+            let has_quorum = self.refresh_last_contact().is_some_and(|at| now.duration_since(at) < NO_QUORUM_TIMEOUT);
             let leading_term = self.consensus.leading_term();
             let no_space_reason = self.refuse_growth_on_full_disk(leading_term.is_some());
             let can_commit = has_quorum && *self.started.borrow_and_update();
@@ -127,8 +125,11 @@ impl ClusterTimers {
                 continue;
             }
 
-            self.declare_own_limits(&declarations);
-            leading.take_if(|timers| Some(timers.term) != leading_term);
+            self.declare_own_limits(&pending_declarations);
+            let has_stopped_leading = leading.as_ref().is_some_and(|timers| Some(timers.term) != leading_term);
+            if has_stopped_leading {
+                leading = None;
+            }
             if let Some(term) = leading_term {
                 let timers = leading.get_or_insert_with(|| LeaderTimers::new(term, now));
                 self.run_leader_timers(timers, now);
@@ -158,18 +159,20 @@ impl ClusterTimers {
         self.proposals.set_level(level.unwrap_or(level::BASE));
     }
 
-    /// Returns the last contact. One from before a role change still counts, since the new role has had none yet.
-    fn update_last_contact(&self) -> Option<Instant> {
+    /// Updates and returns `last_contact`. It never goes back, because a node that has just become leader or follower
+    /// has had no contact in its new role yet.
+    fn refresh_last_contact(&self) -> Option<Instant> {
         let contact = self.consensus.last_cluster_contact().max(*self.last_contact.borrow());
         self.last_contact.send_replace(contact);
         contact
     }
 
-    /// Refuses new data if the disk is full. Returns the reason if not even deletions fit.
-    fn refuse_growth_on_full_disk(&self, leads: bool) -> Option<String> {
+    /// Refuses new data if the disk is full. Returns the reason only if not even deletions fit.
+    fn refuse_growth_on_full_disk(&self, is_leader: bool) -> Option<String> {
         let why = self.consensus.space.full_reason()?;
-        // Refusing saves a follower nothing while the leader appends other nodes' messages to its log anyway.
-        if !leads && self.proposals.stuck_for().is_none() {
+        // While the cluster commits, a follower stores the other nodes' messages anyway, so refusing saves it nothing.
+        let is_follower_of_committing_cluster = !is_leader && self.proposals.stuck_for().is_none();
+        if is_follower_of_committing_cluster {
             return None;
         }
         self.proposals.refuse_growth(&why);
@@ -188,30 +191,36 @@ impl ClusterTimers {
 
     /// Makes the leader's decisions. A proposal that gets lost is retried at the next check.
     fn run_leader_timers(&mut self, leading: &mut LeaderTimers, now: Instant) {
-        if now.duration_since(leading.last_check) >= LEADER_TIMERS_INTERVAL {
+        if now.duration_since(leading.last_check) >= LEADER_CHECK_INTERVAL {
             leading.last_check = now;
-            self.propose_limits();
-            self.raise_feature_level();
-            if leading.node_commands.is_empty() {
-                self.declare_nodes_down(leading, now);
-                self.clean_up_after_absent_nodes(leading);
-            }
-            let lost = self.replica.read(|state| state.lost_sessions());
-            self.declare_users_offline(leading, &lost, now);
-            leading.lost_sessions.set_holding(lost, now);
-            if leading.expiry.is_done() {
-                leading.expiry.set_due(leading.lost_sessions.held_at_least(self.session_ttl, now));
-            }
+            self.run_leader_check(leading, now);
         }
         if let Some(shift) = self.clock.due_shift_command() {
             // All wall clocks have jumped, and the cluster's time follows. Repeating the command is harmless.
             self.proposals.push(shift, Ticket::fire_and_forget());
         }
         self.expire_sessions(leading);
-        self.sweep_old_data(leading);
-        if leading.backfill_steps.is_empty() && self.replica.read(|state| state.is_backfill_due()) {
-            // Each applied batch advances the backfill of a new table, so an idle cluster needs empty ones.
-            self.proposals.push(Command::Noop, leading.backfill_steps.new_ticket());
+        self.sweep_old_entries_and_mids(leading);
+        if leading.pending_backfill_steps.is_empty() && self.replica.read(|state| state.is_backfill_due()) {
+            // Each applied batch advances the backfill of a new table, so an idle cluster needs empty batches.
+            self.proposals.push(Command::Noop, leading.pending_backfill_steps.new_ticket());
+        }
+    }
+
+    fn run_leader_check(&mut self, leading: &mut LeaderTimers, now: Instant) {
+        self.propose_limits();
+        self.raise_feature_level();
+        if leading.pending_node_commands.is_empty() {
+            self.declare_nodes_down(leading, now);
+            self.clean_up_after_absent_nodes(leading);
+        }
+        let lost = self.replica.read(|state| state.lost_sessions());
+        self.scan_for_away_users(leading, &lost, now);
+        self.declare_users_offline(leading, now);
+        leading.lost_sessions.set_holding(lost, now);
+        if leading.expiry.is_done() {
+            let outlived_ttl = leading.lost_sessions.held_at_least(self.session_ttl, now);
+            leading.expiry.set_due(outlived_ttl);
         }
     }
 
@@ -246,7 +255,7 @@ impl ClusterTimers {
     fn declare_nodes_down(&self, leading: &mut LeaderTimers, now: Instant) {
         let Some(responses) = self.consensus.last_responses(leading.term) else { return };
         for node in self.replica.read(|state| state.nodes()) {
-            let since = leading.incarnations.observe(node.id, node.incarnation, now);
+            let incarnation_start = leading.incarnations.observe(node.id, node.incarnation, now);
             if node.id == self.local.node() || !node.live {
                 continue;
             }
@@ -259,7 +268,7 @@ impl ClusterTimers {
             let is_stalled = self.consensus.probes.report_of(node.id).is_some_and(|report| {
                 report.has_released_clients && report.stall.is_some_and(|stall| stall.age >= self.node_timeout)
             });
-            if is_stalled || time_since_node_contact(last_response, since, now) >= timeout {
+            if is_stalled || time_since_node_contact(last_response, incarnation_start, now) >= timeout {
                 let fault = if is_stalled { "has stalled" } else { "does not respond" };
                 tracing::warn!(
                     node = %node.info.name,
@@ -267,7 +276,7 @@ impl ClusterTimers {
                     "a node {fault} and is considered down. Its clients can continue on other nodes"
                 );
                 let down = Command::Down { node: node.id, incarnation: node.incarnation };
-                self.proposals.push(down, leading.node_commands.new_ticket());
+                self.proposals.push(down, leading.pending_node_commands.new_ticket());
             }
         }
     }
@@ -294,22 +303,25 @@ impl ClusterTimers {
             commands
         });
         for command in commands.into_iter().filter(|command| self.proposals.cluster_supports(command.level())) {
-            self.proposals.push(command, leading.node_commands.new_ticket());
+            self.proposals.push(command, leading.pending_node_commands.new_ticket());
         }
     }
 
-    /// Declares users offline once they have been away for `presence_grace`, counted from when a scan first found them.
-    /// Checking a user costs several reads, so each call scans only part of the sorted `lost` sessions.
-    fn declare_users_offline(&self, leading: &mut LeaderTimers, lost: &[SessionEpoch], now: Instant) {
+    /// Starts a timer for each away user. Checking a user costs several reads, so each call scans only part of the
+    /// sorted `lost` sessions.
+    fn scan_for_away_users(&self, leading: &mut LeaderTimers, lost: &[SessionEpoch], now: Instant) {
         let begin = leading.away_cursor.as_ref().map_or(0, |cursor| lost.partition_point(|epoch| epoch <= cursor));
         let end = lost.len().min(begin + AWAY_USER_SCAN_MAX);
         let to_scan = &lost[begin..end];
         leading.away_cursor = if end == lost.len() { None } else { to_scan.last().cloned() };
-        for batch in to_scan.chunks(AWAY_USER_SCAN_BATCH) {
-            let away = self.replica.read(|state| state.away_users(batch));
-            away.into_iter().for_each(|away| leading.away_users.add_holding(away, now));
+        for batch in to_scan.chunks(AWAY_USER_SCAN_SESSIONS_PER_LOCK) {
+            for away in self.replica.read(|state| state.away_users(batch)) {
+                leading.away_users.add_holding(away, now);
+            }
         }
+    }
 
+    fn declare_users_offline(&self, leading: &mut LeaderTimers, now: Instant) {
         let mut offline = leading.away_users.held_at_least(self.presence_grace, now);
         offline.truncate(OFFLINE_USERS_PER_CHECK_MAX);
         for away in &offline {
@@ -329,7 +341,7 @@ impl ClusterTimers {
     }
 
     /// Removes old data from idle rooms and users. Normally a new message trims its room and its sender's `mid`s.
-    fn sweep_old_data(&self, leading: &mut LeaderTimers) {
+    fn sweep_old_entries_and_mids(&self, leading: &mut LeaderTimers) {
         let stamp = self.clock.batch_stamp();
         leading.old_entry_scan.advance(
             |after| {
@@ -364,7 +376,7 @@ async fn wait_for_expiry_batch(leading: Option<&LeaderTimers>) {
 impl LeaderTimers {
     fn new(term: u64, now: Instant) -> Self {
         // The first check is made at once, so that the cluster gets its limits immediately.
-        let last_check = now.checked_sub(LEADER_TIMERS_INTERVAL).unwrap_or(now);
+        let last_check = now.checked_sub(LEADER_CHECK_INTERVAL).unwrap_or(now);
         Self {
             term,
             incarnations: IncarnationStarts::new(now),
@@ -375,8 +387,8 @@ impl LeaderTimers {
             expiry: SessionExpiryQueue::default(),
             old_entry_scan: ExpiredRowScan::default(),
             old_mid_scan: ExpiredRowScan::default(),
-            backfill_steps: PendingTicketCounter::default(),
-            node_commands: PendingTicketCounter::default(),
+            pending_backfill_steps: PendingTicketCounter::default(),
+            pending_node_commands: PendingTicketCounter::default(),
         }
     }
 }

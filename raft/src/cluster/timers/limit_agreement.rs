@@ -45,8 +45,9 @@ impl LimitAgreement {
         if state.declared_grace().get(&self.node).copied() != own.grace_ms {
             return Some(Command::DeclareGrace(own.grace_ms));
         }
-        let is_all_default = own == LimitSettings::default() && state.limit_schedule() == LimitSchedule::default();
-        let is_due = !is_all_default && state.declared_limits(self.node).as_ref() != Some(&own.limits);
+        let is_cluster_unconfigured =
+            own == LimitSettings::default() && state.limit_schedule() == LimitSchedule::default();
+        let is_due = !is_cluster_unconfigured && state.declared_limits(self.node).as_ref() != Some(&own.limits);
         is_due.then_some(Command::DeclareLimits(own.limits))
     }
 
@@ -88,8 +89,8 @@ impl LimitAgreement {
 
         // Any command stores the clock, so an unchanged schedule is proposed for that purpose too.
         let is_in_grace_period = current.deadline().is_some_and(|deadline| now < deadline);
-        let is_clock_stale =
-            is_in_grace_period && now.saturating_sub(state.clock()) > current.grace_ms / CLOCK_WRITES_PER_GRACE;
+        let unstored_ms = now.saturating_sub(state.clock());
+        let is_clock_stale = is_in_grace_period && unstored_ms > current.grace_ms / CLOCK_WRITES_PER_GRACE;
         if next == current && !is_clock_stale {
             return None;
         }
@@ -142,8 +143,8 @@ fn next_schedule(
     is_new_cluster: bool,
     now: Stamp,
 ) -> LimitSchedule {
-    let agreed = agreed_values(current, voters, is_new_cluster);
-    // A rise takes effect at once, and so does any change of a limit that is not `DELAYED`.
+    let agreed = schedule_without_delay(current, voters, is_new_cluster);
+    // `DELAYED` values, which are the history limits and the grace period, may rise at once but not fall.
     let mut next = LimitSchedule::from_fn(|key| {
         if LimitKey::DELAYED.contains(&key) { agreed.get(key).max(current.get(key)) } else { agreed.get(key) }
     });
@@ -161,7 +162,7 @@ fn pending_fall(
     now: Stamp,
 ) -> Option<PendingFall> {
     let known_voters: Vec<_> = voters.iter().filter(|voter| voter.is_some()).cloned().collect();
-    let wanted = agreed_values(current, &known_voters, is_new_cluster);
+    let wanted = schedule_without_delay(current, &known_voters, is_new_cluster);
     let mut values = BTreeMap::new();
     for key in LimitKey::DELAYED {
         let known_voters_want_less = wanted.get(key) < current.get(key);
@@ -183,8 +184,11 @@ fn pending_fall(
     (!values.is_empty()).then_some(PendingFall { values, since })
 }
 
-/// The values that the voters ask for, as if nothing were delayed.
-fn agreed_values(current: &LimitSchedule, voters: &[Option<LimitSettings>], is_new_cluster: bool) -> LimitSchedule {
+fn schedule_without_delay(
+    current: &LimitSchedule,
+    voters: &[Option<LimitSettings>],
+    is_new_cluster: bool,
+) -> LimitSchedule {
     let limits: Vec<_> = voters.iter().map(|voter| Some(voter.as_ref()?.limits.clone())).collect();
     let configured_grace = |voter: &Option<LimitSettings>| voter.as_ref()?.grace_ms;
     let grace = voters.iter().map(|voter| configured_grace(voter).unwrap_or(current.grace_ms));
@@ -235,6 +239,7 @@ mod tests {
 
     const NEW_CLUSTER: bool = true;
     const OLD_CLUSTER: bool = false;
+    const UNKNOWN_VOTER: Option<ExplicitLimits> = None;
 
     fn given<const N: usize>(limits: [(Limit, u64); N]) -> Option<ExplicitLimits> {
         Some(limits.into())
@@ -257,10 +262,10 @@ mod tests {
             for (voters, expected) in [
                 ([given([]), given([])], 50),
                 ([set(10), given([])], 50),
-                ([set(10), None], 50),
+                ([set(10), UNKNOWN_VOTER], 50),
                 ([set(10), set(50)], 50),
                 ([set(10), set(20)], 20),
-                ([None, set(70)], 70),
+                ([UNKNOWN_VOTER, set(70)], 70),
             ] {
                 let agreed = agreed_limits(&current, &voters, OLD_CLUSTER);
                 assert_eq!(agreed.get(limit), expected, "{voters:?}");
@@ -311,7 +316,7 @@ mod tests {
     fn new_lower_value_restarts_the_grace_period_and_a_rise_does_not() {
         let with_size = |size| voter([(HistoryTtl, 10), (HistorySize, size)], None);
         for changed in [ttl(5), ttl(20), with_size(10)] {
-            assert_eq!(falling().with_voters(&[changed], 149).deadline(), Some(199));
+            assert_eq!(falling().with_voters(&[changed], 149).deadline(), Some(149 + 50));
         }
         let risen = falling().with_voters(&[with_size(70)], 149);
         assert_eq!((risen.limits.history_size, risen.deadline()), (70, Some(150)));
@@ -322,9 +327,9 @@ mod tests {
         // Two voters lower `HistoryTtl` at time 100, and may configure a grace period in the same deploy.
         for (grace_before, voter_graces, deadline, grace_after) in [
             (0, [None, None], None, 0),
-            (0, [None, Some(30)], Some(130), 30),
-            (50, [None, None], Some(150), 50),
-            (50, [Some(0), Some(0)], Some(150), 0),
+            (0, [None, Some(30)], Some(100 + 30), 30),
+            (50, [None, None], Some(100 + 50), 50),
+            (50, [Some(0), Some(0)], Some(100 + 50), 0),
             (50, [Some(0), Some(u64::MAX)], Some(u64::MAX), u64::MAX),
         ] {
             let current = LimitSchedule { grace_ms: grace_before, ..LimitSchedule::from_fn(|_| 50) };
@@ -349,7 +354,7 @@ mod tests {
         let low = given([(HistorySize, 10)]);
         assert_eq!(agreed_limits(&first, &[low.clone(), given([])], NEW_CLUSTER), Limits::default());
         assert_eq!(
-            agreed_limits(&first, &[low.clone(), low, None], NEW_CLUSTER),
+            agreed_limits(&first, &[low.clone(), low, UNKNOWN_VOTER], NEW_CLUSTER),
             first,
             "an unknown voter changes nothing"
         );
@@ -358,17 +363,17 @@ mod tests {
     #[test]
     fn history_bytes_follows_the_size_unless_it_is_set() {
         // The size and bytes in force, the only voter's settings, and the new bytes. 1000 messages derive 4 MiB.
-        for (history_size, mib, voter, expected_mib) in [
-            (1000, 4, given([(HistorySize, 100_000)]), 400),
-            (100_000, 4, given([]), 400),
-            (100_000, 400, given([(HistorySize, 10)]), 4),
-            (100_000, 4, given([(HistoryBytes, 4 << 20)]), 4),
-            (100_000, 9, given([]), 9),
-            (100_000, 900, given([(HistorySize, 10)]), 900),
-            (1000, 9, given([(HistorySize, 100_000)]), 400),
+        for (case, history_size, mib, voter, expected_mib) in [
+            ("derived, and grows", 1000, 4, given([(HistorySize, 100_000)]), 400),
+            ("an older version's default counts as derived", 100_000, 4, given([]), 400),
+            ("derived, and shrinks", 100_000, 400, given([(HistorySize, 10)]), 4),
+            ("configured", 100_000, 4, given([(HistoryBytes, 4 << 20)]), 4),
+            ("once configured, and stays", 100_000, 9, given([]), 9),
+            ("once configured, and does not shrink", 100_000, 900, given([(HistorySize, 10)]), 900),
+            ("once configured, and grows", 1000, 9, given([(HistorySize, 100_000)]), 400),
         ] {
             let current = Limits { history_size, history_bytes: mib << 20, ..Limits::default() };
-            assert_eq!(agreed_limits(&current, &[voter], OLD_CLUSTER).history_bytes >> 20, expected_mib, "{current:?}");
+            assert_eq!(agreed_limits(&current, &[voter], OLD_CLUSTER).history_bytes >> 20, expected_mib, "{case}");
         }
     }
 }

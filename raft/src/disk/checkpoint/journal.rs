@@ -104,8 +104,8 @@ impl StoredJournal {
                 return None;
             }
         };
-        let read_part = |input: &mut _| file_parts::read_part(EnvelopeKind::Journal, input, &path).ok();
-        let Some(JournalPart::Base(base)) = read_part(&mut input) else {
+        let read_intact_part = |input: &mut _| file_parts::read_part(EnvelopeKind::Journal, input, &path).ok();
+        let Some(JournalPart::Base(base)) = read_intact_part(&mut input) else {
             warn_of_damage(&path, 0);
             return None;
         };
@@ -114,7 +114,7 @@ impl StoredJournal {
         let mut blocks = Vec::new();
         let mut committed_blocks = 0;
         loop {
-            match read_part(&mut input) {
+            match read_intact_part(&mut input) {
                 Some(JournalPart::Rows(block)) => blocks.push(block),
                 Some(JournalPart::Commit(point)) => {
                     commits.push(point);
@@ -133,7 +133,7 @@ impl StoredJournal {
 
     /// Returns the journal and its last point, if it continues from sled's point. After an interrupted merge, sled has
     /// only some of the changes up to the merge's target, so the journal must have committed that target.
-    pub fn continuing(mut self, sled: &SledPoint) -> Option<(Journal, AppliedPoint)> {
+    pub fn take_if_continuing(mut self, sled: &SledPoint) -> Option<(Journal, AppliedPoint)> {
         let continues = match sled {
             SledPoint::At(point) => self.base == *point,
             SledPoint::MergingTo(target) => self.commits.contains(target),

@@ -44,29 +44,29 @@ struct RowAddress {
 impl Memtable {
     /// Returns a new memtable with these blocks added. A later row replaces an earlier one with the same key.
     pub fn with_blocks(&self, added: &[Bytes]) -> Self {
-        let mut rows = Vec::new();
+        let mut added_rows = Vec::new();
         let mut filter = self.filter.clone();
         for (block, bytes) in (self.blocks.len() as u32..).zip(added) {
             let mut offset = 0;
             while let Some((key, value)) = decode_row(&bytes[offset..]) {
                 filter.insert(key);
-                rows.push((key, RowAddress { block, offset: offset as u32 }));
+                added_rows.push((key, RowAddress { block, offset: offset as u32 }));
                 offset += row_bytes((key, value));
             }
         }
 
         // The sort is stable, so a key's newest row comes last. It is cheap because each checkpoint is already sorted.
-        rows.sort_by_key(|(key, _)| *key);
-        let mut index = Vec::with_capacity(self.index.len() + rows.len());
-        let mut unmerged_index = self.index.as_slice();
-        let newest_rows = rows.chunk_by(|(a, _), (b, _)| a == b).filter_map(|versions| versions.last());
-        for (key, address) in newest_rows {
-            let replaced = self.locate(unmerged_index, key);
-            index.extend_from_slice(&unmerged_index[..replaced.start]);
-            index.push(*address);
-            unmerged_index = &unmerged_index[replaced.end..];
+        added_rows.sort_by_key(|(key, _)| *key);
+        let mut index = Vec::with_capacity(self.index.len() + added_rows.len());
+        let mut rest_of_old_index = self.index.as_slice();
+        let rows_by_key = added_rows.chunk_by(|(a, _), (b, _)| a == b);
+        for (key, newest_address) in rows_by_key.filter_map(|versions| versions.last()) {
+            let replaced = self.locate(rest_of_old_index, key);
+            index.extend_from_slice(&rest_of_old_index[..replaced.start]);
+            index.push(*newest_address);
+            rest_of_old_index = &rest_of_old_index[replaced.end..];
         }
-        index.extend_from_slice(unmerged_index);
+        index.extend_from_slice(rest_of_old_index);
         Self {
             blocks: [&self.blocks, added].concat(),
             index,

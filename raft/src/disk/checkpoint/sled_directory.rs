@@ -104,8 +104,9 @@ impl SledDirectory {
     pub fn read_batch(&self, cursor: &mut Vec<u8>) -> Result<Option<Vec<SledPair>>> {
         let range = (Bound::Excluded(cursor.as_slice()), Bound::Unbounded);
         let is_descending = false;
-        let mut scan = SledScan::new(self, range, is_descending, |key| _ = self.db.get(key));
-        // The merge below needs plain pairs, so an error ends sled's side of it, and is returned after the loop.
+        let report_read_to_cache = |key: &[u8]| _ = self.db.get(key);
+        let mut scan = SledScan::new(self, range, is_descending, report_read_to_cache);
+        // `merge_sorted` cannot handle errors, so an error ends the stored pairs early, and is returned after the loop.
         let mut failure = None;
         let next_until_failure = || {
             scan.next_row().unwrap_or_else(|e| {
@@ -211,7 +212,7 @@ pub fn load_sled_dir_with_journal(path: &Path, heartbeat: &SledCallHeartbeat) ->
             .map_err(|e| Error::fatal(format!("cannot start the thread that reads the journal: {e}")))?;
         Result::Ok((load_sled_dir(path, heartbeat)?, reading.join().ok().flatten()))
     })?;
-    match stored.and_then(|stored| stored.continuing(&directory.sled_point)) {
+    match stored.and_then(|stored| stored.take_if_continuing(&directory.sled_point)) {
         Some((journal, point)) => Ok(SledDirectory { journal, point: Some(point), ..directory }),
         None if matches!(directory.sled_point, SledPoint::MergingTo(_)) => {
             // Closing would flush, which is unsafe in a damaged directory.

@@ -79,10 +79,11 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeouts: SledTimeouts
         CallTimer::new(&health.read_heartbeat, timeouts.read),
         CallTimer::new(&health.write_heartbeat, timeouts.write),
     ];
-    let mut warning_timers = exit_timers.each_ref().map(|timer| CallTimer::new(&timer.heartbeat, timer.timeout / 4));
+    let warning_timer_for = |exit_timer: &CallTimer| CallTimer::new(&exit_timer.heartbeat, exit_timer.timeout / 4);
+    let mut warning_timers = exit_timers.each_ref().map(warning_timer_for);
     let mut last_cpu_wait = health.cpu_wait.total();
     while let Err(RecvTimeoutError::Timeout) = closed.recv_timeout(poll_interval) {
-        for slow_for in warning_timers.iter_mut().filter_map(|timer| timer.poll_timeout_once(poll_interval)) {
+        for slow_for in warning_timers.iter_mut().filter_map(|timer| timer.advance_and_report_once(poll_interval)) {
             tracing::warn!(
                 "the checkpoint in {} has been unresponsive for {slow_for:?}. Keep this node running: it continues if \
                  the machine is only slow, and exits automatically if the checkpoint is damaged",
@@ -92,9 +93,10 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeouts: SledTimeouts
         // Count poll intervals, because a clock keeps running while the process is paused. The writer's CPU wait is
         // subtracted for readers too, because they may need a lock that it holds.
         let cpu_wait = health.cpu_wait.total();
-        let elapsed = poll_interval.saturating_sub(cpu_wait.saturating_sub(last_cpu_wait));
+        let new_cpu_wait = cpu_wait.saturating_sub(last_cpu_wait);
         last_cpu_wait = cpu_wait;
-        if find_stuck_sled_call(&mut exit_timers, elapsed, || is_disk_responsive(dir)).is_some() {
+        let elapsed = poll_interval.saturating_sub(new_cpu_wait);
+        if advance_exit_timers(&mut exit_timers, elapsed, || is_disk_responsive(dir)).is_some() {
             // Report the whole wait, which only the warning timers have counted.
             let hang = warning_timers.iter().map(|timer| timer.stuck_for).max().unwrap_or_default();
             let path = state_directory::current_sled_dir_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
@@ -105,19 +107,19 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeouts: SledTimeouts
     }
 }
 
-/// Adds `elapsed` to each timer, and returns the duration of one that has timed out. Once a timer is halfway to its
-/// timeout, the disk is probed. A stall resets all timers, because waiting for the disk is not being stuck.
-fn find_stuck_sled_call(
+/// Returns how long a call has been stuck, if it has timed out. Once a timer is halfway to its timeout, the disk is
+/// probed. A stalled disk resets all timers, because a call that waits for the disk is not stuck.
+fn advance_exit_timers(
     timers: &mut [CallTimer],
     elapsed: Duration,
     disk_responds: impl FnOnce() -> bool,
 ) -> Option<Duration> {
-    timers.iter_mut().for_each(|timer| timer.add_elapsed(elapsed));
+    timers.iter_mut().for_each(|timer| timer.advance(elapsed));
     if timers.iter().any(|timer| timer.stuck_for >= timer.timeout / 2) && !disk_responds() {
         timers.iter_mut().for_each(|timer| timer.stuck_for = Duration::ZERO);
     }
-    // Adding no time still resets the timer of a call that has returned or made progress during the probe.
-    timers.iter_mut().for_each(|timer| timer.add_elapsed(Duration::ZERO));
+    // Check the heartbeats again, because a call may have returned or made progress during the probe.
+    timers.iter_mut().for_each(|timer| timer.advance(Duration::ZERO));
     timers.iter().find(|timer| timer.stuck_for >= timer.timeout).map(|timer| timer.stuck_for)
 }
 
@@ -148,7 +150,7 @@ impl CallTimer {
     }
 
     /// Adds `elapsed` to `stuck_for`, or resets it if the call has made progress or returned.
-    fn add_elapsed(&mut self, elapsed: Duration) {
+    fn advance(&mut self, elapsed: Duration) {
         let count = self.heartbeat.counter_value();
         let is_in_call = !count.is_multiple_of(2);
         let is_stuck = is_in_call && count == self.last_count;
@@ -156,10 +158,10 @@ impl CallTimer {
         self.stuck_for = if is_stuck { self.stuck_for + elapsed } else { Duration::ZERO };
     }
 
-    /// Like `add_elapsed`, but returns `stuck_for` if it has just reached the timeout.
-    fn poll_timeout_once(&mut self, elapsed: Duration) -> Option<Duration> {
+    /// Like `advance`, but returns `stuck_for` if it has just reached the timeout.
+    fn advance_and_report_once(&mut self, elapsed: Duration) -> Option<Duration> {
         let was_in_time = self.stuck_for < self.timeout;
-        self.add_elapsed(elapsed);
+        self.advance(elapsed);
         (was_in_time && self.stuck_for >= self.timeout).then_some(self.stuck_for)
     }
 }
@@ -189,7 +191,7 @@ mod tests {
     fn a_call_is_stuck_when_it_makes_no_progress_within_the_limit() {
         let heartbeat = SledCallHeartbeat::default();
         let mut timers = [CallTimer::new(&heartbeat, TIMEOUT)];
-        let mut after = |elapsed| find_stuck_sled_call(&mut timers, elapsed, healthy_disk);
+        let mut after = |elapsed| advance_exit_timers(&mut timers, elapsed, healthy_disk);
         assert_eq!([after(TIMEOUT), after(TIMEOUT)], [None; 2], "there is no call");
         heartbeat.watch_call(|| {
             assert_eq!(after(TIMEOUT), None, "the call has just begun");
@@ -211,18 +213,18 @@ mod tests {
         let heartbeat = SledCallHeartbeat::default();
         let mut timers = [CallTimer::new(&heartbeat, TIMEOUT), CallTimer::new(&heartbeat, TIMEOUT)];
         heartbeat.watch_call(|| {
-            assert_eq!(find_stuck_sled_call(&mut timers, TIMEOUT, healthy_disk), None, "the calls have just begun");
-            assert_eq!(find_stuck_sled_call(&mut timers, TIMEOUT, stalled_disk), None, "the disk has stalled");
+            assert_eq!(advance_exit_timers(&mut timers, TIMEOUT, healthy_disk), None, "the calls have just begun");
+            assert_eq!(advance_exit_timers(&mut timers, TIMEOUT, stalled_disk), None, "the disk has stalled");
             let progress_during_probe = || {
                 heartbeat.report_progress();
                 true
             };
             assert_eq!(
-                find_stuck_sled_call(&mut timers, TIMEOUT, progress_during_probe),
+                advance_exit_timers(&mut timers, TIMEOUT, progress_during_probe),
                 None,
                 "the calls made progress during the probe"
             );
-            assert_eq!(find_stuck_sled_call(&mut timers, TIMEOUT, healthy_disk), Some(TIMEOUT));
+            assert_eq!(advance_exit_timers(&mut timers, TIMEOUT, healthy_disk), Some(TIMEOUT));
         });
     }
 
@@ -230,7 +232,7 @@ mod tests {
     fn each_slow_call_gets_one_warning() {
         let heartbeat = SledCallHeartbeat::default();
         let mut timer = CallTimer::new(&heartbeat, TIMEOUT);
-        let mut four_polls = || [TIMEOUT / 2; 4].map(|elapsed| timer.poll_timeout_once(elapsed));
+        let mut four_polls = || [TIMEOUT / 2; 4].map(|elapsed| timer.advance_and_report_once(elapsed));
         for _ in 0..2 {
             let warnings = heartbeat.watch_call(&mut four_polls);
             assert_eq!(
@@ -268,7 +270,8 @@ mod tests {
         let point = AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
         checkpoints.checkpoint(kv.freeze(), point);
         checkpoints.wait_idle().await.unwrap();
-        let progress_reports = (health.write_heartbeat.counter_value() - before) / 2;
+        let increments_per_report = 2;
+        let progress_reports = (health.write_heartbeat.counter_value() - before) / increments_per_report;
         assert!(progress_reports >= TEST_CHECKPOINT_BATCHES);
     }
 }

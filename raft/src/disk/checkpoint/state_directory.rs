@@ -46,8 +46,8 @@ pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledC
     }
     remove_other_sled_dirs(dir, usable.as_ref().map(|usable| usable.path.as_path()))?;
     make_space_for_rebuild(dir, snapshots);
-    let replaces_quarantined = usable.is_none() && dir.join(SLED_QUARANTINE_DIR).exists();
-    if replaces_quarantined {
+    let rebuilds_after_quarantine = usable.is_none() && dir.join(SLED_QUARANTINE_DIR).exists();
+    if rebuilds_after_quarantine {
         disk::write_atomically(&dir.join(CURRENT_SLED_POINTER_FILE), REBUILDING_POINTER.as_bytes())?;
     }
 
@@ -81,8 +81,8 @@ fn build_from_newer_snapshot(
                 continue;
             }
         };
-        let is_checkpoint_as_new = applied_index.is_some() && applied_index >= snapshot_index;
-        if is_checkpoint_as_new {
+        let is_checkpoint_up_to_date = applied_index.is_some() && applied_index >= snapshot_index;
+        if is_checkpoint_up_to_date {
             break;
         }
         match build_sled_from_snapshot(dir, previous, &file, &SledCallHeartbeat::default()) {
@@ -187,8 +187,8 @@ fn quarantine_sled_dir(dir: &Path, pointer_target: Option<&Path>) -> Result<()> 
         None => list_sled_dirs(dir)?.min_by_key(|path| sled_dir_number(path)),
     };
     if let Some(path) = unusable {
-        let is_guess = pointer_target != Some(&path);
-        if is_guess {
+        let is_pointer_damaged = pointer_target != Some(&path);
+        if is_pointer_damaged {
             tracing::warn!("{} is missing or damaged, so the checkpoint will be rebuilt", pointer.display());
         }
         remove_dir_if_exists(&aside)?;
@@ -248,7 +248,8 @@ mod tests {
 
     #[test]
     fn a_checkpoint_is_quarantined_if_its_pointer_is_damaged() {
-        for damaged_pointer in [None, Some(""), Some("?"), Some("8")] {
+        let names_no_directory = Some("8");
+        for damaged_pointer in [None, Some(""), Some("?"), names_no_directory] {
             assert_eq!(quarantined_by_start(damaged_pointer, &["9", "10"]), "9", "the oldest is chosen");
             assert_eq!(quarantined_by_start(damaged_pointer, &["aside", "9"]), "9", "it replaces the earlier one");
         }

@@ -53,12 +53,7 @@ pub enum CheckpointJob {
     /// Frees these changes here, because that is too slow for the thread that applies commands.
     Discard(Arc<Overlay>),
     Snapshot(oneshot::Sender<Result<(PathBuf, AppliedPoint)>>),
-    Install {
-        file: PathBuf,
-        expected: Option<WireLogId>,
-        respond: oneshot::Sender<Result<LoadedCheckpoint>>,
-    },
-    /// Drops the state that `Install` has replaced, and deletes its directory.
+    Install { file: PathBuf, expected: Option<WireLogId>, respond: oneshot::Sender<Result<LoadedCheckpoint>> },
     Retire(Box<Kv>),
     Export(oneshot::Sender<Result<[SnapshotReader; 2]>>),
     Rewrite(oneshot::Sender<Result<()>>),
@@ -110,7 +105,7 @@ impl CheckpointWriter {
         lower_thread_priority();
         self.health.cpu_wait.measure_this_thread();
         loop {
-            let received = jobs.recv_timeout(self.background_work_delay());
+            let received = jobs.recv_timeout(self.delay_before_background_work());
             // sled sometimes panics instead of returning an error. Uncaught, that would look like a call that hangs.
             let heartbeat = self.health.write_heartbeat.clone();
             let step = || self.run_step(received);
@@ -127,7 +122,7 @@ impl CheckpointWriter {
         }
     }
 
-    fn background_work_delay(&self) -> Duration {
+    fn delay_before_background_work(&self) -> Duration {
         if self.rewrite.is_some() {
             Duration::ZERO
         } else {
@@ -273,9 +268,8 @@ impl CheckpointWriter {
         Ok(())
     }
 
-    /// Records that the checksum matches, and that the pairs take `bytes` in total.
-    fn set_verified(&mut self, bytes: u64) {
-        self.health.state_size.record_scan(bytes);
+    fn set_verified(&mut self, total_pair_bytes: u64) {
+        self.health.state_size.record_scan(total_pair_bytes);
         self.store_state_size();
         self.verifier = None;
         self.health.progress.send_modify(|progress| progress.verified = true);
@@ -377,9 +371,9 @@ impl CheckpointWriter {
         self.changed_bytes = 0;
         self.merge_policy = MergePolicy::for_pairs(point.pairs);
         self.publish_journal();
-        let growth_since_install = 0;
-        self.health.state_size.record_applied(growth_since_install);
-        self.health.state_size.record_checkpoint(growth_since_install);
+        let growth_of_new_state = 0;
+        self.health.state_size.record_applied(growth_of_new_state);
+        self.health.state_size.record_checkpoint(growth_of_new_state);
         let estimated_bytes = snapshot_file.metadata().map_or(0, |file| file.len());
         self.set_verified(estimated_bytes);
         tracing::info!(file = %snapshot_file.display(), "installed a snapshot");

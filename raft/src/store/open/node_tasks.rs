@@ -169,7 +169,7 @@ impl StartedRaftParts {
         });
         let own_vote = Arc::new(OwnVote::new(leadership.clone(), proposals.clone(), options.takes_votes));
         let raft_filter = Arc::new(RaftRequestFilter {
-            inner: RaftConsensus::new(consensus.raft.clone(), leader_contact.clone(), snapshot::verify_snapshot),
+            openraft: RaftConsensus::new(consensus.raft.clone(), leader_contact.clone(), snapshot::verify_snapshot),
             consensus: consensus.clone(),
             election: election.clone(),
             rollback: rollback.clone(),

@@ -34,6 +34,10 @@ fn message_key(room: u64, position: u64) -> Vec<u8> {
     [format!("room {room}\0").as_bytes(), &position.to_be_bytes()].concat()
 }
 
+fn collect_scan(scan: Scan) -> Vec<(Vec<u8>, Vec<u8>)> {
+    scan.map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
+}
+
 impl ModelledWriter {
     fn new() -> Box<Self> {
         Self::open(tempfile::tempdir().unwrap(), Pairs::new(), FaultRng::new(1))
@@ -76,8 +80,8 @@ impl ModelledWriter {
     fn change_randomly(&mut self, count: u64) {
         for _ in 0..count {
             let key = self.random_key();
-            let delete = None;
-            let value_lengths = [delete, delete, Some(0), Some(100), Some(100), Some(5000)];
+            let deletion = None;
+            let value_lengths = [deletion, deletion, Some(0), Some(100), Some(100), Some(5000)];
             match self.rng.pick(&value_lengths) {
                 Some(bytes) => self.put_random_bytes(key, bytes),
                 None => self.delete(&key),
@@ -105,6 +109,19 @@ impl ModelledWriter {
         assert!(matches!(self.writer.current.sled_point, SledPoint::MergingTo(_)));
     }
 
+    fn rewrite_to_the_end(&mut self) {
+        self.writer.run_job(CheckpointJob::Rewrite(oneshot::channel().0)).unwrap();
+        while self.writer.rewrite.is_some() {
+            self.writer.rewrite_next_batch().unwrap();
+        }
+    }
+
+    fn rebuild_from_snapshot(mut self: Box<Self>) -> Box<Self> {
+        self.writer.write_snapshot().unwrap();
+        state_directory::mark_sled_dir_unusable(&self.writer.current.path).unwrap();
+        self.restart()
+    }
+
     fn journal_path(&self) -> PathBuf {
         self.writer.current.path.join(JOURNAL_FILE)
     }
@@ -114,24 +131,30 @@ impl ModelledWriter {
     }
 
     fn assert_matches_model(&mut self) {
-        let owned = |(key, value): (&Vec<u8>, &Vec<u8>)| (key.clone(), value.clone());
-        let copied = |scan: Scan| Vec::from_iter(scan.map(|(k, v)| (k.to_vec(), v.to_vec())));
-        assert!(copied(self.kv.iter()).into_iter().eq(self.model.clone()));
-        let rows = self.writer.all_rows().map(Result::unwrap);
-        assert!(rows.map(|(key, value)| (key.to_vec(), value.to_vec())).eq(self.model.clone()));
-
+        self.assert_full_scans_match_model();
         for _ in 0..20 {
             let key = self.random_key();
-            let room = &key[..key.len() - size_of::<u64>()];
-            let in_room = || self.model.iter().filter(|(other, _)| other.starts_with(room));
-            assert_eq!(self.kv.get(&key).as_deref(), self.model.get(&key).map(Vec::as_slice));
-            let later = in_room().filter(|(other, _)| **other > key).map(owned);
-            assert!(later.eq(copied(self.kv.scan_from(room, Bound::Excluded(&key)))));
-            let earlier = in_room().rev().filter(|(other, _)| **other < key).map(owned);
-            assert!(earlier.eq(copied(self.kv.scan_back(room, &key))));
+            self.assert_reads_around_key_match_model(&key);
         }
         let has_fillers = self.writer.current.db.iter().keys().any(|key| is_filler(&key.unwrap()));
         assert!(!has_fillers, "the temporary keys that force a leaf to split are removed");
+    }
+
+    fn assert_full_scans_match_model(&mut self) {
+        assert!(collect_scan(self.kv.iter()).into_iter().eq(self.model.clone()));
+        let rows = self.writer.all_rows().map(Result::unwrap);
+        assert!(rows.map(|(key, value)| (key.to_vec(), value.to_vec())).eq(self.model.clone()));
+    }
+
+    fn assert_reads_around_key_match_model(&self, key: &[u8]) {
+        let owned = |(key, value): (&Vec<u8>, &Vec<u8>)| (key.clone(), value.clone());
+        let room_prefix = &key[..key.len() - size_of::<u64>()];
+        let in_room = || self.model.iter().filter(|(other, _)| other.starts_with(room_prefix));
+        assert_eq!(self.kv.get(key).as_deref(), self.model.get(key).map(Vec::as_slice));
+        let later = in_room().filter(|(other, _)| other.as_slice() > key).map(owned);
+        assert!(later.eq(collect_scan(self.kv.scan_from(room_prefix, Bound::Excluded(key)))));
+        let earlier = in_room().rev().filter(|(other, _)| other.as_slice() < key).map(owned);
+        assert!(earlier.eq(collect_scan(self.kv.scan_back(room_prefix, key))));
     }
 }
 
@@ -247,10 +270,14 @@ fn each_checkpoint_stores_the_size_of_the_state() {
         let bytes = state.model.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
         assert_eq!(size_file::read(state.writer.current.parent()), Some(bytes));
     }
+    assert_damaged_size_file_is_overwritten(&state);
+}
+
+fn assert_damaged_size_file_is_overwritten(state: &ModelledWriter) {
     fs::write(state.writer.current.parent().join("size"), [b'x'; 100]).unwrap();
     assert_eq!(size_file::read(state.writer.current.parent()), None);
     state.writer.store_state_size();
-    assert!(size_file::read(state.writer.current.parent()).is_some(), "damage is overwritten");
+    assert!(size_file::read(state.writer.current.parent()).is_some());
 }
 
 #[test]
@@ -297,7 +324,7 @@ fn scattered_messages_write_a_small_multiple_of_their_size() {
         state.checkpoint(adaptive_policy);
     }
     let per_message = (state.leaf_bytes_written() - before) / (NEW_ROUNDS * ROOMS);
-    assert!((1..5 * MESSAGE_BYTES).contains(&per_message), "{per_message} bytes, and a leaf has 10,000");
+    assert!((1..5 * MESSAGE_BYTES).contains(&per_message), "{per_message} bytes per message; a leaf has 10,000");
 }
 
 const LONG_MESSAGE_ROOMS: u64 = 10;
@@ -349,16 +376,12 @@ fn a_merge_a_rewrite_and_a_rebuild_leave_no_damaged_leaf() {
     state = state.restart();
     state.assert_matches_model();
 
-    state.writer.run_job(CheckpointJob::Rewrite(oneshot::channel().0)).unwrap();
-    while state.writer.rewrite.is_some() {
-        state.writer.rewrite_next_batch().unwrap();
-    }
+    state.rewrite_to_the_end();
     state = state.restart();
     state.assert_matches_model();
 
-    state.writer.write_snapshot().unwrap();
-    state_directory::mark_sled_dir_unusable(&state.writer.current.path).unwrap();
-    state = state.restart();
+    state = state.rebuild_from_snapshot();
+    // Intact copies of the leaves are still in memory. Reopening makes sled read them from disk.
     state.writer.reopen().unwrap();
     state.assert_matches_model();
 }
@@ -373,7 +396,8 @@ fn scans_during_leaf_splits_see_each_pair_and_nothing_else() {
     write_and_split_leaves(&mut state);
     let reader = state.writer.reader.clone();
     let keys = Vec::from_iter(state.model.keys().cloned());
-    let scan = |back| reader.rows((Bound::Unbounded, Bound::Unbounded), back).map(|(key, _)| key.to_vec());
+    let scan =
+        |is_descending| reader.rows((Bound::Unbounded, Bound::Unbounded), is_descending).map(|(key, _)| key.to_vec());
     thread::scope(|scope| {
         let writing = scope.spawn(|| (0..20).for_each(|_| write_and_split_leaves(&mut state)));
         while !writing.is_finished() {

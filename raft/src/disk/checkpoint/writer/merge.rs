@@ -25,14 +25,11 @@ use crate::{
     error::Result,
 };
 
-/// A step ends after this many bytes of changes.
-const MERGE_STEP_BYTES: u64 = 4 << 20;
-/// A step also ends after reading this many leaves from disk.
-const MERGE_STEP_LEAVES: u64 = 256;
+const STEP_CHANGED_BYTES_MAX: u64 = 4 << 20;
+const STEP_LEAVES_READ_MAX: u64 = 256;
 /// Keys per sled batch. A batch blocks readers of all the leaves that it changes.
 const MERGE_BATCH_KEYS: usize = 128;
-/// Memory overhead of each pair in a leaf.
-const LEAF_PAIR_OVERHEAD_BYTES: u64 = 64;
+const PAIR_MEMORY_OVERHEAD_BYTES: u64 = 64;
 
 impl CheckpointWriter {
     /// True if these changes should trigger a merge. Never during shutdown, which clients may be waiting for.
@@ -110,12 +107,12 @@ impl CheckpointWriter {
 
     /// Applies one step's changes. Keys are removed one by one, because a batch would never free the emptied leaves.
     fn apply_merge_step<'a>(&mut self, rows: &mut impl Iterator<Item = Change<'a>>) -> Result<()> {
-        let leaves_read_limit = self.current.leaves_read() + MERGE_STEP_LEAVES;
-        let changed_bytes_limit = self.changed_bytes + MERGE_STEP_BYTES;
+        let leaves_read_limit = self.current.leaves_read() + STEP_LEAVES_READ_MAX;
+        let changed_bytes_limit = self.changed_bytes + STEP_CHANGED_BYTES_MAX;
         let mut batch = SplittingBatch::default();
         let mut removals = 0;
         for (key, value) in rows {
-            self.changed_bytes += memtable::row_bytes((key, value)) as u64 + LEAF_PAIR_OVERHEAD_BYTES;
+            self.changed_bytes += memtable::row_bytes((key, value)) as u64 + PAIR_MEMORY_OVERHEAD_BYTES;
             match value {
                 Some(value) => batch.insert(key, value),
                 None => {
