@@ -22,7 +22,6 @@ pub const ENVELOPE_HEADER_BYTES: usize = 10;
 /// A longer body is refused before anything is allocated for it.
 pub const ENVELOPE_BODY_BYTES_MAX: usize = 32 << 20;
 
-/// Enough for most bodies.
 const ENCODE_BUFFER_INITIAL_BYTES: usize = 128;
 
 /// The type of a body. The numbers are stored, so never change an existing one.
@@ -50,7 +49,6 @@ pub fn body<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     append_bincode_body(Vec::with_capacity(ENCODE_BUFFER_INITIAL_BYTES), value)
 }
 
-/// Length of the body that [`body`] would return.
 pub(crate) fn body_length<T: Serialize>(value: &T) -> usize {
     bincode::serde::encode_into_std_write(value, &mut std::io::sink(), bincode_config()).expect("values are plain data")
 }

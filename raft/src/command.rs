@@ -2,7 +2,7 @@
 //!
 //! A [`Command`] is one requested change. A [`Batch`] holds the commands that a node proposes together, and becomes one
 //! log entry. Commands carry their ids, hashes and times, because `apply` has neither a clock nor random numbers. These
-//! enums are stored in the log, so new variants must go at the end.
+//! enums are stored in the log, so new variants must go at the end. A new command also needs a [level].
 
 pub(crate) mod availability;
 mod cluster_event;
@@ -75,13 +75,13 @@ pub struct SessionEpoch {
     pub generation: Generation,
 }
 
-/// A user who is still online although the leader saw none of its sessions with a transport. A command that carries
-/// this does nothing if one of those sessions has been attached since.
+/// A user who is still online although, as the leader saw it, none of its sessions had a transport. A command that
+/// carries this does nothing if one of those sessions has been attached (opened or resumed) since.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AwayUser {
     pub ns: Namespace,
     pub user: User,
-    /// Position of the user's last session attach.
+    /// Position at which one of the user's sessions was last attached.
     pub attached: Position,
 }
 
@@ -89,6 +89,7 @@ pub struct AwayUser {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     pub name: String,
+    /// An address, as are `admin` and `peer`.
     pub client: String,
     pub admin: String,
     pub peer: String,
@@ -165,7 +166,7 @@ pub enum Command {
     TakeDrain {
         force: bool,
     },
-    /// Releases `node`'s drain token, whichever incarnation took it. Since level 2, [`Command::Undrain`] is used.
+    /// Releases `node`'s drain token, whichever incarnation took it. Level 2 replaced this with [`Command::Undrain`].
     EndDrain {
         node: NodeId,
     },
@@ -269,7 +270,7 @@ pub enum Command {
     /// The client has lost nothing.
     Keep(SessionEpoch),
     /// Sets the time of day to `ms` milliseconds ahead of the state's clock, because the leader believes that the wall
-    /// clocks have jumped. `seen`, the time of the last shift that the leader knew of, fences off a late command.
+    /// clocks have jumped. It does nothing unless the previous shift is still the one made at `seen`.
     Shift {
         seen: Stamp,
         ms: i64,
@@ -314,7 +315,7 @@ pub enum Command {
         messages: Vec<Position>,
         user: User,
     },
-    /// Sets the read marks that a node has batched. They name no session, because a late mark does no harm.
+    /// Sets the read marks that a node has batched. They need no fencing, because a late mark does no harm.
     Read(Vec<ReadMark>),
     /// Sends a direct message to another user.
     Direct {
@@ -332,8 +333,9 @@ pub enum Command {
         by: SessionEpoch,
         info: Option<String>,
     },
-    /// Like [`Command::Join`], for a session whose rights do not cover the room. It needs an operator's grant (even one
-    /// that this session has left) or a user of the conversation. Since level 15, a membership is enough.
+    /// Like [`Command::Join`], for a session whose rights do not cover the room. The user must have a
+    /// [`Command::Grant`] (even for a room that this session has left), be a party to the direct conversation or, since
+    /// level 15, be a member.
     Rejoin {
         by: SessionEpoch,
         room: Room,
@@ -369,7 +371,8 @@ pub enum Command {
     },
     /// Gives the session's user an empty profile, unless it has one.
     EnsureProfile(SessionEpoch),
-    /// Like [`Command::Started`], when no other node runs. Skips to `position`, in case all disks were rolled back.
+    /// Like [`Command::Started`], when no other node runs. Skips ahead to `position`, so that no position is used twice
+    /// if all disks were rolled back.
     ColdStarted {
         info: Box<NodeInfo>,
         position: Position,
@@ -387,7 +390,7 @@ pub enum Command {
     },
     /// Appends messages from another system to rooms, as an operator. It is idempotent, and notifies nobody.
     Import(Vec<RoomImport>),
-    /// Does nothing. The leader proposes it while a new table is being backfilled, because each batch advances that.
+    /// Does nothing. Each batch advances the backfill of a new table, so the leader proposes this to keep it going.
     Noop,
     /// Stores the subscription of the proposing node's webhook. `None` if it no longer has one.
     DeclareWebhook(Option<WebhookSubscription>),

@@ -22,7 +22,7 @@ use crate::{
 /// How long openraft gets to respond to a heartbeat before the filter does. openraft is silent while it syncs a vote,
 /// installs a snapshot, or waits on a full disk or apply queue.
 const HEARTBEAT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(50);
-/// Entries are refused once a sync has been pending for this long, or the leader's retries would exhaust memory.
+/// Entries are refused once a sync has been pending this long. Otherwise the leader's retries would exhaust memory.
 const APPEND_BACKPRESSURE_AGE: Duration = Duration::from_secs(5);
 
 pub(crate) struct RaftRequestFilter {
@@ -80,8 +80,8 @@ impl RaftRequestFilter {
             let is_granted = false;
             return Ok(VoteResponse::new(self.consensus.vote(), self.consensus.log.last_log_id(), is_granted));
         }
-        // moim has its own lease. openraft skips its lease check if the request poses as a transfer from the last
-        // leader.
+        // `election` enforces the leader's lease, so openraft must not. It skips its own lease check if the request
+        // poses as a leadership transfer from the last leader.
         rpc.leadership_transfer_from = Some(self.consensus.vote());
         self.openraft.vote(rpc).await
     }

@@ -10,9 +10,9 @@
 //! | a leader's log contradicts an entry that this node has committed | this node stops, and keeps its data |
 //! | a majority has skipped this node's position (see below) | this node stops, and keeps its data |
 //!
-//! A starting node takes no part in Raft until it has [probed](super::probes) the voters. If the whole cluster went
-//! back there is no evidence, so every cold start *skips* ahead to positions that a lost history cannot have used.
-//! A node whose position lies in a skipped range therefore holds such a history.
+//! A starting node takes no part in Raft until it has [probed](super::probes) the voters. If all of them went back,
+//! nobody has evidence. Every [cold start](Start::Cold) therefore *skips* a range of positions, which covers all that a
+//! lost history could have used. A node that turns up later with its position in that range holds the lost history.
 
 use std::{
     cmp::Ordering,
@@ -54,9 +54,9 @@ pub(crate) struct RollbackCheck {
     local: Arc<LocalNode>,
     consensus: RaftHandle,
     replica: Arc<Replica>,
-    /// `None` until the check has passed, and again once it has failed.
+    /// `Some` while this node may take part in Raft: after the check has passed, and unless it fails later.
     passed: watch::Sender<Option<Start>>,
-    /// The error for the operator, once this node is known to have gone back.
+    /// The *verdict*: the error for the operator, once this node is known to have gone back.
     went_back: OnceLock<String>,
 }
 
@@ -185,7 +185,7 @@ impl RollbackCheck {
         )
     }
 
-    /// Records on disk that this node went back, because the node that knows may be gone by the next start.
+    /// Writes the verdict to disk, because the node that gave the evidence may be gone by the next start.
     async fn store_verdict(&self, why: &str) {
         let path = verdict_path(self.local.dir(), self.local.node());
         let why = why.to_owned();
@@ -213,8 +213,8 @@ fn verdict_path(dir: &Path, node: NodeId) -> PathBuf {
     dir.join(format!("went-back-{node:016x}"))
 }
 
-/// Decides from the other voters' probes (`None` until the first one ends) whether a starting node has waited long
-/// enough. A silent voter may be the only one that did not go back, so a cold start waits longer for it.
+/// Returns `Some` once a starting node has waited long enough for the other voters. A voter is `None` until its first
+/// probe ends. A voter whose probes time out may be the only one that did not go back, so a cold start waits longer.
 fn decide_start(voters: &[Option<&ProbedNode>], waited: Duration) -> Option<Start> {
     // A version that sends no report counts as started.
     let is_running = |node: &&ProbedNode| node.responds() && node.report().is_none_or(|report| report.has_started);

@@ -1,10 +1,10 @@
 //! The cluster's periodic work. Every node times out old proposals, and refuses new ones while it is cut off or out of
 //! space. The leader also declares nodes down and users offline, expires sessions, agrees on limits, raises the level,
-//! and removes old data that no command would.
+//! sweeps expired data, follows jumps of the wall clocks and keeps backfills going.
 //!
-//! All times are measured on the deciding node's monotonic clock. A leader counts from when it applied a loss or was
-//! elected, whichever is later, so a leader change can only lengthen a session's life. Its decisions are fenced: each
-//! command names the incarnation, generation or attachment that it concerns, so a late one changes nothing.
+//! All times are measured on the deciding node's monotonic clock. A session's TTL counts from when the leader applied
+//! its loss or was elected, whichever is later, so a leader change can only lengthen its life. Each decision is fenced:
+//! its command names the incarnation, generation or session attach that it concerns, and does nothing if that is stale.
 
 mod expired_row_scan;
 mod incarnation_starts;
@@ -73,7 +73,7 @@ enum ProposalIntake {
     },
 }
 
-/// Timers and cursors of a leader. They are dropped when it stops leading.
+/// The state of one term as leader. The `pending_` counters keep a command from being repeated while it is in flight.
 struct LeaderTimers {
     term: u64,
     incarnations: IncarnationStarts,
@@ -140,7 +140,7 @@ impl ClusterTimers {
     fn switch_intake(&self, from: &ProposalIntake, to: &ProposalIntake) {
         let was_open = *from == ProposalIntake::Open;
         match to {
-            // Repeated at each tick, because the start of an incarnation accepts proposals again.
+            // Repeated at each tick, because starting a new incarnation also calls `accept`.
             ProposalIntake::NoSpace { why } => {
                 self.proposals
                     .refuse(&format!("no space is left even for a deletion, so remove other files first; {why}"));
@@ -189,7 +189,7 @@ impl ClusterTimers {
         }
     }
 
-    /// Makes the leader's decisions. A proposal that gets lost is retried at the next check.
+    /// Makes the leader's decisions. A proposal that gets lost is made again later.
     fn run_leader_timers(&mut self, leading: &mut LeaderTimers, now: Instant) {
         if now.duration_since(leading.last_check) >= LEADER_CHECK_INTERVAL {
             leading.last_check = now;
@@ -264,7 +264,7 @@ impl ClusterTimers {
                 self.local.peer_liveness(node.id).is_gone_after(last_response.map(|at| at.elapsed()));
             let timeout =
                 if has_disconnected { self.node_timeout / GONE_NODE_TIMEOUT_DIVISOR } else { self.node_timeout };
-            // A stalled node responds to heartbeats, but cannot record that its clients have gone.
+            // A stalled node still responds to heartbeats, but cannot commit the loss of the clients that it released.
             let is_stalled = self.consensus.probes.report_of(node.id).is_some_and(|report| {
                 report.has_released_clients && report.stall.is_some_and(|stall| stall.age >= self.node_timeout)
             });
@@ -347,7 +347,7 @@ impl ClusterTimers {
             |after| {
                 self.replica.read(|state| {
                     let (stale, next) = state.stale_rooms_at(stamp, after, expired_row_scan::TABLE_SCAN_BATCH_ROWS);
-                    // Stay on a room with a backlog, which would otherwise get only one sweep per cycle.
+                    // Stay on a room with more to trim, which would otherwise get one sweep per pass over the table.
                     let has_backlog = stale.iter().any(|(ns, room)| state.has_sweep_backlog(ns, room));
                     let next_cursor = if has_backlog { after.cloned() } else { next };
                     (stale, next_cursor)

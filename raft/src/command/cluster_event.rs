@@ -9,7 +9,6 @@ use super::{
     Sid, Stamp, UnseatReason, User, UserChange, UserEvent,
 };
 
-/// Types of the events about rooms and users.
 pub const CHAT_EVENT_TYPES: [&str; 12] = [
     "message",
     "edited",
@@ -132,7 +131,7 @@ impl ClusterEventKind {
             Effect::Unseated { holder: epoch, ns, user, why } => {
                 Self::Detached { ns: ns.clone(), user: user.clone(), sid: epoch.sid.clone(), why: *why }
             }
-            // `Effect::RoomDeleted` is one user's leave. The event `RoomDeleted` comes from the command, not an effect.
+            // `Effect::RoomDeleted` is one user's leave from a deleted room. `Self::RoomDeleted` comes from no effect.
             Effect::Entry { ns, room, entry } | Effect::RoomDeleted { ns, room, entry } => {
                 Self::Entry { ns: ns.clone(), room: room.clone(), entry: entry.clone() }
             }
@@ -210,7 +209,6 @@ impl ClusterEventKind {
         }
     }
 
-    /// The room that the event is about.
     pub(crate) fn room(&self) -> Option<(&Namespace, &Room)> {
         match self {
             Self::Entry { ns, room, .. }

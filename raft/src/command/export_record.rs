@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{MessageContent, Namespace, Position, Room, Stamp, User};
 
-/// Highest export position that a cluster accepts. JSON numbers are exact up to 2^53, so this leaves a quarter of them.
+/// Highest export position that a cluster accepts. JSON numbers are exact up to 2^53, and a quarter of those stay free.
 pub const EXPORT_POSITION_MAX: Position = Position(3 << 51);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub enum ExportRecord {
 pub struct ExportedRoom {
     /// Digest of all records of the room. The import computes it, so it is zero in an export.
     pub digest: u64,
-    /// JSON of the room's data.
+    /// JSON.
     pub data: Option<String>,
     pub conversation: Option<ExportedConversation>,
     /// Position of the last message that was trimmed.
@@ -99,7 +99,7 @@ pub struct ExportedMessage {
     pub mid: Option<String>,
     /// Time of the last edit.
     pub edited: Option<Stamp>,
-    /// Highest revision among the edits by operators, who number them to fence off late ones.
+    /// Highest revision among the operators' edits. Operators number their edits, so that a late edit is refused.
     pub revision: Option<u64>,
     pub reactions: Vec<ExportedReaction>,
 }
@@ -168,7 +168,7 @@ pub enum RecordRefusal {
 }
 
 impl ExportedMessage {
-    /// Blanks the content of an edited message, for a single-user export. `text` is JSON, so blank is `null`.
+    /// Blanks a message that was edited after its author lost access, for that user's export. Blank JSON is `null`.
     pub(crate) fn withhold_content(&mut self) {
         self.text = "null".to_owned();
         self.fields = String::new();

@@ -58,7 +58,7 @@ macro_rules! name_type {
                 &self.0
             }
 
-            /// The normalized form of this name; `None` if it is already normalized. See
+            /// The normalized form of this name; `None` if it is already normalized, or would become invalid. See
             /// [`State::canonical_room`](crate::state::State::canonical_room).
             pub fn normalized(&self) -> Option<Self> {
                 normalize_name(&self.0).and_then(Self::new)
@@ -83,7 +83,7 @@ pub fn normalize_name(text: &str) -> Option<String> {
 
 /// Longest name of a room, user or namespace, in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
-/// Longest `mid`, in characters.
+/// Longest `mid`, a client's idempotency key for a message, in characters.
 pub const MID_CHARS_MAX: usize = 64;
 
 name_type!(

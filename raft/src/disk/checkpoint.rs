@@ -1,4 +1,5 @@
-//! Stores the applied state in sled. This *checkpoint* is derived data, and can always be rebuilt.
+//! Stores the applied state in sled. This *checkpoint* is derived data: it only saves memory, and spares a start from
+//! reapplying the whole log. "A checkpoint" is also one write, which brings the stored state to a later point.
 //!
 //! ```text
 //! state/CURRENT      the number of the current directory, or "rebuilding"
@@ -10,16 +11,14 @@
 //! state/scratch      written briefly, to probe whether the disk responds
 //! ```
 //!
-//! The checkpoint only saves memory, and spares a start from reapplying the whole log.
-//!
-//! sled rewrites a whole leaf for each change. To keep scattered changes cheap, most checkpoints only append to the
-//! `journal` and are merged into sled later (`merge_policy`), and leaves with long values are kept small
+//! sled rewrites a whole B-tree leaf for each change. To keep scattered changes cheap, most checkpoints only append to
+//! the `journal` and are merged into sled later (`merge_policy`), and leaves with long values are kept small
 //! (`leaf_split`). Invariants:
 //! - Between checkpoints, sled and the journal together hold the state at one point in the log. A single thread writes
 //!   them, one job at a time: it writes a checkpoint, snapshots the current one, or installs a received snapshot.
 //! - A checkpoint is atomic: a start finds all of its changes and its point, or none.
-//! - sled alone holds an older checkpoint, or is marked as having no point during a merge. A version without journals
-//!   therefore never misreads it.
+//! - sled alone holds an older checkpoint or, during a merge, is marked as having no point. An older moim, which
+//!   ignores the journal, therefore never misreads sled.
 //! - No guarantee depends on sled. A start uses the checkpoint immediately and verifies it in the background. Any
 //!   damage stops the node with a clear message, and the next start rebuilds the checkpoint.
 //! - An installed snapshot goes into a new directory, which takes effect once `CURRENT` names it. The old one is
@@ -36,8 +35,8 @@
 //!   `overhead_for_size`.
 //! - `exec_filter`: sled runs the `sync` command twice on opening, which waits for every disk. moim opens it on a
 //!   thread whose seccomp filter forbids exec. Fix: remove both calls.
-//! - `sled_directory`: sled never syncs its `durability_cookie`, so without that command a power cut can leave it
-//!   empty. moim syncs it in `open_sled_files`. Fix: sync it on creation.
+//! - `sled_directory`: sled never syncs its `durability_cookie`, so without the `sync` command a power cut can leave
+//!   that file empty. moim syncs it in `open_sled_files`. Fix: sync it on creation.
 //! - `sled_directory`: without its flush thread, sled flushes whenever a handle is dropped. moim enables the thread
 //!   with an interval that never elapses. Fix: a mode with only explicit flushes.
 //! - `sled_watchdog`, `thread_scheduling_delay`: sled searches damaged files forever for a missing leaf, holding locks.
@@ -46,10 +45,10 @@
 //!   it only after a successful flush, and otherwise leaks it. Fix: closing neither flushes nor aborts.
 //! - `leaf_split`: sled splits leaves only by key count, so long values make megabyte leaves. moim forces splits with
 //!   **filler keys**, removed before the flush. Fix: `split_if_full` also splits by bytes.
-//! - `reopen`, `bulk_load`: sled never evicts a leaf that it has written. moim reopens it, on hard links if it has
-//!   readers. Fix: a flush clears `max_unflushed_epoch`.
-//! - `large_rows`: sled caches 512 leaves whatever their size. moim measures the large rows read, and reopens it. Fix:
-//!   a cache that respects its byte limit.
+//! - `reopen`, `bulk_load`: sled never evicts a leaf that it has written. moim reopens sled, on hard links to its files
+//!   if it has readers. Fix: a flush clears `max_unflushed_epoch`.
+//! - `large_rows`: sled caches 512 leaves whatever their size. moim measures the large rows read, and reopens sled.
+//!   Fix: a cache that respects its byte limit.
 //! - `scan`: each handle reports reads to the cache in groups of 32, so a scan's last leaves are never evicted. moim
 //!   looks up some scanned keys through a long-lived handle. Fix: report the rest on drop.
 
@@ -148,7 +147,6 @@ pub struct SledHealth {
     progress: Arc<watch::Sender<CheckpointProgress>>,
     read_heartbeat: SledCallHeartbeat,
     write_heartbeat: SledCallHeartbeat,
-    /// How long the writer thread has waited for a CPU.
     cpu_wait: ThreadCpuWait,
     pub(crate) state_size: StateSize,
 }
@@ -172,7 +170,6 @@ impl SledHealth {
         failed.ok().and_then(|progress| progress.failure.clone()).unwrap_or_default()
     }
 
-    /// The first failure so far, without waiting.
     pub fn failed(&self) -> Option<String> {
         self.progress.borrow().failure.clone()
     }
@@ -214,6 +211,7 @@ impl SledHealth {
 
 /// Handle to the thread that writes to sled.
 pub struct Checkpoints {
+    /// `None` once closed, as are `thread` and `watchdog`.
     jobs: Option<Sender<CheckpointJob>>,
     thread: Option<JoinHandle<()>>,
     /// The watchdog's thread, which ends when the sender is dropped.
@@ -231,8 +229,7 @@ pub struct LoadedCheckpoint {
 }
 
 impl Checkpoints {
-    /// Opens the checkpoint in `dir`, first rebuilding it from the newest usable snapshot if that is newer. The pairs
-    /// are verified later, in the background.
+    /// Opens the checkpoint in `dir`, or rebuilds it if a usable snapshot is newer. It is verified in the background.
     ///
     /// # Errors
     /// `Fatal` if the disk fails.
@@ -271,7 +268,7 @@ impl Checkpoints {
         Ok((checkpoints, LoadedCheckpoint { kv, point }))
     }
 
-    /// Number of checkpoints written since opening.
+    /// Checkpoints written since opening.
     pub fn written(&self) -> u64 {
         self.health.progress.borrow().written
     }
@@ -286,8 +283,8 @@ impl Checkpoints {
         self.send_job(CheckpointJob::Checkpoint(changes, point));
     }
 
-    /// Merges all requested checkpoints into sled, where older versions can read them. This is the only merge that
-    /// still starts during shutdown.
+    /// Merges all requested checkpoints into sled, where older versions can read them. No other merge starts during
+    /// shutdown.
     pub(crate) fn merge(&self) {
         self.send_job(CheckpointJob::Merge);
     }
@@ -297,7 +294,7 @@ impl Checkpoints {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Drops `changes` on the writer thread, to keep that slow work off the critical path.
+    /// Drops `changes` on the writer thread, because that is too slow for the thread that applies commands.
     pub fn discard(&self, changes: Arc<Overlay>) {
         self.send_job(CheckpointJob::Discard(changes));
     }
@@ -331,7 +328,7 @@ impl Checkpoints {
         self.send_job_with_response(|respond| CheckpointJob::Install { file, expected, respond })
     }
 
-    /// Drops the state that [`Checkpoints::install`] replaced, and deletes its directory. It stays readable until then.
+    /// Drops the state that [`Checkpoints::install`] replaced, and deletes its directory, which is readable until then.
     pub fn retire(&self, before: Kv) {
         self.send_job(CheckpointJob::Retire(Box::new(before)));
     }

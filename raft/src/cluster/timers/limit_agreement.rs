@@ -26,7 +26,7 @@ pub(crate) struct LimitAgreement {
     initial: Limits,
     /// This node's configured values. With `None`, it ignores other voters and enforces `initial` whenever it leads.
     explicit: Option<LimitSettings>,
-    /// True if this node proposed the cluster's first limits, and has not yet seen all voters' settings confirm them.
+    /// True from when this node proposes `initial` until the settings of all voters have confirmed the limits.
     is_new_cluster: bool,
     expected_voters: Option<usize>,
 }
@@ -36,7 +36,7 @@ impl LimitAgreement {
         Self { node, initial, explicit, is_new_cluster: false, expected_voters }
     }
 
-    /// The command that declares this node's settings, if the state lacks them. None is needed if all are defaults.
+    /// The next command that declares this node's settings, if the state lacks them: the grace period, then the limits.
     pub fn due_declaration(&self, state: &State) -> Option<Command> {
         if !state.cluster_supports(level::DECLARED_LIMITS) {
             return None;
@@ -51,8 +51,8 @@ impl LimitAgreement {
         is_due.then_some(Command::DeclareLimits(own.limits))
     }
 
-    /// The values that this node asks for. Older versions have no grace period, so while they are in the cluster, a
-    /// node with a grace period does not agree to a shorter history.
+    /// The values that this node asks for. Older versions would shorten the history without a grace period. While they
+    /// are in the cluster, a node that wants a grace period therefore asks for at least the current history limits.
     fn own_settings(&self, state: &State) -> Option<LimitSettings> {
         let mut own = self.explicit.clone()?;
         if state.cluster_supports(level::HISTORY_GRACE) {
@@ -87,7 +87,7 @@ impl LimitAgreement {
             next
         };
 
-        // Any command stores the clock, so an unchanged schedule is proposed for that purpose too.
+        // Any command stores the clock, so during a grace period even an unchanged schedule is proposed now and then.
         let is_in_grace_period = current.deadline().is_some_and(|deadline| now < deadline);
         let unstored_ms = now.saturating_sub(state.clock());
         let is_clock_stale = is_in_grace_period && unstored_ms > current.grace_ms / CLOCK_WRITES_PER_GRACE;
@@ -101,8 +101,8 @@ impl LimitAgreement {
     fn voter_settings(&self, state: &State, voters: impl Iterator<Item = NodeId>) -> Vec<Option<LimitSettings>> {
         let settings_of = |id| if id == self.node { self.own_settings(state) } else { state.declared_settings(id) };
         let mut settings: Vec<_> = voters.map(settings_of).collect();
-        // In a restored or recovered cluster, voters that have yet to join count as unknown, so that the first node
-        // does not decide for them.
+        // A restored or recovered cluster begins with one voter, which must not decide for those yet to join. One
+        // unknown voter stands in for them.
         let is_restored = !state.predecessors().is_empty();
         if is_restored && self.expected_voters.is_some_and(|expected| settings.len() < expected) {
             settings.push(None);
@@ -153,8 +153,8 @@ fn next_schedule(
     if is_fall_due && are_all_known(voters) { next.after_fall() } else { next }
 }
 
-/// The fall that the voters ask for. Starting or changing one takes all voters' settings, but any known voter can
-/// cancel it. An unknown voter, as each is just after its start, therefore leaves a pending fall as it is.
+/// The fall that the voters ask for. Starting or changing a fall takes all voters' settings, but any known voter can
+/// cancel it. A restarting voter is unknown until it declares its settings, so it leaves a pending fall as it is.
 fn pending_fall(
     current: &LimitSchedule,
     voters: &[Option<LimitSettings>],
@@ -175,7 +175,7 @@ fn pending_fall(
             values.insert(key, already_pending);
         }
     }
-    // A new value restarts the grace period, so that it gets a whole one.
+    // A new value restarts the grace period, so that no value falls after only part of it.
     let has_new_value = values.iter().any(|(key, value)| current.pending_value(*key) != Some(*value));
     let since = match &current.pending {
         Some(pending) if !has_new_value => pending.since,
@@ -203,7 +203,7 @@ fn schedule_without_delay(
 fn agreed_limits(current: &Limits, voters: &[Option<ExplicitLimits>], is_new_cluster: bool) -> Limits {
     let mut agreed = Limits::from_fn(|limit| {
         let in_force = current.get(limit);
-        // A cluster's first limits come from its first leader, which must not undercut a default on its own.
+        // A new cluster has its first leader's limits. If those are below a default, an unset limit means the default.
         let if_unset = if is_new_cluster { in_force.max(Limits::default().get(limit)) } else { in_force };
         let wanted = voters.iter().map(|voter| match voter {
             Some(configured) => configured.get(&limit).copied().unwrap_or(if_unset),
@@ -218,8 +218,8 @@ fn agreed_limits(current: &Limits, voters: &[Option<ExplicitLimits>], is_new_clu
     agreed
 }
 
-/// The `history_bytes` if no voter sets it. If the current value was derived from the size, it follows the new size.
-/// If it was once configured, it can only grow.
+/// The `history_bytes` if no voter sets it. If the current value was derived from `history_size`, it follows the new
+/// size. If it was once configured, it can only grow.
 fn unset_history_bytes(current: &Limits, new_size: u64) -> u64 {
     // Older versions stored the default regardless of the size, so that counts as derived too.
     let was_derived = current.history_bytes == Limits::history_bytes_for(current.history_size)

@@ -24,7 +24,7 @@ use crate::{
 
 /// Minimum bytes between flushes. Unflushed pairs are held in memory twice.
 const BULK_LOAD_FLUSH_BYTES: usize = 4 << 20;
-/// sled is reopened after this many bytes, because it never frees a leaf that it has written.
+/// sled never frees a leaf that it has written.
 const REOPEN_SLED_AFTER_BYTES: usize = 64 << 20;
 
 /// Loads a snapshot into `path`, reporting progress to `heartbeat`. On success the pairs are verified and on disk. An
@@ -91,7 +91,7 @@ impl SledBulkLoader {
     }
 
     pub fn remove(&mut self, key: &[u8]) -> Result<()> {
-        // The key may still be in the batch.
+        // The key may still be in the batch, which would insert it again after the removal.
         if self.batch.key_count() > 0 {
             self.apply_batch()?;
         }
@@ -103,7 +103,7 @@ impl SledBulkLoader {
         self.unflushed_bytes
     }
 
-    /// Records the log position of the pairs, and syncs the directory.
+    /// Records the pairs' point in the log, and syncs the directory.
     pub fn finish(mut self, point: AppliedPoint) -> Result<SledDirectory> {
         self.apply_batch()?;
         let point = SledPoint::At(Some(point));
@@ -147,8 +147,8 @@ impl SledBulkLoader {
 }
 
 impl Drop for SledBulkLoader {
-    /// Closing sled flushes, which can hang or abort after a failure. In that case the handle is leaked instead, and
-    /// the files are truncated to free their space.
+    /// Closing sled flushes, which can hang or abort after a failure. So unless a trial flush succeeds, the `LeakGuard`
+    /// leaks the handle, and the files are truncated to free their space.
     fn drop(&mut self) {
         let Some(db) = self.db.take().map(LeakGuard::new) else { return };
         let is_safe_to_close = !self.has_sled_failed.get() && !std::thread::panicking() && db.flush().is_ok();

@@ -7,8 +7,8 @@
 //! Invariants:
 //! - A checkpoint counts once its commit is in the file. A start uses the checkpoints before the first damaged part,
 //!   and reapplies the log from there.
-//! - A journal is valid only for the sled state that it continues. An older version ignores the file and writes to sled
-//!   directly, so the base then no longer matches sled's point.
+//! - A journal is valid only if its *base* is sled's point in the log. An older version ignores the file and writes to
+//!   sled directly, after which the base no longer matches.
 //! - The file is in sled's directory, so a compaction by any version deletes it.
 
 use std::{
@@ -50,7 +50,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Appends and syncs a checkpoint with the changes between the points `from` and `to`. The memtable is unchanged.
+    /// Appends and syncs the changes between the points `from` and `to`. It does not add them to the memtable.
     pub fn append(
         &mut self,
         dir: &Path,

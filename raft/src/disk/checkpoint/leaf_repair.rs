@@ -70,8 +70,8 @@ pub fn flush_and_repair(
     Err(io::Error::other(format!("sled has damaged a leaf in each of {REPAIR_FLUSHES_MAX} flushes")))
 }
 
-/// Resizes the leaf that begins at `low_key`, its lower bound, by moving its first pair to the previous leaf. No data
-/// changes, so a wrong `low_key` is harmless.
+/// Resizes the leaf whose lower bound is `low_key`, by moving its first pair to the previous leaf. The next flush then
+/// rewrites it. No data changes, so a wrong `low_key` is harmless.
 fn resize_leaf(db: &SledDb, low_key: &[u8], reader: Option<&CheckpointReader>) -> io::Result<()> {
     let Some((key, value)) = db.range(low_key..).next().transpose()? else { return Ok(()) };
     // Load the previous leaf first, so that reading it cannot fail while the pair is missing.
@@ -84,8 +84,8 @@ fn resize_leaf(db: &SledDb, low_key: &[u8], reader: Option<&CheckpointReader>) -
     db.insert(key, value).map(|_| ())
 }
 
-/// Decodes the leaf's low key for each value of its lost last byte. The true key is among the results, and is usually
-/// the only one.
+/// Decodes the leaf's low key for each possible value of the leaf's lost last byte. The true key is among the results,
+/// and is usually the only one.
 fn possible_low_keys(intact_part: &[u8]) -> BTreeSet<Vec<u8>> {
     let low_key_with = |last_byte: u8| read_low_key(intact_part.chain([last_byte].as_slice())).ok();
     (0..=u8::MAX).filter_map(low_key_with).collect()

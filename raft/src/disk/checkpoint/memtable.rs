@@ -30,6 +30,7 @@ pub struct Memtable {
     blocks: Vec<Bytes>,
     /// The newest row of each key, in key order.
     index: Vec<RowAddress>,
+    /// Rules out most unchanged keys without a search.
     filter: KeyFilter,
     /// How often scans have stepped over a deleted key. A high count makes a merge into sled due.
     skipped_tombstones: AtomicU64,

@@ -48,7 +48,6 @@ pub const SLED_LEAF_DIRECTORY: &str = "slabs";
 
 /// Pairs in one batch of a bulk load.
 pub const SLED_BATCH_PAIRS: usize = 1024;
-/// A long scan reads batches of this size.
 const SCAN_BATCH_BYTES: usize = 512 << 10;
 /// How much a deleted key counts towards a batch, since the scan still reads its old value from sled.
 const SCAN_TOMBSTONE_BYTES: usize = 1 << 10;
@@ -69,7 +68,6 @@ pub struct SledDirectory {
 }
 
 impl SledDirectory {
-    /// A directory without a journal.
     pub fn new(db: SledDb, path: PathBuf, sled_point: SledPoint) -> Self {
         let point = match &sled_point {
             SledPoint::At(point) => point.clone(),
@@ -96,8 +94,8 @@ impl SledDirectory {
         self.journal.memtable.get(key).map_or_else(read_sled, Ok)
     }
 
-    /// Reads the next pairs after `cursor`, and advances it. A full scan starts at [`APPLIED_POINT_KEY`] and ends with
-    /// `None`. A batch is empty if the journal deleted all of its pairs.
+    /// Reads the next pairs after `cursor`, and advances it. For a full scan, start with [`APPLIED_POINT_KEY`]. Returns
+    /// `None` at the end. An empty batch only means that the journal has deleted all of its pairs.
     ///
     /// # Errors
     /// `Refused` if the directory is damaged.
@@ -181,7 +179,7 @@ pub fn sled_error_text(error: &io::Error) -> String {
     text.rsplit(" -> ").next().unwrap_or_default().to_owned()
 }
 
-/// Opens sled, waiting for its lock: a child process that is being spawned can briefly hold that of a closed directory.
+/// Waits for sled's lock, because a child process that is being spawned can briefly hold a closed directory's lock.
 pub fn open_sled_db(path: &Path) -> Result<SledDb> {
     open_sled_files(path).map_err(|e| sled_error("open", path, &e))
 }
@@ -231,7 +229,7 @@ pub fn load_sled_dir_with_journal(path: &Path, heartbeat: &SledCallHeartbeat) ->
 pub fn load_sled_dir(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     let io = |e| classify_sled_open_error(path, &e);
     let db = LeakGuard::new(open_sled_files(path).map_err(io)?);
-    // A panic is held back until the call has ended, or the watchdog would mistake it for a hang.
+    // The panic is resumed outside `watch_call`, which would otherwise never record the call's end, and report a hang.
     let read = heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(|| SledPoint::read(&db, io))));
     match read.unwrap_or_else(|panic| resume_unwind(panic))? {
         Some(point) => Ok(SledDirectory::new(db.disarm(), path.to_path_buf(), point)),

@@ -44,7 +44,7 @@ const SLED_FAILURE_EXIT_CODE: i32 = 1;
 /// Gives a logging thread time to write before the exit, since a library cannot flush the logger.
 const LOG_FLUSH_DELAY: Duration = Duration::from_millis(200);
 
-/// Tracks the calls of one sled user, with a counter that is odd during a call.
+/// Shows the watchdog whether the reader or the writer is in a call to sled. The counter is odd during a call.
 #[derive(Clone, Debug, Default)]
 pub struct SledCallHeartbeat(Arc<AtomicU64>);
 
@@ -91,7 +91,7 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeouts: SledTimeouts
             );
         }
         // Count poll intervals, because a clock keeps running while the process is paused. The writer's CPU wait is
-        // subtracted for readers too, because they may need a lock that it holds.
+        // subtracted for readers too, because they may need a lock that the writer holds.
         let cpu_wait = health.cpu_wait.total();
         let new_cpu_wait = cpu_wait.saturating_sub(last_cpu_wait);
         last_cpu_wait = cpu_wait;

@@ -27,7 +27,7 @@ use crate::{
 };
 
 const CURRENT_SLED_POINTER_FILE: &str = "CURRENT";
-/// `CURRENT` contains this from a quarantine until the rebuild ends. It marks all numbered directories as incomplete.
+/// `CURRENT` contains this from a quarantine until the rebuild ends, so that a start trusts no numbered directory.
 const REBUILDING_POINTER: &str = "rebuilding";
 const UNUSABLE_SLED_MARKER_FILE: &str = "unusable";
 /// The disk space that a rebuild needs, as a multiple of the state's size. It covers sled's padding and the journal.
@@ -66,7 +66,7 @@ pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledC
     Ok(empty)
 }
 
-/// Builds a checkpoint from the newest usable snapshot, unless that is no newer than `applied_index`.
+/// Builds a checkpoint from the newest usable snapshot, unless the `previous` one, at `applied_index`, is as new.
 fn build_from_newer_snapshot(
     dir: &Path,
     previous: Option<&Path>,
@@ -92,7 +92,7 @@ fn build_from_newer_snapshot(
             }
             Err(e @ Error::Refused(_)) => {
                 tracing::error!("the snapshot is not usable: {e}");
-                // Raft reads only the header, which is intact, and would take the file for a valid, newer snapshot.
+                // Raft reads only the header, which is intact, so it would mistake the file for a valid snapshot.
                 snapshots.quarantine(&file)?;
             }
             Err(e) => return Err(e),
@@ -101,8 +101,8 @@ fn build_from_newer_snapshot(
     Ok(None)
 }
 
-/// Deletes the quarantined checkpoint if a rebuild may need its space. If all snapshots are damaged too, it is kept,
-/// because it may be the best remaining copy.
+/// Deletes the quarantined checkpoint if a rebuild may need its space. If all snapshots are damaged too, the checkpoint
+/// is kept, because it may be the best remaining copy.
 fn make_space_for_rebuild(dir: &Path, snapshots: &Snapshots) {
     if dir.join(SLED_QUARANTINE_DIR).exists()
         && disk::check_free_space(dir, REBUILD_SPACE_FACTOR * size_file::read_or_estimate(dir, snapshots)).is_err()

@@ -1,6 +1,6 @@
-//! The only thread that writes to sled and the journal. It runs [`CheckpointJob`]s in order. Between them, it verifies
-//! the checksum or continues a *rewrite*, which copies all pairs to a new directory to purge deleted data. It also
-//! reopens sled whenever that holds too much memory.
+//! The only thread that writes to sled and the journal. It runs the jobs of [`Checkpoints`](super::Checkpoints) in
+//! order. Between jobs, it verifies the checksum or continues a *rewrite*, which copies all pairs to a new
+//! directory to purge deleted data. It also reopens sled whenever sled holds too much memory.
 
 mod merge;
 
@@ -41,7 +41,6 @@ use crate::{
 const DISK_FAILURE_ADVICE: &str =
     "Free up space or repair the disk, then start this node again: acknowledged writes are safe";
 
-/// How often the idle thread checks whether sled has cached too many large rows.
 const READ_MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[cfg(target_os = "linux")]
@@ -50,7 +49,6 @@ const CHECKPOINT_THREAD_NICENESS: i32 = 5;
 pub enum CheckpointJob {
     Checkpoint(Arc<Overlay>, AppliedPoint),
     Merge,
-    /// Frees these changes here, because that is too slow for the thread that applies commands.
     Discard(Arc<Overlay>),
     Snapshot(oneshot::Sender<Result<(PathBuf, AppliedPoint)>>),
     Install { file: PathBuf, expected: Option<WireLogId>, respond: oneshot::Sender<Result<LoadedCheckpoint>> },
@@ -149,6 +147,7 @@ impl CheckpointWriter {
                 self.health.state_size.record_checkpoint(changes.growth);
                 self.store_state_size();
                 self.health.progress.send_modify(|progress| progress.written += 1);
+                // A running rewrite must receive the changes too, because it may have copied these keys already.
                 self.step_rewrite_or_cancel(|copier, _| copier.apply(&changes));
             }
             CheckpointJob::Merge => self.merge_journal()?,
@@ -178,7 +177,7 @@ impl CheckpointWriter {
                 send_checkpoint_job_result(respond, result, is_harmless)?;
             }
             CheckpointJob::Retire(old_state) => {
-                // Drop it first: the last handle flushes, and aborts the process if its files are gone.
+                // Drop the state first: its last sled handle flushes, and aborts the process if the files are gone.
                 drop(old_state);
                 state_directory::remove_other_sled_dirs(self.current.parent(), Some(&self.current.path))?;
             }
@@ -275,6 +274,7 @@ impl CheckpointWriter {
         self.health.progress.send_modify(|progress| progress.verified = true);
     }
 
+    /// sled's cache counts leaves rather than bytes, so reading large rows can fill the memory.
     fn reopen_if_large_rows_pile_up(&mut self) -> Result<()> {
         if self.current.large_rows.bytes() >= reopen::LARGE_ROWS_BYTES_MAX { self.reopen() } else { Ok(()) }
     }
@@ -294,7 +294,7 @@ impl CheckpointWriter {
         Ok(())
     }
 
-    /// Runs a step of the rewrite, if there is one. An error only cancels the rewrite, as nothing relies on it yet.
+    /// `None` if no rewrite is running or `step` fails. A failure only cancels the rewrite, which nothing uses yet.
     fn step_rewrite_or_cancel<T>(
         &mut self,
         step: impl FnOnce(&mut CheckpointRewrite, &SledDirectory) -> Result<T>,
@@ -344,8 +344,8 @@ impl CheckpointWriter {
         disk::remove_dir_if_exists(&old_path)
     }
 
-    /// Installs a snapshot. After a crash before `add_received`, the next start uses the old state; after a later one,
-    /// it rebuilds the new state. The old directory stays until [`CheckpointJob::Retire`].
+    /// After a crash before `add_received`, the next start uses the old state. After a later crash, it rebuilds the new
+    /// state from the snapshot. The old directory stays until [`CheckpointJob::Retire`].
     fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedCheckpoint> {
         let dir = self.current.parent().to_path_buf();
         let built = state_directory::build_sled_from_snapshot(

@@ -22,6 +22,7 @@ type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 const NEVER_MERGE: MergePolicy = MergePolicy { merge_bytes: 1 << 40 };
 const ALWAYS_MERGE: MergePolicy = MergePolicy { merge_bytes: 0 };
 
+/// Every change goes to both `kv`, which `writer` checkpoints, and the `model`.
 struct ModelledWriter {
     writer: CheckpointWriter,
     kv: Kv,
@@ -98,7 +99,7 @@ impl ModelledWriter {
         self.kv.pop_frozen_overlay();
     }
 
-    /// Starts a merge of 6 MB, which takes several steps, and interrupts it after the first.
+    /// Starts a merge of 6 MB, which takes several steps. The writer is left stopping, so it ends after the first.
     fn interrupt_merge(&mut self) {
         (0..150).for_each(|room| self.put_random_bytes(message_key(room, 1), 40_000));
         self.checkpoint(NEVER_MERGE);

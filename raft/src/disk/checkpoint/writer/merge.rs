@@ -1,9 +1,10 @@
 //! Merges the journal and a new checkpoint into sled.
 //!
-//! A large merge is flushed in steps, to bound its memory and how long its syncs delay the log's. Invariants:
+//! A large merge is flushed in steps, to bound its memory and how long it delays the log's syncs. Invariants:
 //! - The journal holds all changes before the first of several flushes, so a merge can stop after any step and be
 //!   repeated.
-//! - Readers find each changed key in the memtable or in a frozen overlay until the merge is complete.
+//! - Until the merge is complete, readers find each changed key in the memtable or in the checkpoint's
+//!   [frozen overlay](crate::disk::kv).
 
 use std::time::Instant;
 
@@ -32,7 +33,7 @@ const MERGE_BATCH_KEYS: usize = 128;
 const PAIR_MEMORY_OVERHEAD_BYTES: u64 = 64;
 
 impl CheckpointWriter {
-    /// True if these changes should trigger a merge. Never during shutdown, which clients may be waiting for.
+    /// Never true during shutdown, because clients may be waiting for that to end.
     pub(super) fn is_merge_due(&self, changes: &Overlay) -> bool {
         let journal = &self.current.journal;
         let backlog = MergeBacklog {
@@ -43,7 +44,6 @@ impl CheckpointWriter {
         !self.is_stopping() && self.merge_policy.is_due(backlog, self.free_space())
     }
 
-    /// Merges the journal, if there is one and the disk has space.
     pub(super) fn merge_journal(&mut self) -> Result<()> {
         if self.current.journal.bytes == 0 || self.free_space() < MergeSpace::ForMergeAndSnapshot {
             return Ok(());
@@ -64,7 +64,7 @@ impl CheckpointWriter {
         }
     }
 
-    /// Merges the journal, plus the `changes` between its end and `point`. Returns early if the node is stopping.
+    /// Merges the journal and the `changes` that lead from its end to `point`. Returns early if the node is stopping.
     pub(super) fn merge(&mut self, changes: &Overlay, point: &AppliedPoint) -> Result<()> {
         let began = Instant::now();
         let journaled = self.current.journal.memtable.clone();
