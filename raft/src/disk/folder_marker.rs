@@ -95,16 +95,16 @@ impl FolderMarker {
         self.write(&mut current, FolderMarkerContents { cluster: cluster.to_owned(), nodes: Vec::new() })
     }
 
-    /// Switches the marker to the cluster of a new node, and fences `old` and all recorded nodes. Idempotent.
-    pub(crate) fn fence_old_nodes(&self, old: Option<NodeId>, cluster: &str) -> Result<()> {
+    /// Switches the marker to `cluster`, and fences the `replaced` node and all recorded nodes. Idempotent.
+    pub(crate) fn fence_old_nodes(&self, replaced: Option<NodeId>, cluster: &str) -> Result<()> {
         let mut current = self.contents.lock();
         if current.as_ref().is_some_and(|contents| contents.cluster == cluster) {
             return Ok(());
         }
-        let recorded = current.as_ref().map(|contents| contents.nodes.clone()).unwrap_or_default();
-        let others = recorded.iter().map(|progress| progress.node).filter(|node| Some(*node) != old);
+        let recorded = current.iter().flat_map(|contents| &contents.nodes).map(|progress| progress.node);
+        let earlier_nodes = recorded.filter(|node| Some(*node) != replaced);
         let fenced = |node| MarkerNodeProgress { node, incarnation: FENCED_INCARNATION, applied: 0 };
-        let nodes = others.chain(old).map(fenced).collect();
+        let nodes = earlier_nodes.chain(replaced).map(fenced).collect();
         self.write(&mut current, FolderMarkerContents { cluster: cluster.to_owned(), nodes })
     }
 
@@ -125,7 +125,7 @@ impl FolderMarker {
         applied: watch::Receiver<u64>,
         log: Log,
     ) {
-        let mut has_warned = false;
+        let mut has_last_update_failed = false;
         loop {
             sleep(MARKER_UPDATE_INTERVAL).await;
             let applied = *applied.borrow();
@@ -137,11 +137,11 @@ impl FolderMarker {
             let recorded = tokio::task::spawn_blocking(move || marker.record_applied(node, applied)).await;
             let recorded = recorded.unwrap_or_else(|e| Err(Error::fatal(e)));
             if let Err(e) = &recorded
-                && !has_warned
+                && !has_last_update_failed
             {
                 warn_marker_not_updated(e);
             }
-            has_warned = recorded.is_err();
+            has_last_update_failed = recorded.is_err();
         }
     }
 
@@ -155,22 +155,19 @@ impl FolderMarker {
                 dir.display(),
                 self.cluster().unwrap_or_default()
             ))),
-            last if incarnation < last => {
-                Err(self
-                    .older_copy_error(dir, format_args!("it was started {incarnation} times, the node {last} times")))
-            }
+            recorded if incarnation < recorded => Err(self
+                .older_copy_error(dir, format_args!("it was started {incarnation} times, the node {recorded} times"))),
             _ => Ok(()),
         }
     }
 
     /// Refuses the directory as an older copy if its log ends before the index that the marker records as applied.
     pub fn check_applied(&self, dir: &Path, node: NodeId, log_end: u64) -> Result<()> {
-        match self.progress_of(node).applied {
-            last if log_end < last => {
-                Err(self.older_copy_error(dir, format_args!("its log ends at {log_end}, the node had applied {last}")))
-            }
-            _ => Ok(()),
+        let applied = self.progress_of(node).applied;
+        if log_end >= applied {
+            return Ok(());
         }
+        Err(self.older_copy_error(dir, format_args!("its log ends at {log_end}, the node had applied {applied}")))
     }
 
     fn older_copy_error(&self, dir: &Path, what: fmt::Arguments<'_>) -> Error {
@@ -327,7 +324,9 @@ mod tests {
         fs::write(path(&dir), "abc\n").unwrap();
         let marker = FolderMarker::open(&dir).unwrap();
         assert_eq!((marker.cluster().as_deref(), marker.progress_of(7).incarnation), (Some("abc"), 0));
-        fs::write(path(&dir), "abc\ndisk 9\nnode 0000000000000007 incarnation 2 applied 3 mood 4\n").unwrap();
+
+        let with_unknown_line_and_words = "abc\ndisk 9\nnode 0000000000000007 incarnation 2 applied 3 mood 4\n";
+        fs::write(path(&dir), with_unknown_line_and_words).unwrap();
         assert_eq!(
             FolderMarker::open(&dir).unwrap().progress_of(7),
             MarkerNodeProgress { node: 7, incarnation: 2, applied: 3 }

@@ -103,9 +103,9 @@ impl Identity {
             Error::Refused(_) => damaged_identity_error(dir, &error),
             io_error => io_error,
         })?;
-        let is_new = existing.is_none();
-        // An interrupted restore or recovery may have left a half-prepared node.
-        discard_unfinished_successor(dir, !is_new)?;
+        let has_node = existing.is_some();
+        // An interrupted restore or recovery may have left a half-prepared node, called the successor.
+        discard_unfinished_successor(dir, has_node)?;
         let stored = match existing {
             Some(stored) => stored,
             None => StoredIdentity { node: random_node_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
@@ -121,7 +121,7 @@ impl Identity {
         let mut identity = Self { directory, stored: stored.clone(), process, former_cluster };
         if let ClusterBinding::Settled { cluster, .. } = &stored.belongs {
             identity.directory.marker.set_cluster(cluster)?; // Recreates a missing marker.
-        } else if is_new {
+        } else if !has_node {
             identity.write_and_adopt(stored)?;
         }
         Ok(identity)

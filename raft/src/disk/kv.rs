@@ -147,8 +147,8 @@ pub struct Kv {
     frozen: VecDeque<Arc<Overlay>>,
     /// The journal's changes, which may not be in sled yet. It is refreshed whenever a frozen overlay is popped.
     memtable: Arc<Memtable>,
-    checkpoint: Option<CheckpointReader>,
-    /// A `RefCell` is enough, because all readers hold the state's lock.
+    sled: Option<CheckpointReader>,
+    /// Rows read from the memtable or sled. A `RefCell` is enough, because all readers hold the state's lock.
     row_cache: RefCell<CheckpointRowCache>,
     /// Key ranges in which sled is known to have no rows.
     gaps: RefCell<CheckpointGapCache>,
@@ -206,7 +206,7 @@ impl KvChecksum {
 impl Kv {
     /// A view of a checkpoint whose pairs have the checksum `sum`.
     pub fn backed_by_checkpoint(checkpoint: CheckpointReader, sum: KvChecksum) -> Self {
-        Self { memtable: checkpoint.memtable(), checkpoint: Some(checkpoint), sum, ..Self::default() }
+        Self { memtable: checkpoint.memtable(), sled: Some(checkpoint), sum, ..Self::default() }
     }
 
     pub fn get(&self, key: &[u8]) -> Option<KvBytes<'_>> {
@@ -238,15 +238,15 @@ impl Kv {
         if self.memtable.range(range).next().is_some_and(|(key, _)| key.starts_with(&prefix)) {
             return true;
         }
-        let Some(checkpoint) = &self.checkpoint else { return false };
-        let first_in_sled = checkpoint.rows(range, ASCENDING).next();
+        let Some(sled) = &self.sled else { return false };
+        let first_in_sled = sled.rows(range, ASCENDING).next();
         first_in_sled.is_some_and(|(key, _)| key.starts_with(&prefix))
     }
 
     fn read_checkpoint(&self, key: &[u8]) -> Option<SledBytes> {
         match self.memtable.get(key) {
             Some(value_or_deletion) => value_or_deletion,
-            None => self.checkpoint.as_ref()?.get(key),
+            None => self.sled.as_ref()?.get(key),
         }
     }
 
@@ -270,7 +270,8 @@ impl Kv {
         let earlier = self.overlay.set(key.clone(), Some(value));
         let old_length = self.retire_old_pair(&key, earlier.as_ref());
         self.meter.count_write(&key, old_length, Some(length));
-        if old_length.is_none() {
+        let is_new_key = old_length.is_none();
+        if is_new_key {
             self.watch.record(&key);
         }
     }
@@ -316,15 +317,15 @@ impl Kv {
             return false;
         }
         let earlier = self.overlay.turn_into_tombstone(key);
-        let has_tombstone = earlier.is_some();
+        let was_in_overlay = earlier.is_some();
         let Some(old_length) = self.retire_old_pair(key, earlier.as_ref()) else { return false };
         self.meter.count_write(key, Some(old_length), None);
         self.watch.record(key);
         // A tombstone is only needed to hide the key in a lower layer.
-        let has_lower_layers = self.checkpoint.is_some() || !self.frozen.is_empty();
+        let has_lower_layers = self.sled.is_some() || !self.frozen.is_empty();
         if !has_lower_layers {
             self.overlay.remove(key);
-        } else if !has_tombstone {
+        } else if !was_in_overlay {
             self.overlay.set(key.into(), None);
         }
         true
@@ -362,8 +363,8 @@ impl Kv {
 
     /// The log position that sled has reached, which is stored under `position_key`. No row in sled is newer than that.
     pub(crate) fn merged_position(&self, position_key: &[u8]) -> Option<&[u8]> {
-        let checkpoint = self.checkpoint.as_ref()?;
-        self.merged_position.get_or_init(|| checkpoint.get(position_key)).as_deref()
+        let sled = self.sled.as_ref()?;
+        self.merged_position.get_or_init(|| sled.get(position_key)).as_deref()
     }
 
     /// Like [`Kv::scan`] in descending key order, beginning below `before`.
@@ -409,8 +410,8 @@ impl Kv {
     pub fn pop_frozen_overlay(&mut self) -> Option<Arc<Overlay>> {
         self.gaps.get_mut().clear();
         self.merged_position.take();
-        if let Some(checkpoint) = &self.checkpoint {
-            self.memtable = checkpoint.memtable();
+        if let Some(sled) = &self.sled {
+            self.memtable = sled.memtable();
         }
         self.frozen.pop_front()
     }
@@ -428,16 +429,16 @@ impl Kv {
         std::iter::once(&self.overlay).chain(self.frozen.iter().rev().map(Arc::as_ref))
     }
 
-    fn scan_layers(&self, range: KeyRange<'_>, back: bool) -> Scan<'_> {
-        let mut scan = self.scan_memory(range, back);
+    fn scan_layers(&self, range: KeyRange<'_>, is_descending: bool) -> Scan<'_> {
+        let mut scan = self.scan_memory(range, is_descending);
         if !merged_scan::is_empty_range(range) {
-            self.add_sled_layer(&mut scan, range, back);
+            self.add_sled_layer(&mut scan, range, is_descending);
         }
         scan
     }
 
-    fn scan_memory(&self, range: KeyRange<'_>, back: bool) -> Scan<'_> {
-        let mut scan = Scan::new(back, &self.meter);
+    fn scan_memory(&self, range: KeyRange<'_>, is_descending: bool) -> Scan<'_> {
+        let mut scan = Scan::new(is_descending, &self.meter);
         if !merged_scan::is_empty_range(range) {
             self.overlays_newest_first().for_each(|layer| scan.add_changes(layer.range(range)));
             if !self.memtable.is_empty() {
@@ -447,18 +448,18 @@ impl Kv {
         scan
     }
 
-    fn add_sled_layer<'a>(&'a self, scan: &mut Scan<'a>, range: KeyRange<'_>, back: bool) {
-        let Some(checkpoint) = &self.checkpoint else { return };
+    fn add_sled_layer<'a>(&'a self, scan: &mut Scan<'a>, range: KeyRange<'_>, is_descending: bool) {
+        let Some(sled) = &self.sled else { return };
         if self.gaps.borrow().covers(range) {
             return;
         }
         let (from, to) = range;
         let layer_row = |(key, value)| (KvBytes::Checkpoint(key), Some(KvBytes::Checkpoint(value)));
-        if back {
-            return scan.add_layer(checkpoint.rows(range, DESCENDING).map(layer_row));
+        if is_descending {
+            return scan.add_layer(sled.rows(range, DESCENDING).map(layer_row));
         }
         // Read the first row even if it is past the range: the gap cache records that sled has nothing before it.
-        let mut rows = checkpoint.rows((from, Bound::Unbounded), ASCENDING).peekable();
+        let mut rows = sled.rows((from, Bound::Unbounded), ASCENDING).peekable();
         self.gaps.borrow_mut().record(range, rows.peek().map(|(key, _)| &**key));
         let end = to.map(KeyBytes::from);
         let rows = rows.take_while(move |(key, _)| !is_past_end(Some(key), end.as_ref().map(KeyBytes::as_slice)));
@@ -542,7 +543,7 @@ mod tests {
         put_text_pair(&mut kv, "a", "new");
         assert!(kv.delete(b"b") && kv.value_in_overlays(b"b").is_none() && kv.value_in_overlays(b"c").is_none());
         for value in ["own", "longer", ""] {
-            let row = kv.value_in_overlays(b"a").expect("it changed lately");
+            let row = kv.value_in_overlays(b"a").expect("it was put after the freeze");
             row.replace(value.as_bytes());
             assert_eq!(scan_to_text_pairs(kv.iter()), [("a".to_owned(), value.to_owned())]);
             assert_eq!(kv.sum(), Kv::load([(b"a".to_vec(), value.as_bytes().to_vec())]).sum());

@@ -185,7 +185,8 @@ impl Log {
         // A log that ends in the leader's term is a prefix of the leader's log, so comparing indexes is enough.
         let is_prefix = tail.last_log_id().is_some_and(|last| last.leader_id.term == leader.leader_id().term);
         let has_prev = prev.is_none_or(|prev| is_prefix && tail.is_entry_durable(prev.index));
-        Some(leader) >= tail.vote && has_prev
+        let has_no_later_vote = Some(leader) >= tail.vote;
+        has_no_later_vote && has_prev
     }
 
     pub(crate) fn sync_timer(&self) -> &SyncTimer {
@@ -348,16 +349,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         let records = entries.iter().map(encode_log_entry).collect::<Result<Vec<_>>>()?;
         let permit = self.reserve_write_capacity(&records).await?;
         let mut tail = self.lock_tail();
-        let mut next_index = tail.next_index();
-        for entry in &entries {
-            if next_index.is_some_and(|next| next != entry.log_id.index) {
-                return Err(io::Error::other(format!(
-                    "a hole: entries after {:?} that do not follow it",
-                    tail.last_log_id()
-                )));
-            }
-            next_index = Some(entry.log_id.index + 1);
-        }
+        check_entries_follow_tail(&tail, &entries)?;
 
         let queued = tail.append(entries, records.iter().map(WalRecord::bytes));
         let shared_tail = Arc::clone(&self.0.tail);
@@ -370,25 +362,27 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let next = last.map_or(0, |id| id.index + 1);
-        let records = vec![WalRecord::Truncate { next }];
+        let first_removed = last.map_or(0, |id| id.index + 1);
+        let records = vec![WalRecord::Truncate { next: first_removed }];
         let permit = self.reserve_write_capacity(&records).await?;
         let mut tail = self.lock_tail();
-        if tail.purged.as_ref().is_some_and(|purged| next <= purged.index) {
-            return Err(io::Error::other(format!("cannot truncate from {next} on, it is purged to {:?}", tail.purged)));
+        if tail.purged.as_ref().is_some_and(|purged| first_removed <= purged.index) {
+            let why = format!("cannot truncate from {first_removed} on, it is purged to {:?}", tail.purged);
+            return Err(io::Error::other(why));
         }
-        let removes_entries = tail.next_index().is_some_and(|end| next < end);
+        let removes_entries = tail.next_index().is_some_and(|end| first_removed < end);
         if !removes_entries {
             return Ok(());
         }
         if tail.protects_committed
             && let Some(committed) = tail.committed
-            && next <= committed.index
+            && first_removed <= committed.index
         {
-            let why = format!("cannot truncate the log from {next} on, because {} is committed", committed.index);
+            let why =
+                format!("cannot truncate the log from {first_removed} on, because {} is committed", committed.index);
             return Err(io::Error::other(why));
         }
-        tail.truncate(next, last);
+        tail.truncate(first_removed, last);
         self.0.wal.submit(records, permit, WalJobCallback::none());
         Ok(())
     }
@@ -409,6 +403,18 @@ impl RaftLogStorage<TypeConfig> for Log {
         };
         Ok(())
     }
+}
+
+fn check_entries_follow_tail(tail: &LogTail, entries: &[LogEntry]) -> io::Result<()> {
+    let mut next_index = tail.next_index();
+    for entry in entries {
+        if next_index.is_some_and(|next| next != entry.log_id.index) {
+            let why = format!("a hole: entries after {:?} that do not follow it", tail.last_log_id());
+            return Err(io::Error::other(why));
+        }
+        next_index = Some(entry.log_id.index + 1);
+    }
+    Ok(())
 }
 
 fn decode_log_id(body: &[u8]) -> Result<LogId> {

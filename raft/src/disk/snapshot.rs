@@ -98,7 +98,7 @@ impl Snapshots {
         let newest = self.newest_header().map(|(path, _)| path);
         let quarantined = self.dir.join(SNAPSHOT_QUARANTINE_FILE);
         // File names sort by log index.
-        let older = self.paths().into_iter().filter(|path| Some(path) < newest.as_ref());
+        let older = self.oldest_first().into_iter().filter(|path| Some(path) < newest.as_ref());
         older.chain([quarantined.clone()]).try_for_each(|path| disk::remove_file_if_exists(&path))?;
         disk::sync_parent_dir(&quarantined)
     }
@@ -122,7 +122,7 @@ impl Snapshots {
         written?;
         fail::point("snapshot-after-rename")?;
         disk::sync_parent_dir(&path)?;
-        self.remove_old();
+        self.remove_beyond_kept();
         Ok(path)
     }
 
@@ -131,7 +131,7 @@ impl Snapshots {
         let path = self.path_of(point);
         fs::rename(received, &path).map_err(|e| disk::fatal_io_error("rename", received, &e))?;
         disk::sync_parent_dir(&path)?;
-        self.remove_old();
+        self.remove_beyond_kept();
         Ok(path)
     }
 
@@ -153,7 +153,7 @@ impl Snapshots {
     }
 
     pub fn newest_first(&self) -> Vec<PathBuf> {
-        let mut paths = self.paths();
+        let mut paths = self.oldest_first();
         paths.reverse();
         paths
     }
@@ -175,16 +175,16 @@ impl Snapshots {
         self.dir.join(format!("snap-{index:020}-{term:020}.moim"))
     }
 
-    /// Complete files, oldest first.
-    fn paths(&self) -> Vec<PathBuf> {
+    /// Complete files only.
+    fn oldest_first(&self) -> Vec<PathBuf> {
         let mut paths: Vec<PathBuf> =
             list_files(&self.dir).filter(|path| path.extension().is_some_and(|e| e == "moim")).collect();
         paths.sort_unstable();
         paths
     }
 
-    fn remove_old(&self) {
-        let paths = self.paths();
+    fn remove_beyond_kept(&self) {
+        let paths = self.oldest_first();
         for path in &paths[..paths.len().saturating_sub(SNAPSHOTS_KEPT)] {
             // A transfer to a peer that has the file open can still read it to the end.
             _ = fs::remove_file(path);
@@ -276,6 +276,7 @@ mod tests {
         fs::write(&path, b"damaged").unwrap();
         assert_eq!(write_test_snapshot(dir.path(), &pairs, &point).unwrap(), path);
         assert_eq!(read_test_snapshot(&path).unwrap(), (pairs, point));
+
         let snapshots = Snapshots::open(dir.path()).unwrap();
         snapshots.quarantine(&path).unwrap();
         assert!(snapshots.newest_header().is_none() && dir.path().join(SNAPSHOT_QUARANTINE_FILE).exists());

@@ -68,17 +68,17 @@ pub(crate) enum DiskSpaceLevel {
     Enough,
     /// The operator is warned, and the node continues.
     Low,
-    /// The disk is *full*: the node accepts nothing that adds data.
-    None,
+    /// The node accepts nothing that adds data.
+    Full,
 }
 
 impl DiskThresholds {
-    fn classify(self, before: DiskSpaceLevel, used: u64) -> DiskSpaceLevel {
+    fn classify(self, before: DiskSpaceLevel, used_percent: u64) -> DiskSpaceLevel {
         let is_above = |threshold: u64, was_above: bool| {
-            used > threshold || (was_above && used + DISK_HYSTERESIS_PERCENT >= threshold)
+            used_percent > threshold || (was_above && used_percent + DISK_HYSTERESIS_PERCENT >= threshold)
         };
-        if is_above(self.stop, before == DiskSpaceLevel::None) {
-            DiskSpaceLevel::None
+        if is_above(self.stop, before == DiskSpaceLevel::Full) {
+            DiskSpaceLevel::Full
         } else if is_above(self.warn, before >= DiskSpaceLevel::Low) {
             DiskSpaceLevel::Low
         } else {
@@ -146,7 +146,7 @@ impl SpaceMonitor {
 
     /// How long the disk has been full, if it is.
     pub fn full_for(&self) -> Option<Duration> {
-        (self.level() == DiskSpaceLevel::None).then(|| self.0.level_changed_at.lock().elapsed())
+        (self.level() == DiskSpaceLevel::Full).then(|| self.0.level_changed_at.lock().elapsed())
     }
 
     /// True if the disk has filled up so recently that the compaction reserve is still kept. Whatever program filled
@@ -188,7 +188,7 @@ impl SpaceMonitor {
     pub fn full_reason(&self) -> Option<String> {
         let DiskThresholds { stop, .. } = self.0.thresholds;
         let scarcest = *self.0.scarcest.lock();
-        (self.measured_level() == DiskSpaceLevel::None).then(|| {
+        (self.measured_level() == DiskSpaceLevel::Full).then(|| {
             format!(
                 "the disk holding this node's data directory {} {} (disk.stop): free up space until it is below {} %, \
                  or {}; then the node resumes automatically. {} MiB are reserved for compaction and count as used, so \
@@ -250,10 +250,10 @@ impl SpaceMonitor {
             Err(e) => return tracing::warn!("the free space in {} cannot be read: {e}", self.0.dir.display()),
         };
         let before = self.measured_level();
-        let (used, scarcest) = usage.scarcest();
-        let level = self.0.thresholds.classify(before, used);
+        let (used_percent, scarcest) = usage.scarcest();
+        let level = self.0.thresholds.classify(before, used_percent);
         let would_fill = would_snapshot_exceed(self.0.thresholds.stop);
-        self.0.would_snapshot_fill.store(would_fill || level == DiskSpaceLevel::None, Ordering::Relaxed);
+        self.0.would_snapshot_fill.store(would_fill || level == DiskSpaceLevel::Full, Ordering::Relaxed);
         if level != before {
             self.change_level(level, scarcest);
         }
@@ -261,7 +261,7 @@ impl SpaceMonitor {
         compaction_reserve.resize_file(self.full_for());
         let is_exhausted = DiskCapacity::of(&self.0.dir).is_some_and(|disk| disk.free_bytes < EXHAUSTED_FREE_BYTES);
         self.0.is_exhausted.store(is_exhausted, Ordering::Relaxed);
-        if level != DiskSpaceLevel::None && !has_start_reserve(&self.0.dir) {
+        if level != DiskSpaceLevel::Full && !has_start_reserve(&self.0.dir) {
             self.restore_start_reserve_if_it_fits(unallocated);
         }
     }
@@ -306,11 +306,11 @@ mod tests {
 
     #[test]
     fn disk_usage_thresholds_have_hysteresis() {
-        use DiskSpaceLevel::{Enough, Low, None};
+        use DiskSpaceLevel::{Enough, Full, Low};
         let thresholds = DiskThresholds::default();
         let rising =
-            [(50, Enough), (76, Enough), (80, Enough), (81, Low), (86, Low), (90, Low), (91, None), (99, None)];
-        let falling = [(90, None), (86, None), (85, None), (84, Low), (90, Low), (75, Low), (74, Enough), (80, Enough)];
+            [(50, Enough), (76, Enough), (80, Enough), (81, Low), (86, Low), (90, Low), (91, Full), (99, Full)];
+        let falling = [(90, Full), (86, Full), (85, Full), (84, Low), (90, Low), (75, Low), (74, Enough), (80, Enough)];
         let mut level = Enough;
         for (used_percent, expected) in rising.into_iter().chain(falling) {
             level = thresholds.classify(level, used_percent);
@@ -323,14 +323,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateSize::default();
         let space = SpaceMonitor::new(dir.path(), DiskThresholds::default(), state.clone());
-        let fits = |level, growth| {
+        let fits = |level, growth_bytes| {
             space.0.measured_level.send_replace(level);
-            state.record_applied(growth);
+            state.record_applied(growth_bytes);
             space.check_space_for_checkpoint().is_ok()
         };
         assert!(fits(DiskSpaceLevel::Low, 1));
-        assert!(!fits(DiskSpaceLevel::Low, 1 << 60));
-        assert!(!fits(DiskSpaceLevel::None, 1));
+        assert!(!fits(DiskSpaceLevel::Low, 1 << 60), "no disk is that large");
+        assert!(!fits(DiskSpaceLevel::Full, 1));
     }
 
     #[test]
@@ -344,7 +344,8 @@ mod tests {
         state.record_scan(state_bytes);
         state.record_journal(journal_bytes, merge_bytes);
         assert_eq!(space.snapshot_bytes(), state_bytes);
-        assert_eq!(state.checkpoint_margin_bytes(), journal_bytes + 2 * merge_bytes);
+        let margin = state.checkpoint_margin_bytes();
+        assert_eq!(margin, journal_bytes + 2 * merge_bytes, "the journal, and twice the largest merge");
 
         state.record_applied(-(state_bytes as i64));
         assert_eq!((space.snapshot_bytes(), state.checkpoint_margin_bytes()), (0, 0), "everything is deleted");

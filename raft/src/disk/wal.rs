@@ -359,7 +359,8 @@ impl Wal {
             std::mem::take(&mut commit_point.flusher_idle)
         };
         if must_wake {
-            self.submit(Vec::new(), self.reserve_queue(0).await, WalJobCallback::none());
+            let wake_up_job = WalJob::new(Vec::new(), self.reserve_queue(0).await, WalJobCallback::none());
+            self.queue_job(wake_up_job);
         }
     }
 

@@ -41,8 +41,8 @@ impl EventScope {
 pub struct EventBuffer {
     rings: Mutex<EventRings>,
     changes: watch::Sender<()>,
-    /// Position at which the rings last started empty; `None` once their backfill is complete.
-    backfill: watch::Sender<Option<Position>>,
+    /// The pending backfill, identified by the position at which the rings started empty.
+    pending_backfill: watch::Sender<Option<Position>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -66,7 +66,7 @@ impl EventBuffer {
     pub(crate) fn empty_at(position: Position) -> Self {
         let by_scope = [position; 2].map(EventRing::empty_at);
         let rings = Mutex::new(EventRings { by_scope, erased: Position(0) });
-        Self { rings, changes: watch::Sender::new(()), backfill: watch::Sender::new(Some(position)) }
+        Self { rings, changes: watch::Sender::new(()), pending_backfill: watch::Sender::new(Some(position)) }
     }
 
     /// Appends the events of all commands up to `upto`.
@@ -83,7 +83,7 @@ impl EventBuffer {
     pub(crate) fn reset(&self, position: Position) {
         let mut rings = self.rings.lock();
         rings.by_scope = [position; 2].map(EventRing::empty_at);
-        self.backfill.send_replace(Some(position));
+        self.pending_backfill.send_replace(Some(position));
     }
 
     pub fn subscribe(&self) -> watch::Receiver<()> {
@@ -101,7 +101,8 @@ impl EventBuffer {
     /// Reads about `count` events and advances the cursor. `None` if a pending backfill may still bring unread events.
     pub fn read(&self, scope: EventScope, cursor: &mut EventCursor, count: usize) -> Option<EventBatch> {
         let ring = &self.rings.lock().by_scope[scope as usize];
-        let awaits_backfill = cursor.after < ring.since && !ring.is_full && self.backfill.borrow().is_some();
+        let is_before_ring = cursor.after < ring.since;
+        let awaits_backfill = is_before_ring && !ring.is_full && self.pending_backfill.borrow().is_some();
         if awaits_backfill { None } else { Some(ring.read(cursor, count)) }
     }
 
@@ -128,21 +129,21 @@ impl EventBuffer {
 impl EventBuffer {
     /// Watches the pending backfill. Pass its value to [`EventBuffer::complete_backfill`].
     pub fn due_backfill(&self) -> watch::Receiver<Option<Position>> {
-        self.backfill.subscribe()
+        self.pending_backfill.subscribe()
     }
 
     /// Events up to this position are missing. `None` if there are none, or the ring has no capacity for them.
     pub fn missing_up_to(&self, scope: EventScope) -> Option<Position> {
         let ring = &self.rings.lock().by_scope[scope as usize];
-        let is_complete = ring.since == Position(0);
-        if is_complete || ring.is_full { None } else { Some(ring.since) }
+        let reaches_start_of_log = ring.since == Position(0);
+        if reaches_start_of_log || ring.is_full { None } else { Some(ring.since) }
     }
 
     /// The newest events up to a position. `None` if this node has not applied that position yet.
     pub fn backfill_page(&self, scope: EventScope, upto: Position) -> Option<BackfillPage> {
         let rings = self.rings.lock();
         let ring = rings.by_scope[scope as usize].page_up_to(upto)?;
-        Some(BackfillPage { ring, erased: rings.erased, is_backfilled: self.backfill.borrow().is_none() })
+        Some(BackfillPage { ring, erased: rings.erased, is_backfilled: self.pending_backfill.borrow().is_none() })
     }
 
     /// Adds a page from another node, which may have applied fewer erasures than this one. Returns false if the page
@@ -159,7 +160,7 @@ impl EventBuffer {
 
     /// Records that no other node has older events, unless a reset has started another backfill since `due`.
     pub fn complete_backfill(&self, due: Position) {
-        self.backfill.send_if_modified(|pending| {
+        self.pending_backfill.send_if_modified(|pending| {
             let is_current = *pending == Some(due);
             if is_current {
                 *pending = None;

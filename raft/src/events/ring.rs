@@ -59,9 +59,10 @@ impl EventCursor {
 
     /// Adapts the cursor to a reader of these event types. Erasures are gaps only if one of the types carries text.
     pub fn for_types(self, types: &[String]) -> Self {
-        let has_texts =
+        let reads_texts =
             types.is_empty() || types.iter().any(|name| ["message", "edited", "reacted"].contains(&name.as_str()));
-        if has_texts { self } else { Self { gaps_ignored_upto: Position(u64::MAX), ..self } }
+        let all_gaps = Position(u64::MAX);
+        if reads_texts { self } else { Self { gaps_ignored_upto: all_gaps, ..self } }
     }
 }
 
@@ -139,7 +140,8 @@ impl EventRing {
         // The cursor also passes commands that had no events. But the reader may come from a node that is ahead of this
         // one, so its cursor never moves back.
         let last_read = events.last().map_or(from, |last| sort_key(last));
-        *cursor = EventCursor::at_key(last_read.max(command_key(upto)), self.gap.max(cursor.gaps_ignored_upto));
+        let next_key = last_read.max(command_key(upto));
+        *cursor = EventCursor::at_key(next_key, self.gap.max(cursor.gaps_ignored_upto));
         EventBatch { events, missed: missed_evicted || missed_erased }
     }
 
@@ -167,7 +169,8 @@ impl EventRing {
 
     /// Adds older events. Returns false if the page has no older command, or does not end where this ring begins.
     pub fn prepend(&mut self, page: Self) -> bool {
-        if self.is_full || page.upto != self.since || page.since >= self.since {
+        let extends_ring = page.upto == self.since && page.since < self.since;
+        if self.is_full || !extends_ring {
             return false;
         }
         // Both rings may contain a leader change at the position where they meet.

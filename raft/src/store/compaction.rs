@@ -77,7 +77,7 @@ fn is_compaction_worthwhile(level: DiskSpaceLevel, state_bytes: u64, freeable_by
     match level {
         DiskSpaceLevel::Enough => false,
         DiskSpaceLevel::Low => freeable_bytes >= (state_bytes / 4).max(4 << 20),
-        DiskSpaceLevel::None => freeable_bytes >= (state_bytes / 64).max(256 << 10),
+        DiskSpaceLevel::Full => freeable_bytes >= (state_bytes / 64).max(256 << 10),
     }
 }
 
@@ -225,12 +225,12 @@ mod tests {
     fn a_fuller_disk_is_compacted_for_less() {
         const STATE_BYTES: u64 = 1 << 30;
         let levels_that_compact = |freeable_mib: u64| {
-            let mut levels = vec![DiskSpaceLevel::Enough, DiskSpaceLevel::Low, DiskSpaceLevel::None];
+            let mut levels = vec![DiskSpaceLevel::Enough, DiskSpaceLevel::Low, DiskSpaceLevel::Full];
             levels.retain(|level| is_compaction_worthwhile(*level, STATE_BYTES, freeable_mib << 20));
             levels
         };
         assert!(levels_that_compact(1).is_empty());
-        assert_eq!(levels_that_compact(20), [DiskSpaceLevel::None], "1/64 of the state is 16 MiB");
-        assert_eq!(levels_that_compact(300), [DiskSpaceLevel::Low, DiskSpaceLevel::None], "1/4 is 256 MiB");
+        assert_eq!(levels_that_compact(20), [DiskSpaceLevel::Full], "1/64 of the state is 16 MiB");
+        assert_eq!(levels_that_compact(300), [DiskSpaceLevel::Low, DiskSpaceLevel::Full], "1/4 is 256 MiB");
     }
 }

@@ -60,7 +60,7 @@ impl Store {
     pub(super) async fn save_events(&self) {
         let replica = self.0.replica.clone();
         let data = self.0.local.dir().to_path_buf();
-        let has_space = self.0.consensus.space.level() != DiskSpaceLevel::None;
+        let has_space = self.0.consensus.space.level() != DiskSpaceLevel::Full;
         let save = move || {
             // If apply continues after this, the next start finds a different hash and ignores the file.
             let (position, hash) = replica.read(|state| (state.position(), state.hash()));

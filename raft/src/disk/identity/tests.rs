@@ -121,21 +121,23 @@ fn lagging_marker_does_not_refuse_the_directory() {
     let marker_before_start = fs::read(&marker).unwrap();
     count_start(&mut Identity::open(&dir).unwrap());
     assert!(fs::read_to_string(&marker).unwrap().ends_with("incarnation 1 applied 0\n"));
+
     fs::write(&marker, marker_before_start).unwrap();
-    assert_eq!(count_start(&mut Identity::open(&dir).unwrap()), 2);
+    assert_eq!(count_start(&mut Identity::open(&dir).unwrap()), 2, "the marker has missed the first start");
 }
 
 #[test]
 fn the_marker_is_beside_the_directory_however_it_is_named() {
     let temp = tempfile::tempdir().unwrap();
-    for (i, tail) in [".", "", ".x/..", "./."].iter().enumerate() {
+    for (i, suffix) in [".", "", ".x/..", "./."].iter().enumerate() {
         let dir = temp.path().join(format!("n{i}"));
         fs::create_dir_all(&dir).unwrap();
-        if *tail == ".x/.." {
+        if *suffix == ".x/.." {
             fs::create_dir(dir.join(".x")).unwrap();
         }
-        Identity::open(dir.join(tail)).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
-        assert!(temp.path().join(format!("n{i}.cluster")).exists(), "{tail:?}");
+        let same_dir = dir.join(suffix);
+        Identity::open(same_dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
+        assert!(temp.path().join(format!("n{i}.cluster")).exists(), "{suffix:?}");
         assert!(!dir.join(".cluster").exists());
     }
 }
@@ -169,7 +171,7 @@ fn foreign_directory_is_refused_and_left_unchanged() {
     fs::write(temp.path().join("letter"), "dear").unwrap();
     let why = Identity::open(temp.path()).unwrap_err().to_string();
     assert!(why.starts_with("refused") && why.contains("it contains letter"), "{why}");
-    assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1, "no lock or identity file was created");
     assert_eq!(fs::metadata(temp.path()).unwrap().permissions().mode() & 0o777, 0o755);
 }
 
@@ -190,15 +192,15 @@ fn directory_with_data_but_no_identity_file_is_refused() {
     let dir = temp.path().join("n1");
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
-    for own_file in ["reserve", "reserve-2", "went-back-00000000000000ab"] {
-        fs::write(dir.join(own_file), "").unwrap();
+    for allowed_name in ["reserve", "reserve-2", "went-back-00000000000000ab"] {
+        fs::write(dir.join(allowed_name), "").unwrap();
     }
     for name in DATA_SUBDIRECTORIES {
         let data_file = dir.join(name).join("1");
         fs::create_dir_all(dir.join(name).join(LOST_AND_FOUND)).unwrap();
         Identity::open(&dir).expect("a subdirectory with only lost+found holds no data");
-        // That open has written a new identity file.
-        fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
+        fs::remove_file(dir.join(IDENTITY_FILE)).expect("that open has written a new identity file");
+
         fs::write(&data_file, "").unwrap();
         let why = Identity::open(&dir).unwrap_err().to_string();
         assert!(why.starts_with("refused") && why.contains("lost its identity file") && why.contains(name), "{why}");

@@ -156,8 +156,9 @@ impl LogTail {
             if !location.is_queued_by(queued.append_id) {
                 continue;
             }
-            let offset = position.offset + self.cumulative_bytes_before(at) - queued.cumulative_bytes_before;
-            let entry_position = WalPosition { offset, ..position };
+            let bytes_into_append = self.cumulative_bytes_before(at) - queued.cumulative_bytes_before;
+            let entry_position = WalPosition { offset: position.offset + bytes_into_append, ..position };
+            // If the position does not fit in 32 bits, the entry stays queued, and therefore cached.
             if let Ok(written) = LogEntryLocation::written(entry_position, location.cumulative_bytes) {
                 self.locations[at] = written;
             }
@@ -177,9 +178,13 @@ impl LogTail {
         }
     }
 
-    /// Adds an entry that was read at startup. `bytes` is the size of its record.
-    pub fn add_recovered(&mut self, index: u64, position: WalPosition, bytes: usize) -> Result<(), TryFromIntError> {
-        let location = LogEntryLocation::written(position, self.cumulative_bytes_at_end() + bytes as u64)?;
+    pub fn add_recovered(
+        &mut self,
+        index: u64,
+        position: WalPosition,
+        record_bytes: usize,
+    ) -> Result<(), TryFromIntError> {
+        let location = LogEntryLocation::written(position, self.cumulative_bytes_at_end() + record_bytes as u64)?;
         if self.locations.is_empty() {
             self.first_index = index;
         }
@@ -212,10 +217,12 @@ impl LogTail {
         let removed_from_cache = removed.saturating_sub(uncached);
         let kept = self.cached.split_off(removed_from_cache);
         let freed = std::mem::replace(&mut self.cached, kept);
+
         self.cumulative_bytes_before_first = self.cumulative_bytes_before(removed);
         self.locations.drain(..removed);
         self.locations.shrink_to(self.locations.len() * 2);
         self.first_index = self.first_index.max(upto.index + 1);
+
         self.purged = Some(upto);
         let is_purged_to_end = self.locations.is_empty() && self.last.is_none_or(|last| last.index <= upto.index);
         if is_purged_to_end {
@@ -280,7 +287,7 @@ impl LogTail {
 
     /// True if the entry at `index` was written and synced, or purged.
     pub fn is_entry_durable(&self, index: u64) -> bool {
-        let Some(at) = index.checked_sub(self.first_index) else { return true };
+        let Some(at) = index.checked_sub(self.first_index) else { return true }; // Before the log, so purged.
         match usize::try_from(at).ok().and_then(|at| self.locations.get(at)) {
             Some(location) => !location.is_queued(),
             None => self.purged.is_some_and(|purged| index <= purged.index),
@@ -371,7 +378,7 @@ mod tests {
         assert_eq!((plan.first_index, planned_wal_positions(&plan)), (5, vec![(3, 100), (3, 110), (3, 120)]));
         assert_eq!(plan.cached, blank_entries(1, 8..9));
         assert_eq!(planned_wal_positions(&read_from(6, 15)), [(3, 110)], "only one entry fits in 15 bytes");
-        assert_eq!(planned_wal_positions(&read_from(6, 1)), [(3, 110)], "one is always given");
+        assert_eq!(planned_wal_positions(&read_from(6, 1)), [(3, 110)], "at least one entry is read");
         assert_eq!(read_from(9, 1).stored, []);
     }
 
@@ -400,13 +407,14 @@ mod tests {
         let mut tail = LogTail::new(usize::MAX);
         append_blank_entries(&mut tail, 1, 0..10);
         assert_eq!(tail.bytes_after(9), 0);
-        assert_eq!(tail.bytes_after(6), 30);
+        assert_eq!(tail.bytes_after(6), 30, "three entries of 10 bytes");
         assert_eq!(tail.bytes_after(99), 0);
-        assert_eq!(tail.first_index_within_bytes(9, 35), 7);
-        assert_eq!(tail.first_index_within_bytes(9, 30), 7);
+        assert_eq!(tail.first_index_within_bytes(9, 35), 7, "entries 7 to 9 fit");
+        assert_eq!(tail.first_index_within_bytes(9, 30), 7, "entries 7 to 9 fit exactly");
         assert_eq!(tail.first_index_within_bytes(7, 30), 5);
-        assert_eq!(tail.first_index_within_bytes(9, 0), 10);
-        assert_eq!(tail.first_index_within_bytes(9, 1000), 0);
+        assert_eq!(tail.first_index_within_bytes(9, 0), 10, "no entry fits");
+        assert_eq!(tail.first_index_within_bytes(9, 1000), 0, "all entries fit");
+
         tail.purge(log_id(1, 3));
         assert_eq!(tail.first_index_within_bytes(9, 1000), 4);
         assert_eq!(tail.first_index_within_bytes(9, 35), 7);

@@ -43,12 +43,12 @@ pub fn write_snapshot_file(
     fill: impl FnOnce(&mut dyn KeyValueSink) -> Result<()>,
 ) -> Result<()> {
     let io = |e| snapshot_write_error("write", temp_path, &e);
-    let mut synced = SyncingSnapshotWriter {
+    let mut syncing = SyncingSnapshotWriter {
         writer: SnapshotWriter::begin(File::create(temp_path).map_err(io)?, point, temp_path)?,
         parts: 0,
     };
-    fill(&mut synced)?;
-    synced.writer.finish()?.sync_all().map_err(io)
+    fill(&mut syncing)?;
+    syncing.writer.finish()?.sync_all().map_err(io)
 }
 
 /// Receives pairs in key order.
@@ -182,7 +182,7 @@ impl SnapshotReader {
         let damaged = |what: &str| Error::refused(format!("{} is damaged: {what}", path.display()));
         let mut sum = KvChecksum::default();
         let mut previous_key = None::<Vec<u8>>;
-        let written_sum = loop {
+        let sum_in_end_part = loop {
             let offset = self.input.stream_position().map_err(|e| damaged(&e.to_string()))?;
             match read_snapshot_part(&mut self.input, &self.path)? {
                 SnapshotPart::Rows(rows) => {
@@ -201,7 +201,7 @@ impl SnapshotReader {
             }
         };
         let has_trailing_bytes = self.input.by_ref().bytes().next().is_some();
-        if sum != written_sum || has_trailing_bytes {
+        if sum != sum_in_end_part || has_trailing_bytes {
             return Err(damaged("its end does not match"));
         }
         if sum == self.point.sum() { Ok(()) } else { Err(damaged("it does not add up to its hash")) }

@@ -95,7 +95,8 @@ impl TableCursor<'_> {
         let value = take_row(&mut rest, &mut self.key)
             .ok_or_else(|| Error::refused(format!("{} changed while it was being read", self.tables.path.display())))?;
         self.value = self.unread_rows.slice_ref(value);
-        self.unread_rows.advance(self.unread_rows.len() - rest.len());
+        let row_bytes = self.unread_rows.len() - rest.len();
+        self.unread_rows.advance(row_bytes);
         let has_left_table = self.key.first().is_some_and(|table| *table > self.table);
         if has_left_table {
             self.next_part_offset = None;

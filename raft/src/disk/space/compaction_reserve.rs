@@ -53,15 +53,16 @@ impl CompactionReserve {
         let state_bytes = self.state.bytes();
         let next_checkpoint_bytes = self.state.pending_disk_bytes();
         let Some(at_release) = self.usage_at_release.upgrade() else {
-            let full_size = state_bytes + self.state.checkpoint_margin_bytes();
-            return full_size.saturating_sub(self.file_bytes());
+            let reserve_bytes = state_bytes + self.state.checkpoint_margin_bytes();
+            return reserve_bytes.saturating_sub(self.file_bytes());
         };
         // A copy is being written into the released space, and must not count on top of the reserve. So start from the
         // free space at the release, and subtract only what the state's growth has used since. Whatever is really free
         // beyond that counts as used.
         let used_by_growth = COPIES_OF_NEW_ROW * state_bytes.saturating_sub(at_release.state_bytes);
         let counted_as_free = at_release.unreserved_bytes.saturating_sub(used_by_growth);
-        self.free_bytes().saturating_sub(counted_as_free).max(next_checkpoint_bytes)
+        let remaining_reserve = self.free_bytes().saturating_sub(counted_as_free);
+        remaining_reserve.max(next_checkpoint_bytes)
     }
 
     pub fn release(&mut self) -> ReserveGuard {
@@ -99,7 +100,8 @@ impl CompactionReserve {
         let free_without_file = free.saturating_add(current_size);
         let has_ample_space = free_without_file >= 2 * (AMPLE_FREE_BYTES + state_bytes);
         let is_released = self.usage_at_release.strong_count() > 0;
-        if has_ample_space || is_released || state_bytes < RESERVE_STEP_BYTES {
+        let is_state_tiny = state_bytes < RESERVE_STEP_BYTES;
+        if has_ample_space || is_released || is_state_tiny {
             return 0;
         }
 
@@ -116,7 +118,8 @@ impl CompactionReserve {
         // On a full disk, the file never grows.
         let deletions_need_space = free < margin + 2 * EXHAUSTED_FREE_BYTES;
         let may_release = full_for >= RESERVE_RELEASE_DELAY || free < EXHAUSTED_FREE_BYTES;
-        if deletions_need_space && may_release { 0 } else { normal_size.min(current_size) }
+        let size_without_growing = normal_size.min(current_size);
+        if deletions_need_space && may_release { 0 } else { size_without_growing }
     }
 
     fn file_bytes(&self) -> u64 {

@@ -132,10 +132,10 @@ impl WalFlusher {
         timer.watch(|| self.run_housekeeping(is_mark_due)).map_err(|e| self.record_failure("kept in order", &e))
     }
 
-    fn record_failure(&self, what: &str, error: &io::Error) -> LogFailure {
+    fn record_failure(&self, participle: &str, error: &io::Error) -> LogFailure {
         let failure = LogFailure::from(format!(
-            "the log in {} cannot be {what}: {error}. Free up space or repair the disk, then start this node again: \
-             acknowledged writes are safe",
+            "the log in {} cannot be {participle}: {error}. Free up space or repair the disk, then start this node \
+             again: acknowledged writes are safe",
             self.dir.display()
         ));
         tracing::error!("{failure}");
@@ -189,7 +189,8 @@ impl WalFlusher {
             self.start_segment()?;
         }
         let has_records = group.iter().any(|job| !job.records.is_empty());
-        let writes_commit_point_alone = group.is_empty() && self.commit_point.lock().is_writable(self.progress());
+        let is_catch_up = group.is_empty();
+        let writes_commit_point_alone = is_catch_up && self.commit_point.lock().is_writable(self.progress());
         if !has_records && !writes_commit_point_alone {
             return if group.iter().any(|job| job.forces_sync) { self.sync() } else { Ok(()) };
         }
@@ -239,9 +240,10 @@ impl WalFlusher {
 
     /// Tops up the preallocated zeros once half are used. The next group's sync covers them.
     fn preallocate(&mut self) -> io::Result<()> {
-        let ahead = self.options.ahead_bytes;
-        if self.file_len - self.end.offset < ahead.div_ceil(2) {
-            let zeros = vec![0; (self.end.offset + ahead - self.file_len) as usize];
+        let zeros_left = self.file_len - self.end.offset;
+        let zeros_wanted = self.options.ahead_bytes;
+        if zeros_left < zeros_wanted.div_ceil(2) {
+            let zeros = vec![0; (zeros_wanted - zeros_left) as usize];
             self.file.write_all_at(&zeros, self.file_len)?;
             self.file_len += zeros.len() as u64;
         }

@@ -124,8 +124,8 @@ impl WalState {
 
     /// Removes and returns the oldest segment, if nothing in it is still needed.
     pub fn pop_obsolete_segment(&mut self) -> Option<WalSegment> {
-        let unneeded = self.segments.len() > 1 && self.segments[0].end_index <= self.span.first;
-        if unneeded { self.segments.pop_front() } else { None }
+        let is_obsolete = self.segments.len() > 1 && self.segments[0].end_index <= self.span.first;
+        if is_obsolete { self.segments.pop_front() } else { None }
     }
 
     pub fn total_file_bytes(&self) -> u64 {
@@ -148,11 +148,11 @@ mod tests {
     #[test]
     fn gap_in_indexes_is_refused() {
         let mut state = WalState::default();
-        state.apply(&sample_entry_record(3)).unwrap();
-        assert!(state.apply(&sample_entry_record(5)).is_err());
-        assert!(state.apply(&sample_entry_record(3)).is_err());
+        state.apply(&sample_entry_record(3)).expect("a new log may start at any index");
+        assert!(state.apply(&sample_entry_record(5)).is_err(), "4 is missing");
+        assert!(state.apply(&sample_entry_record(3)).is_err(), "3 exists already");
         state.apply(&purge_below(9)).unwrap();
-        assert!(state.apply(&sample_entry_record(10)).is_err());
+        assert!(state.apply(&sample_entry_record(10)).is_err(), "after the purge, 9 is next");
         state.apply(&sample_entry_record(9)).unwrap();
         assert_eq!(state.span, LogIndexRange { first: 9, next: 10 });
     }

@@ -166,8 +166,8 @@ pub fn parse(bytes: &[u8], position: SaltedRecordOffset) -> Option<(u8, &[u8])> 
 /// True if `bytes`, which begin at `position`, contain the start of a group.
 pub fn contains_wal_group_start(bytes: &[u8], position: SaltedRecordOffset) -> bool {
     bytes.windows(HEADER_BYTES).enumerate().any(|(at, header)| {
-        let has_its_length_and_kind = header[..BODY_CRC_AT] == [0, 0, 0, 0, RECORD_KIND_GROUP_START];
-        has_its_length_and_kind && parse(header, position.plus(at)).is_some()
+        let is_empty_group_start = header[..BODY_CRC_AT] == [0, 0, 0, 0, RECORD_KIND_GROUP_START];
+        is_empty_group_start && parse(header, position.plus(at)).is_some()
     })
 }
 

@@ -36,11 +36,11 @@ pub fn recover_log(dir: &Path, visit: impl FnMut(WalRecord<'_>, WalPosition) -> 
     let mut numbers = list_segments(dir)?;
     let is_new_log = numbers.is_empty();
     let mark = WalSyncMark::open(dir, is_new_log)?;
-    if remove_unfinished_segment(dir, &numbers, mark.position())? {
+    let marked = mark.position();
+    if remove_unfinished_segment(dir, &numbers, marked)? {
         numbers.pop();
     }
     let (leftovers, contiguous) = numbers.split_at(first_contiguous_segment(&numbers));
-    let marked = mark.position();
     if contiguous.is_empty() {
         if marked.segment != NO_SEGMENT {
             return damaged_wal_error(dir, format!("it was synced to {marked}, but there is no segment"));
@@ -129,9 +129,9 @@ fn list_segments(dir: &Path) -> Result<Vec<u64>> {
 
 /// Removes the last segment if a crash left it without a complete header, and returns whether it did. Nothing is lost,
 /// because the mark moves into a segment before its first group is written.
-fn remove_unfinished_segment(dir: &Path, numbers: &[u64], mark: WalPosition) -> Result<bool> {
+fn remove_unfinished_segment(dir: &Path, numbers: &[u64], marked: WalPosition) -> Result<bool> {
     let Some(&last) = numbers.last() else { return Ok(false) };
-    if mark.segment >= last || segment::read_segment_header(dir, last)?.is_some() {
+    if marked.segment >= last || segment::read_segment_header(dir, last)?.is_some() {
         return Ok(false);
     }
     remove_segments(dir, &[last])?;
@@ -146,24 +146,29 @@ fn first_contiguous_segment(numbers: &[u64]) -> usize {
     gap.map_or(0, |at| at + 1)
 }
 
-/// Checks that a segment continues the previous one, which ends at `end`.
-fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader, state: &WalState) -> Result<()> {
-    if end.offset != header.previous_len {
+fn check_segment_continuity(
+    dir: &Path,
+    previous_end: WalPosition,
+    header: &SegmentHeader,
+    state: &WalState,
+) -> Result<()> {
+    if previous_end.offset != header.previous_len {
         return damaged_wal_error(
             dir,
-            format!("it ends at {end}, but {} bytes were synced there", header.previous_len),
+            format!("it ends at {previous_end}, but {} bytes were synced there", header.previous_len),
         );
     }
     if state.span != header.span {
-        return damaged_wal_error(dir, format!("segment {} does not continue segment {}", header.number, end.segment));
+        let what = format!("segment {} does not continue segment {}", header.number, previous_end.segment);
+        return damaged_wal_error(dir, what);
     }
     Ok(())
 }
 
-fn check_tail_was_never_synced(dir: &Path, last: &ReplayedSegment, mark: WalPosition) -> Result<()> {
+fn check_tail_was_never_synced(dir: &Path, last: &ReplayedSegment, marked: WalPosition) -> Result<()> {
     let end = last.end;
-    if end < mark {
-        return damaged_wal_error(dir, format!("it is intact only up to {end}, but it was synced to {mark}"));
+    if end < marked {
+        return damaged_wal_error(dir, format!("it is intact only up to {end}, but it was synced to {marked}"));
     }
     // A group is written only after all earlier ones are synced.
     if record::contains_wal_group_start(&last.tail, last.header.salted_offset(end.offset)) {
@@ -176,9 +181,9 @@ fn check_tail_was_never_synced(dir: &Path, last: &ReplayedSegment, mark: WalPosi
 ///
 /// Everything after the mark is rewritten, because it may exist only in the page cache. After a failed sync, the kernel
 /// may even treat those pages as clean, and the next sync would skip them.
-fn truncate_and_resync_wal_tail(dir: &Path, mark: WalPosition, end: WalPosition) -> std::io::Result<File> {
+fn truncate_and_resync_wal_tail(dir: &Path, marked: WalPosition, end: WalPosition) -> std::io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).open(segment::segment_path(dir, end.segment))?;
-    let synced = if mark.segment == end.segment { mark.offset } else { 0 };
+    let synced = if marked.segment == end.segment { marked.offset } else { 0 };
     let mut unsynced = vec![0; (end.offset - synced) as usize];
     file.read_exact_at(&mut unsynced, synced)?;
     file.write_all_at(&unsynced, synced)?;

@@ -26,7 +26,7 @@ const SEGMENT_MAGIC: &[u8; 8] = b"moim-wal";
 const SEGMENT_FORMAT_VERSION: u32 = 1;
 pub const SEGMENT_HEADER_BYTES: usize = 56;
 const FORMAT_AT: usize = 8;
-const NUMBERS_AT: usize = 12;
+const U64_FIELDS_AT: usize = 12;
 const CRC_AT: usize = 52;
 /// Reading a whole file at once would cost more in page faults than in I/O.
 const SEGMENT_READ_BYTES: usize = 256 << 10;
@@ -55,8 +55,8 @@ impl SegmentHeader {
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::from(SEGMENT_MAGIC);
         out.extend(SEGMENT_FORMAT_VERSION.to_be_bytes());
-        let numbers = [self.number, self.previous_len, self.span.first, self.span.next, self.salt];
-        numbers.iter().for_each(|number| out.extend(number.to_be_bytes()));
+        let u64_fields = [self.number, self.previous_len, self.span.first, self.span.next, self.salt];
+        u64_fields.iter().for_each(|field| out.extend(field.to_be_bytes()));
         out.extend(crc32fast::hash(&out).to_be_bytes());
         out
     }
@@ -68,7 +68,8 @@ impl SegmentHeader {
         let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));
         let is_intact = header.starts_with(SEGMENT_MAGIC) && u32_at(CRC_AT) == crc32fast::hash(&header[..CRC_AT]);
         let format = u32_at(FORMAT_AT);
-        let [stored_number, previous_len, first, next, salt] = [0, 1, 2, 3, 4].map(|nth| u64_at(NUMBERS_AT + 8 * nth));
+        let [stored_number, previous_len, first, next, salt] =
+            [0, 1, 2, 3, 4].map(|nth| u64_at(U64_FIELDS_AT + 8 * nth));
         if !is_intact || stored_number != number {
             return Ok(None);
         }
@@ -155,7 +156,7 @@ pub fn scan_segment_records(
         while let Some((kind, body)) = record::parse(&buffer[parsed..], header.salted_offset(position.offset)) {
             let visited = match WalRecord::read(kind, body) {
                 Ok(Some(record)) => visit(record, position),
-                Ok(None) => Ok(()), // An empty record that only separates two writes.
+                Ok(None) => Ok(()), // The empty record that starts each write.
                 Err(e) => Err(e),
             };
             if let Err(Error::Refused(why)) = visited {
