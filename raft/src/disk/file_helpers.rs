@@ -11,7 +11,7 @@ use std::{
 
 use crate::error::{Error, Result};
 
-/// A large file must leave an estimated 1/32 of the disk, within these bounds, for the log and checkpoints.
+/// The *headroom* that a large file must leave for the log and checkpoints is 1/32 of the disk, within these bounds.
 const DISK_HEADROOM_DIVISOR: u64 = 32;
 const DISK_HEADROOM_BYTES_MIN: u64 = 2 << 20;
 const DISK_HEADROOM_BYTES_MAX: u64 = 64 << 20;
@@ -111,7 +111,6 @@ impl DiskCapacity {
         })
     }
 
-    /// Space that [`check_free_space`] requires in addition to the file.
     pub fn headroom_bytes(&self) -> u64 {
         (self.bytes / DISK_HEADROOM_DIVISOR).clamp(DISK_HEADROOM_BYTES_MIN, DISK_HEADROOM_BYTES_MAX)
     }

@@ -36,7 +36,7 @@ use crate::{
     raft::NodeId,
 };
 
-/// A node's line is added whenever a lost directory is replaced. Only the newest lines are kept.
+/// Each replacement of a lost directory adds a node's line. Only the newest lines are kept.
 const FOLDER_MARKER_NODES_MAX: usize = 8;
 const FENCED_INCARNATION: u64 = u64::MAX;
 /// A copy of the directory that lags by less than this goes undetected.
@@ -108,17 +108,17 @@ impl FolderMarker {
         self.write(&mut current, FolderMarkerContents { cluster: cluster.to_owned(), nodes })
     }
 
-    /// Records the start of an incarnation. The directory must have synced it.
+    /// The directory must already have synced `incarnation`.
     pub fn record_incarnation_start(&self, node: NodeId, incarnation: u64) -> Result<()> {
         self.update_node(node, |progress| progress.incarnation = progress.incarnation.max(incarnation))
     }
 
-    /// Records how far the node has applied the log. The directory must have synced that.
+    /// The directory must already have synced the log up to `applied`.
     pub fn record_applied(&self, node: NodeId, applied: u64) -> Result<()> {
         self.update_node(node, |progress| progress.applied = progress.applied.max(applied))
     }
 
-    /// Never returns.
+    /// Periodically records the applied index. Never returns.
     pub(crate) async fn run_applied_index_updates(
         self: Arc<Self>,
         node: NodeId,
@@ -221,7 +221,7 @@ pub(crate) fn check_folder_marker_writable(dir: &Path) -> Result<()> {
     let Some(ancestor) = ancestors.find(|path| path.exists()) else { return Ok(()) };
     let may_write = |directory: &Path| access(directory, Access::WRITE_OK | Access::EXEC_OK);
     may_write(ancestor).map_err(|e| {
-        // Suggest an example only if it would work.
+        // If `dir` itself is writable, the user can put both the data directory and its marker inside it.
         let example = match may_write(dir) {
             Ok(()) => format!(", such as --data {}", dir.join("n1").display()),
             Err(_) => " (--data)".to_owned(),
@@ -237,7 +237,7 @@ pub(crate) fn check_folder_marker_writable(dir: &Path) -> Result<()> {
     })
 }
 
-/// Logs that the marker could not be updated. A lagging marker protects less, but no guarantee depends on it.
+/// This is only a warning, because a lagging marker detects fewer old copies but breaks no guarantee.
 pub(crate) fn warn_marker_not_updated(error: &Error) {
     tracing::warn!("moim cannot detect if an old copy of the data directory is used: {}", error.why());
 }

@@ -1,4 +1,4 @@
-//! The identity of a data directory: its node id, its cluster, and how often it has been started.
+//! The identity of a data directory: its node id, its cluster, and its *incarnation*, which counts the node's starts.
 //!
 //! A node *is* its data directory: the id is created with the directory and never reused. Invariants:
 //!
@@ -74,7 +74,6 @@ pub(crate) struct StoredIdentity {
 /// Random bytes that identify one opening of a data directory, and thus tell a directory from its copy.
 pub type ProcessToken = [u8; 16];
 
-/// The identity of an opened, locked data directory.
 #[derive(Debug)]
 pub struct Identity {
     directory: DataDirectory,
@@ -111,7 +110,7 @@ impl Identity {
             None => StoredIdentity { node: random_node_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
 
-        // The first start in a lost directory writes a new identity file. So check the binding rather than `is_new`,
+        // The first start in a lost directory writes a new identity file. So check the binding rather than `has_node`,
         // or a second start would not notice the loss.
         let former_cluster = if stored.belongs == ClusterBinding::Nowhere { marker.cluster() } else { None };
         marker.check_incarnation(dir, stored.node, stored.incarnation)?;
@@ -179,7 +178,7 @@ impl Identity {
         refuse_if_lost(self.lost())
     }
 
-    /// If the directory seems to have been lost, returns the evidence and what to do.
+    /// If the directory seems to have been lost, returns a message with the evidence and what to do.
     pub fn lost(&self) -> Option<String> {
         self.former_cluster.as_ref().map(|cluster| describe_lost_directory(self.dir(), cluster))
     }
@@ -193,8 +192,8 @@ impl Identity {
         Ok(incarnation)
     }
 
-    /// Returns the I/O of [`Identity::next_incarnation`] as a closure, to run without a lock in case the disk hangs.
-    /// Pass its result to [`Identity::set_stored_incarnation`], and do not change the identity in between.
+    /// Returns the I/O of [`Identity::next_incarnation`] as a closure, so that a hung disk blocks none of the caller's
+    /// locks. Pass its result to [`Identity::set_stored_incarnation`], and do not change the identity in between.
     pub(crate) fn incarnation_writer(&self, known: u64) -> impl FnOnce() -> Result<u64> + use<> {
         let next = StoredIdentity { incarnation: self.stored.incarnation.max(known) + 1, ..self.stored.clone() };
         let dir = self.dir().to_owned();
@@ -229,8 +228,8 @@ impl Identity {
             return Err(Error::refused(format!("the data directory belongs to cluster {old} permanently")));
         }
         if let ClusterBinding::Settled { cluster, .. } = &belongs {
-            // Write the marker first: a needless one only causes a clear refusal, but a missing one would allow a
-            // second cluster.
+            // Write the marker first. After a crash between the two writes, a needless marker only causes a clear
+            // refusal, whereas a missing marker would let a lost directory form a second cluster.
             self.directory.marker.set_cluster(cluster)?;
         }
         self.write_and_adopt(StoredIdentity { belongs, ..self.stored.clone() })?;
@@ -287,7 +286,6 @@ impl StoredIdentity {
         disk::write_atomically(&dir.join(IDENTITY_FILE), &codec::encode_with_envelope(EnvelopeKind::Identity, self)?)
     }
 
-    /// The identity of a new node that belongs to this cluster from the start.
     pub fn new_in_cluster(cluster: ClusterId) -> Result<Self> {
         Ok(Self {
             node: random_node_id()?,

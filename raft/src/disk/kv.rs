@@ -2,16 +2,18 @@
 //! [`Cost`] of reads and writes, and collects the keys that are created or deleted in watched tables.
 //!
 //! ```text
-//! put, delete ──▶ overlay:    changes since the last checkpoint began      in memory
-//!                 frozen:     changes that checkpoints are writing now     in memory
-//! get, scan  ◀──  checkpoint: the last one written, if any                 in the journal's memtable and sled
+//! put, delete ──▶ overlay:   changes since the last checkpoint began         in memory
+//!                 frozen:    earlier overlays that checkpoints are writing   in memory
+//!                 memtable:  checkpointed changes                            in memory and in the journal file
+//! get, scan  ◀──  sled:      everything older                                on disk
 //! ```
 //!
-//! A checkpoint goes to the journal first. Its changes stay in the *memtable* until they are *merged* into sled.
+//! A checkpoint writes its changes to the journal. They stay in the memtable until they are *merged* into sled. The
+//! memtable and sled together hold the last checkpoint.
 //!
 //! Invariants:
-//! - A read checks the overlay, then the frozen changes (newest first), then the checkpoint. The first layer with a
-//!   value or tombstone for the key wins, so the timing of checkpoints never affects a result.
+//! - A read checks the layers from the top. The first layer with a value or tombstone for the key wins, so the timing
+//!   of checkpoints never affects a result.
 //! - Without a checkpoint (in tests and small tools), everything stays in the overlay. Nothing else differs.
 //! - The hash is a sum over all pairs, so equal contents have equal hashes, whatever the order of changes and the
 //!   timing of checkpoints and snapshots.
@@ -49,7 +51,7 @@ pub use crate::aliases::disk_kv::*;
 /// Approximate memory overhead of one change, in addition to its bytes.
 const KV_CHANGE_OVERHEAD_BYTES: usize = 128;
 
-/// Values for the `back` parameter of scans.
+/// Values for `is_descending` in scans.
 const ASCENDING: bool = false;
 const DESCENDING: bool = true;
 
@@ -59,7 +61,6 @@ pub type KeyBytes = SmallVec<[u8; 56]>;
 /// Values need no spare capacity, because they are replaced rather than grown.
 pub type ValueBytes = Box<[u8]>;
 
-/// Bytes of a key or a value, in memory or in the checkpoint.
 #[derive(Debug)]
 pub enum KvBytes<'a> {
     Memory(&'a [u8]),
@@ -77,6 +78,7 @@ impl Deref for KvBytes<'_> {
     }
 }
 
+/// What an overlay held for a key before that was overwritten.
 enum EarlierChange {
     Put(ValueBytes),
     Deleted,
@@ -100,7 +102,7 @@ impl EarlierChange {
 pub struct Overlay {
     map: BTreeMap<KeyBytes, Option<ValueBytes>>,
     bytes: usize,
-    /// [`Kv::growth`] when these changes were frozen.
+    /// The value of [`Kv::growth`] when these changes were frozen.
     pub(super) growth: i64,
 }
 
@@ -160,7 +162,7 @@ pub struct Kv {
     watch: KeyWatch,
 }
 
-/// A value that changed since the last checkpoint began. See [`Kv::value_in_overlays`].
+/// A value in the unfrozen overlay, borrowed for replacement. See [`Kv::value_in_overlays`].
 pub struct ChangedValue<'a> {
     key: &'a [u8],
     value: &'a mut ValueBytes,
@@ -286,7 +288,7 @@ impl Kv {
         self.overlay.set(key, Some(value));
     }
 
-    /// Returns the key's value if it is in the unfrozen overlay, so that it can be read and replaced with one lookup.
+    /// Lets the caller read and replace a value with one lookup. Only the unfrozen overlay is searched.
     pub fn value_in_overlays<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> {
         let Overlay { map, bytes, .. } = &mut self.overlay;
         let value = map.get_mut(key)?.as_mut()?;
@@ -294,8 +296,8 @@ impl Kv {
         Some(ChangedValue { key, value, overlay_bytes: bytes, sum: &mut self.sum, meter: &mut self.meter })
     }
 
-    /// Removes a key's old pair from the checksum and the row cache, and returns its value's length if it existed.
-    /// The caller has already overwritten the key's change in the overlay, if it had one, and passes it as `earlier`.
+    /// Removes a key's old pair from the checksum and the row cache. Returns the old value's length, if there was one.
+    /// `earlier` is what the caller has just overwritten in the overlay. Without it, the lower layers are searched.
     fn retire_old_pair(&mut self, key: &[u8], earlier: Option<&EarlierChange>) -> Option<usize> {
         let old_value = if let Some(change) = earlier {
             change.value().map(KvBytes::Memory)
@@ -336,7 +338,6 @@ impl Kv {
         self.watch.tables = tables;
     }
 
-    /// Returns the keys collected since the last call.
     pub(crate) fn take_watched_keys(&mut self) -> Vec<KeyBytes> {
         std::mem::take(&mut self.watch.keys)
     }
@@ -355,7 +356,7 @@ impl Kv {
         self.scan_layers((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), ASCENDING)
     }
 
-    /// Like [`Kv::scan_from`], but only over the pairs changed since the last merge into sled, so it reads no leaves.
+    /// Like [`Kv::scan_from`], but skips sled, and so sees only the pairs that changed since the last merge.
     pub(crate) fn scan_unmerged_from(&self, prefix: &[u8], from: Bound<&[u8]>) -> Scan<'_> {
         let end = merged_scan::prefix_upper_bound(prefix);
         self.scan_memory((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), ASCENDING)
@@ -408,6 +409,7 @@ impl Kv {
 
     /// Removes the oldest frozen overlay once it is checkpointed, and returns it to be dropped off the critical path.
     pub fn pop_frozen_overlay(&mut self) -> Option<Arc<Overlay>> {
+        // A merge may have changed sled, so forget what is cached about it.
         self.gaps.get_mut().clear();
         self.merged_position.take();
         if let Some(sled) = &self.sled {

@@ -6,14 +6,14 @@
 //! * All writes, including votes, form one sequence. Each write updates memory and is queued for the disk under the
 //!   same lock, so both see the same order.
 //! * An entry is readable as soon as `append` returns, and counts as stored when its callback runs after the sync.
-//! * `save_vote` returns after the sync, unless the vote only records that its candidate has won, since the term and
-//!   candidate are already on disk. `truncate_after` and `purge` need not wait: later writes follow them in the file,
-//!   so a crash that undoes them also undoes everything built on them.
+//! * `save_vote` returns after the sync. The exception is a vote that only records that its candidate has won, because
+//!   the term and candidate are already on disk.
+//! * `truncate_after` and `purge` need not wait for the sync: later writes follow them in the file, so a crash that
+//!   undoes them also undoes everything built on them.
 //! * After a purge beyond the last entry, the purged id counts as the last id.
 //!
-//! The newest entries are kept in memory, bounded by [`WalOptions::cache_bytes`] and the write queue. For an older
-//! entry, memory holds only a 16-byte location, and reads go to its file. A wrong checksum there is fatal, like a
-//! failed write.
+//! The [`LogTail`] keeps the newest entries in memory, bounded by [`WalOptions::cache_bytes`] and the write queue.
+//! Older entries are read from their files, where a wrong checksum is fatal, like a failed write.
 
 mod deferred_payloads;
 mod in_memory_tail;
@@ -72,7 +72,7 @@ struct LogInner {
     defers_payloads: AtomicBool,
 }
 
-/// Replays one record at startup. Entries are decoded only to refuse at once those that a later version wrote.
+/// Replays one record at startup. Entries are decoded only so that a log from a later version is refused at once.
 fn replay_wal_record(tail: &mut LogTail, record: WalRecord<'_>, position: WalPosition) -> Result<()> {
     match record {
         WalRecord::Entry { index, .. } => {
@@ -126,7 +126,6 @@ impl Log {
         self.0.wal.bytes()
     }
 
-    /// Size of the entries after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.lock_tail().bytes_after(index)
     }
@@ -170,7 +169,7 @@ impl Log {
         self.lock_tail().vote
     }
 
-    /// Time since the vote was saved; zero while its sync is pending, and `None` if this process has not voted.
+    /// Time since the vote was saved, or zero while its sync is pending. `None` if this process has not voted.
     pub(crate) fn time_since_vote(&self) -> Option<Duration> {
         match self.lock_tail().vote_sync {
             VoteSync::BeforeProcessStart => None,
@@ -179,7 +178,7 @@ impl Log {
         }
     }
 
-    /// True if this node may ack a heartbeat: it has no later vote, and the leader's entry `prev` is on its disk.
+    /// True if this node may ack a heartbeat: it has no later vote, and has stored the heartbeat's `prev` entry.
     pub(crate) fn confirms_heartbeat(&self, leader: Vote, prev: Option<LogId>) -> bool {
         let tail = self.lock_tail();
         // A log that ends in the leader's term is a prefix of the leader's log, so comparing indexes is enough.
@@ -236,7 +235,7 @@ impl Log {
                     entries.extend(cached);
                     return Ok(entries);
                 }
-                // The file was purged during the read, so plan it again.
+                // A purge removed the file during the read, so plan the read again.
                 Err(_) if self.lock_tail().starts_after(first_index) => {}
                 Err(e) => {
                     self.0.wal.fail(&e);
@@ -246,6 +245,7 @@ impl Log {
         }
     }
 
+    /// Fails if the log has failed. Otherwise waits until the records fit in the write queue.
     async fn reserve_write_capacity(&self, records: &[WalRecord<'static>]) -> Result<WalQueuePermit> {
         if let Some(why) = &*self.0.wal.failure().borrow() {
             return Err(Error::fatal(why));
@@ -318,6 +318,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             self.0.wal.submit(records, permit, WalJobCallback::new(|outcome| drop(done.send(outcome.map(|_| ())))));
             tail.vote.replace(*vote)
         };
+        // openraft ranks a vote higher once its candidate has won.
         let only_records_win =
             previous_vote.is_some_and(|previous| previous.leader_id() == vote.leader_id() && previous < *vote);
         if !only_records_win {
@@ -421,7 +422,6 @@ fn decode_log_id(body: &[u8]) -> Result<LogId> {
     Ok(codec::from_body::<WireLogId>(body)?.into())
 }
 
-/// Returns `Refused` if the entry would be too long to read back.
 fn encode_log_entry(entry: &LogEntry) -> Result<WalRecord<'static>> {
     let body = codec::body(&WireEntry::from(entry))?;
     if body.len() > codec::ENVELOPE_BODY_BYTES_MAX {

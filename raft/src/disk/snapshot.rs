@@ -6,9 +6,10 @@
 //! row: shared prefix length, suffix length, key suffix, value length, value      the prefix is the previous key's
 //! ```
 //!
-//! Rows are written in key order, in checksummed parts of about a megabyte, one part in memory at a time. The header
-//! holds the *point*: the last applied entry and the checksum of all pairs. The end holds the checksum of what was
-//! written. A file is synced before it gets its final name, so it is complete, but is still verified before use.
+//! A *row* is one encoded key-value pair. Rows are written in key order, in checksummed *parts* of about a megabyte,
+//! one part in memory at a time. The header holds the *point*: the last applied entry and the checksum of all pairs.
+//! The end holds the checksum of what was written. A file is synced before it gets its final name, so it is complete,
+//! but is still verified before use.
 
 mod file;
 mod row_encoding;
@@ -41,7 +42,6 @@ pub use crate::aliases::disk_snapshot::*;
 /// `cluster::log_retention`).
 const SNAPSHOTS_KEPT: usize = 2;
 
-/// The directory of a node's snapshots.
 #[derive(Clone, Debug)]
 pub struct Snapshots {
     dir: PathBuf,
@@ -57,7 +57,6 @@ impl Snapshots {
         Ok(Self { dir: dir.to_path_buf(), last_failure: watch::Sender::default() })
     }
 
-    /// Directory for files that are being received or written.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -93,7 +92,7 @@ impl Snapshots {
         disk::remove_file_if_exists(&path).and(readers)
     }
 
-    /// Deletes everything except the newest snapshot, including the quarantined file.
+    /// Deletes the older snapshots and the quarantined file.
     pub(crate) fn remove_all_but_newest(&self) -> Result<()> {
         let newest = self.newest_header().map(|(path, _)| path);
         let quarantined = self.dir.join(SNAPSHOT_QUARANTINE_FILE);
@@ -115,7 +114,7 @@ impl Snapshots {
         let written = write_snapshot_file(&temp_path, point, fill)
             .and_then(|()| rename().map_err(|e| snapshot_write_error("rename", &temp_path, &e)));
         if let Err(error) = &written {
-            // If this fails, a retry overwrites the file or the next start deletes it.
+            // If the removal fails, a retry overwrites the file or the next start deletes it.
             _ = fs::remove_file(&temp_path);
             self.last_failure.send_replace(Some(error.clone()));
         }

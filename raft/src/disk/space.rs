@@ -87,7 +87,7 @@ impl DiskThresholds {
     }
 }
 
-/// Monitors the free space on the data directory's file system. Cheap to clone.
+/// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct SpaceMonitor(Arc<SpaceMonitorInner>);
 
@@ -144,13 +144,12 @@ impl SpaceMonitor {
         *self.0.measured_level.borrow()
     }
 
-    /// How long the disk has been full, if it is.
     pub fn full_for(&self) -> Option<Duration> {
         (self.level() == DiskSpaceLevel::Full).then(|| self.0.level_changed_at.lock().elapsed())
     }
 
-    /// True if the disk has filled up so recently that the compaction reserve is still kept. Whatever program filled
-    /// the disk might otherwise take that space as well.
+    /// True if the disk has filled up so recently that the compaction reserve is not released yet, because another
+    /// program that is filling the disk might take that space as well.
     pub fn has_just_filled(&self) -> bool {
         self.full_for().is_some_and(|time| time < compaction_reserve::RESERVE_RELEASE_DELAY)
     }

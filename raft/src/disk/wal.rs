@@ -29,15 +29,12 @@
 //!    its last segment, refuses to open.
 //!
 //! If the process exits without [`Wal::close`], two kinds of damage after the mark go *undetected*. They affect at most
-//! the last [`WalOptions::mark_every`] (one second) of writes, or ten sync times on a slow disk:
+//! the last [`WalOptions::mark_every`] (one second) of writes, or on a slow disk the duration of ten syncs:
 //!
 //! * damage to the last group, which looks like an interrupted write and is dropped;
 //! * the loss of whole groups, if the file was truncated or its end zeroed, which looks like a shorter log.
 //!
 //! Both take a disk that loses synced data, or somebody editing the files.
-//!
-//! A record's header has its own checksum, which also covers the record's position. A damaged length therefore cannot
-//! swallow later records, and stale bytes at the end of a file are never mistaken for a record.
 
 mod flusher;
 mod log_summary;
@@ -82,7 +79,6 @@ pub const WAL_QUEUE_BYTES_MAX: usize = 64 << 20;
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 
 pub type LogFailure = Arc<str>;
-/// Syncs a segment's data.
 pub type SyncFn = Arc<dyn Fn(&File) -> io::Result<()> + Send + Sync>;
 
 #[derive(Clone)]
@@ -132,7 +128,6 @@ impl WalJobCallback {
         Self(Some(Box::new(call)))
     }
 
-    /// For jobs that nobody waits for.
     pub fn none() -> Self {
         Self(None)
     }
@@ -152,7 +147,6 @@ impl Drop for WalJobCallback {
     }
 }
 
-/// Records that are written together, in order.
 struct WalJob {
     records: Vec<WalRecord<'static>>,
     /// Position of the first record, once it is written.
@@ -208,7 +202,7 @@ impl WalWriteProgress {
 
 struct CommitPoint {
     record: WalRecord<'static>,
-    /// If the record were written before the flusher got this far, it would refer to other entries.
+    /// Until the flusher gets this far, the files may lack the committed entries or hold others at their indexes.
     required: WalWriteProgress,
 }
 
@@ -231,6 +225,7 @@ impl PendingCommitPoint {
 }
 
 pub struct Wal {
+    /// `None` once the log is closed.
     queue: Mutex<Option<Sender<WalJob>>>,
     commit_point: Arc<Mutex<PendingCommitPoint>>,
     /// Only changed under the queue's lock.
@@ -321,8 +316,8 @@ impl Wal {
         self.run_empty_job(starts_segment).await
     }
 
-    /// Waits until the files that earlier purges made obsolete are removed. The flusher removes them after it has
-    /// completed the purge's group. The first wait may join that very group, so only the second is sure to end later.
+    /// Waits until the files that earlier purges made obsolete are removed. The flusher removes them only after it has
+    /// completed the purge's group. The first wait may end with that very group, but the second needs a later group.
     pub(super) async fn wait_for_removals(&self) -> io::Result<()> {
         self.wait_for_queued_jobs().await?;
         self.wait_for_queued_jobs().await
@@ -348,8 +343,8 @@ impl Wal {
         }
     }
 
-    /// Records that the entries submitted so far are committed up to `index`. `committed` is written later. The thread
-    /// is only woken if it would otherwise sleep forever, because a wake-up costs as much as a message to a peer.
+    /// Hands the flusher a commit point: the entries submitted so far are committed up to `index`. The flusher is only
+    /// woken if it would otherwise sleep forever, because a wake-up costs as much as a message to a peer.
     pub async fn queue_commit_point(&self, index: u64, committed: WalRecord<'static>) {
         let must_wake = {
             let mut commit_point = self.commit_point.lock();

@@ -23,6 +23,7 @@ use crate::{
 
 const EVENTS_FILE: &str = "events";
 
+/// `Nodes` covers only the events about nodes, which have a ring of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventScope {
     All,
@@ -37,7 +38,6 @@ impl EventScope {
     }
 }
 
-/// The newest events, in one ring per [`EventScope`].
 pub struct EventBuffer {
     rings: Mutex<EventRings>,
     changes: watch::Sender<()>,
@@ -47,7 +47,7 @@ pub struct EventBuffer {
 
 #[derive(Serialize, Deserialize)]
 struct EventRings {
-    /// Indexed by [`EventScope`]. Each ring has all events after `since`; `is_full` means that it has evicted some.
+    /// Indexed by [`EventScope`]. Each ring has all events after its `since`, and `is_full` once it has evicted some.
     by_scope: [EventRing; 2],
     /// Position of the last compaction that has also been applied to these events.
     erased: Position,
@@ -132,7 +132,7 @@ impl EventBuffer {
         self.pending_backfill.subscribe()
     }
 
-    /// Events up to this position are missing. `None` if there are none, or the ring has no capacity for them.
+    /// The position up to which events are missing. `None` if none are missing, or the ring has no capacity for them.
     pub fn missing_up_to(&self, scope: EventScope) -> Option<Position> {
         let ring = &self.rings.lock().by_scope[scope as usize];
         let reaches_start_of_log = ring.since == Position(0);
@@ -146,13 +146,12 @@ impl EventBuffer {
         Some(BackfillPage { ring, erased: rings.erased, is_backfilled: self.pending_backfill.borrow().is_none() })
     }
 
-    /// Adds a page from another node, which may have applied fewer erasures than this one. Returns false if the page
-    /// has nothing that is missing here.
+    /// Adds a page from another node. Returns false if the page has nothing that is missing here.
     pub fn prepend(&self, scope: EventScope, page: BackfillPage) -> bool {
         let mut rings = self.rings.lock();
         let is_added = rings.by_scope[scope as usize].prepend(page.ring);
         if is_added {
-            // The page may still hold texts that were erased here, so that erasure has to run again.
+            // The other node may not have erased as many texts yet. Lowering `erased` makes the erasure run again.
             rings.erased = rings.erased.min(page.erased);
         }
         is_added
@@ -181,7 +180,7 @@ impl EventBuffer {
         ring.events.iter().take_while(|event| event.position <= position).cloned().collect()
     }
 
-    /// Applies the erasures of the compaction at `position`. Events are identified by their address.
+    /// Applies the erasures of the compaction at `position`, to the very `Arc`s that `events_up_to` returned.
     pub(crate) fn erase(&self, position: Position, erasures: Vec<(&Arc<ClusterEvent>, Erasure)>) {
         let mut erasures: HashMap<_, _> =
             erasures.into_iter().map(|(event, erasure)| (Arc::as_ptr(event), erasure)).collect();

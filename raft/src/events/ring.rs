@@ -1,5 +1,5 @@
-//! A bounded ring of the newest events, and the cursors of its readers. A *gap* arises when a compaction erases the
-//! event of a message that no longer exists; a reader that had not read it is told so once.
+//! A bounded ring of the newest events, and the cursors of its readers. When a compaction erases the event of a message
+//! that no longer exists, it leaves a *gap*. A reader that had not reached the gap is told once that it missed events.
 //!
 //! Events are ordered by the position of their command. A leader change is not a command, so it shares the position of
 //! the command before it, and sorts after that command's events by its term.
@@ -17,7 +17,7 @@ const RING_BYTES_MAX: usize = 16 << 20;
 const PAGE_EVENTS_MAX: usize = 2000;
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// The term in the sort key of a command's own events.
+/// The term in the sort key of a command's own events, which puts them before any leader change.
 const NO_LEADER_CHANGE: u64 = 0;
 
 /// All events of the commands in `(since, upto]`.
@@ -39,7 +39,7 @@ pub struct EventCursor {
     pub after: Position,
     /// Term of the last leader change that was read after this command, or [`NO_LEADER_CHANGE`].
     term: u64,
-    /// Gaps up to this position are not reported, or not again.
+    /// Gaps up to this position predate the cursor, or were already reported.
     gaps_ignored_upto: Position,
 }
 
@@ -57,7 +57,7 @@ impl EventCursor {
         SortKey { position: self.after, term: self.term }
     }
 
-    /// Adapts the cursor to a reader of these event types. Erasures are gaps only if one of the types carries text.
+    /// Adapts the cursor to a reader of these event types (empty means all). Gaps only concern readers of texts.
     pub fn for_types(self, types: &[String]) -> Self {
         let reads_texts =
             types.is_empty() || types.iter().any(|name| ["message", "edited", "reacted"].contains(&name.as_str()));
@@ -137,8 +137,8 @@ impl EventRing {
         let upto = last_wanted.map_or(self.upto, |last| last.position);
         let events: Vec<_> = self.events.range(begin..).take_while(|event| event.position <= upto).cloned().collect();
 
-        // The cursor also passes commands that had no events. But the reader may come from a node that is ahead of this
-        // one, so its cursor never moves back.
+        // The cursor also passes commands that had no events. It never moves back, although it may come from a node
+        // that is ahead of this one.
         let last_read = events.last().map_or(from, |last| sort_key(last));
         let next_key = last_read.max(command_key(upto));
         *cursor = EventCursor::at_key(next_key, self.gap.max(cursor.gaps_ignored_upto));
@@ -152,7 +152,7 @@ impl EventRing {
         }
         let mut page = Self { since: self.since.min(upto), gap: self.gap.min(upto), ..Self::empty_at(upto) };
         let end = self.events.partition_point(|event| event.position <= upto);
-        // Eviction may have left some events of the command at `since`, which are not sent.
+        // Eviction may have removed only some events of the command at `since`. The rest of them are not sent.
         let is_after_since = |event: &&Arc<ClusterEvent>| sort_key(event) > command_key(self.since);
         for event in self.events.range(..end).rev().take_while(is_after_since) {
             let is_page_full = page.events.len() >= PAGE_EVENTS_MAX || page.bytes >= PAGE_BYTES_MAX;

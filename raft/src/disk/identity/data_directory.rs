@@ -24,7 +24,6 @@ use crate::{
 
 pub(super) const DATA_DIRECTORY_LOCK_FILE: &str = "lock";
 const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a starting node waits for the previous process to exit.
 const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// Begins the name of the file with which `cluster::rollback` flags the directory as an old copy.
@@ -91,7 +90,7 @@ impl Drop for DataDirectory {
 /// # Errors
 /// `Unavailable` if the directory is still in use after [`PREDECESSOR_EXIT_TIMEOUT`].
 pub(crate) async fn wait_until_directory_unlocked(dir: &Path) -> Result<()> {
-    // Opening the directory reports all other errors.
+    // If the lock file is missing, nobody holds it. `DataDirectory::acquire` reports all other errors.
     let Ok(lock) = OpenOptions::new().write(true).open(dir.join(DATA_DIRECTORY_LOCK_FILE)) else { return Ok(()) };
     let wait_for_lock = move || {
         disk::retry_while_locked(PREDECESSOR_EXIT_TIMEOUT, || lock.try_lock().map_err(io::Error::from))
@@ -123,7 +122,7 @@ pub(crate) fn is_unused(path: &Path) -> bool {
 /// joined a cluster holds no data, and counts as empty.
 ///
 /// # Errors
-/// `Refused` if it is not empty.
+/// `Refused` if it is not empty, or no marker can be created beside it.
 pub(crate) fn check_directory_empty(path: &Path) -> Result<()> {
     const EMPTY_DIRECTORY_IGNORED_NAMES: [&str; 3] = [DATA_DIRECTORY_LOCK_FILE, LOST_AND_FOUND, SUCCESSOR_STAGING_DIR];
     let names = list_file_names(path)?;
@@ -143,10 +142,10 @@ pub(crate) fn check_directory_empty(path: &Path) -> Result<()> {
     )))
 }
 
-/// Deletes an unfinished successor node, if the directory has a node to fall back on.
+/// Deletes an unfinished successor, so that the directory's existing node continues.
 ///
 /// # Errors
-/// `Refused` if it has none, which means that a restore into an empty directory was interrupted.
+/// `Refused` if there is no existing node, which means that a restore into an empty directory was interrupted.
 pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Result<()> {
     let unfinished = path.join(SUCCESSOR_STAGING_DIR);
     if !unfinished.exists() {
@@ -203,8 +202,7 @@ fn directory_has_files(dir: &Path) -> bool {
     fs::read_dir(dir).is_ok_and(|files| files.flatten().any(|file| file.file_name() != LOST_AND_FOUND))
 }
 
-/// The error for a directory with data but no identity file. With a new id, the node would not know its cluster or be
-/// bound by its earlier votes.
+/// Starting with a new id is not an option: the node would not know its cluster or be bound by its earlier votes.
 fn missing_identity_error(dir: &Path, leftover: &Path) -> Error {
     Error::refused(format!(
         "the data directory {} has lost its {IDENTITY_FILE} file, which identifies the node; {} is still there. Put \

@@ -12,7 +12,7 @@ fn settled_binding(cluster: &str) -> ClusterBinding {
     ClusterBinding::Settled { cluster: cluster.to_owned(), founding: Vec::new() }
 }
 
-/// Counts a start of which the cluster knows nothing, and returns the new incarnation.
+/// Returns the new incarnation.
 fn count_start(identity: &mut Identity) -> u64 {
     let known_to_cluster = 0;
     identity.next_incarnation(known_to_cluster).unwrap()
@@ -48,6 +48,7 @@ fn an_empty_directory_beside_a_marker_may_not_form_but_may_join() {
     let dir = temp.path().join("n1");
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     fs::remove_dir_all(&dir).unwrap();
+    // The first start writes a new identity file, which must not hide the loss from the second.
     for _restart in 0..2 {
         count_start(&mut Identity::open(&dir).unwrap());
         let why = Identity::open(&dir).unwrap().check_may_form_cluster().unwrap_err().to_string();
@@ -67,7 +68,7 @@ struct IdentityFiles {
     current: Vec<u8>,
 }
 
-/// Starts a settled node twice, and returns its identity file as it was after each start.
+/// Returns the identity file as it was after each start.
 fn start_twice(dir: &Path) -> IdentityFiles {
     let mut identity = Identity::open(dir).unwrap();
     identity.set_cluster_binding(settled_binding("abc")).unwrap();
@@ -100,7 +101,7 @@ fn an_old_copy_of_the_directory_is_refused_unless_the_marker_is_deleted() {
     assert_eq!(count_start(&mut Identity::open(&dir).unwrap()), 2, "the count continues from the old copy");
 }
 
-/// Such a copy has no marker, and the operator may have a reason to start it.
+/// No marker lies beside the copy, and the operator may have a reason to start it.
 #[test]
 fn an_old_copy_at_another_path_is_accepted() {
     let temp = tempfile::tempdir().unwrap();

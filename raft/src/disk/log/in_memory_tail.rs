@@ -1,8 +1,8 @@
 //! The in-memory part of the Raft log: the vote, each entry's location on disk, and a cache of the newest entries.
 //!
-//! This module does no I/O. An `index` is a Raft index, whereas `at` is an offset into `locations`. Sizes are kept as
-//! *cumulative bytes*: a running total since the first entry that this process saw, so that the size of any range of
-//! entries is one subtraction. Invariants:
+//! This module does no I/O. An `index` is a Raft index, an `at` is a subscript of `locations`, and an `offset` counts
+//! bytes in a file. Sizes are kept as *cumulative bytes*: a running total since the first entry that this process saw,
+//! so that the size of any range of entries is one subtraction. Invariants:
 //!
 //! * Every entry has a 16-byte [`LogEntryLocation`]. The cached entries are always the last ones.
 //! * Lookups use indexes and never compare log ids, so entries of an older term may replace newer ones. A truncation
@@ -18,12 +18,13 @@ use crate::{
 
 const LOG_ENTRY_OVERHEAD_BYTES: u64 = size_of::<LogEntry>() as u64;
 
+/// Not a valid segment number, because those start at 1.
 const QUEUED: u32 = 0;
 
 /// Where an entry is in the files, or else which queued append will write it.
 #[derive(Clone, Copy, Debug)]
 struct LogEntryLocation {
-    /// The number of the log's file, or [`QUEUED`] until the entry is written.
+    /// The number of the log's file, or [`QUEUED`] while the next field holds an append's id.
     segment: u32,
     offset_or_append_id: u32,
     /// Includes this entry.
@@ -54,6 +55,7 @@ impl LogEntryLocation {
 
 const _: () = assert!(size_of::<LogEntryLocation>() == 16);
 
+/// The receipt from [`LogTail::append`], which [`LogTail::mark_written`] takes once the entries are on disk.
 #[derive(Clone, Copy, Debug)]
 pub struct QueuedAppend {
     first_index: u64,
@@ -196,7 +198,7 @@ impl LogTail {
         self.locations.len().checked_sub(1).map(|at| self.record_extent_at(at))
     }
 
-    /// Sets the last entry's id after recovery. Without entries, the purged id is the last.
+    /// Without entries, the purged id is the last.
     pub fn set_last_log_id(&mut self, last: Option<LogId>) {
         self.last = last.or(self.purged);
     }

@@ -133,7 +133,6 @@ pub fn snapshot_write_error(what: &str, temp_path: &Path, error: &io::Error) -> 
     }
 }
 
-/// An open snapshot whose header has been read.
 pub struct SnapshotReader {
     input: BufReader<File>,
     path: PathBuf,

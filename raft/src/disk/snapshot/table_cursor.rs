@@ -1,4 +1,5 @@
-//! Cursors over individual tables of a snapshot file, for a merge join. A key's first byte is its table.
+//! Cursors over individual tables of a snapshot file, for a merge join. A key's first byte is its table. The file
+//! stores its pairs as *rows*, in *parts* of about a megabyte.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +33,6 @@ pub struct TableCursor<'a> {
 }
 
 impl SnapshotTables {
-    /// Opens a cursor at the first pair of a table.
     pub fn cursor(&self, table: u8) -> Result<TableCursor<'_>> {
         let mut cursor = TableCursor {
             tables: self,
@@ -42,7 +42,7 @@ impl SnapshotTables {
             key: Vec::new(),
             value: Bytes::new(),
         };
-        // The part may begin with rows of earlier tables.
+        // The cursor starts with an empty key, which sorts first. The part may also begin with rows of earlier tables.
         cursor.skip_to(&[table])?;
         Ok(cursor)
     }
@@ -84,8 +84,10 @@ impl TableCursor<'_> {
         Ok(())
     }
 
+    /// Decodes the next pair into `key` and `value`, or sets the cursor to its end.
     fn advance(&mut self) -> Result<()> {
         while self.unread_rows.is_empty() {
+            // `take` leaves the cursor at its end, unless another part of rows follows.
             let Some(offset) = self.next_part_offset.take() else { return Ok(()) };
             let Some((rows, next_offset)) = self.tables.read_part(offset)? else { return Ok(()) };
             self.unread_rows = rows;

@@ -18,7 +18,7 @@ use crate::disk::{DiskCapacity, state_size::StateSize};
 
 const COMPACTION_RESERVE_FILE: &str = "reserve-2";
 const RESERVE_STEP_BYTES: u64 = 1 << 20;
-/// A full disk keeps the reserve this long, so that another program that is rapidly filling it fails first.
+/// A full disk keeps the reserve this long, so that another program that is rapidly filling the disk fails first.
 pub(super) const RESERVE_RELEASE_DELAY: Duration = Duration::from_millis(500);
 /// A new row takes space in the log, the checkpoint, the margin and the reserve: about five times its size.
 const COPIES_OF_NEW_ROW: u64 = 5;
@@ -48,7 +48,7 @@ impl CompactionReserve {
         _ = fs::remove_file(dir.join(COMPACTION_RESERVE_FILE));
     }
 
-    /// Bytes that count as used although they are free on disk.
+    /// The part of the reserve that its file does not occupy. These bytes are free on disk, but count as used.
     pub fn unallocated_bytes(&self) -> u64 {
         let state_bytes = self.state.bytes();
         let next_checkpoint_bytes = self.state.pending_disk_bytes();
@@ -56,9 +56,9 @@ impl CompactionReserve {
             let reserve_bytes = state_bytes + self.state.checkpoint_margin_bytes();
             return reserve_bytes.saturating_sub(self.file_bytes());
         };
-        // A copy is being written into the released space, and must not count on top of the reserve. So start from the
-        // free space at the release, and subtract only what the state's growth has used since. Whatever is really free
-        // beyond that counts as used.
+        // The reserve is released, and a copy of the state is being written into its space. That copy must not count
+        // twice. So the space that counts as free stays what it was at the release, less what the state's growth has
+        // used since. All other free space is what remains of the reserve.
         let used_by_growth = COPIES_OF_NEW_ROW * state_bytes.saturating_sub(at_release.state_bytes);
         let counted_as_free = at_release.unreserved_bytes.saturating_sub(used_by_growth);
         let remaining_reserve = self.free_bytes().saturating_sub(counted_as_free);
@@ -105,8 +105,8 @@ impl CompactionReserve {
             return 0;
         }
 
-        // `check_free_space` lets a copy start only if `headroom` stays free after it. The margin is usually larger
-        // than that, but not just after the node has started.
+        // A copy may only start if `headroom` stays free after it (see `check_free_space`), so the reserve must cover
+        // both. The margin usually exceeds the headroom, but not just after the node has started.
         let size_for_copy = (state_bytes + headroom).next_multiple_of(RESERVE_STEP_BYTES);
         let largest_size = (state_bytes + margin).max(size_for_copy);
         // Checkpoints and snapshots do not release the reserve, so leave space for one of each if possible.
@@ -115,7 +115,6 @@ impl CompactionReserve {
         let normal_size = unrounded_size - unrounded_size % RESERVE_STEP_BYTES;
 
         let Some(full_for) = full_for else { return normal_size };
-        // On a full disk, the file never grows.
         let deletions_need_space = free < margin + 2 * EXHAUSTED_FREE_BYTES;
         let may_release = full_for >= RESERVE_RELEASE_DELAY || free < EXHAUSTED_FREE_BYTES;
         let size_without_growing = normal_size.min(current_size);

@@ -34,7 +34,7 @@ use super::{
 };
 use crate::fail;
 
-/// The mark's interval is at least this many sync durations, or its own sync would double the latency on a slow disk.
+/// The mark waits at least this many sync durations between moves, or syncing it would double a slow disk's latency.
 const SYNCS_PER_MARK_MIN: u32 = 10;
 
 enum Work {
@@ -169,8 +169,8 @@ impl WalFlusher {
         self.options.mark_every.max(self.timer.last_sync() * SYNCS_PER_MARK_MIN)
     }
 
-    /// Returns true if no work is left until a job arrives, and records that, so that a new commit point wakes the
-    /// thread.
+    /// Returns true if no work is left until a job arrives. It then sets `flusher_idle`, so that whoever queues the
+    /// next commit point wakes this thread.
     fn try_go_idle(&self) -> bool {
         let mut commit_point = self.commit_point.lock();
         let is_mark_at_end = self.mark.position() == self.end;
@@ -182,8 +182,8 @@ impl WalFlusher {
         WalWriteProgress { next_index: self.state.span.next, jobs: self.taken_jobs }
     }
 
-    /// Writes and syncs the group's records, followed by the newest commit point. If there are no records, a commit
-    /// point is only worth a sync of its own during a [`Work::CatchUp`], whose group has no jobs at all.
+    /// Writes and syncs the group's records, followed by the newest commit point. Without records, a commit point is
+    /// only worth a sync of its own during a [`Work::CatchUp`].
     fn write_group(&mut self, group: &mut [WalJob]) -> io::Result<()> {
         if group.iter().any(|job| job.starts_segment) {
             self.start_segment()?;

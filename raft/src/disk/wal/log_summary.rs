@@ -83,7 +83,7 @@ pub struct WalState {
     pub latest: LatestVotePurgeCommit,
     /// All segments, oldest first. The last one is being written.
     pub segments: VecDeque<WalSegment>,
-    /// All entries from this index on have been seen. If it is above `span.first`, some are missing.
+    /// All entries from this index on have passed through `apply`. If this is above `span.first`, some are missing.
     first_seen: u64,
 }
 
@@ -117,7 +117,6 @@ impl WalState {
         Ok(())
     }
 
-    /// True if every entry in the log's range was among the applied records.
     pub fn has_seen_all_entries(&self) -> bool {
         self.span.is_empty() || self.first_seen <= self.span.first
     }

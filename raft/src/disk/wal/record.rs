@@ -123,6 +123,7 @@ impl fmt::Display for WalPosition {
     }
 }
 
+/// Appends only the empty record that starts a group.
 pub fn frame_group(out: &mut Vec<u8>, start: SaltedRecordOffset) {
     append_wal_frame(out, start, RECORD_KIND_GROUP_START, &[], &[]);
 }

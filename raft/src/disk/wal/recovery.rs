@@ -1,7 +1,7 @@
 //! Reads the write-ahead log at startup, and tells a crash's torn writes apart from damage.
 //!
 //! The log's files are *segments*, numbered from 1. Records are synced in *groups*, and the *mark* file records how
-//! far. A crash can only harm the last group, or an unfinished new segment. Any other corruption is refused.
+//! far the log was synced. A crash can only *tear* the last group or a new segment. Any other corruption is refused.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -18,14 +18,15 @@ use super::{
 };
 use crate::error::{Error, Result};
 
+/// The mark's segment while the log has never had one.
 const NO_SEGMENT: u64 = 0;
 
 /// A log that is intact and synced up to `end`.
 pub struct RecoveredLog {
     pub mark: WalSyncMark,
     pub state: WalState,
-    /// The last segment, for appending. `None` if there is none, or if its end was torn and has been truncated. Those
-    /// bytes could reappear after a power cut and be taken for records, so writing continues in a new segment.
+    /// The last segment, for appending. `None` if there is none, or if its torn end was truncated. The torn bytes could
+    /// reappear after a power cut and be taken for records, so writing then continues in a new segment.
     pub open_segment: Option<(SegmentHeader, File)>,
     pub end: WalPosition,
 }
@@ -75,8 +76,9 @@ struct ReplayedSegment {
     header: SegmentHeader,
     /// The position after the last complete record.
     end: WalPosition,
+    /// The bytes after `end`.
     tail: Vec<u8>,
-    /// True if `tail`, the bytes after `end`, holds more than preallocated zeros.
+    /// True if `tail` holds more than preallocated zeros.
     is_torn: bool,
 }
 
@@ -138,9 +140,9 @@ fn remove_unfinished_segment(dir: &Path, numbers: &[u64], marked: WalPosition) -
     Ok(true)
 }
 
-/// Returns the index of the first segment after the last gap in `numbers`. Files are removed oldest first, but a power
-/// cut may undo some removals, so those before a gap are leftovers. If they were needed after all, a later check finds
-/// entries missing.
+/// Returns the index of the first segment after the last gap in `numbers`. Segments are removed oldest first, but a
+/// power cut may undo some removals, so the segments before a gap are leftovers. If the gap is really a lost segment,
+/// `has_seen_all_entries` reveals that.
 fn first_contiguous_segment(numbers: &[u64]) -> usize {
     let gap = numbers.windows(2).rposition(|pair| pair[0] + 1 != pair[1]);
     gap.map_or(0, |at| at + 1)
@@ -170,7 +172,7 @@ fn check_tail_was_never_synced(dir: &Path, last: &ReplayedSegment, marked: WalPo
     if end < marked {
         return damaged_wal_error(dir, format!("it is intact only up to {end}, but it was synced to {marked}"));
     }
-    // A group is written only after all earlier ones are synced.
+    // A group is written only after all earlier ones are synced, so a later group proves that the damage was synced.
     if record::contains_wal_group_start(&last.tail, last.header.salted_offset(end.offset)) {
         return damaged_wal_error(dir, format!("{end} is damaged, and later records show that it was synced"));
     }

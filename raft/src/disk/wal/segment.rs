@@ -145,7 +145,7 @@ pub fn scan_segment_records(
     file.seek(SeekFrom::Start(position.offset)).map_err(io)?;
     let mut buffer = Vec::new();
     loop {
-        // While no record is complete, each read doubles the buffer, so that a damaged one is not rechecked too often.
+        // A damaged record never parses, and is retried after every read. Doubling the buffer keeps those retries few.
         let wanted = SEGMENT_READ_BYTES.max(buffer.len());
         buffer.reserve(wanted);
         let bytes_read = (&file).take(wanted as u64).read_to_end(&mut buffer).map_err(io)?;
