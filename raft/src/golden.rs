@@ -86,17 +86,17 @@ fn encode_body<T: Serialize>(value: &T) -> Vec<u8> {
 
 impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E, D> {
     fn check(self) {
-        let text: String =
+        let current: String =
             self.samples.iter().map(|sample| format_golden_sample(sample, &(self.encode)(sample))).collect();
         if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
-            write_golden_file(&golden_dir(), self.name, level::KNOWN.max, &text);
+            write_golden_file(&golden_dir(), self.name, level::KNOWN.max, &current);
         }
         let path = newest_golden_path(&golden_dir(), self.name, level::KNOWN.max);
         let written = read_golden_file(self.name, &path);
         assert!(
-            written == text,
+            written == current,
             "{} is not written as before. What is stored or sent only grows at its end: make it a new variant. If no version \
-             with these bytes was released yet, {}\n--- {}\n{written}\n+++ now\n{text}",
+             with these bytes was released yet, {}\n--- {}\n{written}\n+++ now\n{current}",
             self.name,
             golden_rewrite_hint(),
             path.display(),
@@ -107,8 +107,8 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
 
     /// Checks that the samples of every level decode, and encode back to the same bytes.
     fn check_all_levels(&self) {
-        for level in fs::read_dir(golden_dir()).expect("the golden directory").flatten() {
-            let path = level.path().join(format!("{}.txt", self.name));
+        for level_dir in fs::read_dir(golden_dir()).expect("the golden directory").flatten() {
+            let path = level_dir.path().join(format!("{}.txt", self.name));
             let Ok(text) = fs::read_to_string(&path) else { continue };
             for sample in text.split("\n\n").filter(|sample| !sample.is_empty()) {
                 let (debug_text, hex) = sample.split_once('\n').expect("a line of text above the bytes");
@@ -153,8 +153,9 @@ fn golden_dir() -> PathBuf {
 }
 
 fn format_golden_sample(sample: &impl Debug, bytes: &[u8]) -> String {
-    let lines = bytes.chunks(HEX_BYTES_PER_LINE).map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect());
-    format!("{}\n  {}\n\n", released_debug_text(sample), lines.collect::<Vec<String>>().join("\n  "))
+    let to_hex = |line: &[u8]| line.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let hex_lines: Vec<String> = bytes.chunks(HEX_BYTES_PER_LINE).map(to_hex).collect();
+    format!("{}\n  {}\n\n", released_debug_text(sample), hex_lines.join("\n  "))
 }
 
 fn parse_hex(hex: &str) -> Vec<u8> {
@@ -200,7 +201,10 @@ fn a_forgotten_variant_is_noticed() {
     };
     let why = panic.downcast::<String>().expect("a text");
     assert!(why.contains("grown: variants [1] have no sample") && why.contains("MOIM_GOLDEN=write"), "{why}");
+}
 
+#[test]
+fn a_missing_golden_file_is_noticed() {
     let missing = std::panic::catch_unwind(|| read_golden_file("grown", Path::new("no such file")));
     let why = missing.expect_err("there is no such file").downcast::<String>().expect("a text");
     assert!(why.contains("grown has no golden file: write it with"), "{why}");
@@ -215,7 +219,8 @@ fn only_changed_files_of_an_unreleased_level_are_written() {
     fs::create_dir(released.parent().unwrap()).unwrap();
     fs::write(&released, "old").unwrap();
 
-    assert!(std::panic::catch_unwind(|| write_golden_file(dir, "command", RELEASED_LEVEL, "new")).is_err());
+    let overwrite_released = std::panic::catch_unwind(|| write_golden_file(dir, "command", RELEASED_LEVEL, "new"));
+    assert!(overwrite_released.is_err());
     write_golden_file(dir, "command", next, "old");
     assert_eq!(newest_golden_path(dir, "command", next), released, "unchanged text gets no new file");
     write_golden_file(dir, "command", next, "new");

@@ -202,6 +202,41 @@ impl TableKeyBuilder {
     }
 }
 
+// Shapes that several tables share.
+
+pub fn namespace_key_prefix(table: Table, ns: &Namespace) -> KeyBytes {
+    TableKeyBuilder::new(table).push_text(ns.as_str()).finish()
+}
+
+/// Key of a room's row, or prefix of its rows.
+pub fn per_room_key(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
+    TableKeyBuilder::new(table).push_text(ns.as_str()).push_text(room.as_str()).finish()
+}
+
+/// Key of a user's row, or prefix of its rows.
+pub fn per_user_key(table: Table, ns: &Namespace, user: &User) -> KeyBytes {
+    TableKeyBuilder::new(table).push_text(ns.as_str()).push_text(user.as_str()).finish()
+}
+
+fn per_session_key(table: Table, sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(table).push_text(sid.as_str()).finish()
+}
+
+pub fn sid_in_room_key(table: Table, ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
+    TableKeyBuilder(per_room_key(table, ns, room)).push_text(sid.as_str()).finish()
+}
+
+/// Prefix of all rows of a room, for tables whose keys continue with a position.
+pub fn room_entries_key_prefix(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room_key(table, ns, room)
+}
+
+pub fn room_entry_key(table: Table, ns: &Namespace, room: &Room, position: Position) -> KeyBytes {
+    TableKeyBuilder(per_room_key(table, ns, room)).push_number(position.0).finish()
+}
+
+// The cluster.
+
 pub fn meta_row_key(name: &str) -> KeyBytes {
     TableKeyBuilder::new(Table::Meta).push_text(name).finish()
 }
@@ -214,19 +249,24 @@ pub fn declared_limits_key(node: NodeId) -> KeyBytes {
     TableKeyBuilder::new(Table::DeclaredLimits).push_number(node).finish()
 }
 
+pub fn outbox_key(id: EventId) -> KeyBytes {
+    TableKeyBuilder::new(Table::Outbox).push_number(id.position.0).push_number(id.index).finish()
+}
+
+pub fn worker_row_key(worker: WorkerId) -> KeyBytes {
+    TableKeyBuilder::new(Table::Workers).push_number(worker).finish()
+}
+
+// Sessions.
+
 pub fn session_row_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::Sessions).push_text(sid.as_str()).finish()
+    per_session_key(Table::Sessions, sid)
 }
 
 pub fn pid_row_key(hash: &PidHash) -> KeyBytes {
     let mut key = TableKeyBuilder::new(Table::Pids);
     key.0.extend_from_slice(hash);
     key.finish()
-}
-
-/// Prefix of all rows of a namespace, for tables whose keys begin with the namespace.
-pub fn namespace_key_prefix(table: Table, ns: &Namespace) -> KeyBytes {
-    TableKeyBuilder::new(table).push_text(ns.as_str()).finish()
 }
 
 pub fn user_sessions_key(ns: &Namespace, user: &User) -> KeyBytes {
@@ -242,31 +282,49 @@ pub fn node_session_key(node: NodeId, incarnation: Incarnation, sid: &Sid) -> Ke
 }
 
 pub fn lost_session_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::LostSessions).push_text(sid.as_str()).finish()
+    per_session_key(Table::LostSessions, sid)
 }
 
 pub fn session_takeovers_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::Takeovers).push_text(sid.as_str()).finish()
+    per_session_key(Table::Takeovers, sid)
 }
 
 pub(crate) fn worker_resume_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::WorkerResumes).push_text(sid.as_str()).finish()
+    per_session_key(Table::WorkerResumes, sid)
 }
 
 pub fn deploy_mark_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::DeployMarks).push_text(sid.as_str()).finish()
+    per_session_key(Table::DeployMarks, sid)
 }
 
 pub fn session_note_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::SessionNotes).push_text(sid.as_str()).finish()
+    per_session_key(Table::SessionNotes, sid)
 }
 
 pub fn awaited_session_end_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::AwaitedEnds).push_text(sid.as_str()).finish()
+    per_session_key(Table::AwaitedEnds, sid)
 }
 
 pub fn ended_session_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::EndedSessions).push_text(sid.as_str()).finish()
+    per_session_key(Table::EndedSessions, sid)
+}
+
+pub fn session_silences_key(sid: &Sid) -> KeyBytes {
+    per_session_key(Table::SessionSilences, sid)
+}
+
+pub fn session_rejoins_key(sid: &Sid) -> KeyBytes {
+    per_session_key(Table::SessionRejoins, sid)
+}
+
+// Rooms and memberships.
+
+pub fn rooms_key_prefix(ns: &Namespace) -> KeyBytes {
+    TableKeyBuilder::new(Table::Rooms).push_text(ns.as_str()).finish()
+}
+
+pub fn room_row_key(ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room_key(Table::Rooms, ns, room)
 }
 
 pub fn room_members_key_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
@@ -281,6 +339,10 @@ pub fn joined_rooms_key(ns: &Namespace, user: &User) -> KeyBytes {
     per_user_key(Table::JoinedRooms, ns, user)
 }
 
+pub fn granted_rooms_key(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user_key(Table::GrantedRooms, ns, user)
+}
+
 pub fn former_member_key_prefix(ns: &Namespace, user: &User) -> KeyBytes {
     per_user_key(Table::FormerMembers, ns, user)
 }
@@ -293,12 +355,12 @@ pub fn leave_index_key(ns: &Namespace, room: &Room, left: Position) -> KeyBytes 
     TableKeyBuilder(per_room_key(Table::LeaveIndex, ns, room)).push_number(left.0).finish()
 }
 
-pub fn rooms_key_prefix(ns: &Namespace) -> KeyBytes {
-    TableKeyBuilder::new(Table::Rooms).push_text(ns.as_str()).finish()
+pub fn dropped_spans_key(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user_key(Table::DroppedSpans, ns, user)
 }
 
-pub fn room_row_key(ns: &Namespace, room: &Room) -> KeyBytes {
-    per_room_key(Table::Rooms, ns, room)
+pub fn member_event_counts_key(ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room_key(Table::MemberEventCounts, ns, room)
 }
 
 pub fn entered_sessions_key_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
@@ -309,10 +371,6 @@ pub fn entered_session_key(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
     sid_in_room_key(Table::EnteredSessions, ns, room, sid)
 }
 
-pub fn session_silences_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::SessionSilences).push_text(sid.as_str()).finish()
-}
-
 pub fn silenced_sessions_key_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
     per_room_key(Table::SilencedSessions, ns, room)
 }
@@ -321,26 +379,7 @@ pub fn silenced_session_key(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes 
     sid_in_room_key(Table::SilencedSessions, ns, room, sid)
 }
 
-pub fn dropped_spans_key(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user_key(Table::DroppedSpans, ns, user)
-}
-
-/// Prefix of all rows of a room, for tables whose keys continue with a position.
-pub fn room_entries_key_prefix(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
-    per_room_key(table, ns, room)
-}
-
-pub fn room_entry_key(table: Table, ns: &Namespace, room: &Room, position: Position) -> KeyBytes {
-    TableKeyBuilder(per_room_key(table, ns, room)).push_number(position.0).finish()
-}
-
-pub fn import_page_key(ns: &Namespace, room: &Room, at: Stamp, digest: u64) -> KeyBytes {
-    TableKeyBuilder(per_room_key(Table::ImportKeys, ns, room)).push_number(at).push_number(digest).finish()
-}
-
-pub fn member_event_counts_key(ns: &Namespace, room: &Room) -> KeyBytes {
-    per_room_key(Table::MemberEventCounts, ns, room)
-}
+// Messages and conversations.
 
 /// The `mid` comes last and unchanged, because a client may use any characters in it.
 pub fn mid_row_key(user: &User, mid: &str) -> KeyBytes {
@@ -361,13 +400,33 @@ pub fn mid_summary_key(user: &User) -> KeyBytes {
     TableKeyBuilder::new(Table::MidSummaries).push_text(user.as_str()).finish()
 }
 
-pub fn presence_row_key(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user_key(Table::Presence, ns, user)
+pub fn read_mark_key(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
+    TableKeyBuilder(per_user_key(Table::ReadMarks, ns, user)).push_text(room.as_str()).finish()
 }
 
-pub fn granted_rooms_key(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user_key(Table::GrantedRooms, ns, user)
+pub fn trimmed_authors_key(ns: &Namespace, room: &Room, slot: u64) -> KeyBytes {
+    TableKeyBuilder(per_room_key(Table::TrimmedAuthors, ns, room)).push_number(slot).finish()
 }
+
+pub fn import_page_key(ns: &Namespace, room: &Room, at: Stamp, digest: u64) -> KeyBytes {
+    TableKeyBuilder(per_room_key(Table::ImportKeys, ns, room)).push_number(at).push_number(digest).finish()
+}
+
+pub fn user_pair_key(ns: &Namespace, user: &User, other: &User) -> KeyBytes {
+    TableKeyBuilder(per_user_key(Table::UserPairs, ns, user)).push_text(other.as_str()).finish()
+}
+
+/// Replaces [`user_pair_key`] once the other user is deleted, so that deleting this user still finds the conversation.
+/// The control character keeps the room's name from colliding with a user name.
+pub fn unpaired_user_key(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
+    TableKeyBuilder(per_user_key(Table::UserPairs, ns, user)).push_text(&format!("\u{1}{room}")).finish()
+}
+
+pub fn conversation_user_key(ns: &Namespace, room: &Room, user: &User) -> KeyBytes {
+    TableKeyBuilder(per_room_key(Table::ConversationUsers, ns, room)).push_text(user.as_str()).finish()
+}
+
+// Users.
 
 pub fn user_namespaces_key_prefix(user: &User) -> KeyBytes {
     TableKeyBuilder::new(Table::UserNamespaces).push_text(user.as_str()).finish()
@@ -375,6 +434,21 @@ pub fn user_namespaces_key_prefix(user: &User) -> KeyBytes {
 
 pub fn user_namespace_key(user: &User, ns: &Namespace) -> KeyBytes {
     TableKeyBuilder(user_namespaces_key_prefix(user)).push_text(ns.as_str()).finish()
+}
+
+pub fn user_event_key(ns: &Namespace, user: &User, number: u64) -> KeyBytes {
+    TableKeyBuilder(per_user_key(Table::UserEvents, ns, user)).push_number(number).finish()
+}
+
+pub fn presence_row_key(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user_key(Table::Presence, ns, user)
+}
+
+pub fn presence_index_key(ns: &Namespace, position: Position, user: &User) -> KeyBytes {
+    TableKeyBuilder(namespace_key_prefix(Table::PresenceIndex, ns))
+        .push_number(position.0)
+        .push_text(user.as_str())
+        .finish()
 }
 
 pub fn ban_row_key(user: &User) -> KeyBytes {
@@ -386,11 +460,11 @@ pub fn ban_expiry_key(until: Stamp, user: &User) -> KeyBytes {
 }
 
 pub fn socket_row_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::Sockets).push_text(sid.as_str()).finish()
+    per_session_key(Table::Sockets, sid)
 }
 
 pub fn socket_rooms_key_prefix(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::SocketRooms).push_text(sid.as_str()).finish()
+    per_session_key(Table::SocketRooms, sid)
 }
 
 pub fn socket_room_key(sid: &Sid, room: &str) -> KeyBytes {
@@ -411,63 +485,4 @@ pub fn audience_index_key_prefix(ns: &Namespace, audience: Option<&str>) -> KeyB
 
 pub fn audience_index_key(ns: &Namespace, audience: Option<&str>, position: Position) -> KeyBytes {
     TableKeyBuilder(audience_index_key_prefix(ns, audience)).push_number(position.0).finish()
-}
-
-/// Key of a room's row, or prefix of its rows.
-pub fn per_room_key(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
-    TableKeyBuilder::new(table).push_text(ns.as_str()).push_text(room.as_str()).finish()
-}
-
-/// Key of a user's row, or prefix of its rows.
-pub fn per_user_key(table: Table, ns: &Namespace, user: &User) -> KeyBytes {
-    TableKeyBuilder::new(table).push_text(ns.as_str()).push_text(user.as_str()).finish()
-}
-
-pub fn sid_in_room_key(table: Table, ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
-    TableKeyBuilder(per_room_key(table, ns, room)).push_text(sid.as_str()).finish()
-}
-
-pub fn read_mark_key(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
-    TableKeyBuilder(per_user_key(Table::ReadMarks, ns, user)).push_text(room.as_str()).finish()
-}
-
-pub fn user_pair_key(ns: &Namespace, user: &User, other: &User) -> KeyBytes {
-    TableKeyBuilder(per_user_key(Table::UserPairs, ns, user)).push_text(other.as_str()).finish()
-}
-
-/// Replaces [`user_pair_key`] once the other user is deleted, so that deleting this user still finds the conversation.
-/// The control character keeps the room's name from colliding with a user name.
-pub fn unpaired_user_key(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
-    TableKeyBuilder(per_user_key(Table::UserPairs, ns, user)).push_text(&format!("\u{1}{room}")).finish()
-}
-
-pub fn session_rejoins_key(sid: &Sid) -> KeyBytes {
-    TableKeyBuilder::new(Table::SessionRejoins).push_text(sid.as_str()).finish()
-}
-
-pub fn conversation_user_key(ns: &Namespace, room: &Room, user: &User) -> KeyBytes {
-    TableKeyBuilder(per_room_key(Table::ConversationUsers, ns, room)).push_text(user.as_str()).finish()
-}
-
-pub fn user_event_key(ns: &Namespace, user: &User, number: u64) -> KeyBytes {
-    TableKeyBuilder(per_user_key(Table::UserEvents, ns, user)).push_number(number).finish()
-}
-
-pub fn presence_index_key(ns: &Namespace, position: Position, user: &User) -> KeyBytes {
-    TableKeyBuilder(namespace_key_prefix(Table::PresenceIndex, ns))
-        .push_number(position.0)
-        .push_text(user.as_str())
-        .finish()
-}
-
-pub fn trimmed_authors_key(ns: &Namespace, room: &Room, slot: u64) -> KeyBytes {
-    TableKeyBuilder(per_room_key(Table::TrimmedAuthors, ns, room)).push_number(slot).finish()
-}
-
-pub fn outbox_key(id: EventId) -> KeyBytes {
-    TableKeyBuilder::new(Table::Outbox).push_number(id.position.0).push_number(id.index).finish()
-}
-
-pub fn worker_row_key(worker: WorkerId) -> KeyBytes {
-    TableKeyBuilder::new(Table::Workers).push_number(worker).finish()
 }

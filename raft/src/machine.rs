@@ -45,11 +45,11 @@ pub use crate::aliases::machine::*;
 
 /// A checkpoint is written immediately once the changes in memory reach this size.
 const CHECKPOINT_AFTER_BYTES: usize = 32 << 20;
-/// Apply waits for the running checkpoint once the changes in memory reach this multiple of [`CHECKPOINT_AFTER_BYTES`].
-const CHECKPOINT_BACKLOG_FACTOR: usize = 6;
-/// The same multiple for bulk writers, such as imports. They wait much earlier, so that apply never has to.
-const BULK_BACKLOG_FACTOR: usize = 2;
-/// Capacity of the feed, in entries. Apply waits for the player while it is full.
+/// Apply waits for the running checkpoint once the changes in memory reach this size.
+const APPLY_BACKLOG_BYTES_MAX: usize = 6 * CHECKPOINT_AFTER_BYTES;
+/// Bulk writers, such as imports, wait much earlier, so that apply never has to.
+const BULK_BACKLOG_BYTES_MAX: usize = 2 * CHECKPOINT_AFTER_BYTES;
+/// Capacity of the feed.
 pub const FEED_ENTRIES: usize = 256;
 
 /// Item of the feed, which the player receives in log order.
@@ -237,7 +237,7 @@ impl StateMachine {
 
     /// Backpressure for bulk writers: waits for the checkpoints if they are behind, as they are during a snapshot.
     pub(crate) fn bulk_write_capacity(&self) -> impl Future<Output = Result<()>> + use<> {
-        let is_behind = self.replica.lock().state.kv().changed_bytes() >= CHECKPOINT_AFTER_BYTES * BULK_BACKLOG_FACTOR;
+        let is_behind = self.replica.lock().state.kv().changed_bytes() >= BULK_BACKLOG_BYTES_MAX;
         let written = self.checkpoints.requested_are_written();
         async move { if is_behind { written.await } else { Ok(()) } }
     }
@@ -245,7 +245,7 @@ impl StateMachine {
     /// Backpressure: pauses apply while too many changes are waiting for a slow disk, to keep memory bounded.
     async fn wait_for_checkpoint_backlog(&mut self) -> Result<()> {
         let unwritten_bytes = self.replica.lock().state.kv().changed_bytes();
-        if unwritten_bytes >= CHECKPOINT_AFTER_BYTES * CHECKPOINT_BACKLOG_FACTOR && self.checkpoints.is_busy() {
+        if unwritten_bytes >= APPLY_BACKLOG_BYTES_MAX && self.checkpoints.is_busy() {
             self.checkpoints.wait_idle().await?;
             self.request_checkpoint(When::IfDue);
         }
@@ -340,9 +340,9 @@ impl RaftSnapshotBuilder<TypeConfig> for PendingSnapshot {
             Ok((path, point)) => Ok(to_raft_snapshot(path, point)?),
             Err(Error::Unavailable(why)) => {
                 tracing::warn!("no snapshot was written: {why}");
-                let nothing =
+                let empty_snapshot =
                     || Snapshot { meta: SnapshotMeta::default(), snapshot: SnapshotFile { path: PathBuf::new() } };
-                Ok(newest_snapshot(&self.snapshots)?.unwrap_or_else(nothing))
+                Ok(newest_snapshot(&self.snapshots)?.unwrap_or_else(empty_snapshot))
             }
             Err(e) => Err(e.into()),
         }

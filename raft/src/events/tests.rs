@@ -6,7 +6,7 @@ use crate::command::{ClusterEvent, ClusterEventKind, Position, User};
 const TWO_OVER_CAPACITY: u64 = RING_EVENTS_MAX as u64 + 2;
 /// Stands for a gap in a list of positions.
 const GAP: u64 = 0;
-const PLENTY: usize = 9;
+const READ_ALL: usize = 9;
 
 fn append(buffer: &EventBuffer, position: u64, kinds: Vec<ClusterEventKind>) {
     let event = |kind| ClusterEvent { position: Position(position), at: position, kind, direct: None };
@@ -58,8 +58,9 @@ fn reader_resumes_after_a_command_and_gets_all_events_of_the_next() {
     append_commands(&buffer, [7, 8, 10], 2);
     append_commands(&buffer, [11], 0);
     assert_eq!(read(&buffer, &mut cursor, 1), [8, 8], "the events of one command are not split");
-    assert_eq!(read(&buffer, &mut cursor, PLENTY), [10, 10]);
-    assert_eq!([cursor.after, buffer.cursor_at_end(All).after], [Position(11); 2]);
+    assert_eq!(read(&buffer, &mut cursor, READ_ALL), [10, 10]);
+    assert_eq!(cursor.after, Position(11), "the cursor also passes a command without events");
+    assert_eq!(buffer.cursor_at_end(All).after, Position(11));
 }
 
 #[test]
@@ -68,10 +69,11 @@ fn leader_event_comes_once_and_is_repeated_for_a_reader_that_returns() {
     append_commands(&buffer, [7], 1);
     let mut live = buffer.cursor_at_end(All);
     new_leader(&buffer, 7);
-    assert_eq!(read(&buffer, &mut live, PLENTY), [7]);
+    assert_eq!(read(&buffer, &mut live, READ_ALL), [7], "the leader event");
     append_commands(&buffer, [8], 1);
-    assert_eq!(read(&buffer, &mut live, PLENTY), [8]);
-    assert_eq!(read(&buffer, &mut after(7), PLENTY), [7, 8]);
+    assert_eq!(read(&buffer, &mut live, READ_ALL), [8]);
+    let mut returning = after(7);
+    assert_eq!(read(&buffer, &mut returning, READ_ALL), [7, 8], "it may have missed the leader event");
 }
 
 #[test]
@@ -82,7 +84,8 @@ fn slow_reader_gets_one_gap_and_node_events_are_not_evicted() {
     append_commands(&buffer, 2..=TWO_OVER_CAPACITY, 1);
     assert_eq!(read(&buffer, &mut cursor, 1), [GAP, 3], "1 and 2 are evicted");
     assert_eq!(read(&buffer, &mut cursor, 2), [4, 5]);
-    assert_eq!(buffer.read(Nodes, &mut after(0), PLENTY).unwrap().events.len(), 1);
+    let node_events = buffer.read(Nodes, &mut after(0), READ_ALL).unwrap().events;
+    assert_eq!(node_events.len(), 1, "node events have a ring of their own");
     assert_eq!(buffer.node_starts_since(1), [(7, 1)].into(), "node 7 has started once, at time 1");
     assert!(buffer.node_starts_since(2).is_empty());
 }
@@ -90,25 +93,27 @@ fn slow_reader_gets_one_gap_and_node_events_are_not_evicted() {
 #[test]
 fn lagging_node_returns_no_event_twice() {
     let buffer = buffer_at(0);
-    let mut cursor = after(3);
+    let mut cursor_from_faster_node = after(3);
     append_commands(&buffer, [1], 1);
-    assert!(read(&buffer, &mut cursor, PLENTY).is_empty() && buffer.backfill_page(All, Position(2)).is_none());
+    assert!(read(&buffer, &mut cursor_from_faster_node, READ_ALL).is_empty());
+    assert!(buffer.backfill_page(All, Position(2)).is_none(), "this node has not applied position 2 yet");
     append_commands(&buffer, 2..=4, 1);
-    assert_eq!(read(&buffer, &mut cursor, PLENTY), [4]);
+    assert_eq!(read(&buffer, &mut cursor_from_faster_node, READ_ALL), [4]);
 }
 
 #[test]
 fn gap_is_reported_only_after_the_backfill_of_the_last_snapshot() {
-    let buffer = buffer_at(5);
+    let start = Position(5);
     let snapshot = Position(9);
+    let buffer = buffer_at(start.0);
     buffer.reset(snapshot);
-    buffer.complete_backfill(Position(5));
+    buffer.complete_backfill(start);
     assert!(
-        buffer.read(All, &mut after(8), PLENTY).is_none(),
-        "only the backfill from before the snapshot is complete"
+        buffer.read(All, &mut after(8), READ_ALL).is_none(),
+        "the reader must wait, because the backfill that the snapshot began may still bring event 9"
     );
     buffer.complete_backfill(snapshot);
-    assert_eq!(read(&buffer, &mut after(8), PLENTY), [GAP]);
+    assert_eq!(read(&buffer, &mut after(8), READ_ALL), [GAP]);
 }
 
 #[test]
@@ -139,7 +144,7 @@ fn saved_events_are_loaded_once_and_only_for_the_same_state() {
     let start = |hash| {
         let buffer = buffer_at(2);
         buffer.load(super::SavedEvents::read(directory.path()), directory.path(), hash).unwrap();
-        read(&buffer, &mut buffer.cursor_at_start(All), PLENTY)
+        read(&buffer, &mut buffer.cursor_at_start(All), READ_ALL)
     };
     stopped.save(directory.path(), state_hash);
     assert_eq!(start(state_hash), [1, 2]);
@@ -153,8 +158,9 @@ fn erasure_is_a_gap_only_for_readers_of_texts() {
     let buffer = buffer_at(0);
     append_commands(&buffer, 1..=2, 1);
     let first_event = buffer.events_up_to(Position(1)).remove(0);
-    buffer.erase(Position(2), vec![(&first_event, erasure::Erasure::RemoveWithGap)]);
-    let read_type = |name: &str| read(&buffer, &mut after(0).for_types(&[name.to_owned()]), PLENTY);
-    assert_eq!(read_type("edited"), [GAP, 2]);
-    assert_eq!(read_type("left"), [2]);
+    let erased_at = Position(2);
+    buffer.erase(erased_at, vec![(&first_event, erasure::Erasure::RemoveWithGap)]);
+    let read_as_subscriber_of = |name: &str| read(&buffer, &mut after(0).for_types(&[name.to_owned()]), READ_ALL);
+    assert_eq!(read_as_subscriber_of("edited"), [GAP, 2], "`edited` events carry text");
+    assert_eq!(read_as_subscriber_of("left"), [2], "`left` events carry no text");
 }

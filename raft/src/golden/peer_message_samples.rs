@@ -68,17 +68,12 @@ fn peer_frames_match_golden_files() {
     check_golden_variants("frame_what", bodies.to_vec());
     let samples = bodies.map(|what| Frame { id: 812, what }).to_vec();
     let encode = |frame: &Frame| codec::encode_with_envelope(EnvelopeKind::Frame, frame).expect("plain data");
-    GoldenCase {
-        name: "frame",
-        samples,
-        encode,
-        decode: |bytes: &[u8]| codec::decode::<Frame>(EnvelopeKind::Frame, bytes),
-    }
-    .check();
+    let decode = |bytes: &[u8]| codec::decode::<Frame>(EnvelopeKind::Frame, bytes);
+    GoldenCase { name: "frame", samples, encode, decode }.check();
 }
 
 #[test]
-fn peer_calls_match_golden_files() {
+fn call_requests_match_golden_files() {
     let members = vec![(1, sample_peer("n1")), (7, sample_peer("n2"))];
     check_golden_variants(
         "call_request",
@@ -99,6 +94,10 @@ fn peer_calls_match_golden_files() {
             CallRequest::Padding(vec![0; 3].into()),
         ],
     );
+}
+
+#[test]
+fn call_responses_match_golden_files() {
     let probe_response = ProbeResponse {
         node: 7,
         peer: sample_peer("n2"),
@@ -135,7 +134,7 @@ fn peer_calls_match_golden_files() {
 }
 
 #[test]
-fn raft_messages_match_golden_files() {
+fn raft_requests_match_golden_files() {
     let request = WireVoteRequest { vote: sample_vote(), last: Some(sample_log_id(812)), transfer: false };
     check_golden_variants(
         "raft_request",
@@ -152,6 +151,10 @@ fn raft_messages_match_golden_files() {
             RaftRequest::Progress { receiver_durable: DurablePoint { term: 7, index: 811 } },
         ],
     );
+}
+
+#[test]
+fn raft_responses_match_golden_files() {
     let last = Some(sample_log_id(812));
     let vote_changed = WireTransferLeaderResponse::VoteChanged { expected: sample_vote(), actual: sample_vote() };
     check_golden_variants(

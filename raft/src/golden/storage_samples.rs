@@ -129,11 +129,7 @@ fn sample_commands() -> Vec<Command> {
         Command::Keep(sample_session_epoch()),
         Command::Shift { seen: 1_700_000_000_000, ms: -3_600_000 },
         Command::ChangeSocket { by: sample_session_epoch(), change: SocketChange::Overflow },
-        Command::Broadcast {
-            ns: Namespace::new("/").expect("a name"),
-            broadcast: Box::new(sample_broadcast()),
-            keep_ms: 165_000,
-        },
+        Command::Broadcast { ns: sample_namespace(), broadcast: Box::new(sample_broadcast()), keep_ms: 165_000 },
     ]
     .into_iter()
     .chain(super::chat_samples::sample_chat_commands())
@@ -178,12 +174,7 @@ fn socket_state_values_match_golden_files() {
     check_golden_body("state_audience", vec![AudienceRecord { sockets: 2, last: position, floor }]);
     check_golden_body(
         "state_broadcast",
-        vec![StoredBroadcast {
-            position,
-            until,
-            ns: Namespace::new("/").expect("a name"),
-            broadcast: sample_broadcast(),
-        }],
+        vec![StoredBroadcast { position, until, ns: sample_namespace(), broadcast: sample_broadcast() }],
     );
     check_golden_body("state_broadcast_totals", vec![BroadcastTotals { bytes: 4096, floor, due: until }]);
 }
@@ -354,13 +345,14 @@ fn room_entries_match_golden_files() {
         edited: Some(1_700_000_060_000),
     };
     let bodies = vec![message, RoomEntryBody::Joined, RoomEntryBody::Left, object, deleted, changed];
-    let entry = |what| RoomEntry { position: Position(812), at: 1_700_000_000_000, user: sample_user(), what };
-    for entry in bodies.iter().cloned().map(entry) {
+    let entry_with = |what| RoomEntry { position: Position(812), at: 1_700_000_000_000, user: sample_user(), what };
+    for entry in bodies.iter().cloned().map(entry_with) {
         let head: EntryHead =
             codec::decode_leading_fields(&super::encode_body(&entry)).expect("every entry begins like an `EntryHead`");
-        assert_eq!((head.is_message(), head.user), (entry.what.message().is_some(), entry.user));
+        assert_eq!(head.is_message(), entry.what.message().is_some());
+        assert_eq!(head.user, entry.user);
     }
-    check_golden_body("state_entry", bodies.iter().cloned().map(entry).collect());
+    check_golden_body("state_entry", bodies.iter().cloned().map(entry_with).collect());
     check_golden_variants("state_what", bodies);
 }
 
@@ -407,7 +399,8 @@ fn node_and_session_values_match_golden_files() {
     let not_taken = None;
     ends.push(end(UnseatReason::Closed, not_taken));
     check_golden_body("state_end", ends);
-    check_golden_body("state_taken", vec![vec![1_700_000_000_000_u64, 1_700_000_003_000]]);
+    let takeover_times = vec![1_700_000_000_000_u64, 1_700_000_003_000];
+    check_golden_body("state_taken", vec![takeover_times]);
 }
 
 #[test]

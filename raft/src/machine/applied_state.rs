@@ -293,7 +293,8 @@ impl Replica {
 
     fn check_is_next(&self, id: LogId) -> Result<()> {
         let Some(last) = self.lock().applied else { return Ok(()) };
-        if id.index == last.index + 1 || !self.refuses_gaps.load(Ordering::Relaxed) {
+        let is_next = id.index == last.index + 1;
+        if is_next || !self.refuses_gaps.load(Ordering::Relaxed) {
             return Ok(());
         }
         Err(Error::refused(format!(

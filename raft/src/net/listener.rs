@@ -119,7 +119,7 @@ impl PeerServer {
         drop(handshake_permit);
         let ended = match handshake {
             Ok((stream, remote)) => self.clone().dispatch_by_lane(stream, remote).await,
-            Err(Error::Refused(why)) if self.local.refusals.should_log(&why) => {
+            Err(Error::Refused(why)) if self.local.refusals.try_claim_log_line(&why) => {
                 tracing::info!("a peer connection was refused: {why}");
                 return;
             }
@@ -129,7 +129,7 @@ impl PeerServer {
             }
         };
         match ended {
-            Err(Error::Refused(why)) if self.local.refusals.should_log(&why) => {
+            Err(Error::Refused(why)) if self.local.refusals.try_claim_log_line(&why) => {
                 tracing::warn!("closing a peer connection: {why}");
             }
             Err(e) => tracing::debug!("a peer connection ended: {e}"),
@@ -199,24 +199,21 @@ impl PeerServer {
     async fn serve_requests(self, stream: PeerStream, remote: RemoteNode) -> Result<()> {
         let (read, write) = stream.into_split();
         let mut read = BufReader::with_capacity(READ_BUFFER_BYTES, read);
-        let (out, frames) = FrameOutbox::new();
+        let (outbox, outgoing_frames) = FrameOutbox::new();
         let mut tasks = JoinSet::new();
-        tasks.spawn(run_frame_writer(frames, write));
+        tasks.spawn(run_frame_writer(outgoing_frames, write));
         while let Some(frame) = self.read_frame(&mut read, remote.node).await? {
             let FrameBody::Request(body) = frame.what else { return Err(unexpected_frame_error()) };
             if self.local.is_removed(remote.node) {
                 // The node learns of its removal when it reconnects.
                 return Err(Error::refused(format!("{} was removed from this cluster", remote.name)));
             }
-            while tasks.try_join_next().is_some() {}
-            let running_requests = tasks.len().saturating_sub(1); // One task is the frame writer.
-            if running_requests >= REQUESTS_PER_CONNECTION_MAX {
-                tasks.join_next().await;
-            }
+            wait_for_request_slot(&mut tasks).await;
 
-            // The first poll passes an append or a batch to Raft. Do it here, because tasks start in any order, and a
-            // pipelined request that overtakes another must be resent. `unconstrained` prevents an early yield.
-            let mut respond = Box::pin(self.clone().respond(remote.clone(), frame.id, body, out.clone()));
+            // Poll the request once before spawning it. That poll passes an append or a batch to Raft, which must
+            // happen in order of arrival: spawned tasks start in any order, and a pipelined request that overtakes
+            // another must be resent. `unconstrained` keeps tokio from ending the poll early.
+            let mut respond = Box::pin(self.clone().respond(remote.clone(), frame.id, body, outbox.clone()));
             let is_done = unconstrained(&mut respond).now_or_never().is_some();
             // A one-way request gets no further poll. It only carries a commit index, which its sender repeats.
             if !is_done && frame.id != ONE_WAY_FRAME_ID {
@@ -226,7 +223,7 @@ impl PeerServer {
         Ok(())
     }
 
-    async fn respond(self, remote: RemoteNode, id: u64, request: Bytes, out: FrameOutbox) {
+    async fn respond(self, remote: RemoteNode, id: u64, request: Bytes, outbox: FrameOutbox) {
         let response = self.handle_request(remote, request).await;
         if id == ONE_WAY_FRAME_ID {
             return;
@@ -238,12 +235,12 @@ impl PeerServer {
                 FrameBody::Failed(is_retryable, e.to_string())
             }
         };
-        let _ = out.send(&Frame { id, what }).await; // Fails when the peer is gone: nobody waits.
+        let _ = outbox.send(&Frame { id, what }).await; // Fails if the peer is gone.
     }
 
     /// Reads the next frame. Its arrival, or the end of the connection, updates the node's liveness.
-    async fn read_frame(&self, from: &mut (impl AsyncRead + Unpin), node: NodeId) -> Result<Option<Frame>> {
-        let Ok(frame) = timeout(PEER_IDLE_TIMEOUT, frame::read_peer_frame(from, FRAME_BYTES_MAX)).await else {
+    async fn read_frame(&self, stream: &mut (impl AsyncRead + Unpin), node: NodeId) -> Result<Option<Frame>> {
+        let Ok(frame) = timeout(PEER_IDLE_TIMEOUT, frame::read_peer_frame(stream, FRAME_BYTES_MAX)).await else {
             return Err(Error::unavailable("idle"));
         };
         match &frame {
@@ -291,6 +288,15 @@ impl PeerServer {
                 self.consensus.transfer(leader_transfer_from_wire(from, to, last)).await?.into()
             }
         })
+    }
+}
+
+/// `tasks` holds a connection's running requests and its frame writer.
+async fn wait_for_request_slot<T: 'static>(tasks: &mut JoinSet<T>) {
+    while let Some(_finished) = tasks.try_join_next() {}
+    let running_requests = tasks.len().saturating_sub(1);
+    if running_requests >= REQUESTS_PER_CONNECTION_MAX {
+        tasks.join_next().await;
     }
 }
 

@@ -360,7 +360,8 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         tests: &[
             ("src/golden.rs", "a_forgotten_variant_is_noticed"),
             ("src/golden/storage_samples.rs", "commands_match_golden_files"),
-            ("src/golden/peer_message_samples.rs", "peer_calls_match_golden_files"),
+            ("src/golden/peer_message_samples.rs", "call_requests_match_golden_files"),
+            ("src/golden/peer_message_samples.rs", "call_responses_match_golden_files"),
             (
                 "tests/cluster/data_directory_golden.rs",
                 "the_data_directory_of_the_first_version_opens_with_its_contents",

@@ -38,11 +38,11 @@ pub async fn dial(
     wanted: Option<NodeId>,
 ) -> Result<(PeerStream, RemoteNode)> {
     if let Some(node) = wanted
-        && let Some(newer) = local.address_hints.newer_address(node, addr)
+        && let Some(newer) = local.moved_addresses.newer_address(node, addr)
     {
         match dial_with_backoff(local, &newer, lane, wanted).await {
             Ok(reached) => return Ok(reached),
-            Err(_) => local.address_hints.forget_address(node, &newer),
+            Err(_) => local.moved_addresses.forget_address(node, &newer),
         }
     }
     dial_with_backoff(local, addr, lane, wanted).await
@@ -81,8 +81,8 @@ pub(super) async fn dial_exact_address(
         }
     };
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-    let connected = timeout_at(deadline, connect_tcp(addr)).await.map_err(timed_out)?;
-    let handshake = handshake_as_dialer(local, addr, connected?, lane, wanted);
+    let connected = timeout_at(deadline, connect_tcp(addr)).await.map_err(timed_out)??;
+    let handshake = handshake_as_dialer(local, addr, connected, lane, wanted);
     match timeout_at(deadline, handshake).await.map_err(timed_out)? {
         Err(Error::Refused(why)) => Err(Error::refused(format!("{addr}: {why}"))),
         Err(Error::Unavailable(why)) => Err(Error::unavailable(format!("{addr}: {why}"))),
@@ -101,8 +101,9 @@ async fn handshake_as_dialer(
     let peer_lacks_tls = || wanted.is_some_and(|node| local.peer_seems_to_lack_tls(node));
     let mut stream = if local.uses_tls() && !peer_lacks_tls() {
         match local.tls_config()?.connect(connected).await {
-            Err(_) if !local.requires_tls() => PeerStream::Plain(connect_tcp(addr).await?),
-            encrypted => encrypted?,
+            Ok(encrypted) => encrypted,
+            Err(e) if local.requires_tls() => return Err(e),
+            Err(_) => PeerStream::Plain(connect_tcp(addr).await?),
         }
     } else {
         PeerStream::Plain(connected)

@@ -38,12 +38,12 @@ pub(crate) fn clone_refusal(error: &Error) -> Option<&str> {
 pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &RemoteNode) -> Result<()> {
     // Versions that do not send their process id cannot be checked.
     let Some(process) = remote.process else { return Ok(()) };
-    if local.known_processes.is_verified(remote.node, process) {
+    if local.verified_processes.is_verified(remote.node, process) {
         return Ok(());
     }
-    let _guard = local.known_processes.verifying.lock().await;
+    let _guard = local.verified_processes.verifying.lock().await;
     // Another connection of that process may have been verified during the wait.
-    if local.known_processes.is_verified(remote.node, process) {
+    if local.verified_processes.is_verified(remote.node, process) {
         return Ok(());
     }
     // A node that is not yet a member has no original.
@@ -59,12 +59,12 @@ pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &Re
              add a node, start with an empty directory",
             remote.node, original.name
         );
-        if local.refusals.should_log(&why) {
+        if local.refusals.try_claim_log_line(&why) {
             tracing::warn!("a clone was refused: {why}");
         }
         return Err(Error::Refused(why));
     }
-    local.known_processes.known.lock().insert(remote.node, process);
+    local.verified_processes.known.lock().insert(remote.node, process);
     Ok(())
 }
 

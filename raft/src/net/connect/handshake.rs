@@ -262,10 +262,10 @@ fn different_clusters_error(mine: &Hello, theirs: &Hello) -> Error {
 /// Checks that `node` supports the cluster level that the other side reports. That side may lag and report an old
 /// level, so a level that is too low matters only if `node` has not applied any level yet.
 fn check_supports_reported_level(node: &Hello, reported: Option<level::Level>) -> Result<()> {
-    match reported {
-        Some(level) if level > node.levels.max || node.level.is_none() => node.levels.check(level, &node.name),
-        _ => Ok(()),
-    }
+    let Some(reported) = reported else { return Ok(()) };
+    let is_too_high = reported > node.levels.max;
+    let has_applied_no_level = node.level.is_none();
+    if is_too_high || has_applied_no_level { node.levels.check(reported, &node.name) } else { Ok(()) }
 }
 
 pub(super) fn is_same_settled_cluster(mine: &Hello, theirs: &Hello) -> bool {

@@ -69,8 +69,8 @@ impl DialRefusals {
         (newest.at.elapsed() < REFUSAL_REPORT_AGE_MAX).then(|| newest.why.clone())
     }
 
-    /// True if this refusal should be logged. Starts its `REFUSAL_LOG_INTERVAL` if so.
-    pub fn should_log(&self, why: &str) -> bool {
+    /// True if this refusal may be logged now. The same reason is then suppressed for `REFUSAL_LOG_INTERVAL`.
+    pub fn try_claim_log_line(&self, why: &str) -> bool {
         let mut logged_at = self.logged_at.lock();
         if logged_at.get(why).is_some_and(|at| at.elapsed() < REFUSAL_LOG_INTERVAL) {
             return false;
@@ -102,7 +102,8 @@ mod tests {
                 refusals.by_target.lock()[&target_at("a")].backoff
             })
             .collect();
-        assert_eq!((backoffs[0], backoffs[1], backoffs[9]), (DIAL_BACKOFF_MIN, DIAL_BACKOFF_MIN * 2, DIAL_BACKOFF_MAX));
+        assert_eq!(backoffs[..2], [DIAL_BACKOFF_MIN, DIAL_BACKOFF_MIN * 2]);
+        assert_eq!(backoffs.last(), Some(&DIAL_BACKOFF_MAX));
         assert_eq!(refusals.backoff_reason(&target_at("b")), None);
         assert_eq!(refusals.newest_reason().as_deref(), Some("foreign"));
         refusals.reset_backoff(&target_at("a"));
@@ -112,10 +113,10 @@ mod tests {
     #[test]
     fn the_same_refusal_is_logged_once() {
         let refusals = DialRefusals::default();
-        assert!(refusals.should_log("a"));
-        assert!(refusals.should_log("b"));
-        assert!(!refusals.should_log("a"));
-        assert!(!refusals.should_log("b"));
+        assert!(refusals.try_claim_log_line("a"));
+        assert!(refusals.try_claim_log_line("b"));
+        assert!(!refusals.try_claim_log_line("a"));
+        assert!(!refusals.try_claim_log_line("b"));
     }
 
     #[test]
@@ -123,11 +124,9 @@ mod tests {
         let refusals = DialRefusals::default();
         for n in 0..3 * REMEMBERED_REFUSALS_MAX {
             refusals.record(target_at(&n.to_string()), "foreign");
-            refusals.should_log(&n.to_string());
+            refusals.try_claim_log_line(&n.to_string());
         }
-        assert!(
-            refusals.by_target.lock().len() <= REMEMBERED_REFUSALS_MAX
-                && refusals.logged_at.lock().len() <= REMEMBERED_REFUSALS_MAX
-        );
+        assert!(refusals.by_target.lock().len() <= REMEMBERED_REFUSALS_MAX);
+        assert!(refusals.logged_at.lock().len() <= REMEMBERED_REFUSALS_MAX);
     }
 }

@@ -154,12 +154,14 @@ mod tests {
         let _running = transfers.begin(NODE_B, 9);
         assert_eq!(transfers.oldest_index(HOUR), Some(7));
         drop(ending);
-        let now = Instant::now();
+        let ended = Instant::now();
+        let within_linger = ended + LINGER / 2;
+        let after_linger = ended + LINGER * 3 / 2;
         let oldest_index = |timeout, now| transfers.0.lock().oldest_index(timeout, now);
-        assert_eq!(oldest_index(HOUR, now + LINGER / 2), Some(7));
-        assert_eq!(oldest_index(HOUR, now + LINGER * 3 / 2), Some(9));
+        assert_eq!(oldest_index(HOUR, within_linger), Some(7));
+        assert_eq!(oldest_index(HOUR, after_linger), Some(9));
         let short_timeout = LINGER;
-        assert_eq!(oldest_index(short_timeout, now + LINGER * 3 / 2), None, "the running one takes too long");
+        assert_eq!(oldest_index(short_timeout, after_linger), None, "the running transfer has timed out");
     }
 
     /// Retries snapshot 7 to `NODE_A` until `TIMEOUT` has passed. Returns the last, still running attempt and the time.
@@ -195,7 +197,7 @@ mod tests {
         state.end_attempt(last_retry, now);
         let within_linger = now + LINGER / 2;
         state.begin_attempt(NODE_A, 9, within_linger);
-        assert_eq!(state.oldest_index(TIMEOUT, now + LINGER * 2), Some(9));
+        assert_eq!(state.oldest_index(TIMEOUT, now + LINGER * 2), Some(9), "snapshot 9 is a new transfer");
     }
 
     #[test]

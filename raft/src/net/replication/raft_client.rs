@@ -303,13 +303,13 @@ impl PeerClient {
     /// Warns the operator if the wrong node responds at the peer's address. A peer that does not respond is routine.
     fn log_wrong_peer(&mut self, error: &Error) {
         if let Error::Refused(why) = error
-            && self.should_log_problem()
+            && self.try_claim_log_line()
         {
             tracing::warn!(node = format!("{:016x}", self.target), "a peer is not the expected node: {why}");
         }
     }
 
-    fn should_log_problem(&mut self) -> bool {
+    fn try_claim_log_line(&mut self) -> bool {
         let due = self.problem_logged_at.is_none_or(|at| at.elapsed() > PROBLEM_LOG_INTERVAL);
         if due {
             self.problem_logged_at = Some(Instant::now());
@@ -322,7 +322,7 @@ impl PeerClient {
     fn report_lost_entry(&mut self, index: u64) -> RPCError<TypeConfig> {
         self.follower_acks.record_lost_entry(self.target, index);
         let why = format!("it no longer has entry {index}, which it had acknowledged: its log was rolled back");
-        if self.should_log_problem() {
+        if self.try_claim_log_line() {
             tracing::error!(node = format!("{:016x}", self.target), addr = self.addr, "{why}");
         }
         RPCError::Unreachable(peer_unreachable_error(&Error::unavailable(why)))

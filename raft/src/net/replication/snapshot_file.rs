@@ -39,22 +39,23 @@ impl IncomingSnapshot {
         let (index, term) = meta.last.map_or((0, 0), |id| (id.index, id.term));
         let name = format!("{PARTIAL_SNAPSHOT_PREFIX}{index}-{term}-{len}.tmp");
         let path = dir.join(&name);
-        let io = |e: io::Error| Error::fatal(format!("cannot create {}: {e}", path.display()));
-        remove_matching_files(dir, |other| other.starts_with(PARTIAL_SNAPSHOT_PREFIX) && other != name).map_err(io)?;
+        let create_error = |e: io::Error| Error::fatal(format!("cannot create {}: {e}", path.display()));
+        let is_other_partial_file = |other: &str| other.starts_with(PARTIAL_SNAPSHOT_PREFIX) && other != name;
+        remove_matching_files(dir, is_other_partial_file).map_err(create_error)?;
         let mut options = fs::OpenOptions::new();
-        let file = options.create(true).truncate(false).read(true).write(true).mode(0o600).open(&path).map_err(io)?;
-        let is_longer_than_snapshot = file.metadata().map_err(io)?.len() > len;
+        options.create(true).truncate(false).read(true).write(true).mode(0o600);
+        let file = options.open(&path).map_err(create_error)?;
+        let is_longer_than_snapshot = file.metadata().map_err(create_error)?.len() > len;
         if is_longer_than_snapshot {
-            file.set_len(0).map_err(io)?;
+            file.set_len(0).map_err(create_error)?;
         }
         Ok(Self { path, file })
     }
 
     pub fn finish(self) -> Result<SnapshotFile> {
         static NEXT_SNAPSHOT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);
-        let path = self
-            .path
-            .with_file_name(format!("incoming-{}.tmp", NEXT_SNAPSHOT_FILE_NUMBER.fetch_add(1, Ordering::Relaxed)));
+        let number = NEXT_SNAPSHOT_FILE_NUMBER.fetch_add(1, Ordering::Relaxed);
+        let path = self.path.with_file_name(format!("incoming-{number}.tmp"));
         fs::rename(&self.path, &path)
             .map_err(|e| Error::fatal(format!("cannot rename {}: {e}", self.path.display())))?;
         Ok(SnapshotFile { path })
@@ -125,7 +126,7 @@ mod tests {
 
         open(7).file.write_all_at(b"state", 0).unwrap();
         open(7).discard("");
-        assert_eq!(kept_bytes(7), 0);
+        assert_eq!(kept_bytes(7), 0, "the file was discarded");
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 2, "the complete file and one partial file");
     }
 

@@ -182,7 +182,7 @@ pub(crate) struct SnapshotReceiver {
 #[derive(Default)]
 struct NewestOffer {
     term: u64,
-    number: u64,
+    sequence_number: u64,
 }
 
 struct SnapshotOffer {
@@ -231,8 +231,8 @@ impl SnapshotReceiver {
             if term < newest.term {
                 return false;
             }
-            *newest = NewestOffer { term, number: newest.number + 1 };
-            number = Some(newest.number);
+            *newest = NewestOffer { term, sequence_number: newest.sequence_number + 1 };
+            number = Some(newest.sequence_number);
             true
         });
         number
@@ -249,7 +249,7 @@ impl SnapshotReceiver {
         let mut newest = self.newest_offer.subscribe();
         let _lock = self.transfer_lock.lock().await;
         let progress = self.progress.begin();
-        let _reserve = consensus.release_disk_reserve().await;
+        let _released_reserve = consensus.release_disk_reserve().await;
         // The disk must fit the snapshot twice: the file, and the checkpoint built from it next to the current one. A
         // failed installation would stop the node.
         check_free_space(dir, len.saturating_mul(2))
@@ -258,7 +258,7 @@ impl SnapshotReceiver {
         let meta = meta.try_into()?;
         tokio::select! {
             received = receive_snapshot_file(stream, &incoming, len, &progress) => received?,
-            _ = newest.wait_for(|offer| offer.number != offer_number) => {
+            _ = newest.wait_for(|offer| offer.sequence_number != offer_number) => {
                 return Err(Error::unavailable("a newer transfer has begun"));
             }
         }
@@ -291,14 +291,8 @@ async fn receive_snapshot_file(
     let kept_bytes = file.metadata().map_err(write_error)?.len();
     let partial = Arc::clone(&file);
     let kept_crc = run_blocking(move || file_prefix_checksum(&partial, kept_bytes)).await.map_err(write_error)?;
-    let have = SnapshotTransferMessage::Have { bytes: kept_bytes, crc: kept_crc.clone().finalize() };
-    write_snapshot_message(stream, &have, SNAPSHOT_IDLE_TIMEOUT).await?;
-    let resume_point = match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
-        SnapshotTransferMessage::From { offset } if offset == kept_bytes => ResumePoint { offset, crc: kept_crc },
-        SnapshotTransferMessage::From { offset: 0 } => ResumePoint::default(),
-        _ => return Err(snapshot_protocol_error()),
-    };
-    let ResumePoint { offset: mut written, mut crc } = resume_point;
+    let kept = ResumePoint { offset: kept_bytes, crc: kept_crc };
+    let ResumePoint { offset: mut written, mut crc } = negotiate_resume_point(stream, kept).await?;
     file.set_len(written).map_err(write_error)?;
 
     loop {
@@ -314,14 +308,25 @@ async fn receive_snapshot_file(
                 let file = Arc::clone(&file);
                 run_blocking(move || file.write_all_at(&chunk, at)).await.map_err(write_error)?;
             }
-            SnapshotTransferMessage::End { crc: expected } if written == len && crc.clone().finalize() == expected => {
+            SnapshotTransferMessage::End { crc: expected } => {
+                let is_intact = written == len && crc.clone().finalize() == expected;
+                if !is_intact {
+                    return Err(incoming.discard("the snapshot is damaged: length or checksum differ"));
+                }
                 return run_blocking(move || file.sync_all()).await.map_err(write_error);
-            }
-            SnapshotTransferMessage::End { .. } => {
-                return Err(incoming.discard("the snapshot is damaged: length or checksum differ"));
             }
             _ => return Err(snapshot_protocol_error()),
         }
+    }
+}
+
+async fn negotiate_resume_point(stream: &mut PeerStream, kept: ResumePoint) -> Result<ResumePoint> {
+    let have = SnapshotTransferMessage::Have { bytes: kept.offset, crc: kept.crc.clone().finalize() };
+    write_snapshot_message(stream, &have, SNAPSHOT_IDLE_TIMEOUT).await?;
+    match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
+        SnapshotTransferMessage::From { offset } if offset == kept.offset => Ok(kept),
+        SnapshotTransferMessage::From { offset: 0 } => Ok(ResumePoint::default()),
+        _ => Err(snapshot_protocol_error()),
     }
 }
 
@@ -428,7 +433,7 @@ mod tests {
         }
         assert!(
             matches!(receive_scripted_snapshot(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))),
-            "broken off"
+            "a transfer without `End` was interrupted, not damaged"
         );
     }
 }

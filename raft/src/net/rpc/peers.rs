@@ -98,7 +98,7 @@ impl Peers {
 
     /// Records that a member has announced `addr` over its own connection. That address is tried first from now on.
     pub fn set_address_hint(&self, node: NodeId, addr: &str) {
-        self.local.address_hints.set_address(node, addr);
+        self.local.moved_addresses.set_address(node, addr);
     }
 
     fn on_demand_link_to(&self, target: &CallTarget) -> Arc<OnDemandLink> {

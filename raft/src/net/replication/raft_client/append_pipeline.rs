@@ -101,21 +101,23 @@ where
             return Some(self.send_alone(rpc).await);
         };
         loop {
-            let (requests, window_end) = match self.send_window() {
+            let (sendable_requests, window_end) = match self.send_window() {
                 SendWindow::Open => (self.requests.as_mut(), None),
                 SendWindow::OpenUntil(end) => (self.requests.as_mut(), Some(end)),
                 SendWindow::Closed => (None, None),
             };
-            let oldest = self.in_flight.front_mut();
-            // Each branch is disabled if its input (`oldest`, `window_end` or `requests`) is `None`.
+            // Each of these futures yields `None` at once if its input is `None`, which disables its branch below.
+            let oldest_response = OptionFuture::from(self.in_flight.front_mut().map(|oldest| &mut oldest.response));
+            let window_closes = OptionFuture::from(window_end.map(sleep_until));
+            let next_request = OptionFuture::from(sendable_requests.map(|requests| requests.next()));
             tokio::select! {
                 biased;
-                Some(response) = async { Some(oldest?.response.as_mut().await) } => {
+                Some(response) = oldest_response => {
                     return Some((self.in_flight.pop_front()?.sent, response.map_err(network_error)));
                 }
                 // The next iteration finds the window closed.
-                Some(()) = OptionFuture::from(window_end.map(sleep_until)) => {}
-                Some(rpc) = async { Some(requests?.next().await) } => match rpc {
+                Some(()) = window_closes => {}
+                Some(rpc) = next_request => match rpc {
                     None => self.requests = None,
                     // The follower closes idle connections. That is not a failure, so reconnect.
                     Some(rpc) if link.is_closed() && self.in_flight.is_empty() => return Some(self.send_alone(rpc).await),
