@@ -2,7 +2,7 @@
 //!
 //! `tests/golden/<level>/` has a file for each stored or sent type that changed at that format [level](crate::level),
 //! with each variant as `Debug` text and as bytes. Every file must decode to its text and encode back to its bytes. A
-//! type's newest file must also cover all of its variants.
+//! type's newest file must also cover all of its variants. Each decoder is also [fuzzed](fuzz).
 //!
 //! `MOIM_GOLDEN=write cargo test --lib golden` writes the changed files for the highest level. It refuses to touch a
 //! released level, because changing those bytes needs a new variant and a new level.
@@ -33,7 +33,7 @@ use crate::{codec, error::Result, level};
 /// The highest released level. Raise it with each release.
 const RELEASED_LEVEL: level::Level = 19;
 const HEX_BYTES_PER_LINE: usize = 48;
-/// Renamed types, with the released names that golden files still use.
+/// Renamed types: the current name, and the released name that golden files still use.
 const RELEASED_NAMES: &[(&str, &str)] = &[
     ("AppliedPoint", "Point"),
     ("AwayUser", "Away"),
@@ -173,7 +173,6 @@ fn variant_count<T: DeserializeOwned + Debug>() -> u8 {
     count.unwrap_or_else(|| panic!("not an enum: {why}"))
 }
 
-/// Formats a value with `Debug`, using the released type names.
 fn released_debug_text(value: &impl Debug) -> String {
     let text = format!("{value:?}");
     let words = text.split_inclusive(|c: char| !c.is_alphanumeric());

@@ -3,8 +3,11 @@
 //! A key is the table's byte, followed by its parts. Texts end with a zero byte, which no name contains, so keys sort
 //! by name and no encoded name is a prefix of another. Positions and ids are big-endian, so they sort by number. The
 //! table bytes are stored: new ones may be added, but none may change. Zero is not a table, because a checkpoint keeps
-//! its log position there. Below, `ns` is a namespace, `sid` a session's id, `pid` its secret for recovery, and `mid`
-//! the id that a client gave its message. A broadcast's *audience* is a socket room, or all sockets.
+//! its log position there.
+//!
+//! Below, `ns` is a namespace, `sid` a session's id, `pid` its secret for recovery, and `mid` the id that a client gave
+//! its message. A user *joins* a room with all its sessions, whereas a single session *enters* or *exits* it. A *span*
+//! is one period of membership. A broadcast's *audience* is a socket room, or all sockets.
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
@@ -99,7 +102,6 @@ use crate::{
 const KEY_TEXT_TERMINATOR: u8 = 0;
 const ROOM_DIGEST_BYTES: usize = 16;
 
-/// The tables, by the first byte of their keys.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 pub enum Table {
@@ -458,6 +460,8 @@ pub fn ban_row_key(user: &User) -> KeyBytes {
 pub fn ban_expiry_key(until: Stamp, user: &User) -> KeyBytes {
     TableKeyBuilder::new(Table::BanExpiries).push_number(until).push_text(user.as_str()).finish()
 }
+
+// Socket rooms and broadcasts.
 
 pub fn socket_row_key(sid: &Sid) -> KeyBytes {
     per_session_key(Table::Sockets, sid)

@@ -49,7 +49,7 @@ macro_rules! features {
 }
 
 features! {
-    /// A session may be taken over by another connection more often.
+    /// The limit on how often other connections may take over a session is higher.
     MORE_TAKEOVERS = 2;
     /// The leader deletes the `mid`s (client ids that deduplicate messages) that are past their window.
     MID_EXPIRY = 2;
@@ -88,7 +88,7 @@ features! {
     PEER_TLS = 3;
     /// A recovered cluster tells the old cluster's nodes that it has replaced them.
     SUCCESSOR_CLUSTERS = 3;
-    /// A node restores a client's offset after an event that ends in a string, which the client takes for an offset.
+    /// If an event ends in a string, the client takes that string for its offset. The node restores the real offset.
     OFFSET_RESTORE = 3;
 
     /// The time of day is stored apart from the state's clock, so that a wrong wall clock deletes nothing.
@@ -232,7 +232,6 @@ impl Default for Levels {
 }
 
 impl Levels {
-    /// True if a binary with these levels has the feature.
     pub fn supports(self, feature: Level) -> bool {
         self.max >= feature
     }

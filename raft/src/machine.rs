@@ -1,8 +1,9 @@
 //! The state machine that openraft drives. It decodes and applies committed entries, and sends the changes through a
 //! queue, the *feed*, to the server's *player*, which writes them to the sockets.
 //!
-//! It also requests checkpoints and snapshots from the checkpoint thread, and apply continues while they are written.
-//! Changes collect in an in-memory *overlay*, which each checkpoint freezes, and which is dropped once it is written.
+//! It also asks the [checkpoint thread](crate::disk::checkpoint) to write the state to disk: as a *checkpoint*, which
+//! this node restarts from, or as a *snapshot*, a single file that can be sent. Apply continues meanwhile. Changes
+//! collect in an in-memory *overlay*. Each checkpoint freezes the overlay, which is dropped once it is written.
 //!
 //! Invariants:
 //! - The feed loses nothing: it is bounded, and apply waits while it is full (backpressure).
@@ -54,7 +55,7 @@ pub const FEED_ENTRIES: usize = 256;
 
 /// Item of the feed, which the player receives in log order.
 pub enum Play {
-    /// Commands of one entry, each with its ticket. Commands of other nodes have a ticket that nobody waits for.
+    /// Commands of one entry. Each has a ticket, which reports its outcome if this node proposed it.
     Commands(Vec<(AppliedCommand, Ticket)>),
     /// The leader of this term has written its first entry.
     Led(u64),
@@ -151,6 +152,7 @@ impl StateMachine {
         }
     }
 
+    /// Even if no checkpoint is due, this frees the written overlays and records the state's growth.
     fn request_checkpoint(&mut self, when: When) {
         self.drop_checkpointed_overlays();
         let mut inner = self.replica.lock();
@@ -182,7 +184,6 @@ impl StateMachine {
         }
     }
 
-    /// Writes a checkpoint of the applied state.
     pub(crate) fn checkpoint(&mut self) -> impl Future<Output = Result<()>> + use<> {
         self.ensure_checkpoint();
         self.checkpoints.requested_are_written()
@@ -197,13 +198,12 @@ impl StateMachine {
         self.checkpoints.requested_are_written()
     }
 
-    /// Writes a snapshot of the applied state.
     pub fn snapshot(&mut self) -> impl Future<Output = Result<(PathBuf, AppliedPoint)>> + use<> {
         receive_checkpoint_result(self.begin_snapshot())
     }
 
-    /// Like [`StateMachine::snapshot`], for a backup, which reads the file twice. It makes no checkpoint of an empty
-    /// state, so a node that has applied nothing returns an error instead of an empty backup.
+    /// Like [`StateMachine::snapshot`], for a backup, which reads the file twice. A node that has applied nothing has
+    /// no checkpoint, and so returns an error instead of an empty backup.
     pub(crate) fn export(&mut self) -> impl Future<Output = Result<[SnapshotReader; 2]>> + use<> {
         self.ensure_checkpoint();
         receive_checkpoint_result(self.checkpoints.export())
@@ -242,7 +242,6 @@ impl StateMachine {
         async move { if is_behind { written.await } else { Ok(()) } }
     }
 
-    /// Backpressure: pauses apply while too many changes are waiting for a slow disk, to keep memory bounded.
     async fn wait_for_checkpoint_backlog(&mut self) -> Result<()> {
         let unwritten_bytes = self.replica.lock().state.kv().changed_bytes();
         if unwritten_bytes >= APPLY_BACKLOG_BYTES_MAX && self.checkpoints.is_busy() {
@@ -288,7 +287,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let installed =
             receive_checkpoint_result(self.checkpoints.install(&file.path, meta.last_log_id().copied())).await;
         if installed.is_err() {
-            // The received file belongs to this node, and is no longer needed.
+            // Whoever is given a received file must rename or delete it.
             _ = std::fs::remove_file(&file.path);
         }
         let LoadedCheckpoint { kv, point } = installed?;

@@ -21,7 +21,7 @@ fn append_commands(buffer: &EventBuffer, positions: impl IntoIterator<Item = u64
     }
 }
 
-/// A leader change is no command, and shares the position of the last one.
+/// A leader change is not a command, so it shares the position of the last command.
 fn new_leader(buffer: &EventBuffer, position: u64) {
     append(buffer, position, vec![ClusterEventKind::Leader { term: 3, node: None }]);
 }

@@ -66,7 +66,7 @@ pub fn sample_message_fields() -> String {
     r#""replyTo":"00000000mk1""#.to_owned()
 }
 
-/// The golden file fixes the order, so other modules' samples are interleaved.
+/// The golden files fix the order of these commands, so append new samples at the end.
 fn sample_commands() -> Vec<Command> {
     let mid = Some("3f2a".to_owned());
     let text = r#"{"hello":"안녕"}"#.to_owned();
@@ -219,7 +219,6 @@ fn sample_applied_point(hash: u128, pairs: u64) -> AppliedPoint {
     AppliedPoint { applied: Some(sample_log_id(812)), membership: sample_stored_membership(), hash, pairs }
 }
 
-/// Contents of a snapshot file.
 #[derive(Debug)]
 struct Snapshot {
     #[allow(dead_code, reason = "only read by `Debug`")]
@@ -227,7 +226,6 @@ struct Snapshot {
     pairs: Vec<(Bytes, Bytes)>,
 }
 
-/// Checks a type that has its own envelope.
 fn check_golden_envelope<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(
     name: &'static str,
     kind: EnvelopeKind,
@@ -332,7 +330,7 @@ fn snapshot_file_matches_golden_file() {
     GoldenCase { name: "snapshot", samples, encode, decode }.check();
 }
 
-/// Here and below, a state value is checked without the format byte that precedes it in sled and in snapshots.
+/// From here on, the tests check values of the state, without the format byte that precedes each on disk.
 #[test]
 fn room_entries_match_golden_files() {
     let message = RoomEntryBody::Message { text: "\"hi\"".to_owned(), mid: Some("3f2a".to_owned()) };

@@ -1,4 +1,7 @@
-//! This node's copy of the applied state: how it is read, and how one log entry changes it.
+//! This node's copy of the applied state: how it is read, and how a log entry or a snapshot changes it.
+//!
+//! Applying an entry also adds to the cluster's [events](crate::events), and yields an item for the *feed*, the queue
+//! to the player. Each command in that item has a [`Ticket`], which reports the outcome to the command's proposer.
 //!
 //! Invariants: the state, index and hash change together under one lock, so readers always see them agree. An entry
 //! that does not decode or holds an unknown command is a fatal error, because skipping it would fork the state.
@@ -32,7 +35,6 @@ use crate::{
     wire::{WireLogId, WireStoredMembership},
 };
 
-/// Number of applied indexes whose state hash is remembered.
 const STATE_HASHES_KEPT: usize = 1024;
 
 type CostObserver = Box<dyn Fn(&User, Cost) + Send + Sync>;
@@ -46,12 +48,11 @@ pub struct Replica {
     /// Trails `inner.applied`: an index is published only after its changes were fed.
     published_index: watch::Sender<u64>,
     proposals: Arc<Proposals>,
-    /// Levels that this binary supports.
     levels: Levels,
-    /// Why apply has stopped permanently.
     failed: watch::Sender<Option<Error>>,
     /// False until this process applies a batch of its own, so that entries from before its start are not played again.
     is_playing: AtomicBool,
+    /// See [`Replica::refuse_gaps`].
     refuses_gaps: AtomicBool,
     pub(crate) cost_observer: OnceLock<CostObserver>,
     pub(crate) leader_lookup: OnceLock<LeaderLookup>,
@@ -206,7 +207,7 @@ impl Replica {
     }
 
     fn apply_batch(&self, id: LogId, batch: &Batch) -> Result<Option<Play>> {
-        // The observer charges users' quotas. Entries from before this start are exempt, because they may span hours.
+        // The observer charges users' quotas. Entries from before this process started are exempt: they may span hours.
         let observer = if self.is_playing() { self.cost_observer.get() } else { None };
         let charge = |user: User, cost: Cost| {
             if let Some(observer) = observer {
@@ -219,7 +220,7 @@ impl Replica {
             self.check_no_duplicate_node(batch)?;
         }
 
-        // The rest must run outside the lock, because a dropped ticket calls back into code that may read the state.
+        // The state is unlocked from here on, and must be: dropping a ticket runs a callback that may read the state.
         let is_local = batch.node == self.node;
         let tickets = if is_local { self.proposals.complete_batch(batch, &outcome) } else { Vec::new() };
         let BatchOutcome::Applied(commands) = outcome else { return Ok(None) };
@@ -255,8 +256,8 @@ impl Replica {
         ClusterEvent { position: state.position(), at: now.unwrap_or(state.time()), kind, direct: None }
     }
 
-    /// Replaces the state with that of a snapshot taken at `point`, and returns the old pairs. Fatal if this version
-    /// does not know the snapshot's level.
+    /// Replaces the state with that of a snapshot taken at `point`, and returns the old state's key-value pairs. Fatal
+    /// if this version does not know the snapshot's level.
     pub(super) fn install_snapshot(&self, kv: Kv, point: AppliedPoint) -> Result<Kv> {
         let state = State::from_kv(kv);
         if let Some(level) = state.level() {
@@ -353,7 +354,7 @@ impl Replica {
         }
     }
 
-    /// `tickets` are those of the batch's commands, in order. A command without one gets a ticket that nobody awaits.
+    /// `tickets` are in the order of the batch's commands. A batch of another node has none.
     fn pair_with_tickets(
         &self,
         batch: &Batch,

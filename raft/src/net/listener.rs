@@ -44,7 +44,7 @@ use crate::{
     raft::NodeId,
 };
 
-/// Further connections wait to be accepted. Each handshake has a timeout.
+/// Further connections wait to be accepted.
 const CONCURRENT_HANDSHAKES_MAX: usize = 256;
 /// Requests handled concurrently per connection. Reading pauses at this limit (backpressure).
 const REQUESTS_PER_CONNECTION_MAX: usize = 256;
@@ -147,7 +147,8 @@ impl PeerServer {
         }
     }
 
-    /// A plain tunnel goes straight to the application. An encrypted one is copied to a pipe or a loopback connection.
+    /// Hands a plain tunnel straight to the application. For an encrypted tunnel, the application gets one end of a
+    /// pipe or loopback connection, and a task copies between the other end and the TLS stream.
     async fn serve_tunnel(self, stream: PeerStream, from: NodeId) -> Result<()> {
         if let PeerStream::Plain(stream) = stream {
             self.app.tunnel(stream);
@@ -215,7 +216,7 @@ impl PeerServer {
             // another must be resent. `unconstrained` keeps tokio from ending the poll early.
             let mut respond = Box::pin(self.clone().respond(remote.clone(), frame.id, body, outbox.clone()));
             let is_done = unconstrained(&mut respond).now_or_never().is_some();
-            // A one-way request gets no further poll. It only carries a commit index, which its sender repeats.
+            // An unfinished one-way request is dropped. It only carries a commit index, which its sender repeats.
             if !is_done && frame.id != ONE_WAY_FRAME_ID {
                 tasks.spawn(respond);
             }

@@ -60,13 +60,13 @@ pub use crate::aliases::net_local::*;
 /// The part of the cluster's applied state that connections need.
 pub trait ClusterView: Send + Sync + 'static {
     fn level(&self) -> Option<Level>;
-    /// A node's recorded address.
     fn addr_of(&self, node: NodeId) -> Option<String>;
     /// Levels that a node has announced.
     fn levels_of(&self, node: NodeId) -> Option<Levels>;
     /// True if a node was removed and Raft no longer needs its vote.
     fn is_removed(&self, node: NodeId) -> bool;
-    /// `Some` if this cluster started from the given one's data; `Some(true)` if an operator has abandoned that one.
+    /// `Some` if this cluster was started from the data of `cluster`. The value is true if an operator has abandoned
+    /// `cluster`.
     fn succeeds(&self, _cluster: &str) -> Option<bool> {
         None
     }
@@ -77,9 +77,6 @@ pub trait ClusterView: Send + Sync + 'static {
 }
 
 /// This node, as it presents itself on each connection.
-///
-/// A removed node is refused, and learns of its removal in the handshake. The node can trust that, because the other
-/// side proves the cluster's secret. One member's report is enough, because ids are never reused.
 pub struct LocalNode {
     node: NodeId,
     dir: PathBuf,
@@ -257,12 +254,12 @@ impl LocalNode {
         self.view.get()?.addr_of(node)
     }
 
-    /// True if a node was removed from the cluster and Raft no longer needs its vote.
     pub(crate) fn is_removed(&self, node: NodeId) -> bool {
         self.view.get().is_some_and(|view| view.is_removed(node))
     }
 
-    /// Becomes true when a member of the cluster has reported that this node was removed.
+    /// Becomes true when a member has reported in a handshake that this node was removed. The report is trusted because
+    /// the member proves the cluster's secret, and a single report is enough because ids are never reused.
     pub fn expelled(&self) -> watch::Receiver<bool> {
         self.expelled.subscribe()
     }
@@ -284,8 +281,8 @@ impl LocalNode {
         self.view.get().map(AsRef::as_ref)
     }
 
-    /// The stored identity. Do not hold it across an `.await`. A change blocks to sync a small file, but that is rare.
-    /// The file is written before the value in memory, so a panic in between leaves nothing half done.
+    /// The stored identity. Do not hold the guard across an `.await`. The rare changes block while they sync a small
+    /// file. They write the file before the value in memory, so a panic in between leaves nothing half done.
     pub fn identity(&self) -> MutexGuard<'_, Identity> {
         self.identity.lock()
     }

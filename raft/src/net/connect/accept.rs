@@ -70,10 +70,10 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
 
     let proofs = receive_and_verify_proof(local, stream, &mine, &theirs).await?;
 
-    // The dialer knows the secret. Each of the following steps may still turn it away.
+    // The dialer knows the secret, but each of the following checks may still reject it.
     check_cluster_not_replaced(local, stream, &proofs, &mine, &theirs).await?;
     check_not_yielded(local, stream, &theirs).await?;
-    // This must precede the next check, which refuses every dialer that wanted another node.
+    // This must precede `check_compatible`, which refuses every dialer that wanted another node.
     record_address_claim(local, stream, &theirs);
     check_compatible(local, stream, &mine, &theirs).await?;
     check_not_removed(local, stream, &proofs, &mine, &theirs).await?;
@@ -81,8 +81,8 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     let proof = proofs.prove(ProofRole::Listener, Some(&mine))?;
     let lane = theirs.lane;
     let remote = remote_from_hello(theirs, lane);
-    // The clone check dials the peer's call lane. If accepting that lane ran the check too, two nodes would wait for
-    // each other. On that lane, the listener checks each request instead.
+    // The clone check dials the peer on the `call` lane. If accepting a connection on that lane ran the check too, two
+    // nodes would wait for each other, so there the listener checks each request instead.
     if lane != Lane::Call
         && let Err(e) = check_not_cloned_node(local, &remote).await
     {
@@ -163,7 +163,7 @@ async fn send_refusal(stream: &mut PeerStream, why: &str) -> Result<()> {
     send_handshake_step(stream, &HandshakeStep::Refuse(why.to_owned())).await
 }
 
-/// Records a *claim* if the dialer, which has proved the secret, expected a different node at this address.
+/// Records a *claim* on this address if the dialer expected a different member of its own cluster here.
 fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) {
     let wants_other = theirs.settled && theirs.wanted.is_some_and(|wanted| wanted != local.node());
     // A version without TLS may claim an address too, unless certificates are required.

@@ -7,9 +7,7 @@
 //! - If the node has been upgraded, its hello shows that, and the dialer reconnects with TLS.
 //! - If it does not accept TLS, because it was downgraded or never announced a version, the dialer reconnects without.
 //!
-//! A man in the middle cannot use the second rule to get a plain connection between two nodes that support TLS. The
-//! proofs cover the hellos, which state the levels of both sides, so both ends refuse such a connection
-//! ([`super::handshake`]).
+//! A man in the middle cannot use the second rule to downgrade two nodes that support TLS: see [`super::handshake`].
 
 use std::io;
 

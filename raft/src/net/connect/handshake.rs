@@ -17,8 +17,8 @@
 //! * A reflected proof fails, because the roles differ.
 //! * A proof forwarded by a man in the middle fails, because the attacker's two connections have different bindings.
 //!
-//! Inside TLS, the dialer's proof omits the listener's hello and is sent along with the dialer's, which wins back the
-//! round trip that TLS costs. The binding still makes the proof fresh.
+//! Inside TLS, the dialer sends its proof right after its hello, which wins back the round trip that TLS costs. That
+//! proof cannot cover the listener's hello, but the binding still makes it fresh.
 //!
 //! Nodes without a secret, which are allowed on loopback only ([`crate::net::Secret::check`]), use an empty key and a
 //! plain connection. A man in the middle would not be noticed, but there is none on loopback.
@@ -91,7 +91,6 @@ impl HelloExchange {
         Ok(Self { mine, theirs })
     }
 
-    /// True if this connection is plain although the other side supports TLS.
     pub fn should_redial_with_tls(&self, local: &LocalNode, stream: &PeerStream) -> bool {
         refuse_plain_if_tls_expected(local, stream, &self.mine, &self.theirs).is_err()
     }
@@ -126,7 +125,6 @@ impl HelloExchange {
     }
 }
 
-/// What [`identify_listener_at_address`] found at an address.
 #[derive(Debug)]
 pub(crate) enum ListenerAtAddress {
     Node(RemoteNode),
@@ -148,11 +146,11 @@ pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddres
     }
 }
 
-/// True if node `id` listens at `addr` and reports that its cluster has a majority. A node says so in the refusal that
-/// follows its hello, but not before level 20.
+/// True if node `id` listens at `addr` and reports that its cluster has a majority. After the hellos, a node refuses
+/// every CLI command. Since level 20, the text of that refusal includes the report.
 pub(crate) async fn reports_majority(addr: &str, id: NodeId) -> bool {
     let Ok((remote, mut stream)) = greet_listener(addr).await else { return false };
-    // An older version would otherwise wait for a proof.
+    // Close the sending side, or an older version would wait for a proof.
     _ = stream.shutdown().await;
     let refusal = timeout(HANDSHAKE_TIMEOUT, receive_handshake_step(&mut stream)).await;
     remote.node == id && matches!(refusal, Ok(Err(Error::Refused(why))) if why.ends_with(REFUSAL_HAS_MAJORITY_SUFFIX))
@@ -233,7 +231,7 @@ pub(super) fn check_hellos_compatible(mine: &Hello, theirs: &Hello) -> Result<()
         check_supports_reported_level(mine, theirs.level)?;
     }
     if mine.lane == Lane::Call {
-        // A node is settled once its choice of cluster is final. Until then it uses this lane to find one.
+        // A node is *settled* once its choice of cluster is final. Until then, it uses this lane to find a cluster.
         if mine.settled && theirs.settled && mine.cluster != theirs.cluster {
             return Err(different_clusters_error(mine, theirs));
         }
@@ -259,8 +257,8 @@ fn different_clusters_error(mine: &Hello, theirs: &Hello) -> Error {
     ))
 }
 
-/// Checks that `node` supports the cluster level that the other side reports. That side may lag and report an old
-/// level, so a level that is too low matters only if `node` has not applied any level yet.
+/// Checks that `node` supports the cluster level that the other side reports. That side may lag and report an outdated
+/// level, so a level below the range of `node` is ignored once `node` has applied a level itself.
 fn check_supports_reported_level(node: &Hello, reported: Option<level::Level>) -> Result<()> {
     let Some(reported) = reported else { return Ok(()) };
     let is_too_high = reported > node.levels.max;
@@ -275,7 +273,7 @@ pub(super) fn is_same_settled_cluster(mine: &Hello, theirs: &Hello) -> bool {
 pub(super) fn make_hello(local: &LocalNode, lane: Lane, wanted: Option<NodeId>) -> Result<Hello> {
     let identity = local.identity();
     let mut nonce = [0; 32];
-    // The nonce begins with this process's token, so that a peer can tell a clone from the original.
+    // The nonce begins with this process's token, so that a peer can tell two processes with the same node id apart.
     let (process, fresh) = nonce.split_at_mut(size_of::<ProcessToken>());
     process.copy_from_slice(&identity.process());
     getrandom::fill(fresh).map_err(Error::fatal)?;
@@ -297,7 +295,8 @@ pub(super) fn remote_from_hello(theirs: Hello, lane: Lane) -> RemoteNode {
     RemoteNode { node: theirs.node, name: theirs.name, cluster: theirs.cluster, lane, process }
 }
 
-/// Who sends a proof, and with which message. The proof covers this, so it cannot be reused for another message.
+/// Who sends a proof, and in which message. A proof covers its role, so it cannot be reused for another message.
+/// The listener uses `Removed` and `Successor` for its `Removed` and `Heir` responses.
 #[derive(Clone, Copy)]
 pub(super) enum ProofRole {
     Dialer,

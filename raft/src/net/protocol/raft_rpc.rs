@@ -14,8 +14,8 @@ use crate::{
     wire::{WireEntry, WireLogId, WireVote},
 };
 
-/// A request on the `raft` or `beat` lane. `Transfer` passes on the leadership. `Progress` asks for a node's report,
-/// and tells it what it is known to have synced, so that it notices a rolled-back disk.
+/// A request on the `raft` or `beat` lane. `Transfer` passes on the leadership. `Progress` asks for the receiver's
+/// report, and says how far the receiver is known to have synced its log, so that it notices a rolled-back disk.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RaftRequest {
     Append { vote: WireVote, prev: Option<WireLogId>, entries: Vec<WireEntry>, commit: Option<WireLogId> },

@@ -5,8 +5,9 @@
 //! [`OutgoingSnapshots::oldest_index`] during a transfer, nor for `SNAPSHOT_TRANSFER_LINGER` afterwards, because a
 //! broken transfer is retried and openraft learns of a finished one slightly late.
 //!
-//! Invariant: attempts to the same node that follow each other within that time count as one transfer, timed from the
-//! first. Endless retries thus hold the log no longer than one slow attempt would.
+//! A *transfer* is a series of *attempts* to one node. It ends when a snapshot arrives, or when no attempt follows
+//! within the linger time. It is timed from its first attempt, so endless retries hold the log no longer than one slow
+//! attempt would.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +18,6 @@ use crate::raft::NodeId;
 
 /// The rate limit for all of this node's snapshots together. It leaves spare bandwidth on a gigabit link and a disk.
 pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 50 << 20;
-/// How long a transfer still counts after it has ended.
 const SNAPSHOT_TRANSFER_LINGER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -60,12 +60,11 @@ impl OutgoingSnapshots {
         self.0.lock().oldest_index(timeout, Instant::now())
     }
 
-    /// The last index of a snapshot whose file may be damaged, as when a node rejected it. It is returned only once.
+    /// The last index of a snapshot that was unreadable, or that its receiver rejected. It is returned only once.
     pub fn take_rejected_index(&self) -> Option<u64> {
         self.0.lock().maybe_damaged_index.take()
     }
 
-    /// Waits until the rate limit allows that many more bytes.
     pub async fn throttle(&self, bytes: u64) {
         let at = self.0.lock().reserve_bandwidth(bytes, Instant::now());
         sleep_until(at).await;

@@ -1,4 +1,4 @@
-//! openraft's sending side: one client for each peer and lane. The clients' factory also sends progress probes.
+//! openraft's sending side: one client for each peer and [`Lane`]. The clients' factory also sends progress probes.
 //!
 //! A client connects on first use, and again after its link breaks. All urgent requests to a node (heartbeats, votes,
 //! leadership transfers) share one connection on the `beat` lane, because openraft creates a new client for each vote.
@@ -116,7 +116,7 @@ impl PeerClientFactory {
         Arc::clone(&self.transfers)
     }
 
-    /// Requests a node's progress, and tells it that it is known to have synced `receiver_durable`.
+    /// Requests a node's progress report. `receiver_durable` is how far that node is known to have synced its log.
     pub(crate) async fn probe(&self, target: NodeId, node: &Peer, receiver_durable: DurablePoint) -> ProbeOutcome {
         let on_demand_link = self.beat_link(target, node);
         let began = Instant::now();
@@ -191,7 +191,6 @@ pub struct PeerClient {
     /// The lane that openraft created this client for. Votes and leadership transfers always use the `beat` lane.
     lane: Lane,
     append_link: Arc<OnDemandLink>,
-    /// Connection for urgent requests, shared by all clients of this peer.
     beat_link: Arc<OnDemandLink>,
     transfers: Arc<OutgoingSnapshots>,
     append_grace: Duration,
@@ -206,8 +205,7 @@ struct SentAppend {
     payload_bytes: usize,
     /// True if the size limit cut off the entries after `last`.
     is_truncated: bool,
-    /// The follower's last ack before this append was sent. Only this can show that it has lost an entry: a later ack
-    /// may be for entries that it received after it responded to this append.
+    /// The highest index that the follower had acknowledged when this append was sent.
     acked_before: Option<u64>,
     at: Instant,
 }
@@ -270,6 +268,7 @@ impl PeerClient {
         sent: &SentAppend,
         response: Result<RaftResponse, RPCError<TypeConfig>>,
     ) -> AppendOutcome {
+        // Only an append that the size limit has truncated shows whether that limit can grow.
         match response {
             Ok(_) if sent.is_truncated => self.append_size.record_success(sent.at.elapsed()),
             Err(RPCError::Network(_)) => self.append_size.record_failure(sent.payload_bytes, sent.at.elapsed()),
@@ -288,8 +287,10 @@ impl PeerClient {
         Ok(result)
     }
 
-    /// The follower says that it lacks the entry at `index`. If it has acknowledged that entry, openraft must not see
-    /// the conflict, which it would take for a rollback, so this returns the error to report instead.
+    /// Handles a conflict, in which the follower says that it lacks the entry at `index`. If the follower has
+    /// acknowledged that entry, openraft would take the conflict for a rollback, so it gets this error instead:
+    /// - Acknowledged before this append was sent: the follower has really lost the entry.
+    /// - Acknowledged since: the entry merely arrived after this append, which can be retried.
     fn error_for_acked_conflict(&mut self, sent: &SentAppend, index: u64) -> Option<RPCError<TypeConfig>> {
         let was_acked_before_sending = sent.acked_before.is_some_and(|acked| index <= acked);
         if was_acked_before_sending {

@@ -1,8 +1,9 @@
-//! Manages the files of incoming snapshots, both complete and partial.
+//! Manages the files of incoming snapshots. A partial file is named `incoming-partial-<index>-<term>-<length>.tmp`,
+//! and a complete one `incoming-<counter>.tmp`.
 //!
 //! Invariants:
 //! * There is at most one partial file.
-//! * A file gets its final name only when it is complete.
+//! * A file is renamed only when it is complete.
 //! * A partial file survives a restart only if its snapshot is newer than the node's state.
 
 use std::{
@@ -68,14 +69,14 @@ impl IncomingSnapshot {
     }
 }
 
-/// Deletes files that transfers left behind when the process was killed. A partial snapshot beyond `applied` is kept,
+/// At a start, deletes the files that transfers left behind. A partial snapshot beyond `applied` is kept,
 /// because it may be offered again and its checksum will show whether the bytes are good.
 pub(crate) fn remove_stale_snapshots(dir: &Path, applied: u64) -> io::Result<()> {
     let useful = |name: &str| partial_snapshot_last_index(name).is_some_and(|index| index > applied);
     remove_matching_files(dir, |name| name.starts_with("incoming-") && name.ends_with(".tmp") && !useful(name))
 }
 
-/// Deletes a partial snapshot that the state has overtaken. Unlike the above, this is safe while the node runs.
+/// Deletes a partial snapshot that the state has overtaken. This is safe while the node runs.
 pub(crate) fn remove_outdated_partial_snapshot(dir: &Path, applied: u64) -> io::Result<()> {
     remove_matching_files(dir, |name| partial_snapshot_last_index(name).is_some_and(|index| index <= applied))
 }

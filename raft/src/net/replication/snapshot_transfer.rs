@@ -102,6 +102,7 @@ pub(crate) async fn send_snapshot_file(
         SnapshotTransferMessage::Have { bytes, crc } => {
             find_resume_point(&mut source, len, bytes, crc).await.map_err(read_error)?
         }
+        // No chunk was sent yet, so the file cannot be at fault.
         SnapshotTransferMessage::Failed(why) => return Err(Error::unavailable(why)),
         _ => return Err(snapshot_protocol_error()),
     };
@@ -174,6 +175,7 @@ fn file_prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher
 #[derive(Default)]
 pub(crate) struct SnapshotReceiver {
     progress: Arc<SnapshotReceiveProgress>,
+    /// Held from before the first chunk until the installation has ended.
     transfer_lock: Mutex<()>,
     /// A transfer that is still receiving bytes gives up when a newer offer appears here.
     newest_offer: watch::Sender<NewestOffer>,
@@ -224,7 +226,7 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Makes an offer the newest and returns its number; `None` if a later term has already made one.
+    /// Makes an offer the newest and returns its sequence number; `None` if a later term has already made an offer.
     fn register_offer(&self, term: u64) -> Option<u64> {
         let mut number = None;
         self.newest_offer.send_if_modified(|newest| {

@@ -1,4 +1,5 @@
 //! Pipelined replication: an append to a distant follower is sent without waiting for the responses to earlier ones.
+//! A follower is *distant* if a round trip to it takes at least a millisecond.
 //!
 //! Invariants:
 //! - The first append is sent alone, because it finds out which entries the follower has.
@@ -38,7 +39,7 @@ use crate::{
 
 /// Most appends in flight to one follower. Further entries accumulate for the next append.
 const APPENDS_IN_FLIGHT_MAX: usize = 128;
-/// No further append is sent while this many bytes are in flight. It bounds the memory of a follower with a slow disk.
+/// Bounds the memory that appends take up on a follower with a slow disk.
 const APPEND_BYTES_IN_FLIGHT_MAX: usize = 1 << 20;
 
 pub(super) type AppendOutcome = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -57,7 +58,7 @@ struct InFlightAppend {
 
 pub(super) struct AppendPipeline<'c, S> {
     client: &'c mut PeerClient,
-    /// openraft's requests; `None` once they have ended, or one was truncated.
+    /// openraft's requests; `None` once they have ended, or the size limit has truncated an append.
     requests: Option<S>,
     option: RPCOption,
     /// The connection that the last `send_alone` left open. Without one, the next append is sent alone too.
@@ -94,7 +95,7 @@ where
         })
     }
 
-    /// Sends requests as they come, until the oldest gets its response. Returns `None` after the last one.
+    /// Sends requests as they come, until the oldest in flight gets its response. `None` if no request is left.
     async fn send_until_next_response(&mut self) -> Option<(SentAppend, Result<RaftResponse, RPCError<TypeConfig>>)> {
         let Some(link) = self.link.clone() else {
             let rpc = self.requests.as_mut()?.next().await?;
@@ -169,7 +170,7 @@ where
             self.requests = None; // The next request would leave a gap.
         }
         let pending = codec::body(&request).and_then(|body| link.try_request(body.into()));
-        // This is first polled, which starts the timeout, when the append is the oldest.
+        // The timeout starts at this future's first poll, which happens once the append is the oldest in flight.
         let response = async { codec::from_body(&pending?.wait(APPEND_REQUEST_TIMEOUT).await?) }.boxed();
         self.in_flight.push_back(InFlightAppend { sent, response });
     }
