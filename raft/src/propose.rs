@@ -207,8 +207,8 @@ impl Proposals {
         tickets: Vec<Ticket>,
     ) -> Batch {
         self.observer.notify(Observation::Batch(commands.len()));
-        let is_earlier = |flight: &InFlightBatch| flight.incarnation == incarnation && flight.sequence < sequence;
-        self.fail_in_flight(|flight| !is_earlier(flight));
+        let is_predecessor = |flight: &InFlightBatch| flight.incarnation == incarnation && flight.sequence < sequence;
+        self.fail_in_flight(|flight| !is_predecessor(flight));
         self.in_flight.lock().push_back(InFlightBatch {
             incarnation,
             sequence,

@@ -263,15 +263,15 @@ impl State {
         self.clock = self.clock_after_stamp(batch.stamp);
         let proposer = Proposer { node: batch.node, incarnation: batch.incarnation };
         self.kv.watch_tables(&WATCHED_TABLES);
-        let mut changed_keys = Vec::new();
+        let mut changed_by_batch = Vec::new();
         let mut applied = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
             let payers = self.payers(command);
             let cost_before = self.kv.cost();
             let result = self.apply_command(proposer, command);
-            let mut watched_keys = self.kv.take_watched_keys();
-            self.update_user_index(&watched_keys);
-            changed_keys.append(&mut watched_keys);
+            let mut changed_by_command = self.kv.take_watched_keys();
+            self.update_user_index(&changed_by_command);
+            changed_by_batch.append(&mut changed_by_command);
             payers.split(self.kv.cost() - cost_before, &mut charge);
 
             let first_event = events.len();
@@ -280,7 +280,7 @@ impl State {
             applied.push(result);
         }
         self.backfill_user_index();
-        self.update_totals(&changed_keys);
+        self.update_totals(&changed_by_batch);
         self.put_row(keys::meta_row_key("position"), &self.position.clone());
         self.put_row(keys::meta_row_key("clock"), &self.clock.clone());
         BatchOutcome::Applied(applied)

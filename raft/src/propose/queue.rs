@@ -30,14 +30,19 @@ struct Proposal {
     queued_at: Instant,
 }
 
+/// Commands that add data are refused for a while, because a disk is full.
+struct GrowthRefusal {
+    why: String,
+    until: Instant,
+}
+
 pub struct ProposalQueue {
     priority: VecDeque<Proposal>,
     normal: VecDeque<Proposal>,
     bytes: usize,
     temporary_refusal: Option<String>,
     permanent_refusal: Option<String>,
-    /// Why commands that add data are refused, because a disk is full, and until when.
-    refusing_growth: Option<(String, Instant)>,
+    refusing_growth: Option<GrowthRefusal>,
 }
 
 impl ProposalQueue {
@@ -101,14 +106,14 @@ impl ProposalQueue {
     }
 
     pub fn pop_expired(&mut self, has_timed_out: impl Fn(Instant) -> bool) -> Vec<Ticket> {
-        let mut dropped = Vec::new();
+        let mut expired = Vec::new();
         for lane in [&mut self.priority, &mut self.normal] {
             while let Some(proposal) = lane.pop_front_if(|proposal| has_timed_out(proposal.queued_at)) {
                 self.bytes -= proposal.command.size();
-                dropped.push(proposal.ticket);
+                expired.push(proposal.ticket);
             }
         }
-        dropped
+        expired
     }
 
     /// Refuses all commands until [`ProposalQueue::start_accepting`]. Empties the queue and returns its tickets, in
@@ -125,12 +130,12 @@ impl ProposalQueue {
     }
 
     pub fn growth_refusal(&self) -> Option<&str> {
-        let (why, until) = self.refusing_growth.as_ref()?;
+        let GrowthRefusal { why, until } = self.refusing_growth.as_ref()?;
         (Instant::now() < *until).then_some(why.as_str())
     }
 
     pub fn refuse_growth(&mut self, why: &str, until: Instant) {
-        self.refusing_growth = Some((why.to_owned(), until));
+        self.refusing_growth = Some(GrowthRefusal { why: why.to_owned(), until });
     }
 
     pub fn start_accepting(&mut self) {

@@ -220,14 +220,16 @@ fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them
 fn each_batch_in_flight_keeps_its_tickets_until_it_is_applied_or_its_incarnation_ends() {
     let outcomes = TicketOutcomes::default();
     let (proposals, _) = started_proposals();
-    let [second, third, _] = [2, 3, 4].map(|sequence: u64| {
+    let [batch_2, batch_3, _batch_4] = [2, 3, 4].map(|sequence: u64| {
         let ticket = recording_ticket(&outcomes, &sequence.to_string());
         put_in_flight(&proposals, BatchId { incarnation: 1, sequence }, Vec::new(), vec![ticket])
     });
-    proposals.complete_batch(&third, &BatchOutcome::Skipped(BatchSkipReason::TooEarly));
-    proposals.complete_batch(&second, &BatchOutcome::Applied(Vec::new()));
-    proposals.complete_batch(&second, &BatchOutcome::Skipped(BatchSkipReason::Repeated));
-    assert_eq!(resolved_names(&outcomes), ["2"], "dropping the returned ticket has resolved it");
+    proposals.complete_batch(&batch_3, &BatchOutcome::Skipped(BatchSkipReason::TooEarly));
+    let tickets_of_batch_2 = proposals.complete_batch(&batch_2, &BatchOutcome::Applied(Vec::new()));
+    drop(tickets_of_batch_2);
+    proposals.complete_batch(&batch_2, &BatchOutcome::Skipped(BatchSkipReason::Repeated));
+    assert_eq!(resolved_names(&outcomes), ["2"], "dropping a ticket resolves it, and the others are still in flight");
+
     proposals.end_incarnation(1);
     assert_eq!(resolved_names(&outcomes), ["2", "3", "4"]);
 }
@@ -241,7 +243,7 @@ fn a_reused_sequence_number_ends_the_incarnation() {
     let batch = put_in_flight(&proposals, BatchId { incarnation: 1, sequence: 1 }, started, vec![ticket]);
     // The batch is skipped as a duplicate although it was never applied, so another process has used its number.
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::Repeated)).is_empty());
-    assert!(is_incarnation_over(&proposals), "it would be retried forever");
+    assert!(is_incarnation_over(&proposals), "otherwise the batch would be retried forever");
     assert_eq!(resolved_names(&outcomes), ["one"]);
 }
 
@@ -251,9 +253,12 @@ fn only_a_live_incarnation_is_superseded_by_a_later_one() {
     proposals.end_incarnation(1);
     proposals.begin_incarnation(2);
     assert!(!proposals.is_superseded_by(3), "incarnation 2 is not live yet");
+
     let batch = put_in_flight(&proposals, BatchId { incarnation: 2, sequence: 1 }, Vec::new(), Vec::new());
     proposals.complete_batch(&batch, &BatchOutcome::Applied(Vec::new()));
-    assert!(proposals.is_superseded_by(3) && !proposals.is_superseded_by(2));
+    assert!(proposals.is_superseded_by(3), "the first applied batch has made incarnation 2 live");
+    assert!(!proposals.is_superseded_by(2), "2 is this process's own incarnation");
+
     proposals.end_incarnation(2);
     assert!(!proposals.is_superseded_by(3), "after 2 has ended, 3 is this process's own next incarnation");
 }
@@ -266,7 +271,7 @@ fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
     let ticket = recording_ticket(&outcomes, "one");
     put_in_flight(&proposals, BatchId { incarnation: 5, sequence: 1 }, vec![publish("1".into())], vec![ticket]);
     proposals.end_incarnation(4);
-    assert!(outcomes.lock().unwrap().is_empty());
+    assert!(outcomes.lock().unwrap().is_empty(), "the batch of incarnation 5 is still in flight");
     let progress = *proposals.watch_batch_progress().borrow();
     assert!(progress.over && progress.incarnation == 4, "only the end of incarnation 4 is recorded");
     proposals.end_incarnation(5);

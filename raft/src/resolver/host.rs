@@ -106,7 +106,8 @@ impl Host {
                 let dialable = remote.dialable_addresses(&state);
                 let next_address = dialable.iter().find(|address| !dialed.contains(*address)).copied();
                 let has_lookup_ended = state.pending_since != lookup_began;
-                (next_address, if has_lookup_ended { state.error.clone() } else { None })
+                let lookup_error = if has_lookup_ended { state.error.clone() } else { None };
+                (next_address, lookup_error)
             };
             if let Some(mut address) = next_address {
                 dialed.push(address);

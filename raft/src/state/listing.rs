@@ -29,53 +29,58 @@ impl State {
     pub fn rooms_after(
         &self,
         ns: &Namespace,
-        prefix: &str,
+        name_prefix: &str,
         after: Option<&Room>,
     ) -> impl Iterator<Item = (Room, RoomRecord)> {
-        let table = keys::rooms_key_prefix(ns);
-        let rows = self.rows_after_name(&table, prefix, after.map(Room::as_str));
+        let key_prefix = keys::rooms_key_prefix(ns);
+        let rows = self.rows_after_name(&key_prefix, name_prefix, after.map(Room::as_str));
         rows.filter_map(move |(key, value)| {
-            Some((Room::new(keys::last_text_in_key(&table, &key)?)?, decode_state_value_or_panic(&value)))
+            Some((Room::new(keys::last_text_in_key(&key_prefix, &key)?)?, decode_state_value_or_panic(&value)))
         })
     }
 
     /// Users that have a session in the namespace, or are still known as current or former members of one of its rooms.
-    /// Lists the names that begin with `prefix` and sort after `after`, in order.
-    pub fn users_after(&self, ns: &Namespace, prefix: &str, after: Option<&User>) -> impl Iterator<Item = User> {
-        let tables = [Table::UserSessions, Table::JoinedRooms, Table::UserConversations, Table::FormerMembers]
+    /// Filtered and sorted like [`State::rooms_after`].
+    pub fn users_after(&self, ns: &Namespace, name_prefix: &str, after: Option<&User>) -> impl Iterator<Item = User> {
+        let key_prefixes = [Table::UserSessions, Table::JoinedRooms, Table::UserConversations, Table::FormerMembers]
             .map(|table| keys::namespace_key_prefix(table, ns));
-        self.distinct_names(tables, prefix, after.map(User::as_str)).filter_map(User::new)
+        self.distinct_names(key_prefixes, name_prefix, after.map(User::as_str)).filter_map(User::new)
     }
 
     /// Merges the names that come next in the keys of these `tables` (key prefixes), in order and without duplicates.
     /// Each name costs one lookup per table that contains it.
     pub(super) fn distinct_names(
         &self,
-        tables: impl IntoIterator<Item = KeyBytes>,
-        prefix: &str,
+        key_prefixes: impl IntoIterator<Item = KeyBytes>,
+        name_prefix: &str,
         after: Option<&str>,
     ) -> impl Iterator<Item = String> {
-        let next_in = move |table: &[u8], after: Option<&str>| {
-            let (key, _) = self.rows_after_name(table, prefix, after).next()?;
-            keys::first_text_in_key(table, &key).map(str::to_owned)
+        let next_name = move |key_prefix: &[u8], after: Option<&str>| {
+            let (key, _) = self.rows_after_name(key_prefix, name_prefix, after).next()?;
+            keys::first_text_in_key(key_prefix, &key).map(str::to_owned)
         };
-        // Each table with its head: its smallest name that has not been returned yet.
-        let mut heads: Vec<_> = tables.into_iter().map(|table| (next_in(&table, after), table)).collect();
+        // A key prefix's head is its smallest name that has not been returned yet.
+        let mut heads: Vec<_> =
+            key_prefixes.into_iter().map(|key_prefix| (next_name(&key_prefix, after), key_prefix)).collect();
         std::iter::from_fn(move || {
             let name = heads.iter().filter_map(|(head, _)| head.as_ref()).min()?.clone();
-            for (head, table) in heads.iter_mut().filter(|(head, _)| head.as_ref() == Some(&name)) {
-                *head = next_in(table, Some(&name));
+            for (head, key_prefix) in heads.iter_mut().filter(|(head, _)| head.as_ref() == Some(&name)) {
+                *head = next_name(key_prefix, Some(&name));
             }
             Some(name)
         })
     }
 
-    /// Rows of `table` whose key continues with a name that begins with `prefix` and sorts after `after`.
-    fn rows_after_name(&self, table: &[u8], prefix: &str, after: Option<&str>) -> Scan<'_> {
-        let mut begin = KeyBytes::from_slice(table);
-        begin.extend_from_slice(prefix.as_bytes());
-        let from = after.map(|name| keys::key_upper_bound_for_text(table, name)).filter(|from| *from > begin);
-        self.kv.scan_from(&begin, Bound::Included(from.as_ref().unwrap_or(&begin)))
+    /// Rows whose key is `key_prefix` followed by a name that begins with `name_prefix` and sorts after `after`.
+    fn rows_after_name(&self, key_prefix: &[u8], name_prefix: &str, after: Option<&str>) -> Scan<'_> {
+        let mut scan_prefix = KeyBytes::from_slice(key_prefix);
+        scan_prefix.extend_from_slice(name_prefix.as_bytes());
+        let past_cursor = after.map(|name| keys::key_upper_bound_for_text(key_prefix, name));
+        let start: &[u8] = match &past_cursor {
+            Some(past_cursor) => std::cmp::max(past_cursor.as_slice(), scan_prefix.as_slice()),
+            None => scan_prefix.as_slice(),
+        };
+        self.kv.scan_from(&scan_prefix, Bound::Included(start))
     }
 
     /// True if the namespace has no more than `max` users, rooms and memberships together.
@@ -92,8 +97,8 @@ impl State {
         after: Option<&User>,
         limit: usize,
     ) -> ListPage<(Sid, Vec<Room>), User> {
-        let table = keys::namespace_key_prefix(Table::UserSessions, ns);
-        let rows = self.rows_after_name(&table, ANY_NAME_PREFIX, after.map(User::as_str)).take(limit);
+        let key_prefix = keys::namespace_key_prefix(Table::UserSessions, ns);
+        let rows = self.rows_after_name(&key_prefix, ANY_NAME_PREFIX, after.map(User::as_str)).take(limit);
         let mut sessions = Vec::new();
         let mut next = None;
         for (nth, (key, sids)) in (1..).zip(rows) {
@@ -103,7 +108,7 @@ impl State {
                 sessions.extend(session.map(|session| (sid, self.rooms_of_session(&session))));
             }
             if nth == limit {
-                next = keys::last_text_in_key(&table, &key).and_then(User::new);
+                next = keys::last_text_in_key(&key_prefix, &key).and_then(User::new);
             }
         }
         sessions.sort_unstable();
@@ -130,9 +135,9 @@ impl State {
 
     /// The next `limit` sessions that entered the room individually, in sid order.
     pub fn sids_entered(&self, ns: &Namespace, room: &Room, after: Option<&Sid>, limit: usize) -> Vec<Sid> {
-        let table = keys::entered_sessions_key_prefix(ns, room);
-        let rows = self.rows_after_name(&table, ANY_NAME_PREFIX, after.map(Sid::as_str));
-        rows.filter_map(|(key, _)| Sid::parse(keys::last_text_in_key(&table, &key)?)).take(limit).collect()
+        let key_prefix = keys::entered_sessions_key_prefix(ns, room);
+        let rows = self.rows_after_name(&key_prefix, ANY_NAME_PREFIX, after.map(Sid::as_str));
+        rows.filter_map(|(key, _)| Sid::parse(keys::last_text_in_key(&key_prefix, &key)?)).take(limit).collect()
     }
 
     /// Counts the next `limit` rooms. Returns the number, and a cursor if there may be more. All counts here are
@@ -217,12 +222,12 @@ impl State {
 
     fn count_matching_sessions(
         &self,
-        prefix: &[u8],
+        key_prefix: &[u8],
         after: Option<&str>,
         limit: usize,
         is_counted: impl Fn(&Session) -> bool,
     ) -> (usize, Option<String>) {
-        self.sum_over_row_page(prefix, after, limit, |sid, _| {
+        self.sum_over_row_page(key_prefix, after, limit, |sid, _| {
             let session = Sid::parse(sid).and_then(|sid| self.session(&sid));
             usize::from(session.as_ref().is_some_and(&is_counted))
         })
@@ -231,16 +236,15 @@ impl State {
     /// Sums `count_row` over the next `limit` rows whose keys have one name after the prefix.
     pub(super) fn sum_over_row_page(
         &self,
-        prefix: &[u8],
+        key_prefix: &[u8],
         after: Option<&str>,
         limit: usize,
         mut count_row: impl FnMut(&str, &[u8]) -> usize,
     ) -> (usize, Option<String>) {
-        let from = after.map_or_else(|| prefix.into(), |name| keys::key_upper_bound_for_text(prefix, name));
         let mut count = 0;
         let mut next = None;
-        for (nth, (key, value)) in (1..).zip(self.kv.scan_from(prefix, Bound::Included(&from)).take(limit)) {
-            let name = keys::last_text_in_key(prefix, &key).unwrap_or_default();
+        for (nth, (key, value)) in (1..).zip(self.rows_after_name(key_prefix, ANY_NAME_PREFIX, after).take(limit)) {
+            let name = keys::last_text_in_key(key_prefix, &key).unwrap_or_default();
             count += count_row(name, &value);
             next = (nth == limit).then(|| name.to_owned());
         }
@@ -328,20 +332,20 @@ mod tests {
     fn sid_and_room_maps_are_inverses_and_match_single_reads() {
         let state = sample_state_with_sessions();
         for limit in [1, 2, usize::MAX] {
-            let sids: BTreeMap<Sid, Vec<Room>> =
+            let rooms_by_sid: BTreeMap<Sid, Vec<Room>> =
                 collect_pages(|after| state.rooms_of_sids(&root_namespace(), after, limit)).into_iter().collect();
-            assert_eq!(sids.len(), 3, "only sessions of this namespace");
-            assert_eq!(sids[&numbered_sid(2)], [room_named("alone"), room_named("both")]);
-            for name in ["alone", "both", "left"].map(room_named) {
+            assert_eq!(rooms_by_sid.len(), 3, "only sessions of this namespace");
+            assert_eq!(rooms_by_sid[&numbered_sid(2)], [room_named("alone"), room_named("both")]);
+            for room in ["alone", "both", "left"].map(room_named) {
                 let mut sids_in_room =
-                    collect_pages(|after| state.sids_of_members(&root_namespace(), &name, after, limit));
+                    collect_pages(|after| state.sids_of_members(&root_namespace(), &room, after, limit));
                 sids_in_room.extend(collect_pages(|after| {
-                    page_of_names(state.sids_entered(&root_namespace(), &name, after, limit), limit)
+                    page_of_names(state.sids_entered(&root_namespace(), &room, after, limit), limit)
                 }));
                 sids_in_room.sort();
                 sids_in_room.dedup();
-                assert_eq!(sids_in_room, state.sids_in_room(&root_namespace(), &name));
-                assert!(sids.iter().all(|(sid, rooms)| rooms.contains(&name) == sids_in_room.contains(sid)));
+                assert_eq!(sids_in_room, state.sids_in_room(&root_namespace(), &room));
+                assert!(rooms_by_sid.iter().all(|(sid, rooms)| rooms.contains(&room) == sids_in_room.contains(sid)));
             }
         }
     }
@@ -354,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_continue_after_a_cursor_and_stay_in_their_namespace() {
+    fn room_list_continues_after_a_cursor_and_stays_in_its_namespace() {
         let state = sample_state_with_sessions();
         let rooms = |prefix, after: Option<&str>| -> Vec<String> {
             state
@@ -368,6 +372,11 @@ mod tests {
         assert_eq!(rooms("b", None), ["both"]);
         assert_eq!(rooms("b", Some("alone")), ["both"]);
         assert!(rooms("b", Some("both")).is_empty() && rooms("b", Some("left")).is_empty());
+    }
+
+    #[test]
+    fn user_list_continues_after_a_cursor() {
+        let state = sample_state_with_sessions();
         let users = |prefix, after: Option<&str>| -> Vec<String> {
             let after = after.and_then(User::new);
             state.users_after(&root_namespace(), prefix, after.as_ref()).map(|user| user.to_string()).collect()

@@ -62,8 +62,7 @@ struct BusPeerQueue {
 #[derive(Default)]
 struct BusBacklog {
     bytes: AtomicUsize,
-    /// True if the last frame could not be sent.
-    is_unreachable: AtomicBool,
+    has_last_send_failed: AtomicBool,
 }
 
 impl BusBacklog {
@@ -76,7 +75,8 @@ impl BusBacklog {
     }
 
     fn blocks_broadcasts(&self) -> bool {
-        self.bytes.load(Relaxed) > BROADCAST_BACKLOG_BYTES_MAX && !self.is_unreachable.load(Relaxed)
+        let is_far_behind = self.bytes.load(Relaxed) > BROADCAST_BACKLOG_BYTES_MAX;
+        is_far_behind && !self.has_last_send_failed.load(Relaxed)
     }
 }
 
@@ -84,9 +84,9 @@ impl Bus {
     /// Sets the peers, ignoring this node. Unchanged peers keep their queue and connection.
     pub fn set_peers(&self, local: &Arc<LocalNode>, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
         let mut queues = self.queues.lock();
-        let mut before = std::mem::take(&mut *queues);
+        let mut old_queues = std::mem::take(&mut *queues);
         for (node, peer) in peers.into_iter().filter(|(node, _)| *node != local.node()) {
-            let kept = before.remove(&node).filter(|old| old.peer == peer);
+            let kept = old_queues.remove(&node).filter(|old| old.peer == peer);
             queues.insert(node, kept.unwrap_or_else(|| self.spawn_sender(local.clone(), node, peer)));
         }
     }
@@ -180,7 +180,7 @@ async fn run_bus_sender(
             Some(link) => matches!(timeout(BUS_SEND_TIMEOUT, link.send(frame)).await, Ok(Ok(()))),
             None => false,
         };
-        backlog.is_unreachable.store(!is_sent, Relaxed);
+        backlog.has_last_send_failed.store(!is_sent, Relaxed);
         if !is_sent {
             link = None;
             let mut lost = 1; // The frame that just failed.

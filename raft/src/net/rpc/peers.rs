@@ -28,8 +28,7 @@ use crate::{
     resolver::all_addresses::all_addresses,
 };
 
-/// Closed call connections are purged when there are this many.
-const CALL_LINKS_MAX: usize = 256;
+const CALL_LINKS_PURGE_THRESHOLD: usize = 256;
 
 /// The target of a call. `node` is `None` while its id is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -103,7 +102,7 @@ impl Peers {
 
     fn on_demand_link_to(&self, target: &CallTarget) -> Arc<OnDemandLink> {
         let mut links = self.links.lock();
-        if links.len() >= CALL_LINKS_MAX {
+        if links.len() >= CALL_LINKS_PURGE_THRESHOLD {
             links.retain(|_, link| {
                 let is_in_use = Arc::strong_count(link) > 1;
                 is_in_use || link.open_link().is_some()

@@ -24,8 +24,7 @@ const PIPE_CAPACITY_BYTES: usize = 256 << 10;
 /// One end of the pipe between a tunnel, which is a byte stream to another node, and the layers above.
 pub struct Pipe {
     shared: Arc<SharedPipe>,
-    /// Index of the direction that this end reads.
-    side: usize,
+    incoming_index: usize,
 }
 
 struct SharedPipe {
@@ -67,7 +66,7 @@ impl Direction {
 struct Wakers(Vec<Waker>);
 
 impl Wakers {
-    fn wait(&mut self, cx: &Context<'_>) -> Poll<()> {
+    fn register_and_return_pending(&mut self, cx: &Context<'_>) -> Poll<()> {
         if !self.0.iter().any(|waker| waker.will_wake(cx.waker())) {
             self.0.push(cx.waker().clone());
         }
@@ -88,7 +87,7 @@ impl Pipe {
     pub fn pair_with_unread(tunnel: TunnelId, unread: [&[u8]; 2]) -> [Self; 2] {
         let directions = unread.map(|unread| Mutex::new(Direction { unread: unread.into(), ..Direction::default() }));
         let shared = Arc::new(SharedPipe { tunnel, directions });
-        [Self { shared: shared.clone(), side: 0 }, Self { shared, side: 1 }]
+        [Self { shared: shared.clone(), incoming_index: 0 }, Self { shared, incoming_index: 1 }]
     }
 
     pub fn tunnel_id(&self) -> TunnelId {
@@ -114,12 +113,12 @@ impl Pipe {
 
     pub(super) fn poll_read_ready(&self, cx: &Context<'_>) -> Poll<()> {
         let mut incoming = self.incoming();
-        if incoming.is_readable() { Poll::Ready(()) } else { incoming.readers.wait(cx) }
+        if incoming.is_readable() { Poll::Ready(()) } else { incoming.readers.register_and_return_pending(cx) }
     }
 
     pub(super) fn poll_write_ready(&self, cx: &Context<'_>) -> Poll<()> {
         let mut outgoing = self.outgoing();
-        if outgoing.is_writable() { Poll::Ready(()) } else { outgoing.writers.wait(cx) }
+        if outgoing.is_writable() { Poll::Ready(()) } else { outgoing.writers.register_and_return_pending(cx) }
     }
 
     pub(super) fn try_read_buf(&self, buf: &mut impl BufMut) -> io::Result<usize> {
@@ -164,11 +163,11 @@ impl Pipe {
     }
 
     fn incoming(&self) -> MutexGuard<'_, Direction> {
-        self.shared.directions[self.side].lock()
+        self.shared.directions[self.incoming_index].lock()
     }
 
     fn outgoing(&self) -> MutexGuard<'_, Direction> {
-        self.shared.directions[1 - self.side].lock()
+        self.shared.directions[1 - self.incoming_index].lock()
     }
 }
 

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_shows_a_real_path_but_not_a_secret_given_in_its_place() {
+    fn an_error_does_not_show_a_secret_given_in_place_of_a_path() {
         for secret_instead_of_path in [
             "hunter2".repeat(5),
             format!("/{}/{0}", "hunter2".repeat(5)),
@@ -228,6 +228,10 @@ mod tests {
             let why = Secret::open(vec![secret_instead_of_path.into()]).unwrap_err();
             assert!(!why.why().contains("hunter") && why.why().contains("put it in a file"), "{why}");
         }
+    }
+
+    #[test]
+    fn an_error_shows_a_real_path() {
         let temp = tempfile::tempdir().unwrap();
         for missing in [temp.path().join("no-directory").join("and-no-file-with-a-secret"), "secret".into()] {
             let why = Secret::open(vec![missing.clone()]).unwrap_err();
@@ -236,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn each_file_is_one_secret_and_a_change_is_seen_by_clones() {
+    fn each_file_is_one_secret_and_clones_see_only_valid_changes() {
         let temp = tempfile::tempdir().unwrap();
         let [one, two] = ["one", "two"].map(|name| temp.path().join(name));
         // Two lines are one secret, as written by "openssl rand -base64 64".
@@ -247,9 +251,11 @@ mod tests {
         let reload = || secret.reload(&[user_file::read(&one), user_file::read(&two)]);
         let clone = secret.clone();
         assert_eq!(clone.accepted_values(), [&b"first\nline"[..], b"second"]);
+
         fs::write(&one, "third").unwrap();
         reload().unwrap();
         assert_eq!(clone.accepted_values(), [b"third".to_vec(), b"second".to_vec()]);
+
         fs::write(&one, "\n").unwrap();
         assert!(reload().unwrap_err().why().contains("it is empty"));
         fs::write(&one, format!("{BYTE_ORDER_MARK}\r\n")).unwrap();
@@ -287,6 +293,10 @@ mod tests {
         Secret::new([b'x'; SECRET_LENGTH_MIN]).check_strength().unwrap();
         let why = Secret::new("short").check_strength().unwrap_err();
         assert!(why.why().contains("has 5 characters") && why.why().contains("moim token secret"), "{why}");
+    }
+
+    #[test]
+    fn a_new_cluster_refuses_a_certificate_as_its_secret() {
         let certificate = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap().cert.pem();
         let why = Secret::new(certificate).check_strength().unwrap_err();
         assert!(why.why().contains("is a certificate"), "{why}");

@@ -45,8 +45,9 @@ pub(in crate::net) fn levels_support_tls(levels: Levels) -> bool {
 }
 
 pub(in crate::net) struct PeerTlsConfig {
-    connector: TlsConnector,
-    /// Adds session resumption, which saves a signature and its verification on each connection.
+    /// For use with operators' certificates: a resumed session would keep one that has since been replaced.
+    full_handshake_connector: TlsConnector,
+    /// Session resumption saves a signature and its verification on each connection.
     resuming_connector: TlsConnector,
     acceptor: TlsAcceptor,
     certificates: Certificates,
@@ -82,7 +83,7 @@ impl PeerTlsConfig {
         let resuming_connector = Arc::new(client.clone()).into();
         client.resumption = Resumption::disabled();
         Ok(Self {
-            connector: Arc::new(client).into(),
+            full_handshake_connector: Arc::new(client).into(),
             resuming_connector,
             acceptor: Arc::new(server).into(),
             certificates,
@@ -93,8 +94,8 @@ impl PeerTlsConfig {
     pub async fn connect(&self, stream: TcpStream) -> Result<PeerStream> {
         // A resumed session keeps the certificates of its first handshake, which an operator may have replaced.
         let has_certificates = self.certificates.node_certificate().is_some() || self.certificates.are_required();
-        let connector = if has_certificates { &self.connector } else { &self.resuming_connector };
-        // The name is not sent. It only selects that node's session tickets.
+        let connector = if has_certificates { &self.full_handshake_connector } else { &self.resuming_connector };
+        // The name is not sent. rustls uses it only to look up that node's session tickets.
         let name = ServerName::from(stream.peer_addr().map_err(Error::unavailable)?.ip());
         let stream = connector.connect(name, stream).await;
         let stream =
@@ -276,10 +277,10 @@ mod tests {
         assert_eq!((first_kind, second_kind), (HandshakeKind::Full, HandshakeKind::Resumed));
         assert_ne!(first_binding, second_binding);
 
-        let own = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
-        let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der()).into();
-        let own = CertifiedKey::from_der(vec![own.cert.into()], key, &crypto_provider()).unwrap();
-        certificates.set(Some(Arc::new(own)), None).unwrap();
+        let generated = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der()).into();
+        let node_certificate = CertifiedKey::from_der(vec![generated.cert.into()], key, &crypto_provider()).unwrap();
+        certificates.set(Some(Arc::new(node_certificate)), None).unwrap();
         let (third_kind, _) = handshake(&client, &server).await;
         assert_eq!(third_kind, HandshakeKind::Full);
     }

@@ -149,27 +149,28 @@ async fn copy_both_ways(
     let (mut from_there, mut to_there) = there.into_split();
     let mut from_here = here;
     let mut to_here = here;
-    let stop_outward = CancellationToken::new();
+    let stop_sending = CancellationToken::new();
     let never_stop = CancellationToken::new();
-    let mut outward = pin!(async {
-        let pumped = pump(&mut from_here, &mut to_there, &stop_outward).await;
+    let mut send = pin!(async {
+        let pumped = pump(&mut from_here, &mut to_there, &stop_sending).await;
         to_there.shutdown().await.and(pumped)
     });
-    let mut inward = pin!(maybe_done(pump(&mut from_there, &mut to_here, &never_stop)));
+    // `maybe_done` keeps the result, so that the drain below can await this future even if it has completed.
+    let mut receive = pin!(maybe_done(pump(&mut from_there, &mut to_here, &never_stop)));
 
     let command = tokio::select! {
         biased;
         Some(command) = commands.recv() => command,
-        _ = &mut outward => {
-            _ = timeout(HALF_CLOSE_TIMEOUT, inward).await;
+        _ = &mut send => {
+            _ = timeout(HALF_CLOSE_TIMEOUT, receive).await;
             return CopyOutcome::Closed;
         }
-        () = &mut inward => {
-            // The other node also ends its stream when it parks. Our own command to park is queued before that, but
-            // possibly after the first branch was polled, so look again.
+        () = &mut receive => {
+            // The other node has either closed or parked. If it has parked, this node's command was queued earlier,
+            // but possibly after the first branch was polled, so check the channel again.
             let Ok(command) = commands.try_recv() else {
                 _ = here.shutdown_write(); // Fails only if the layers above have closed too.
-                _ = timeout(HALF_CLOSE_TIMEOUT, outward).await;
+                _ = timeout(HALF_CLOSE_TIMEOUT, send).await;
                 return CopyOutcome::Closed;
             };
             command
@@ -179,18 +180,18 @@ async fn copy_both_ways(
     // The node that is not upgrading stops sending first. The upgrading node stops once it has read to the end.
     let is_other_node_upgrading = matches!(command, TunnelCommand::AwaitSuccessor);
     if is_other_node_upgrading {
-        stop_outward.cancel();
+        stop_sending.cancel();
     }
     // Drain without backpressure: the layers above may have stopped reading, and kernel buffers bound the rest.
     if let ByteStream::Pipe(pipe) = here {
         pipe.set_unlimited(true);
     }
-    let receive_rest_then_stop_sending = inward.as_mut().inspect(|()| stop_outward.cancel());
-    let ((), sent) = join(receive_rest_then_stop_sending, outward).await;
+    let receive_rest_then_stop_sending = receive.as_mut().inspect(|()| stop_sending.cancel());
+    let ((), sent) = join(receive_rest_then_stop_sending, send).await;
     if let ByteStream::Pipe(pipe) = here {
         pipe.set_unlimited(false);
     }
-    let received_all = matches!(inward.take_output(), Some(Ok(_)));
+    let received_all = matches!(receive.take_output(), Some(Ok(_)));
     let stopped_cleanly = matches!(sent, Ok(StreamCopyEndReason::Stopped));
     if received_all && stopped_cleanly { CopyOutcome::Drained(command) } else { CopyOutcome::Closed }
 }

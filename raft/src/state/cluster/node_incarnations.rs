@@ -92,12 +92,12 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let mut ended = Vec::new();
-        if let Some(mut before) = self.node(by.node) {
-            if before.live {
-                before.mark_down(self.clock);
-                effects.push(Effect::Down { node: before.id, incarnation: before.incarnation });
+        if let Some(mut previous) = self.node(by.node) {
+            if previous.live {
+                previous.mark_down(self.clock);
+                effects.push(Effect::Down { node: previous.id, incarnation: previous.incarnation });
             }
-            ended = before.ended;
+            ended = previous.ended;
         }
         self.clear_availability(by.node);
         self.put_node(&Node {
@@ -176,10 +176,10 @@ impl State {
     pub(in crate::state) fn release_drain_token(
         &mut self,
         node: NodeId,
-        last: Incarnation,
+        acquired_up_to: Incarnation,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        if self.drain_token().is_some_and(|held| held.node == node && held.incarnation <= last) {
+        if self.drain_token().is_some_and(|held| held.node == node && held.incarnation <= acquired_up_to) {
             self.kv.delete(&keys::meta_row_key("drain"));
             self.record_drain_end();
             effects.push(Effect::Draining { node, draining: false });

@@ -21,10 +21,15 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Maximum number of events that one command deletes, on top of the number that it adds.
-const OUTBOX_DELETE_BATCH: usize = 1000;
-/// Bytes charged to each event on top of its value.
+/// Maximum number of events that one command removes, on top of the number that it adds.
+const OUTBOX_REMOVAL_BATCH: usize = 1000;
 const OUTBOX_ROW_OVERHEAD_BYTES: u64 = 64;
+
+struct StoredEvent {
+    id: EventId,
+    event: ClusterEvent,
+    bytes: u64,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outbox {
@@ -82,7 +87,7 @@ impl State {
     }
 
     pub fn outbox_events(&self) -> impl Iterator<Item = (EventId, ClusterEvent)> {
-        self.outbox_rows().map(|(id, event, _)| (id, event))
+        self.stored_outbox_events().map(|stored| (stored.id, stored.event))
     }
 
     pub fn oldest_outbox_event(&self) -> Option<ClusterEvent> {
@@ -124,7 +129,7 @@ impl State {
 
     /// Acknowledges the events up to `last`. It is idempotent, so a late command of an earlier sender does no harm.
     pub(in crate::state) fn ack_webhook(&mut self, last: EventId) -> Result<Reply, Refusal> {
-        self.remove_oldest_events_while(OUTBOX_DELETE_BATCH, |id, _| id <= last);
+        self.remove_oldest_events_while(OUTBOX_REMOVAL_BATCH, |id, _| id <= last);
         // Events beyond the batch limit are still stored, so they do not count as acknowledged yet.
         let acked_and_removed = last.min(self.outbox.deleted);
         self.outbox.acked = self.outbox.acked.max(acked_and_removed);
@@ -143,7 +148,7 @@ impl State {
 
     /// Stores a command's events that have a subscriber, and drops the oldest events if the outbox is too large.
     pub(in crate::state) fn append_to_outbox(&mut self, events: &[ClusterEvent]) {
-        let before = (self.outbox.events, self.outbox.dropped);
+        let counters_before = (self.outbox.events, self.outbox.dropped);
         for (index, event) in (0..).zip(events) {
             if self.outbox.subscriptions.values().any(|subscription| subscription.types.contains(event.kind.name())) {
                 let value = self.encode_reusing_scratch(&(index, event));
@@ -154,10 +159,10 @@ impl State {
         }
         let bytes_max = self.outbox.bytes_max();
         if self.outbox.bytes > bytes_max {
-            let limit = OUTBOX_DELETE_BATCH + events.len();
+            let limit = OUTBOX_REMOVAL_BATCH + events.len();
             self.outbox.dropped += self.remove_oldest_events_while(limit, |_, outbox_bytes| outbox_bytes > bytes_max);
         }
-        if before != (self.outbox.events, self.outbox.dropped) {
+        if counters_before != (self.outbox.events, self.outbox.dropped) {
             self.store_outbox_record();
         }
     }
@@ -165,13 +170,13 @@ impl State {
     /// Removes up to `limit` events while `is_due` accepts the oldest id and the outbox's size. Returns how many.
     fn remove_oldest_events_while(&mut self, limit: usize, is_due: impl Fn(EventId, u64) -> bool) -> u64 {
         let mut due = Vec::new();
-        let mut bytes = self.outbox.bytes;
-        for (id, _, size) in self.outbox_rows().take(limit) {
-            if !is_due(id, bytes) {
+        let mut remaining_bytes = self.outbox.bytes;
+        for stored in self.stored_outbox_events().take(limit) {
+            if !is_due(stored.id, remaining_bytes) {
                 break;
             }
-            bytes -= size;
-            due.push(id);
+            remaining_bytes -= stored.bytes;
+            due.push(stored.id);
         }
         if self.outbox.has_deferred_compaction && !due.is_empty() {
             self.record_uncompacted_deletion();
@@ -180,17 +185,18 @@ impl State {
             self.kv.delete(&keys::outbox_key(*id));
             self.outbox.deleted = *id;
         }
-        self.outbox.bytes = bytes;
+        self.outbox.bytes = remaining_bytes;
         self.outbox.events -= due.len() as u64;
         due.len() as u64
     }
 
-    /// The events with their sizes. The scan starts after the deleted rows, to avoid stepping over them.
-    fn outbox_rows(&self) -> impl Iterator<Item = (EventId, ClusterEvent, u64)> {
+    /// The scan starts after the removed rows, to avoid stepping over them.
+    fn stored_outbox_events(&self) -> impl Iterator<Item = StoredEvent> {
         let rows = self.kv.scan_from(&[Table::Outbox as u8], Bound::Excluded(&keys::outbox_key(self.outbox.deleted)));
         rows.map(|(_, value)| {
             let (index, event): (u64, ClusterEvent) = decode_state_value_or_panic(&value);
-            (EventId { position: event.position, index }, event, value.len() as u64 + OUTBOX_ROW_OVERHEAD_BYTES)
+            let id = EventId { position: event.position, index };
+            StoredEvent { id, event, bytes: value.len() as u64 + OUTBOX_ROW_OVERHEAD_BYTES }
         })
     }
 

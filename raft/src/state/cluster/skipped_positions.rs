@@ -28,11 +28,11 @@ fn position_at(now: Stamp) -> Position {
     Position(now.saturating_sub(POSITION_EPOCH).saturating_mul(POSITIONS_PER_MS).min(SKIP_TARGET_MAX))
 }
 
-/// A position higher than any that a cluster can have assigned by `now`, if it was at `last` at `time`. The elapsed
-/// time is counted too, because a clock that was once wrong leaves the positions ahead of the current clock.
-pub(super) fn position_after(last: Position, time: Stamp, now: Stamp) -> Position {
-    let elapsed = now.saturating_sub(time).saturating_mul(POSITIONS_PER_MS);
-    let by_elapsed_time = Position(last.0.saturating_add(elapsed).min(SKIP_TARGET_MAX));
+/// A position higher than any that a cluster can have assigned by `now`, if it was at `last` at `last_at`. The wall
+/// clock alone is not enough: if it was once ahead, the positions still are, so the elapsed time is added to `last`.
+pub(super) fn position_after(last: Position, last_at: Stamp, now: Stamp) -> Position {
+    let elapsed_positions = now.saturating_sub(last_at).saturating_mul(POSITIONS_PER_MS);
+    let by_elapsed_time = Position(last.0.saturating_add(elapsed_positions).min(SKIP_TARGET_MAX));
     by_elapsed_time.max(position_at(now)).max(last)
 }
 
@@ -168,9 +168,9 @@ mod tests {
         let assigned: Vec<_> =
             (0..=SKIPPED_RANGES_MAX as u64).map(|nth| cold_start(&mut state, NOW + nth)[0]).collect();
         assert_eq!(state.skipped.len(), SKIPPED_RANGES_MAX);
-        assert!(state.is_skipped_position(Position(1)));
-        assert!(state.is_skipped_position(assigned[0]), "it lay between the two ranges that were merged");
-        assert!(!state.is_skipped_position(assigned[1]));
+        assert!(state.is_skipped_position(Position(1)), "the oldest range is still covered");
+        assert!(state.is_skipped_position(assigned[0]), "the first start lay between the two ranges that were merged");
+        assert!(!state.is_skipped_position(assigned[1]), "the second start lies after the merged range");
     }
 
     #[test]

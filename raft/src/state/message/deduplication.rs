@@ -36,8 +36,8 @@ pub struct MidSummary {
 }
 
 struct DeletionBounds {
-    regardless_of_age: u64,
-    total_max: u64,
+    even_if_unexpired: u64,
+    at_most: u64,
 }
 
 impl State {
@@ -118,7 +118,7 @@ impl State {
     fn evict_mids_before_adding_one(&mut self, user: &User, summary: &mut MidSummary) {
         let excess = (summary.count + 1).saturating_sub(self.limits.mids_per_user);
         if summary.count > 0 && (excess > 0 || !self.is_in_mid_window(summary.oldest_at)) {
-            self.delete_oldest_mids(user, summary, DeletionBounds { regardless_of_age: excess, total_max: u64::MAX });
+            self.delete_oldest_mids(user, summary, DeletionBounds { even_if_unexpired: excess, at_most: u64::MAX });
         }
     }
 
@@ -133,7 +133,7 @@ impl State {
                 continue;
             }
             let before = summary.count;
-            self.delete_oldest_mids(user, &mut summary, DeletionBounds { regardless_of_age: 0, total_max: remaining });
+            self.delete_oldest_mids(user, &mut summary, DeletionBounds { even_if_unexpired: 0, at_most: remaining });
             remaining -= before - summary.count;
             if summary.count == 0 {
                 self.kv.delete(&key);
@@ -150,8 +150,8 @@ impl State {
         for (nth, (order_key, mid)) in (0..).zip(self.mids_in_arrival_order(user, summary.oldest)) {
             let record: MidRecord =
                 self.get_row(&keys::mid_row_key(user, &mid)).expect("each row of the order has its `mid`");
-            let is_due = nth < bounds.regardless_of_age || !self.is_in_mid_window(record.at);
-            if nth >= bounds.total_max || !is_due {
+            let is_due = nth < bounds.even_if_unexpired || !self.is_in_mid_window(record.at);
+            if nth >= bounds.at_most || !is_due {
                 summary.oldest = record.position;
                 summary.oldest_at = record.at;
                 break;
@@ -168,7 +168,7 @@ impl State {
     pub(super) fn delete_all_mids(&mut self, user: &User) {
         let key = keys::mid_summary_key(user);
         if let Some(mut summary) = self.get_row::<MidSummary>(&key) {
-            let all = DeletionBounds { regardless_of_age: u64::MAX, total_max: u64::MAX };
+            let all = DeletionBounds { even_if_unexpired: u64::MAX, at_most: u64::MAX };
             self.delete_oldest_mids(user, &mut summary, all);
             self.kv.delete(&key);
         }

@@ -7,7 +7,7 @@
 //! This module also inserts and removes entries in the middle of a list, and drops the membership span (from a join to
 //! a leave) that a removed leave event ended.
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use super::{
     message_changes::{RemovalCause, RoomChanges},
@@ -27,10 +27,9 @@ use crate::{
     },
 };
 
-/// Maximum number of member events that a room keeps, unless `history_size` is smaller.
-const MEMBER_EVENTS_PER_ROOM_MAX: u64 = 1000;
-/// Maximum number of deletions that a room keeps, unless `history_size` is larger.
-const DELETIONS_PER_ROOM_MAX: u64 = 1000;
+/// These two adjust `history_size`, the limit on entries, for member events and deletions.
+const MEMBER_EVENTS_KEPT_AT_MOST: u64 = 1000;
+const DELETIONS_KEPT_AT_LEAST: u64 = 1000;
 /// Maximum number of entries that one append trims, because a lowered limit may leave millions to trim.
 const APPEND_TRIM_ENTRIES_MAX: usize = 100;
 
@@ -105,7 +104,7 @@ impl HistoryTrimLimits {
 }
 
 impl State {
-    pub(in crate::state) fn trim_room_entries(&mut self, ns: &Namespace, room: &Room, list: &mut HistoryTrimCounters) {
+    pub(in crate::state) fn trim_after_append(&mut self, ns: &Namespace, room: &Room, list: &mut HistoryTrimCounters) {
         let mut budget = if self.cluster_supports(level::BOUNDED_TRIM) { APPEND_TRIM_ENTRIES_MAX } else { usize::MAX };
         self.trim_to_limits(ns, room, list, self.history_trim_limits(list.table), &mut budget);
     }
@@ -151,11 +150,13 @@ impl State {
 
     pub(in crate::state) fn history_trim_limits(&self, table: Table) -> HistoryTrimLimits {
         let limits = &self.limits;
-        let (entries, bytes) = match table {
-            Table::MemberEvents => (limits.history_size.min(MEMBER_EVENTS_PER_ROOM_MAX), u64::MAX),
-            Table::Deletions => (limits.history_size.max(DELETIONS_PER_ROOM_MAX), u64::MAX),
-            _ => (limits.history_size, limits.history_bytes),
+        let entries = match table {
+            Table::MemberEvents => limits.history_size.min(MEMBER_EVENTS_KEPT_AT_MOST),
+            Table::Deletions => limits.history_size.max(DELETIONS_KEPT_AT_LEAST),
+            _ => limits.history_size,
         };
+        let bytes =
+            if matches!(table, Table::MemberEvents | Table::Deletions) { u64::MAX } else { limits.history_bytes };
         HistoryTrimLimits {
             entries,
             bytes,
@@ -184,8 +185,8 @@ impl State {
             self.delete_message_change_rows(ns, room, entry.position, RemovalCause::Deleted);
         }
         self.oldest_cache.invalidate(&keys::room_entries_key_prefix(list.table, ns, room));
-        let after = Position(scan_from.0.saturating_sub(1)).max(*list.floor);
-        let oldest = self.room_rows_after::<RoomEntry>(list.table, ns, room, after).next();
+        let just_before_scan = Position(scan_from.0.saturating_sub(1)).max(*list.floor);
+        let oldest = self.room_rows_after::<RoomEntry>(list.table, ns, room, just_before_scan).next();
         if let Some(oldest) = oldest {
             *scan_from = oldest.position;
             *list.oldest = oldest.at;
@@ -244,7 +245,7 @@ impl State {
             self.delete_message_change_rows(ns, room, oldest.position, RemovalCause::Trimmed);
         }
         if let Some(user) = &oldest.leaver {
-            self.drop_ended_membership_spans(ns, room, user, Position(0), oldest.position);
+            self.drop_ended_membership_spans(ns, room, user, Position(0)..=oldest.position);
         }
     }
 
@@ -270,17 +271,16 @@ impl State {
         ns: &Namespace,
         room: &Room,
         user: &User,
-        from: Position,
-        last_leave: Position,
+        leaves: RangeInclusive<Position>,
     ) {
-        self.kv.delete(&keys::leave_index_key(ns, room, last_leave));
+        self.kv.delete(&keys::leave_index_key(ns, room, *leaves.end()));
         let member_key = keys::room_member_key(ns, room, user);
         let key = if self.kv.has(&member_key) { member_key } else { keys::former_member_key(ns, user, room) };
         let Some(mut membership) = self.get_row::<MembershipSpans>(&key) else { return };
-        let should_drop = |span: &MembershipSpan| span.left.is_some_and(|left| from <= left && left <= last_leave);
+        let should_drop = |span: &MembershipSpan| span.left.is_some_and(|left| leaves.contains(&left));
 
-        // If the current command is the leave itself, the user's events record the span, and a replay stays possible.
-        let is_in_user_events = from == self.position && self.cluster_supports(level::USER_EVENTS);
+        // If the current command is the leave itself, `user_events` records the span, and a replay stays possible.
+        let is_in_user_events = *leaves.start() == self.position && self.cluster_supports(level::USER_EVENTS);
         if !is_in_user_events {
             for span in membership.spans.iter().filter(|span| should_drop(span)) {
                 membership.dropped = membership.dropped.max(self.span_replay_floor(ns, room, span));

@@ -173,7 +173,7 @@ impl State {
         self.put_new_row(keys::room_entry_key(Table::Deletions, ns, room, self.position), &entry);
         let mut record = self.room_change_counts(ns, room).unwrap_or_default();
         record.trim_counters_mut().count_appended_entry(&entry);
-        self.trim_room_entries(ns, room, &mut record.trim_counters_mut());
+        self.trim_after_append(ns, room, &mut record.trim_counters_mut());
         self.put_room_change_counts(ns, room, &record);
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
     }

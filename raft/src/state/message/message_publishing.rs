@@ -109,7 +109,7 @@ impl State {
             if self.cluster_supports(level::MEMBER_EVENTS) {
                 self.move_member_events_out_of_history(ns, room, &mut record);
             }
-            self.trim_room_entries(ns, room, &mut record.trim_counters_mut());
+            self.trim_after_append(ns, room, &mut record.trim_counters_mut());
             self.put_row(keys::room_row_key(ns, room), &record);
             self.record_uncompacted_deletion();
         }

@@ -103,7 +103,7 @@ impl State {
             self.put_row(keys::per_room_key(Table::DeletedMemberEvents, ns, room), &position);
         }
         if event.what == RoomEntryBody::Left {
-            self.drop_ended_membership_spans(ns, room, &event.user, position, position);
+            self.drop_ended_membership_spans(ns, room, &event.user, position..=position);
         }
         true
     }

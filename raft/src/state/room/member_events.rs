@@ -65,7 +65,7 @@ impl State {
         if !self.has_member_events(ns, room, peak_members) {
             if what == RoomEntryBody::Left {
                 // No leave event is stored, so the span goes now. `put_room` deletes the room if it is empty.
-                self.drop_ended_membership_spans(ns, room, user, self.position, self.position);
+                self.drop_ended_membership_spans(ns, room, user, self.position..=self.position);
                 self.put_room(ns, room, &record);
             }
             return record;
@@ -91,7 +91,7 @@ impl State {
             },
         );
         if let Err(mut events) = added {
-            self.trim_room_entries(ns, room, &mut events.trim_counters_mut());
+            self.trim_after_append(ns, room, &mut events.trim_counters_mut());
             self.put_row(counts_key, &events);
         }
     }

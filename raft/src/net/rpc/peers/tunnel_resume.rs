@@ -57,7 +57,7 @@ impl ResumeQueues {
         Self {
             requests: Semaphore::new(REQUEST_RESUMES_MAX),
             responses: Semaphore::new(RESPONSE_RESUMES_MAX),
-            idle: Semaphore::new(0), // `resume_tunnels` adds the permits later.
+            idle: Semaphore::new(0), // `resume_tunnels` adds the permits at `idle_start`.
         }
     }
 
@@ -103,9 +103,10 @@ impl Peers {
         let queues = ResumeQueues::new();
         let remote_traffic: HashMap<_, _> =
             tunnels.iter().map(|tunnel| (tunnel.id, RemoteTraffic::default())).collect();
-        let waiting_nodes = addresses.iter().filter(|(node, _)| tunnels.iter().any(|tunnel| tunnel.node == **node));
+        let nodes_with_tunnels =
+            addresses.iter().filter(|(node, _)| tunnels.iter().any(|tunnel| tunnel.node == **node));
         let read_reports =
-            join_all(waiting_nodes.map(|(node, addr)| self.read_traffic_report(*node, addr, &remote_traffic)));
+            join_all(nodes_with_tunnels.map(|(node, addr)| self.read_traffic_report(*node, addr, &remote_traffic)));
 
         let resume = async |tunnel: ParkedStream| {
             let addr = addresses.get(&tunnel.node).ok_or_else(|| Error::unavailable("its node is not a member"))?;
@@ -122,10 +123,11 @@ impl Peers {
 
         let results: FuturesUnordered<_> = tunnels.into_iter().map(resume).collect();
         let open_idle_queue = idle_start.map(|()| queues.idle.add_permits(IDLE_RESUMES_MAX));
+        // If a report fails, that node's tunnels only lose their priority.
+        let drive_reports_and_idle_queue = join(read_reports, open_idle_queue).then(|_| pending());
         tokio::select! {
             biased;
-            // This branch never completes: it only drives both futures. If a report fails, tunnels just lose priority.
-            never = join(read_reports, open_idle_queue).then(|_| pending()) => never,
+            never = drive_reports_and_idle_queue => never,
             errors = results.filter_map(|result| std::future::ready(result.err())).collect() => errors,
         }
     }
@@ -133,8 +135,8 @@ impl Peers {
     /// Reconnects one tunnel. If its node is unreachable or has closed the tunnel, it closes here too.
     async fn resume_tunnel(&self, ParkedStream { id, node, end }: ParkedStream, addr: &str) -> Result<()> {
         let mut there = self.dial_resume(node, addr, &id).await?;
-        let acked = timeout(TUNNEL_RESUME_TIMEOUT, there.read_u8()).await;
-        acked.map_err(Error::unavailable)?.map_err(Error::unavailable)?;
+        let ack = timeout(TUNNEL_RESUME_TIMEOUT, there.read_u8()).await.map_err(Error::unavailable)?;
+        ack.map_err(Error::unavailable)?;
         self.spawn_tunnel(node, id, there, end);
         Ok(())
     }

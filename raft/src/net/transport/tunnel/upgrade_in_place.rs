@@ -88,8 +88,7 @@ impl TunnelKey {
         })
     }
 
-    /// The key at the other end of the local connection.
-    fn opposite(self) -> Self {
+    fn of_opposite_end(self) -> Self {
         match self {
             Self::Socket((local, peer)) => Self::Socket((peer, local)),
             Self::Pipe(id) => Self::Pipe(id),
@@ -112,8 +111,7 @@ pub(crate) struct TunnelRegistry {
     open: Mutex<HashMap<TunnelId, OpenTlsTunnelEntry>>,
     /// The latest upgrade in place of each node. Bounded by the ids of the cluster.
     upgrades: Mutex<HashMap<NodeId, PeerUpgrade>>,
-    /// Notified when a parked tunnel gets traffic.
-    traffic: Notify,
+    traffic_arrived: Notify,
 }
 
 struct PeerUpgrade {
@@ -165,7 +163,7 @@ impl TunnelRegistry {
     ) -> io::Result<(TunnelRegistration<'_>, mpsc::Receiver<TunnelCommand>)> {
         // At most one command to park and one to resume are pending.
         let (commands, received) = mpsc::channel(2);
-        let key = TunnelKey::of(here)?.opposite();
+        let key = TunnelKey::of(here)?.of_opposite_end();
         self.open.lock().insert(id, OpenTlsTunnelEntry { node, key, commands });
         Ok((TunnelRegistration { registry: self, id }, received))
     }
@@ -201,7 +199,7 @@ impl TunnelRegistry {
             _ = here.readable() => {}
         }
         self.with_upgrade(node, |upgrade| upgrade.unreported_traffic.push(id));
-        self.traffic.notify_waiters();
+        self.traffic_arrived.notify_waiters();
         self.wait_for_resume_timeout(node).await;
     }
 
@@ -209,7 +207,7 @@ impl TunnelRegistry {
     pub(in crate::net) async fn report_traffic(&self, node: NodeId, mut successor: PeerStream) -> io::Result<()> {
         loop {
             // Created before the ids are taken, so that no later id goes unnoticed.
-            let more_traffic = self.traffic.notified();
+            let more_traffic = self.traffic_arrived.notified();
             let ids = self.with_upgrade(node, |upgrade| mem::take(&mut upgrade.unreported_traffic)).unwrap_or_default();
             successor.write_all(ids.as_flattened()).await?;
             successor.flush().await?;
