@@ -1,14 +1,16 @@
 //! Proposals: how a command gets from any node into the log, in order and exactly once, or is refused.
 //!
 //! ```text
-//! propose(command, ticket) ─▶ queue ─▶ batches in flight ─▶ leader ─▶ log ─▶ own apply ─▶ feed ─▶ ticket
+//! push(command, ticket) ─▶ queue ─▶ batches in flight ─▶ leader ─▶ log ─▶ this node's apply ─▶ player ─▶ ticket
 //! ```
+//!
+//! A [`Ticket`] receives the command's outcome. A batch is *in flight* from leaving the queue until it is applied here.
 //!
 //! Invariants:
 //! - A node's batches have consecutive sequence numbers, and `apply` executes only the next one. A retry is therefore
 //!   idempotent, and a batch that overtakes another has no effect until it is resent.
-//! - A ticket is resolved exactly once: by the player when it reaches the command, or with `unavailable`. The command
-//!   may still take effect after an `unavailable`, unless it had not left the queue.
+//! - A ticket is resolved exactly once: by the player when it reaches the command, or with `unavailable`. In that case
+//!   the command may still take effect, unless it never left the queue.
 //! - A reply is computed by this node's own `apply`, so a proposer reads its own writes.
 //! - When the node's incarnation ends, its queue is dropped, and the node continues under the next incarnation.
 
@@ -41,7 +43,6 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::propose::*;
 
-/// How long a proposer waits before it gets `unavailable`.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long commands are refused after each report of a full disk.
@@ -65,16 +66,15 @@ pub struct OwnBatchProgress {
     pub over: bool,
 }
 
-/// The queue, the batches in flight, and the progress of earlier ones. Shared by proposers, the sender and apply.
+/// The queue, the batches in flight and the last applied batch. Shared by proposers, the batch sender and apply.
 pub struct Proposals {
     queue: Mutex<ProposalQueue>,
     command_queued: Notify,
     /// Oldest first.
     in_flight: Mutex<VecDeque<InFlightBatch>>,
     progress: watch::Sender<OwnBatchProgress>,
-    /// The incarnation that this process proposes in. It is ahead of `progress` until its start is applied.
+    /// The incarnation that this process proposes in. `progress` shows an older one until its first batch is applied.
     incarnation: AtomicU64,
-    /// Level of the cluster. Commands of a higher level are refused.
     level: AtomicU16,
     pub(crate) observer: MetricsObserverHandle,
 }
@@ -107,7 +107,7 @@ impl Proposals {
         self.level.store(level, Ordering::Relaxed);
     }
 
-    /// The highest level of commands that are accepted.
+    /// The cluster's [level](mod@level). Commands of a higher level are refused.
     pub fn level(&self) -> Level {
         self.level.load(Ordering::Relaxed)
     }
@@ -155,8 +155,8 @@ impl Proposals {
         self.queue.lock().refuse_growth(why, Instant::now() + FULL_DISK_REFUSAL_DURATION);
     }
 
-    /// Fails a command that the leader replaced with [`Command::DiskFull`]. Subsequent ones are refused locally,
-    /// because even their replacements take space.
+    /// Fails a command that the leader replaced with [`Command::DiskFull`]. Later commands are then refused locally,
+    /// because even a `DiskFull` takes space in the leader's log.
     pub(crate) fn fail_for_full_leader(&self, ticket: Ticket) {
         let general = "the leader's disk is full (disk.stop): delete rooms, lower the retention, or free up space";
         // If this node is the leader, it has a more detailed reason.
@@ -176,7 +176,7 @@ impl Proposals {
         self.fail_in_flight(|_| true);
     }
 
-    /// Waits for commands, and puts them in flight as the batch that follows `after`.
+    /// Waits for commands, and puts them in flight as the batch that follows `after`, which need not be applied yet.
     pub async fn next_batch(&self, node: u64, after: OwnBatchProgress) -> Batch {
         loop {
             if let Some(batch) = self.try_start_batch(node, after) {
@@ -249,7 +249,7 @@ impl Proposals {
         self.in_flight.lock().iter_mut().for_each(|flight| flight.is_committed = flight.sequence <= sequence);
     }
 
-    /// Like `uncommitted_for`, but only once that batch's proposals have timed out.
+    /// Age of the oldest batch in flight, if it has timed out and is not known to be committed.
     pub fn stuck_for(&self) -> Option<Duration> {
         self.uncommitted_for().filter(|time| *time >= PROPOSAL_TIMEOUT)
     }
@@ -271,8 +271,8 @@ impl Proposals {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
             }
-            // An applied batch is no longer in flight. This one still is, so another process must have used its
-            // sequence number: the data directory was restored from an older state.
+            // This process has not seen the batch applied, yet its sequence number is taken. Another process must
+            // have used that number before the data directory was restored from an older state.
             BatchOutcome::Skipped(BatchSkipReason::Repeated) if self.is_in_flight(batch) => {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
@@ -288,12 +288,12 @@ impl Proposals {
             .any(|flight| flight.incarnation == batch.incarnation && flight.sequence == batch.sequence)
     }
 
-    /// True if another process runs as this node: this one's incarnation is live, yet `incarnation` is later.
+    /// True if another process runs as this node: the log contains `incarnation`, which is later than our live one.
     pub fn is_superseded_by(&self, incarnation: Incarnation) -> bool {
         self.is_incarnation_live() && incarnation > self.incarnation()
     }
 
-    /// True if the start of this incarnation was applied, and not its end.
+    /// True if the start of this process's incarnation was applied, and not its end.
     fn is_incarnation_live(&self) -> bool {
         let progress = *self.progress.borrow();
         progress.incarnation > 0 && progress.incarnation == self.incarnation() && !progress.over
@@ -301,8 +301,8 @@ impl Proposals {
 
     /// Continues from what an installed snapshot records about this node: its last batch, and whether it is `live`.
     ///
-    /// A snapshot skips commands without reporting their outcomes. If this process was already live, they may have
-    /// attached sessions to it that it does not know, so it ends its incarnation even if the snapshot says it is live.
+    /// A snapshot skips commands without reporting their outcomes. If this process was already live, those commands may
+    /// have given it sessions that it does not know of, so it ends its incarnation even if the snapshot says `live`.
     pub fn resume_from_snapshot(&self, incarnation: Incarnation, sequence: u64, live: bool) {
         let was_live_before_snapshot = self.is_incarnation_live();
         let has_ended_in_log = !live;
@@ -313,8 +313,8 @@ impl Proposals {
         }
     }
 
-    /// Takes the batches up to `progress` out of flight, and returns the tickets of the newest. Those of older ones
-    /// fail, but only a snapshot completes several batches at once.
+    /// Takes the batches up to `progress` out of flight, and returns the tickets of the newest. Only a snapshot
+    /// completes several batches at once, and the tickets of the older ones then fail.
     fn record_progress(&self, progress: OwnBatchProgress) -> Vec<Ticket> {
         let is_complete =
             |flight: &InFlightBatch| flight.incarnation == progress.incarnation && flight.sequence <= progress.sequence;
@@ -325,7 +325,7 @@ impl Proposals {
         tickets
     }
 
-    /// Records that the log has ended an incarnation of this node.
+    /// Records that an incarnation of this node has ended, and fails its batches in flight and any older ones.
     pub fn end_incarnation(&self, incarnation: Incarnation) {
         self.fail_in_flight(|flight| flight.incarnation <= incarnation);
         self.progress.send_if_modified(|progress| {

@@ -4,10 +4,10 @@
 //! the same batches produce the same bytes on every node, no matter when snapshots were taken.
 //!
 //! Invariants:
-//! - Each command advances the *position* by one, even if it is refused, and by one more for each extra room entry that
-//!   it writes, such as a guest's leaves. A skipped batch does not advance it, and a cold start jumps ahead
-//!   (`skipped_positions`). No two entries share a position, even across rooms. Only entries imported from an export
-//!   have positions that another cluster assigned (`record_import`).
+//! - Each command advances the *position* by one, even if it is refused. No two room entries (messages, joins, leaves)
+//!   share a position, so a command that writes several takes one for each. A skipped batch takes none, and a restart
+//!   of the whole cluster jumps ahead (`skipped_positions`). Only entries imported from an export have positions that
+//!   another cluster assigned (`record_import`).
 //! - A batch takes effect only in its node's live *incarnation* (one life of the node) and only in sequence. Each batch
 //!   is therefore applied exactly once and in the order proposed, whatever happened to it in transit.
 //! - A session is *attached* if its incarnation is live and no loss of its transport is recorded. Starting a node or
@@ -15,9 +15,9 @@
 //! - A user's memberships and a session's entered rooms are each stored once. The maps `sids → rooms` and
 //!   `rooms → sids` are views of them ([`read`]), so each is always the inverse of the other.
 //! - The caches (`*_cache.rs`) always agree with the stored rows, and only save lookups.
-//! - The *clock* is the largest batch timestamp so far, and never measures a session's lifetime. Since level 4, the
-//!   time of day is stored separately ([`clock_shifts`]). At level 3, a timestamp far below the clock sets it back,
-//!   because an earlier leader's clock must have been ahead.
+//! - The *clock* is the largest batch timestamp so far, and never measures a session's lifetime. Only at cluster
+//!   [level](mod@level) 3 can a much lower timestamp set it back. Since level 4, the time of day is stored separately
+//!   ([`clock_shifts`]).
 //!
 //! Two decisions are made elsewhere. The server checks a token's rights before it proposes a command. The leader
 //! decides by its monotonic clock when a lost session expires and a disconnected user goes offline
@@ -127,7 +127,7 @@ pub use crate::aliases::state::*;
 /// leader's clock must have been ahead.
 const CLOCK_RESET_THRESHOLD_MS: Stamp = 15_000;
 
-/// The tables whose created and deleted keys `kv` reports. The user index and the totals are derived from those keys.
+/// `kv` reports the keys that are created or deleted in these tables, so that the user index and the totals can follow.
 const WATCHED_TABLES: [&[u8]; 3] = [&user_index::INDEXED_TABLES, totals::ROOM_TABLES, totals::USER_TABLES];
 
 /// The replicated state. All of it lives in `kv`; the other fields are decoded copies of rows, caches and buffers.
@@ -152,7 +152,6 @@ pub struct State {
     scratch: Vec<u8>,
 }
 
-/// The state before the first command: empty and without limits.
 impl Default for State {
     fn default() -> Self {
         Self {
@@ -286,7 +285,7 @@ impl State {
         BatchOutcome::Applied(applied)
     }
 
-    /// True if the user index or the totals have yet to cover older rows. Each batch advances these *backfills*.
+    /// True if the user index or the totals still miss rows that predate them. Each batch adds some (a *backfill*).
     pub(crate) fn is_backfill_due(&self) -> bool {
         self.is_user_index_backfill_due() || self.is_totals_backfill_due()
     }
@@ -327,7 +326,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Raises the level. A lower level is ignored, because it may come from a leader's late command.
+    /// A lower level is ignored, because it may come from a leader's delayed command.
     fn raise_cluster_level(&mut self, level: Level) -> Result<Reply, Refusal> {
         if self.level.is_none_or(|current| current < level) {
             self.record_start_of_user_events(level);
@@ -365,22 +364,21 @@ impl State {
         self.level.unwrap_or(level::BASE) >= feature
     }
 
-    /// Hash of all pairs. It is equal on all nodes at the same applied index.
+    /// Hash of all rows. It is equal on all nodes at the same applied index.
     pub fn hash(&self) -> u128 {
         self.kv.sum().hash
     }
 
-    /// All pairs, in key order.
+    /// All rows as key-value pairs, in key order.
     pub fn pairs(&self) -> Scan<'_> {
         self.kv.iter()
     }
 
-    /// The underlying key-value store, for checkpoints.
     pub fn kv(&self) -> &Kv {
         &self.kv
     }
 
-    /// Like [`State::kv`], for a checkpoint that moves rows between memory and disk. No row may be changed through it.
+    /// For a checkpoint, which moves rows between memory and disk. No row may be changed through it.
     pub fn kv_mut(&mut self) -> &mut Kv {
         &mut self.kv
     }

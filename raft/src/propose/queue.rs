@@ -1,6 +1,6 @@
 //! The queue of commands waiting for this node's next batch.
 //!
-//! It has two first-in, first-out [lanes](CommandLane), with a shared size limit.
+//! It has two first-in, first-out [lanes](CommandLane) with a shared size limit, and decides which commands to refuse.
 
 use std::collections::VecDeque;
 
@@ -14,14 +14,13 @@ use crate::{
 };
 
 pub const BATCH_COMMANDS_MAX: usize = 1024;
-/// The approximate size limit of a batch. A larger command is refused, because no batch could carry it, and a batch
-/// that the leader rejects would block all that follow.
+/// A batch is full once it reaches this size, so its last command may exceed it. A single larger command is refused,
+/// because a batch that the leader rejects would block all that follow.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The longest message text. A command with such a text fills a batch.
 pub const TEXT_BYTES_MAX: usize = BATCH_BYTES_MAX - COMMAND_BASE_BYTES;
-/// Beyond this many queued commands, new ones get `unavailable` at once.
+/// New commands get `unavailable` at once while the queue is at either of these limits.
 pub const QUEUED_COMMANDS_MAX: usize = 65_536;
-/// The same limit in bytes, approximately.
 pub const QUEUED_COMMAND_BYTES_MAX: usize = 64 << 20;
 
 struct Proposal {
@@ -90,7 +89,6 @@ impl ProposalQueue {
         lane.push_back(Proposal { command, ticket, queued_at: Instant::now() });
     }
 
-    /// Removes the next batch's commands and tickets. Both are empty if the queue is.
     pub fn pop_batch(&mut self) -> (Vec<Command>, Vec<Ticket>) {
         let mut commands = Vec::new();
         let mut tickets = Vec::new();
@@ -116,8 +114,7 @@ impl ProposalQueue {
         expired
     }
 
-    /// Refuses all commands until [`ProposalQueue::start_accepting`]. Empties the queue and returns its tickets, in
-    /// order.
+    /// Refuses all commands until [`ProposalQueue::start_accepting`]. Empties the queue and returns its tickets.
     pub fn start_refusing(&mut self, why: &str) -> Vec<Ticket> {
         self.temporary_refusal = Some(why.to_owned());
         self.bytes = 0;

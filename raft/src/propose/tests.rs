@@ -40,7 +40,7 @@ fn publish_with_extra_fields(text: &str) -> Command {
     Command::PublishObject { by, room, fields: text.clone(), text, mid }
 }
 
-/// Proposals in incarnation 1, and the progress after its first batch, which the next batch follows.
+/// Proposals in incarnation 1, and the progress to pass to `try_start_batch`, as if batch 1 had been applied.
 fn started_proposals() -> (Proposals, OwnBatchProgress) {
     let proposals = Proposals::default();
     proposals.begin_incarnation(1);
@@ -206,7 +206,7 @@ fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them
         OwnBatchProgress { incarnation: 1, sequence: 2, over: false }
     );
 
-    // Act as the player. Any applied command will do as the outcome, and an empty state accepts only a start.
+    // Resolve the ticket as the player would. Any outcome will do, so take that of a start on an empty state.
     let started = Batch { sequence: 1, commands: vec![Command::Started(Default::default())], ..batch };
     let BatchOutcome::Applied(applied) = State::default().apply(&started) else { panic!("a first start counts") };
     tickets.into_iter().for_each(|ticket| ticket.resolve(Ok(&applied[0])));

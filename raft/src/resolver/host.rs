@@ -1,4 +1,7 @@
 //! A single host name: runs its DNS lookups, and connects to its addresses.
+//!
+//! Every connection starts a lookup or joins the pending one, but waits only briefly (the lookup's *head start*) before
+//! it dials the addresses known so far. These may have been *saved* by an earlier process.
 
 use std::{
     io,
@@ -17,15 +20,13 @@ use tokio::{
 
 use super::lookup_state::{LookupProblem, LookupState};
 
-/// How long a connection waits for a lookup even though the host has an address. A healthy name server responds within
-/// this time, so an address that now belongs to another machine is not dialed.
+/// A healthy name server responds within this time, so an address that now belongs to another machine is not dialed.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(20);
-/// The longer wait for a [`Remote::Unverified`] before this process's first lookup ends, because an address saved by an
-/// earlier process may be of any age.
+/// The head start of the process's first lookup for a [`Remote::Unverified`], because a saved address may be very old.
 const SAVED_ADDRESS_HEAD_START: Duration = Duration::from_secs(2);
 /// If an address does not respond within this time, the next is dialed in parallel, as in RFC 8305.
 const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// How long to wait for the first lookup. The C library waits 5 s for each dead name server.
+/// The C library waits 5 s for each dead name server.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Whether the other side of a connection proves who it is, which determines the harm that a stale address can do.
@@ -44,7 +45,6 @@ impl Remote {
     }
 }
 
-/// A blocking lookup of a name.
 pub(super) type LookupFunction = Arc<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
 /// A name with its addresses, or an IP address. Clones share the addresses and the pending lookup.
@@ -76,8 +76,8 @@ impl Host {
     /// Connects to the first address that accepts. The caller sets the timeout, which does not cancel the lookup.
     ///
     /// # Errors
-    /// If the host has no address and its lookup fails, or no address accepts. The second case does not wait for a
-    /// pending lookup, because a failover depends on a quick refusal.
+    /// If the host has no address and its lookup fails, or if every known address refuses. In the second case a pending
+    /// lookup is not awaited, because a failover depends on a quick refusal.
     pub async fn connect(&self, port: u16, remote: Remote) -> io::Result<TcpStream> {
         let lookup_began = self.begin_lookup();
         if let Some(began) = lookup_began {
@@ -89,7 +89,7 @@ impl Host {
     }
 
     /// Each round dials one more address, then waits for an attempt to end, a lookup result or the attempt delay.
-    /// `lookup_began` identifies this connection's lookup, which may still add addresses.
+    /// A lookup is identified by its start time, here `lookup_began`.
     async fn dial_each_address(
         &self,
         port: u16,
@@ -214,7 +214,7 @@ impl Host {
 
     /// Starts a lookup unless one is pending. Returns when the pending lookup began, or `None` for an IP address.
     ///
-    /// The lookup runs on a detached thread and reports through the state. A runtime waits for blocking tasks at
+    /// The lookup runs on a detached thread and stores its result in `state`. A runtime waits for blocking tasks at
     /// shutdown, so with `spawn_blocking` a dead name server would delay the process's exit.
     fn begin_lookup(&self) -> Option<Instant> {
         let lookup = self.0.lookup.clone()?;

@@ -1,6 +1,9 @@
 //! Listings for operators: sorted names, Socket.IO's maps of sids and rooms, and counts.
 //!
 //! Apply waits while the state is read, so nothing here reads all of it: lists are lazy, and long ones are paginated.
+//!
+//! A session is *subscribed* to a room if its user is a member and it has not *silenced* the room, or if it has
+//! *entered* the room on its own.
 
 use std::{collections::HashMap, ops::Bound};
 
@@ -16,7 +19,7 @@ use crate::{
 /// One page of a list, and a cursor (the name to continue after) if there may be more.
 pub type ListPage<T, Name> = (Vec<T>, Option<Name>);
 
-/// Turns these names into a page. Only a full page, with `limit` names, has a cursor.
+/// Only a full page, with `limit` names, has a cursor.
 pub fn page_of_names<Name: Clone>(names: Vec<Name>, limit: usize) -> ListPage<Name, Name> {
     let next = if names.len() == limit { names.last().cloned() } else { None };
     (names, next)
@@ -25,7 +28,7 @@ pub fn page_of_names<Name: Clone>(names: Vec<Name>, limit: usize) -> ListPage<Na
 const ANY_NAME_PREFIX: &str = "";
 
 impl State {
-    /// Rooms of a namespace whose names begin with `prefix` and sort after `after`, in name order.
+    /// Rooms of a namespace whose names begin with `name_prefix` and sort after `after`, in name order.
     pub fn rooms_after(
         &self,
         ns: &Namespace,
@@ -47,8 +50,8 @@ impl State {
         self.distinct_names(key_prefixes, name_prefix, after.map(User::as_str)).filter_map(User::new)
     }
 
-    /// Merges the names that come next in the keys of these `tables` (key prefixes), in order and without duplicates.
-    /// Each name costs one lookup per table that contains it.
+    /// Merges the names that follow any of the `key_prefixes` in a key, in order and without duplicates. Each name
+    /// costs one lookup per key prefix that has it.
     pub(super) fn distinct_names(
         &self,
         key_prefixes: impl IntoIterator<Item = KeyBytes>,
@@ -133,15 +136,14 @@ impl State {
         self.user_sid_set(ns, user).names().filter_map(Sid::parse).collect()
     }
 
-    /// The next `limit` sessions that entered the room individually, in sid order.
+    /// The next `limit` sessions that entered the room, in sid order.
     pub fn sids_entered(&self, ns: &Namespace, room: &Room, after: Option<&Sid>, limit: usize) -> Vec<Sid> {
         let key_prefix = keys::entered_sessions_key_prefix(ns, room);
         let rows = self.rows_after_name(&key_prefix, ANY_NAME_PREFIX, after.map(Sid::as_str));
         rows.filter_map(|(key, _)| Sid::parse(keys::last_text_in_key(&key_prefix, &key)?)).take(limit).collect()
     }
 
-    /// Counts the next `limit` rooms. Returns the number, and a cursor if there may be more. All counts here are
-    /// paginated like this.
+    /// Like every count here, covers the next `limit` rows, and also returns a cursor if there may be more.
     pub fn count_rooms(&self, ns: &Namespace, after: Option<&str>, limit: usize) -> (usize, Option<String>) {
         self.sum_over_row_page(&keys::rooms_key_prefix(ns), after, limit, |_, _| 1)
     }
@@ -181,7 +183,8 @@ impl State {
         })
     }
 
-    /// Like [`State::count_members_sids`], but scans the users that have a session instead of the members.
+    /// Adds up to the same total as [`State::count_members_sids`], but scans the users that have a session. Choose it
+    /// when there are fewer of those than members.
     pub fn count_members_sids_by_session(
         &self,
         ns: &Namespace,
@@ -195,7 +198,7 @@ impl State {
         })
     }
 
-    /// Counts sessions of members that receive nothing in the room, because they have silenced it.
+    /// Counts the members' sessions that have silenced the room.
     pub fn count_silenced_sids(
         &self,
         ns: &Namespace,
@@ -233,7 +236,7 @@ impl State {
         })
     }
 
-    /// Sums `count_row` over the next `limit` rows whose keys have one name after the prefix.
+    /// Sums `count_row(name, value)` over the next `limit` rows, whose keys consist of `key_prefix` and a name.
     pub(super) fn sum_over_row_page(
         &self,
         key_prefix: &[u8],

@@ -53,7 +53,7 @@ pub(super) struct Bus {
 
 struct BusPeerQueue {
     peer: Peer,
-    /// Bounded by checking `backlog` first.
+    /// Unbounded, because `queue_or_drop` enforces the limit by checking `backlog`.
     frames: mpsc::UnboundedSender<Bytes>,
     backlog: Arc<BusBacklog>,
     _task: AbortOnDropHandle<()>,

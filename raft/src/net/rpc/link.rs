@@ -1,4 +1,4 @@
-//! A connection that multiplexes concurrent requests, and the bounded queue through which its frames are written.
+//! A link: a connection that multiplexes concurrent requests and one-way frames, written through a bounded queue.
 //!
 //! Each request has an id, its response carries the same id, and responses arrive in any order.
 //!
@@ -51,6 +51,7 @@ const FRAMES_PER_FLUSH_MAX: usize = 64;
 #[derive(Clone)]
 pub(crate) struct FrameOutbox {
     queue: mpsc::Sender<QueuedFrame>,
+    /// One permit per byte. A queued frame holds its permits until it is written.
     free_bytes: Arc<Semaphore>,
 }
 
@@ -66,7 +67,6 @@ impl FrameOutbox {
         (Self { queue, free_bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }, frames)
     }
 
-    /// Queues a frame, and waits for capacity if the queue is full (backpressure).
     pub(crate) async fn send(&self, frame: &Frame) -> Result<()> {
         let bytes = frame::encode(frame)?;
         let permit = Arc::clone(&self.free_bytes).acquire_many_owned(outbox_permits_for_frame(&bytes)).await;
@@ -114,7 +114,7 @@ async fn write_frames(mut frames: mpsc::Receiver<QueuedFrame>, to: &mut BoxWrite
 struct PendingRequests {
     last_id: u64,
     responders: HashMap<u64, oneshot::Sender<FrameBody>>,
-    /// Since when the other side has been silent while owing a response.
+    /// Since when the other side has been silent while owing a response, even to a request that has timed out.
     silent_since: Option<Instant>,
 }
 
@@ -177,7 +177,7 @@ impl Link {
         response.send_and_wait(self.outbox.send(&frame), within).await
     }
 
-    /// Queues a request immediately, so that requests are sent in call order. `Unavailable` if the link is full.
+    /// Queues a request without waiting, so that requests are sent in call order. `Unavailable` if the link is full.
     pub(crate) fn try_request(&self, body: Bytes) -> Result<PendingResponse> {
         let response = self.register_request()?;
         if self.outbox.try_send(&Frame { id: response.id, what: FrameBody::Request(body) })? {
@@ -187,12 +187,12 @@ impl Link {
         }
     }
 
-    /// Queues bytes that need no response, and waits for capacity if the queue is full.
+    /// Queues a one-way frame, and waits for capacity if the queue is full.
     pub async fn send(&self, body: Bytes) -> Result<()> {
         self.outbox.send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::OneWay(body) }).await
     }
 
-    /// Queues a request that gets no response, and that a busy receiver drops. False if the queue is full.
+    /// Queues a *request* whose id asks for no response. A busy receiver drops it. False if the queue is full.
     pub fn try_send_one_way(&self, body: Bytes) -> Result<bool> {
         self.outbox.try_send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::Request(body) })
     }

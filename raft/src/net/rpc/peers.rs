@@ -30,10 +30,10 @@ use crate::{
 
 const CALL_LINKS_PURGE_THRESHOLD: usize = 256;
 
-/// The target of a call. `node` is `None` while its id is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct CallTarget {
     addr: String,
+    /// `None` accepts whichever node listens at `addr`.
     node: Option<NodeId>,
 }
 
@@ -41,7 +41,7 @@ pub struct Peers {
     local: Arc<LocalNode>,
     links: Mutex<HashMap<CallTarget, Arc<OnDemandLink>>>,
     bus: Bus,
-    /// One task for each encrypted tunnel. The layers above limit their number.
+    /// One copying task for each encrypted tunnel. The layers above limit the number of tunnels.
     tunnels: Mutex<JoinSet<()>>,
 }
 

@@ -30,7 +30,6 @@ impl From<TcpStream> for ByteStream {
 }
 
 impl ByteStream {
-    /// `None` for a pipe.
     pub fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(tcp) => Some(tcp),
@@ -101,7 +100,6 @@ impl ByteStream {
         Ok(())
     }
 
-    /// Closes both directions.
     pub fn shutdown_both(&self) {
         match self {
             // An error means that the peer has already closed the connection.

@@ -4,7 +4,7 @@
 //! process.
 //!
 //! Invariants:
-//! * Each direction buffers at most [`PIPE_CAPACITY_BYTES`], unless that limit is lifted. An empty one holds no memory.
+//! * Each direction buffers at most [`PIPE_CAPACITY_BYTES`], unless that limit is lifted. An empty buffer is freed.
 //! * Dropping an end closes it. The other end still reads everything that was written before.
 
 use std::{
@@ -94,7 +94,7 @@ impl Pipe {
         self.shared.tunnel
     }
 
-    /// Copies the bytes that this end and the other one have not read yet.
+    /// Copies the unread bytes: first those that wait for this end, then those for the other end.
     pub fn unread(&self) -> [Vec<u8>; 2] {
         let incoming = self.incoming().unread.to_vec();
         [incoming, self.outgoing().unread.to_vec()]

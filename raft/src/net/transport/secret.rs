@@ -1,8 +1,8 @@
 //! The secret that all nodes of a cluster share, and the files that hold it.
 //!
-//! During a rotation there are several secrets: a node proves the first and accepts all. To rotate, append the new
-//! secret on every node, then move it to the front on every node, and finally drop the old one. At each step, every
-//! node accepts the secret that the others prove.
+//! A node proves that it knows the secret in each handshake. During a rotation there are several secrets: a node proves
+//! the first and accepts all. To rotate, append the new secret on every node, then move it to the front on every node,
+//! and finally drop the old one. At each step, every node accepts the secret that the others prove.
 
 use std::{
     fmt,
@@ -28,7 +28,7 @@ const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The cluster's shared secret; empty if none is configured. Clones share later changes. Never printed.
 #[derive(Clone)]
 pub struct Secret {
-    /// All accepted secrets, at least one.
+    /// Never an empty list: "no secret" is one empty value.
     accepted: Arc<RwLock<Vec<Vec<u8>>>>,
     watcher: Arc<FileWatcher>,
 }
@@ -58,7 +58,6 @@ impl Secret {
         !is_loopback
     }
 
-    /// Refuses a peer address that needs a secret if there is none.
     pub fn check(&self, addr: SocketAddr) -> Result<()> {
         if self.is_empty() && Self::required_for(addr) {
             return Err(Error::refused(format!(
@@ -96,7 +95,6 @@ impl Secret {
         self.accepted_values() == other.accepted_values()
     }
 
-    /// All accepted secrets. This node proves the first.
     pub(in crate::net) fn accepted_values(&self) -> Vec<Vec<u8>> {
         self.accepted.read().clone()
     }
@@ -144,7 +142,7 @@ fn parse_secret_files(files: &[PathBuf], contents: &[FileReadResult]) -> Result<
     files.iter().zip(contents).map(|(file, content)| parse_secret_file(file, content)).collect()
 }
 
-/// The secret is trimmed but not decoded, because released nodes compare it byte by byte.
+/// Returns the trimmed bytes, because released nodes compare secrets byte by byte. Decoding only detects an empty file.
 fn parse_secret_file(file: &Path, content: &FileReadResult) -> Result<Vec<u8>> {
     let file_error =
         |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", redacted_path(file)));
@@ -156,7 +154,7 @@ fn parse_secret_file(file: &Path, content: &FileReadResult) -> Result<Vec<u8>> {
     }
 }
 
-/// Warns about files that contain more than an encoding of the bare secret, because other nodes may not accept them.
+/// Warns about files that contain a name or a comment besides the secret, because other nodes may not accept them.
 fn warn_of_extra_secret_text(files: &[PathBuf], secrets: &[Vec<u8>]) {
     for (file, secret) in files.iter().zip(secrets) {
         let text = user_file::text(secret).unwrap_or_default();
@@ -179,8 +177,8 @@ fn is_certificate_or_public_key(secret: &[u8]) -> bool {
     pem.contains("BEGIN CERTIFICATE") || pem.contains("PUBLIC KEY")
 }
 
-/// The encodings of a secret: the given one, then the bare value with or without quotes, a byte order mark or UTF-16.
-/// All are accepted, because another node's file may have been written by a different tool.
+/// The forms in which a secret is accepted, because another node's file may have been written by a different tool. The
+/// given form comes first, followed by the bare value: plain, with a byte order mark, in quotes and in UTF-16.
 pub(in crate::net) fn secret_encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     let text = user_file::text(secret).unwrap_or_default();
     let value = user_file::extract_bare_secret(&text);

@@ -1,9 +1,9 @@
 //! Encrypts connections between nodes with TLS 1.3, using the operator's certificate or a self-signed one.
 //!
-//! TLS itself accepts every certificate. Instead, the proof of the cluster's secret covers the [channel
-//! binding](PeerStream::channel_binding) (see [`crate::net::connect::handshake`]). A man in the middle who terminates
-//! TLS on both sides has two different bindings, so neither node accepts the other's proof. Operators' certificates are
-//! checked after the TLS handshake ([`super::certificates`]), so that a refusal can say what to do.
+//! The TLS handshake accepts every certificate. Nodes authenticate afterwards, by proving the cluster's secret
+//! ([`crate::net::connect::handshake`]). That proof covers the [channel binding](PeerStream::channel_binding), a value
+//! unique to each TLS connection. A man in the middle has two connections, so neither node accepts the other's proof.
+//! Operators' certificates are also checked afterwards ([`super::certificates`]), so that a refusal can say what to do.
 
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ impl PeerTlsConfig {
         // Resuming a session uses up one ticket, so one new ticket per handshake is enough.
         server.send_tls13_tickets = 1;
 
-        // Offer only X25519: the server would prefer P-384, which takes several times as long as all the rest.
+        // Offer only X25519: the server would prefer P-384, which takes several times as long as the other steps.
         let provider = Arc::new(CryptoProvider { kx_groups: vec![X25519], ..Arc::unwrap_or_clone(provider) });
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let client = client.map_err(Error::fatal)?.dangerous().with_custom_certificate_verifier(verifier);
@@ -92,7 +92,6 @@ impl PeerTlsConfig {
 
     /// Starts TLS as the client. `Unavailable` when the other side does not speak TLS 1.3, or the connection has ended.
     pub async fn connect(&self, stream: TcpStream) -> Result<PeerStream> {
-        // A resumed session keeps the certificates of its first handshake, which an operator may have replaced.
         let has_certificates = self.certificates.node_certificate().is_some() || self.certificates.are_required();
         let connector = if has_certificates { &self.full_handshake_connector } else { &self.resuming_connector };
         // The name is not sent. rustls uses it only to look up that node's session tickets.
@@ -253,12 +252,13 @@ mod tests {
 
     use super::*;
 
-    /// Connects, and lets the client receive its ticket. Returns the kind of handshake and the channel binding.
+    /// Returns the kind of handshake and the channel binding.
     async fn handshake(client: &PeerTlsConfig, server: &PeerTlsConfig) -> (HandshakeKind, Vec<u8>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dialed = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let accepted = listener.accept().await.unwrap().0;
         let (mut dialed, mut accepted) = tokio::try_join!(client.connect(dialed), server.accept(accepted)).unwrap();
+        // Reading a byte makes the client process the session ticket that precedes it.
         accepted.write_u8(1).await.and(accepted.flush().await).unwrap();
         dialed.read_u8().await.unwrap();
         let PeerStream::Tls(tls) = &dialed else { unreachable!() };

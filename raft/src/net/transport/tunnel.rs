@@ -1,9 +1,9 @@
 //! Tunnels: connections to other nodes that the layers above use as plain streams of bytes.
 //!
-//! If the connection to the other node is encrypted, the layers above get one end of a local connection, and a task
-//! copies bytes between its other end (`here`) and the other node (`there`). Their end can thus outlive the encrypted
-//! connection during an upgrade in place. The local connection is a [pipe](super::pipe), or loopback TCP if the caller
-//! needs a `TcpStream` or the tunnel is inherited from a version without pipes.
+//! If the connection to the other node (`there`) is encrypted, the layers above get one end of a local connection, and
+//! a task copies bytes between its other end (`here`) and `there`. The local connection can thus outlive the encrypted
+//! one during an upgrade in place. It is a [pipe](super::pipe), or loopback TCP if the caller needs a `TcpStream` or
+//! the tunnel is inherited from a version without pipes.
 //!
 //! A tunnel has no TCP keepalive, which would close it after a few lost packets. The layers above detect dead nodes.
 //!
@@ -50,7 +50,7 @@ pub(in crate::net) async fn loopback_pair() -> Result<(TcpStream, TcpStream)> {
         let one = TcpStream::connect(listener.local_addr()?).await?;
         loop {
             let (other, from) = listener.accept().await?;
-            // Any process of this machine can connect to the port while it is open.
+            // Any local process can connect to this port, so ignore every connection but ours.
             if from == one.local_addr()? {
                 one.set_nodelay(true)?;
                 other.set_nodelay(true)?;
@@ -64,7 +64,6 @@ pub(in crate::net) async fn loopback_pair() -> Result<(TcpStream, TcpStream)> {
 /// Why [`pump`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamCopyEndReason {
-    /// The reader has ended.
     Ended,
     /// The token was cancelled. Everything that was read is written.
     Stopped,
@@ -141,6 +140,7 @@ enum CopyOutcome {
     Drained(TunnelCommand),
 }
 
+/// Copies until either side closes or a command arrives. A command starts the drain that precedes parking.
 async fn copy_both_ways(
     there: PeerStream,
     here: &ByteStream,

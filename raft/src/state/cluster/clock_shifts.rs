@@ -7,9 +7,9 @@
 //!
 //! | time | made of | used for |
 //! | --- | --- | --- |
-//! | clock | the stamps of batches | durations: gaps, takeovers, deploys |
-//! | time of day | clock and current shift | the time of a message, and every time that is shown |
-//! | time for expiry | clock and the lowest shift during the item's lifetime | expiring entries, `mid`s and bans |
+//! | clock | the timestamps of batches | durations, such as that of a deploy |
+//! | time of day | clock + the current shift | the time of a message, and every time that is shown |
+//! | time for expiry | clock + the lowest shift during the item's lifetime | expiring entries, `mid`s and bans |
 //!
 //! Invariant: before the cluster deletes something because of its age, it has run for at least that long, whatever the
 //! wall clocks showed meanwhile.
@@ -40,7 +40,6 @@ pub struct Shift {
 }
 
 impl Shifts {
-    /// The current shift.
     pub fn last(&self) -> Shift {
         self.0.last().copied().unwrap_or_default()
     }
@@ -67,8 +66,8 @@ impl Shifts {
 }
 
 impl State {
-    /// Changes the offset between time of day and clock. `seen`, the time of the last shift that the leader knew of, is
-    /// a fencing token: a late command changes nothing.
+    /// Sets the shift to `ms`. `seen` is the `since` of the last shift that the proposing leader knew of. If another
+    /// shift has been applied in the meantime, the command is outdated and changes nothing.
     pub(in crate::state) fn apply_clock_shift(&mut self, seen: Stamp, ms: i64) -> Result<Reply, Refusal> {
         if self.shifts.last().since == seen {
             self.shifts.add(Shift { since: self.clock, ms });
@@ -90,7 +89,7 @@ impl State {
         clock.saturating_add_signed(self.shifts.last().ms)
     }
 
-    /// The time of day for deciding whether an entry has reached this age. A recent jump forward does not count.
+    /// The time of day for deciding whether an item is `age` ms old. It ignores forward jumps within that period.
     pub(in crate::state) fn time_of_day_for_expiry(&self, age: u64) -> Stamp {
         self.time_of_day_for_expiry_at(self.clock, age)
     }

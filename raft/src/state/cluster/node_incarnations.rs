@@ -1,4 +1,5 @@
-//! Each node's live *incarnation* (one life of the node), which fences and orders its batches, and the drain token.
+//! Each node's live *incarnation* (one life of the node), which fences and orders its batches. Also the expected number
+//! of voters, and the *drain token*, which lets only one node drain at a time.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ pub struct Node {
     pub id: NodeId,
     pub info: NodeInfo,
     pub incarnation: Incarnation,
-    /// False from a `Down` until the next start.
+    /// False once the incarnation was declared down.
     pub live: bool,
     /// Number of the last applied batch of this incarnation.
     pub sequence: u64,
@@ -23,11 +24,10 @@ pub struct Node {
     pub removed: bool,
 }
 
-/// Number of ended incarnations that are kept. A session of an earlier incarnation counts as lost at the oldest kept
-/// time. That only makes its reported gap too short.
+/// A session of an incarnation that is no longer kept counts as lost when the oldest kept one ended. That only makes
+/// its client's reported absence too short.
 const ENDED_INCARNATIONS_MAX: usize = 8;
 
-/// An upper bound that includes every incarnation.
 pub(in crate::state) const ANY_INCARNATION: Incarnation = Incarnation::MAX;
 
 impl Node {
@@ -50,7 +50,7 @@ impl Node {
         self.ended.drain(..excess);
     }
 
-    /// When the incarnation's end was detected, or the oldest kept time if it is older; `None` if it has not ended.
+    /// When the incarnation's end was detected, or that of the oldest kept one if it is older; `None` if not ended.
     pub fn ended_at(&self, incarnation: Incarnation) -> Option<Stamp> {
         self.ended.iter().find(|(ended, _)| *ended >= incarnation).map(|(_, at)| *at)
     }
@@ -172,7 +172,6 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Releases the drain token that `node` holds, unless it was acquired in an incarnation after `last`.
     pub(in crate::state) fn release_drain_token(
         &mut self,
         node: NodeId,

@@ -3,13 +3,13 @@
 //! Invariants:
 //! - An event is stored by the command that causes it, so it is as durable as the acknowledged change itself.
 //! - Events leave in order: when they are acknowledged, dropped because the outbox is full, or skipped by an operator.
-//!   A drop or a skip is remembered as a gap until the webhook has been told of it.
-//! - A restored or recovered cluster begins with a gap, because it lacks its predecessor's outbox.
+//!   A drop or a skip is remembered as a *gap* until the webhook has been told of it.
+//! - A restored or recovered cluster begins with a gap, because it lacks the outbox of the original (its predecessor).
 //! - An event is stored if any node subscribes to its type, so that rolling out new settings loses nothing.
-//! - One command deletes a bounded number of events. A cluster that never had a webhook or a predecessor has no row.
+//! - One command removes a bounded number of events. A cluster that never had a webhook or a predecessor stores no row.
 //!
-//! An event may contain content that was deleted since. A compaction cannot erase that copy while the event is stored,
-//! so the outbox asks for another compaction when events leave.
+//! A *compaction* erases deleted content from the disk, but cannot erase the copy in a stored event. It is then
+//! *deferred*: the outbox asks for another compaction when events leave.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -37,11 +37,9 @@ pub struct Outbox {
     pub subscriptions: BTreeMap<NodeId, WebhookSubscription>,
     pub events: u64,
     pub bytes: u64,
-    /// The last event that was acknowledged.
     pub acked: EventId,
-    /// The last event that was acknowledged, dropped or skipped.
+    /// The last event that was removed: acknowledged, dropped or skipped.
     pub deleted: EventId,
-    /// Total number of dropped events.
     pub dropped: u64,
     /// Position of the last deletion or edit of content while the outbox had events.
     pub last_deletion: Position,
@@ -73,9 +71,9 @@ impl State {
 
     /// The id that the webhook receives for the outbox's [gap](Outbox::gap).
     ///
-    /// A restore stores a gap that ends at its own position. The predecessor may have assigned ids after that, so this
-    /// cluster's first start skips further, and the gap is reported as ending there. That position is substituted on
-    /// reading, because storing it would make nodes of level 14 apply the start differently.
+    /// A restore skips positions, and stores a gap up to the last of them. The predecessor may have assigned even later
+    /// ids, so this cluster's first start skips further, and the reported gap includes that range. The stored gap stays
+    /// as it is, because nodes of level 14 do not change it either, and all nodes must apply the start alike.
     pub fn outbox_gap(&self) -> Option<EventId> {
         let gap = self.outbox.gap()?;
         let is_from_restore = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == gap.position);
@@ -127,7 +125,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Acknowledges the events up to `last`. It is idempotent, so a late command of an earlier sender does no harm.
+    /// Acknowledges the events up to `last`. It is idempotent, so a delayed or repeated command does no harm.
     pub(in crate::state) fn ack_webhook(&mut self, last: EventId) -> Result<Reply, Refusal> {
         self.remove_oldest_events_while(OUTBOX_REMOVAL_BATCH, |id, _| id <= last);
         // Events beyond the batch limit are still stored, so they do not count as acknowledged yet.
@@ -137,7 +135,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Drops the oldest event, but only if it has this id, so that a late or repeated command drops nothing else.
+    /// Skips the oldest event, but only if it has this id, so that a delayed or repeated command skips nothing else.
     pub(in crate::state) fn skip_webhook_event(&mut self, id: EventId) -> Result<Reply, Refusal> {
         if self.remove_oldest_events_while(1, |oldest, _| oldest == id) == 0 {
             return Err(Refusal::NotFound);
@@ -167,7 +165,7 @@ impl State {
         }
     }
 
-    /// Removes up to `limit` events while `is_due` accepts the oldest id and the outbox's size. Returns how many.
+    /// Removes up to `limit` events while `is_due(oldest id, bytes still stored)` holds. Returns how many.
     fn remove_oldest_events_while(&mut self, limit: usize, is_due: impl Fn(EventId, u64) -> bool) -> u64 {
         let mut due = Vec::new();
         let mut remaining_bytes = self.outbox.bytes;

@@ -4,6 +4,8 @@
 //! and backends still hold ids of the lost messages. The cluster therefore continues at a position derived from the
 //! wall clock, which was not rolled back, and records the range in between. No id is assigned twice, and a cursor in
 //! such a range is known to be invalid.
+//!
+//! A restore also skips positions, up to `Predecessor::skipped`. Its *predecessor* is the cluster that wrote the data.
 
 use std::ops::Range;
 
@@ -13,14 +15,14 @@ use crate::{
     state::State,
 };
 
-/// Positions per millisecond of the wall clock. No cluster assigns that many.
+/// No cluster assigns positions this fast, so a position derived from the wall clock is ahead of all used ones.
 const POSITIONS_PER_MS: u64 = 1 << 10;
 /// Time of position 0: the beginning of 2026.
 const POSITION_EPOCH: Stamp = 1_767_225_600_000;
 /// A skip never goes beyond this, whatever the clock says, so that positions stay exact as JSON numbers. A correct
 /// clock reaches it after 139 years.
 const SKIP_TARGET_MAX: u64 = 1 << 52;
-/// Number of ranges that are kept. Beyond it, the oldest two are merged, so a cursor between them becomes invalid too.
+/// Beyond this many ranges, the oldest two are merged, so a cursor between them becomes invalid too.
 const SKIPPED_RANGES_MAX: usize = 256;
 
 /// A position higher than any that a cluster with a correct clock has assigned before `now`.
@@ -37,7 +39,6 @@ pub(super) fn position_after(last: Position, last_at: Stamp, now: Stamp) -> Posi
 }
 
 impl State {
-    /// The position that a cold start skips to.
     pub(crate) fn cold_start_position(&self, now: Stamp) -> Position {
         // A restore has already counted the age of its data. Counting it again would put the positions ahead of the
         // clock, and thus above those of the next new cluster.
@@ -95,7 +96,7 @@ mod tests {
     const NOW: Stamp = POSITION_EPOCH + 1_000_000;
     const NEXT_DAY: Stamp = NOW + 86_400_000;
 
-    /// Applies a cold start and two more commands, and returns the positions of all three.
+    /// Applies a cold start and two arbitrary commands, and returns the positions of all three.
     fn cold_start(state: &mut State, stamp: Stamp) -> [Position; 3] {
         let start = Command::ColdStarted { info: Box::default(), position: state.cold_start_position(stamp) };
         let commands = vec![start, Command::EndDeploy, Command::EndDeploy];
@@ -111,7 +112,7 @@ mod tests {
     fn each_rollback_skips_the_positions_of_all_lost_histories() {
         let mut snapshot = State::default();
         let kept = cold_start(&mut snapshot, NOW);
-        // The first history continued after the snapshot. Each round rolls back to it, and is itself lost in the next.
+        // Each round rolls back to the snapshot, which loses every position that was assigned after it.
         let mut lost = vec![Position(snapshot.position().0 + 1)];
         for round in 1..=3 {
             let mut restored = reload(&snapshot);

@@ -1,9 +1,9 @@
 //! Deduplication by `mid`, the id that a sender gives its message. It makes sending idempotent: a retry with the same
 //! `mid` returns the position and time of the first message.
 //!
-//! Invariants: a user's `mid`s are deleted in arrival order, once they are older than the window or too many. The
-//! `Mids` table (by `mid`) and the `MidOrder` table (by arrival) always hold the same `mid`s. Old ones are deleted when
-//! the user's next `mid` arrives. Since level 2, the leader also scans for those of inactive users.
+//! Invariants: a user's `mid`s are deleted in arrival order, once they are older than `mid.window` or too many. The
+//! `Mids` table (by `mid`) and the `MidOrder` table (by arrival) always hold the same `mid`s. Expired ones are deleted
+//! when the user's next `mid` arrives. Since level 2, the leader also scans for those of inactive users.
 
 use std::{borrow::Cow, ops::Bound};
 
@@ -42,8 +42,8 @@ struct DeletionBounds {
 
 impl State {
     /// Returns the first message with the same `mid` within the window, or `MidReused` if its content differs. `scope`
-    /// names the destination. A retry in a direct conversation may name either the room or the recipient, so `alias` is
-    /// the other scope.
+    /// names the destination. A direct conversation has two names, its room and its recipient, and a retry may use
+    /// either, so `alias` is its other name.
     pub(in crate::state) fn find_message_by_mid(
         &self,
         ns: &Namespace,
@@ -65,14 +65,14 @@ impl State {
         match find(&stored_as) {
             Some(record) if is_retry_of(&record) => Ok(Some(record)),
             Some(_) => Err(Refusal::MidReused),
-            // The first message may have been stored without its namespace, just before an upgrade. Other content is
-            // not refused here, because the bare `mid` may belong to another namespace.
+            // Just before `SCOPED_MIDS` took effect, the first message may have been stored under the bare `mid`.
+            // Different content is not refused here, because that record may belong to another namespace.
             None if stored_as != mid => Ok(find(mid).filter(is_retry_of)),
             None => Ok(None),
         }
     }
 
-    /// The stored form of a `mid`. It includes the namespace, because one name in two namespaces may be two people.
+    /// The stored form of a `mid` includes the namespace, because one user name in two namespaces may be two people.
     pub(super) fn mid_in_namespace<'a>(&self, ns: &Namespace, mid: &'a str) -> Cow<'a, str> {
         if ns.as_str() != "/" && self.cluster_supports(level::SCOPED_MIDS) {
             format!("{ns}\0{mid}").into()
@@ -81,12 +81,12 @@ impl State {
         }
     }
 
-    /// Hash of a message, which distinguishes a retry from a reused `mid`. Messages have no fields below level 3.
+    /// Messages have no extra fields below level 3, so the hash covers fields only from that level on.
     pub(super) fn message_hash(&self, ns: &Namespace, scope: &str, message: &MessageContent) -> u64 {
         fnv1a_64_hash(ns, scope, message.text, self.cluster_supports(level::MESSAGE_FIELDS).then_some(message.fields))
     }
 
-    /// A hash without fields matches too: they were dropped below level 3, and the client may retry after the upgrade.
+    /// A hash without fields matches too, because the first message may predate level 3 while its retry does not.
     fn matches_recorded_hash(&self, record: &MidRecord, ns: &Namespace, scope: &str, message: &MessageContent) -> bool {
         let hash_without_fields = || fnv1a_64_hash(ns, scope, message.text, None);
         record.content == self.message_hash(ns, scope, message) || record.content == hash_without_fields()
@@ -95,8 +95,8 @@ impl State {
     pub(super) fn store_mid(&mut self, user: &User, mid: &str, content: u64) {
         let mut summary = self.get_row::<MidSummary>(&keys::mid_summary_key(user)).unwrap_or_default();
         self.evict_mids_before_adding_one(user, &mut summary);
-        // The same `mid` may still be stored although it has expired: if the time of day was set back, it can follow a
-        // younger one in arrival order.
+        // An expired record of this `mid` may have survived the eviction, which stops at the first unexpired `mid`. If
+        // the time of day was set back, an expired `mid` can come after that one.
         if let Some(old) = self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)) {
             self.kv.delete(&keys::mid_row_key(user, mid));
             self.kv.delete(&keys::mid_order_key(user, old.position));
@@ -199,8 +199,7 @@ impl State {
         (old, cursor)
     }
 
-    /// A user's `mid`s in arrival order, each with its key in that table. The scan starts at the oldest, to avoid
-    /// stepping over deleted rows.
+    /// Each `mid` with its `MidOrder` key. The scan starts at the oldest, to avoid stepping over deleted rows.
     fn mids_in_arrival_order(&self, user: &User, oldest: Position) -> impl Iterator<Item = (Vec<u8>, String)> {
         let prefix = keys::mid_order_key_prefix(user);
         let from = keys::mid_order_key(user, oldest);

@@ -1,10 +1,11 @@
 //! The sweep, a command that trims idle rooms by age or to a lowered size limit, and the scan that finds such rooms.
-//! A room is deleted with its last entry.
+//! It trims a room's three lists: its history, member events and deletions. A room is deleted with its last entry.
 //!
 //! Invariants since level 6:
 //! - A room keeps its newest message while it has a member, so that state stored in that message survives idle periods.
-//! - A direct conversation keeps it only while both users are members, and is deleted when its last message expires.
-//! - A room is *stale* (due for a sweep) only if a sweep would change it, or the leader would propose that forever.
+//! - A direct conversation keeps its newest message only while both users are members. Once one has left, it is deleted
+//!   when its last message expires.
+//! - A room is *stale* (due for a sweep) only if a sweep would change it, or the leader would propose sweeps forever.
 
 use std::ops::Bound;
 
@@ -22,15 +23,15 @@ use crate::{
 const ROOM_SWEEP_ENTRIES_MAX: usize = 1000;
 
 impl State {
-    /// Trims rooms and deletes those left empty. Entries beyond [`ROOM_SWEEP_ENTRIES_MAX`] wait for the next sweep.
+    /// All rooms share a budget of [`ROOM_SWEEP_ENTRIES_MAX`] entries. The rest wait for the next sweep.
     pub(in crate::state) fn sweep_rooms(
         &mut self,
         rooms: &[(Namespace, Room)],
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let mut budget = ROOM_SWEEP_ENTRIES_MAX;
-        // Deleting a room takes a new position if `effects` is not empty. Expiries must not cause that, so they are
-        // appended only at the end.
+        // Collected separately, because any effect in `effects` makes the deletion of a room below take a new position,
+        // and an expiry must not have that result.
         let mut expiries = Vec::new();
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
@@ -61,7 +62,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Removes expired messages, and then those beyond the size limits. Returns true if there were any of either.
+    /// Removes expired messages, and then those beyond the size limits. Returns true if it found any.
     fn sweep_history(
         &mut self,
         ns: &Namespace,

@@ -2,10 +2,10 @@
 //!
 //! Invariants: a list is complete above its *floor*, the position of its last trimmed entry. An append trims what
 //! exceeds the limits, but never the new entry, and since level 10 only a bounded number of entries. A sweep
-//! (`history_sweep`) trims the rest, and idle rooms.
+//! (`history_sweep`) trims the remainder, as well as rooms without appends.
 //!
-//! This module also inserts and removes entries in the middle of a list, and drops the membership span (from a join to
-//! a leave) that a removed leave event ended.
+//! This module also inserts and removes entries in the middle of a list. When a leave event is removed, it drops the
+//! membership *span* (from a join to a leave) that this event ended.
 
 use std::ops::{Bound, RangeInclusive};
 
@@ -167,8 +167,8 @@ impl State {
 
     /// Removes an entry from anywhere in a list. The floor stays, so a replay does not count the entry as missing.
     ///
-    /// The search for the new oldest entry starts at `scan_from`, below which the list must have no entry. It is moved
-    /// to that entry, so that a series of calls steps over each deleted row only once.
+    /// The search for the new oldest entry starts at `scan_from`, below which the list must have no entry. The call
+    /// advances `scan_from` to the entry it finds, so that a series of calls steps over each deleted row only once.
     pub(super) fn remove_room_entry(
         &mut self,
         ns: &Namespace,
@@ -249,7 +249,7 @@ impl State {
         }
     }
 
-    /// The oldest entry and the time of the next one; `None` if there are fewer than two. The entry's row stays.
+    /// The oldest entry and the time of the next one; `None` if there are fewer than two. It deletes no row.
     fn pop_oldest_from_cache(
         &mut self,
         ns: &Namespace,
@@ -263,9 +263,8 @@ impl State {
         })
     }
 
-    /// Drops the user's membership spans that ended in `from..=last_leave`.
-    ///
-    /// A replay needs the spans, so their `dropped` position rises, and a replay from below it is refused.
+    /// Drops the user's membership spans that ended in `leaves`. A replay needs them to know what the user may read, so
+    /// this raises [`MembershipSpans::dropped`], the position below which a replay is refused.
     pub(in crate::state) fn drop_ended_membership_spans(
         &mut self,
         ns: &Namespace,
@@ -293,7 +292,7 @@ impl State {
         }
 
         self.kv.delete(&key);
-        // `dropped` went with that row, but the user's sessions must still learn that a replay would be incomplete.
+        // Deleting the row also deleted `dropped`. The user's sessions still need it, so store it for the user.
         if self.has_sessions(ns, user) && membership.dropped > Position(0) {
             let dropped = self.last_dropped_membership_end(ns, user).max(membership.dropped);
             self.put_row(keys::dropped_spans_key(ns, user), &dropped);

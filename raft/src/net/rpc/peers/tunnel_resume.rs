@@ -1,8 +1,8 @@
 //! After an upgrade in place, resumes the tunnels (byte streams to other nodes) that the previous process
 //! [parked](crate::net::transport::tunnel::upgrade_in_place) by closing only their TLS connections.
 //!
-//! Handshakes for thousands of tunnels take seconds, but most tunnels are idle. There are therefore three queues, and a
-//! tunnel waits in each one that it qualifies for:
+//! Handshakes for thousands of tunnels take seconds, but most tunnels are idle. A tunnel therefore waits in each of
+//! these queues that it qualifies for, and reconnects when the first of them gives it a permit:
 //!
 //! | queue | tunnels |
 //! | --- | --- |
@@ -61,7 +61,7 @@ impl ResumeQueues {
         }
     }
 
-    /// Waits for a permit from any queue. Each future completes when the tunnel qualifies for the respective queue.
+    /// Waits for a permit from any queue. Each argument completes when the tunnel qualifies for that queue.
     async fn acquire(
         &self,
         has_request: impl Future,

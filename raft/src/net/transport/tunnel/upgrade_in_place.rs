@@ -7,14 +7,14 @@
 //! ```text
 //! upgrading node                            waiting node
 //!   `ParkTunnels` with their ids     ──▶    stops reading its local end, ends its TLS stream
-//!   reads to EOF, then does the same ◀─▶    reads to EOF
+//!   reads to EOF, ends its stream    ◀─▶    reads to EOF
 //!   (the successor runs)
-//!   lane `Resume`, the id            ──▶    responds with one byte, and both copy bytes again
+//!   sends an id on `Lane::Resume`    ──▶    responds with one byte, and both copy bytes again
 //! ```
 //!
-//! Each tunnel needs a handshake, so the successor starts with those that have traffic. To learn which those are on the
-//! waiting node, it sends [`TRAFFIC_REPORT_ID`] in place of an id. That node then writes each parked tunnel's id as
-//! soon as it has bytes to send. Older versions close that connection instead.
+//! Each tunnel needs a handshake, so the successor starts with those that have *traffic* (bytes to send). To learn of
+//! the waiting node's traffic, it dials and sends [`TRAFFIC_REPORT_ID`] in place of an id. That node then writes each
+//! parked tunnel's id as soon as the tunnel has traffic. Older versions close that connection instead.
 //!
 //! Invariants:
 //! - No byte is lost or repeated. Each side parks only after a clean end of TLS in both directions, and unread bytes
@@ -48,10 +48,9 @@ pub const TUNNEL_RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 /// The response to a tunnel's id, which confirms that it is resumed.
 pub(super) const TUNNEL_RESUME_ACK: u8 = 1;
 
-/// Sent in place of the id of a tunnel: requests the ids of the parked tunnels that have traffic.
 pub(in crate::net) const TRAFFIC_REPORT_ID: TunnelId = [0; 16];
 
-/// Id of a tunnel. Both nodes derive it from the keys of its first connection.
+/// Both nodes derive the id from the keys of the tunnel's first TLS connection.
 pub type TunnelId = [u8; 16];
 
 /// The local and peer address of the socket that the layers above hold.
@@ -73,7 +72,7 @@ pub struct ParkedStream {
     pub end: ByteStream,
 }
 
-/// Identifies a tunnel by the end that the layers above hold, whether that is a socket or a pipe.
+/// Identifies a tunnel by the local end that the layers above hold. Unlike a [`TunnelId`], only this node uses it.
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) enum TunnelKey {
     Socket(TunnelEnd),
@@ -105,11 +104,10 @@ pub(super) enum TunnelCommand {
     Resume(PeerStream),
 }
 
-/// The encrypted tunnels of this node.
 #[derive(Default)]
 pub(crate) struct TunnelRegistry {
     open: Mutex<HashMap<TunnelId, OpenTlsTunnelEntry>>,
-    /// The latest upgrade in place of each node. Bounded by the ids of the cluster.
+    /// The latest upgrade in place of each other node, so its size is bounded by the number of nodes.
     upgrades: Mutex<HashMap<NodeId, PeerUpgrade>>,
     traffic_arrived: Notify,
 }
@@ -118,7 +116,6 @@ struct PeerUpgrade {
     announced_at: Instant,
     /// When the successor last resumed a tunnel; initially `announced_at`.
     progress_at: Instant,
-    /// Parked tunnels that have bytes to send, and are not reported yet.
     unreported_traffic: Vec<TunnelId>,
 }
 
@@ -147,7 +144,6 @@ impl Drop for TunnelRegistration<'_> {
     }
 }
 
-/// The id of the tunnel that begins with this encrypted connection.
 pub(in crate::net) fn tunnel_id(stream: &PeerStream) -> Result<TunnelId> {
     let id = Sha256::digest(stream.channel_binding()?).first_chunk().copied();
     id.ok_or_else(|| Error::fatal("a hash is shorter than the id of a tunnel"))
@@ -179,7 +175,7 @@ impl TunnelRegistry {
         open.iter().filter(|(_, tunnel)| keys.contains(&tunnel.key)).filter_map(detach).collect()
     }
 
-    /// On the waiting node: records that `node` is upgrading in place, and parks the given tunnels to it.
+    /// On the waiting node: records that `node` is upgrading in place, and tells these tunnels to park.
     pub(crate) fn park_for_upgrade(&self, node: NodeId, ids: &[TunnelId]) {
         let now = Instant::now();
         let upgrade = PeerUpgrade { announced_at: now, progress_at: now, unreported_traffic: Vec::new() };
@@ -187,6 +183,7 @@ impl TunnelRegistry {
         ids.iter().for_each(|id| self.send_command(node, id, TunnelCommand::AwaitSuccessor));
     }
 
+    /// On the waiting node: gives a parked tunnel the successor's connection.
     pub(in crate::net) fn resume(&self, node: NodeId, id: &TunnelId, stream: PeerStream) {
         self.with_upgrade(node, |upgrade| upgrade.progress_at = Instant::now());
         self.send_command(node, id, TunnelCommand::Resume(stream));
