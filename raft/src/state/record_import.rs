@@ -15,8 +15,8 @@ use self::room_writer::RoomWriter;
 use super::{State, user::profile::Profile};
 use crate::{
     command::{
-        Effect, ExportRecord, Namespace, Position, ReadMark, RecordImport, RecordImportOutcome, RecordRefusal, Stamp,
-        User, UserItem,
+        Effect, ExportRecord, Namespace, Position, ReadMark, RecordImport, RecordImportOutcome, RecordRefusal, Room,
+        RoomItem, Stamp, User, UserItem,
     },
     keys::{self, Table},
 };
@@ -64,15 +64,9 @@ impl State {
                 }
                 outcome.added.push(is_new);
                 let mut writer = RoomWriter::begin(self, effects, import.position, ns, room, about);
-                let result = items.iter().try_for_each(|record| match record {
-                    ExportRecord::InRoom { ns: item_ns, room: item_room, item }
-                        if (item_ns, item_room) == (ns, room) =>
-                    {
-                        let is_added = writer.add(item)?;
-                        outcome.added.push(is_added);
-                        Ok(())
-                    }
-                    _ => Err(RecordRefusal::NoRoom),
+                let result = items.iter().try_for_each(|record| {
+                    let item = item_of_room(record, ns, room).ok_or(RecordRefusal::NoRoom)?;
+                    writer.add(item).map(|is_added| outcome.added.push(is_added))
                 });
                 let is_complete = result.is_ok() && !continues_in_next_command;
                 writer.finish(is_complete);
@@ -151,10 +145,19 @@ impl State {
     /// Returns false if the ban has ended, or the user already has one that lasts at least as long.
     fn import_ban(&mut self, user: &User, until: Option<Stamp>, reason: &str, effects: &mut Vec<Effect>) -> bool {
         const FOREVER: Stamp = Stamp::MAX;
-        let banned_until = self.active_ban(user).map_or(0, |ban| ban.until.unwrap_or(FOREVER));
-        if until.unwrap_or(FOREVER) <= banned_until.max(self.time()) {
+        let end = until.unwrap_or(FOREVER);
+        let has_ended = end <= self.time();
+        let is_already_banned = self.active_ban(user).is_some_and(|ban| end <= ban.until.unwrap_or(FOREVER));
+        if has_ended || is_already_banned {
             return false;
         }
         self.ban(user, until.map(|until| until - self.time()), reason, effects).is_ok()
+    }
+}
+
+fn item_of_room<'a>(record: &'a ExportRecord, ns: &Namespace, room: &Room) -> Option<&'a RoomItem> {
+    match record {
+        ExportRecord::InRoom { ns: item_ns, room: item_room, item } if item_ns == ns && item_room == room => Some(item),
+        _ => None,
     }
 }

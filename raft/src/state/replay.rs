@@ -141,11 +141,12 @@ impl State {
             .iter()
             .filter(|(room, _)| !access_ends.contains_key(room))
             .filter_map(|(room, ranges)| Some((room, subscribed_since(ranges, seam)?)));
-        let changed_data = |(room, since): (&Room, Position)| {
+        let data_if_changed = |(room, since): (&Room, Position)| {
             let data = self.room_data(&session.ns, room);
-            PositionRange { after: since, upto: seam }.contains(data.changed).then(|| (room.clone(), data))
+            let is_missed = PositionRange { after: since, upto: seam }.contains(data.changed);
+            is_missed.then(|| (room.clone(), data))
         };
-        let room_data = still_subscribed.clone().filter_map(changed_data).collect();
+        let room_data = still_subscribed.clone().filter_map(data_if_changed).collect();
         let members = self.member_notices(session, still_subscribed, seam, with_receipts);
         Ok((replay, ReplayNotices { user_events, members, room_data }))
     }
@@ -168,29 +169,7 @@ impl State {
         offset: Position,
         seam: Position,
     ) -> Result<Subscriptions, ReplayRefusalReason> {
-        let mut subscriptions = Subscriptions::new();
-        for (room, membership) in spans {
-            if membership.dropped > offset {
-                return Err(ReplayRefusalReason::Trimmed);
-            }
-            // The join itself is included, because it tells the user's other sessions about the room.
-            let range = |span: &MembershipSpan| PositionRange {
-                after: Position(span.joined.0.saturating_sub(1)),
-                upto: span.left.unwrap_or(seam),
-            };
-            subscriptions.entry(room).or_default().extend(membership.spans.iter().map(range));
-        }
-        // Large rooms and conversations keep no ended spans, so those come from the user's leave events.
-        for UserEvent { position: left, change } in user_events {
-            let UserChange::Left { room, joined, last_message, is_room_deleted: false } = change else { continue };
-            let room = room.name();
-            let after = Position(joined.0.saturating_sub(1)).max(offset);
-            let has_missed_entries = *last_message > offset
-                || self.room_entries_in_range(Table::Deletions, &session.ns, room, after, *left).next().is_some();
-            if has_missed_entries {
-                subscriptions.entry(room.clone()).or_default().push(PositionRange { after, upto: *left });
-            }
-        }
+        let mut subscriptions = self.membership_ranges(&session.ns, spans, user_events, offset, seam)?;
         // A silence applies only to a membership, so it is subtracted before the entered rooms are added.
         for silence in self.silenced_ranges(&session.sid) {
             if let Some(ranges) = subscriptions.get_mut(&silence.room) {
@@ -210,6 +189,41 @@ impl State {
         }
         subscriptions.retain(|_, ranges| !ranges.is_empty());
         Ok(subscriptions)
+    }
+
+    fn membership_ranges(
+        &self,
+        ns: &Namespace,
+        spans: Vec<(Room, MembershipSpans)>,
+        user_events: &[UserEvent],
+        offset: Position,
+        seam: Position,
+    ) -> Result<Subscriptions, ReplayRefusalReason> {
+        // A range includes the join itself, which tells the user's other sessions about the room.
+        let just_before = |joined: Position| Position(joined.0.saturating_sub(1));
+        let mut ranges = Subscriptions::new();
+        for (room, membership) in spans {
+            if membership.dropped > offset {
+                return Err(ReplayRefusalReason::Trimmed);
+            }
+            let range_of_span = |span: &MembershipSpan| PositionRange {
+                after: just_before(span.joined),
+                upto: span.left.unwrap_or(seam),
+            };
+            ranges.entry(room).or_default().extend(membership.spans.iter().map(range_of_span));
+        }
+        // Large rooms and conversations keep no ended spans, so those come from the user's leave events.
+        for UserEvent { position: left, change } in user_events {
+            let UserChange::Left { room, joined, last_message, is_room_deleted: false } = change else { continue };
+            let room = room.name();
+            let after = just_before(*joined).max(offset);
+            let has_missed_entries = *last_message > offset
+                || self.room_entries_in_range(Table::Deletions, ns, room, after, *left).next().is_some();
+            if has_missed_entries {
+                ranges.entry(room.clone()).or_default().push(PositionRange { after, upto: *left });
+            }
+        }
+        Ok(ranges)
     }
 }
 
@@ -238,7 +252,8 @@ impl ReplayBuilder<'_> {
             self.add_messages_and_deletions(room, ranges, changes.as_ref(), access_end)?;
             let is_still_subscribed = access_end.is_none() && subscribed_since(ranges, seam).is_some();
             if is_still_subscribed && let Some(changes) = changes {
-                changed_rooms.push((room, changes, PositionRange { after: ranges[0].after, upto: seam }));
+                let since_first_subscribed = PositionRange { after: ranges[0].after, upto: seam };
+                changed_rooms.push((room, changes, since_first_subscribed));
             }
         }
         state.replay_broadcasts(session, offset, seam, &mut self.budget, &mut self.replay)?;
@@ -254,7 +269,7 @@ impl ReplayBuilder<'_> {
             }
         }
         for (room, ranges) in subscriptions {
-            if let Some(events) = self.member_events(room, ranges)
+            if let Some(events) = self.member_events_if_complete(room, ranges)
                 && self.budget.try_spend(events.len())
             {
                 self.replay.entries.extend(events.into_iter().map(|entry| (room.clone(), entry)));
@@ -300,8 +315,7 @@ impl ReplayBuilder<'_> {
         Ok(())
     }
 
-    /// The member events of a room in these ranges; `None` if some may be missing.
-    fn member_events(&self, room: &Room, ranges: &[PositionRange]) -> Option<Vec<RoomEntry>> {
+    fn member_events_if_complete(&self, room: &Room, ranges: &[PositionRange]) -> Option<Vec<RoomEntry>> {
         let Self { state, session, offset, .. } = *self;
         let Session { ns, user, .. } = session;
         let Some(floor) = state.member_events_floor(ns, room) else { return Some(Vec::new()) };

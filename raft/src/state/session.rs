@@ -123,7 +123,7 @@ impl State {
         self.put_row(keys::node_session_key(by.node, by.incarnation, sid), &session.generation);
         self.put_session(&session);
         self.set_online(&session, effects);
-        Ok(self.push_seated_effect(&session, Attachment::Opened, effects))
+        Ok(self.announce_seat(&session, Attachment::Opened, effects))
     }
 
     /// If the user has too many sessions, evicts the one that was lost longest ago. Below level 3, the limit counts
@@ -170,7 +170,7 @@ impl State {
             return Err(Refusal::Moved);
         }
         if self.is_attached(&session) {
-            self.record_takeover(&session.sid)?;
+            self.count_takeover_or_refuse(&session.sid)?;
         }
         let gap_ms = self.lost_since(&session).map(|lost_at| self.clock.saturating_sub(lost_at));
         self.record_deploy_session_resume(&session, gap_ms);
@@ -212,7 +212,7 @@ impl State {
         self.put_session(&session);
         self.set_online(&session, effects);
 
-        let reply = self.push_seated_effect(&session, attachment, effects);
+        let reply = self.announce_seat(&session, attachment, effects);
         let rooms: Vec<String> = self.socket_rooms(&session.sid).into_keys().collect();
         if !rooms.is_empty() {
             effects.push(Effect::SocketRooms { sid: session.sid, rooms, joined: true });
@@ -220,7 +220,7 @@ impl State {
         reply
     }
 
-    fn record_takeover(&mut self, sid: &Sid) -> Result<(), Refusal> {
+    fn count_takeover_or_refuse(&mut self, sid: &Sid) -> Result<(), Refusal> {
         let rate_limit =
             if self.cluster_supports(level::MORE_TAKEOVERS) { TAKEOVER_LIMIT } else { LEGACY_TAKEOVER_LIMIT };
         let key = keys::session_takeovers_key(sid);
@@ -234,7 +234,7 @@ impl State {
         Ok(())
     }
 
-    fn push_seated_effect(&self, session: &Session, attachment: Attachment, effects: &mut Vec<Effect>) -> Reply {
+    fn announce_seat(&self, session: &Session, attachment: Attachment, effects: &mut Vec<Effect>) -> Reply {
         let gap_ms = match attachment {
             Attachment::Resumed { gap_ms } => gap_ms,
             Attachment::Opened | Attachment::Inherited => None,

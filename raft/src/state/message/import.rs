@@ -58,8 +58,9 @@ struct TargetRoom<'a> {
 impl ImportRecord {
     /// Extends the last range if no live message has followed it, and otherwise adds a new one.
     fn add_range(&mut self, after: Position, upto: Position, newest_before_import: Option<Position>) {
+        let has_live_entry_after = |end: Position| newest_before_import.is_some_and(|newest| newest > end);
         match self.ranges.last_mut() {
-            Some((_, end)) if newest_before_import.is_none_or(|newest| newest <= *end) => *end = upto,
+            Some((_, last_end)) if !has_live_entry_after(*last_end) => *last_end = upto,
             _ => self.ranges.push((after, upto)),
         }
     }
@@ -112,8 +113,8 @@ impl State {
             target.imports.latest = target.imports.latest.max(newest.at);
         }
         let mut known = KnownMessages::load(self, ns, room, ids.iter().flatten().copied());
-        // If the room's first import has ids, no earlier message lacks one, so they need no backfill from the history.
-        let has_all_ids = target.imports.messages == 0 && !ids.is_empty();
+        // If the room's first import has ids, no id is left to recover from the history (see `import_identity`).
+        let is_first_import_with_ids = target.imports.messages == 0 && !ids.is_empty();
 
         let result = messages.iter().enumerate().try_for_each(|(index, message)| {
             let id = ids.get(index).copied().flatten();
@@ -144,7 +145,7 @@ impl State {
         let has_added_messages = self.position > target.start;
         if has_added_messages {
             target.imports.add_range(target.start, self.position, newest_before_import.map(|head| head.position));
-            if has_all_ids {
+            if is_first_import_with_ids {
                 known.mark_ids_complete(self);
             }
             self.put_row(keys::per_room_key(Table::Imports, ns, room), &target.imports);
@@ -162,8 +163,8 @@ impl State {
         let RoomImport { ns, room, total, .. } = target.import;
         let position = Position(self.position.0 + 1);
         let entry = RoomEntry { position, at: message.at, user: message.user.clone(), what: message.content().into() };
-        let pending = total.saturating_sub(target.imports.messages).max(1);
-        self.check_retention(&target.record, &entry, pending)?;
+        let entries_to_come = total.saturating_sub(target.imports.messages).max(1);
+        self.check_retention(&target.record, &entry, entries_to_come)?;
 
         let is_first_added = self.position == target.start;
         if is_first_added {
@@ -178,14 +179,19 @@ impl State {
         Ok(())
     }
 
-    /// Checks that the room can keep this entry without trimming anything. The import will add at least `pending`
-    /// entries, including this one.
-    fn check_retention(&self, record: &RoomRecord, entry: &RoomEntry, pending: u64) -> Result<(), ImportRefusal> {
+    /// Checks that the room can keep this entry without trimming anything. The import will add at least
+    /// `entries_to_come` entries, including this one.
+    fn check_retention(
+        &self,
+        record: &RoomRecord,
+        entry: &RoomEntry,
+        entries_to_come: u64,
+    ) -> Result<(), ImportRefusal> {
         if entry.at.saturating_add(self.limits.history_ttl_ms) < self.time() {
             Err(ImportRefusal::TooOld)
         } else if entry.at > self.time().saturating_add(FUTURE_LEEWAY_MS) {
             Err(ImportRefusal::InFuture)
-        } else if record.entries.saturating_add(pending) > self.limits.history_size {
+        } else if record.entries.saturating_add(entries_to_come) > self.limits.history_size {
             Err(ImportRefusal::TooManyMessages)
         } else if record.bytes + history_entry_bytes(&entry.what) > self.limits.history_bytes {
             Err(ImportRefusal::TooManyBytes)

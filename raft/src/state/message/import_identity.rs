@@ -22,6 +22,7 @@
 
 use std::collections::BTreeSet;
 
+use self::ContentKind::{Changed, Claimed, Unclaimed};
 use super::import_keys::{ImportKey, ImportKeys};
 use crate::{
     command::{
@@ -33,13 +34,19 @@ use crate::{
     state::State,
 };
 
-/// XOR masks that turn a content key into each of its three kinds. They keep the high bits, so all three share a page.
-const UNCLAIMED: u64 = 0;
-const CLAIMED: u64 = 0x9e37_79b9;
-const CHANGED: u64 = 0x85eb_ca6b;
 /// Bit that sorts id keys after all keys that begin with a time.
 const ID_BIT: u64 = 1 << 62;
 const IDS_COMPLETE: ImportKey = ImportKey { at: ID_BIT - 1, digest: 0 };
+
+#[derive(Clone, Copy)]
+enum ContentKind {
+    /// A message without an id had this content. The key stays when a `Claimed` key is added for it.
+    Unclaimed,
+    /// A message with an id had this content.
+    Claimed,
+    /// A known id arrived again with this new content. A file without ids must not add it as a new message.
+    Changed,
+}
 
 pub(super) enum Recognition {
     /// The message is new, and `key` is its content key. It is a possible duplicate if another id had the same content.
@@ -82,45 +89,44 @@ impl<'a> KnownMessages<'a> {
         let key_of_repeat =
             |nth| if nth == repeat { key } else { content_key(message.at, &message.user, &message.text, nth) };
         if self.known_ids.contains(&id) {
-            return self.compare_content_of_known_id(state, key, key_of_repeat);
+            return self.record_content_if_changed(state, key, key_of_repeat);
         }
 
         // An unknown id may still belong to a message that was imported under its alias, or without this id.
-        let is_claimed_by_other_id = self.has_any_kind(state, key, &[CLAIMED]);
+        let is_claimed_by_other_id = self.has_any_kind(state, key, &[Claimed]);
         let is_known_by_alias = is_claimed_by_other_id && alias.is_some_and(|alias| self.known_ids.contains(&alias));
         if !is_known_by_alias {
-            let unclaimed = self.next_unclaimed(state, repeat, key_of_repeat);
-            let was_imported_without_id =
-                self.claim_if_present(state, unclaimed) || self.keys.contains(state, candidate_key(message.at, id));
+            let key_to_claim = self.first_key_without_claim(state, repeat, key_of_repeat);
+            let was_imported_without_id = self.claim_if_imported_without_id(state, key_to_claim)
+                || self.keys.contains(state, candidate_key(message.at, id));
             if !was_imported_without_id {
-                return Recognition::New { key: unclaimed, is_possible_duplicate: is_claimed_by_other_id };
+                return Recognition::New { key: key_to_claim, is_possible_duplicate: is_claimed_by_other_id };
             }
         }
         self.known_ids.insert(id);
-        self.compare_content_of_known_id(state, key, key_of_repeat)
+        self.record_content_if_changed(state, key, key_of_repeat)
     }
 
-    /// Records the content as changed unless the room has it.
-    fn compare_content_of_known_id(
+    fn record_content_if_changed(
         &mut self,
         state: &mut State,
         key: ImportKey,
         key_of_repeat: impl Fn(u64) -> ImportKey,
     ) -> Recognition {
         // An earlier file may have given the message another `repeat`, so try 0 too.
-        let is_unchanged = self.has_any_kind(state, key, &[CLAIMED, UNCLAIMED])
-            || self.has_any_kind(state, key_of_repeat(0), &[CLAIMED, UNCLAIMED]);
+        let is_unchanged = self.has_any_kind(state, key, &[Claimed, Unclaimed])
+            || self.has_any_kind(state, key_of_repeat(0), &[Claimed, Unclaimed]);
         if is_unchanged {
             return Recognition::Known;
         }
-        self.keys.insert(state, masked(key, CHANGED));
+        self.keys.insert(state, key_of_kind(key, Changed));
         Recognition::Changed
     }
 
     fn recognize_by_content(&mut self, state: &mut State, key: ImportKey) -> Recognition {
-        let masks: &[u64] =
-            if state.cluster_supports(level::IMPORT_IDS) { &[UNCLAIMED, CLAIMED, CHANGED] } else { &[UNCLAIMED] };
-        if self.has_any_kind(state, key, masks) {
+        let kinds: &[ContentKind] =
+            if state.cluster_supports(level::IMPORT_IDS) { &[Unclaimed, Claimed, Changed] } else { &[Unclaimed] };
+        if self.has_any_kind(state, key, kinds) {
             Recognition::Known
         } else {
             Recognition::New { key, is_possible_duplicate: false }
@@ -128,8 +134,9 @@ impl<'a> KnownMessages<'a> {
     }
 
     pub fn insert(&mut self, state: &mut State, key: ImportKey, id: Option<ImportId>) {
-        let is_claimed = id.is_some_and(|id| self.insert_id(state, key.at, id));
-        self.keys.insert(state, if is_claimed { masked(key, CLAIMED) } else { key });
+        let claims_content = id.is_some_and(|id| self.insert_id(state, key.at, id));
+        let kind = if claims_content { Claimed } else { Unclaimed };
+        self.keys.insert(state, key_of_kind(key, kind));
     }
 
     pub fn mark_ids_complete(&mut self, state: &mut State) {
@@ -154,8 +161,8 @@ impl<'a> KnownMessages<'a> {
         if claims_content {
             let key_of_repeat = |nth| content_key(entry.at, &entry.user, content.text, nth);
             let first_repeat = 0;
-            let key = self.next_unclaimed(state, first_repeat, key_of_repeat);
-            self.claim_if_present(state, key);
+            let key = self.first_key_without_claim(state, first_repeat, key_of_repeat);
+            self.claim_if_imported_without_id(state, key);
         }
     }
 
@@ -170,16 +177,16 @@ impl<'a> KnownMessages<'a> {
         }
     }
 
-    /// The first unclaimed key among identical messages, from `first_repeat` on. Ids claim these keys in order, so an
-    /// exponential search finds it. The search may jump over a gap in the claims, but that loses no message.
-    fn next_unclaimed(
+    /// Searches the content keys of identical messages, from `first_repeat` on. Ids claim these keys in order, so an
+    /// exponential search works. It may jump over a gap in the claims, but that loses no message.
+    fn first_key_without_claim(
         &mut self,
         state: &mut State,
         first_repeat: u64,
         key_of_repeat: impl Fn(u64) -> ImportKey,
     ) -> ImportKey {
         let key_at = |offset| key_of_repeat(first_repeat.wrapping_add(offset));
-        let mut is_claimed = |offset| self.has_any_kind(state, key_at(offset), &[CLAIMED]);
+        let mut is_claimed = |offset| self.has_any_kind(state, key_at(offset), &[Claimed]);
         // Double `high` until it is unclaimed, and then bisect `low..=high`.
         let mut low = 0;
         let mut high = 0;
@@ -198,17 +205,16 @@ impl<'a> KnownMessages<'a> {
         key_at(high)
     }
 
-    /// Returns false if no message without an id had this content.
-    fn claim_if_present(&mut self, state: &mut State, key: ImportKey) -> bool {
-        let exists = self.keys.contains(state, key);
-        if exists {
-            self.keys.insert(state, masked(key, CLAIMED));
+    fn claim_if_imported_without_id(&mut self, state: &mut State, key: ImportKey) -> bool {
+        let was_imported = self.has_any_kind(state, key, &[Unclaimed]);
+        if was_imported {
+            self.keys.insert(state, key_of_kind(key, Claimed));
         }
-        exists
+        was_imported
     }
 
-    fn has_any_kind(&mut self, state: &mut State, key: ImportKey, masks: &[u64]) -> bool {
-        masks.iter().any(|mask| self.keys.contains(state, masked(key, *mask)))
+    fn has_any_kind(&mut self, state: &mut State, key: ImportKey, kinds: &[ContentKind]) -> bool {
+        kinds.iter().any(|kind| self.keys.contains(state, key_of_kind(key, *kind)))
     }
 }
 
@@ -216,8 +222,14 @@ fn content_key(at: Stamp, user: &User, text: &str, repeat: u64) -> ImportKey {
     ImportKey { at, digest: content_digest(user, text, repeat) }
 }
 
-fn masked(key: ImportKey, mask: u64) -> ImportKey {
-    ImportKey { digest: key.digest ^ mask, ..key }
+fn key_of_kind(content: ImportKey, kind: ContentKind) -> ImportKey {
+    // The masks keep the digest's high bits, so all three kinds share a page of `ImportKeys`.
+    let mask = match kind {
+        Unclaimed => 0,
+        Claimed => 0x9e37_79b9,
+        Changed => 0x85eb_ca6b,
+    };
+    ImportKey { digest: content.digest ^ mask, ..content }
 }
 
 fn id_key(id: SourceId) -> ImportKey {

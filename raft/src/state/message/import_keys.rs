@@ -24,7 +24,7 @@ pub(in crate::state) struct ImportKey {
 
 /// A page with twice this many keys is split in half.
 const KEYS_PER_PAGE: usize = 32;
-const LAST_BOUND: ImportKey = ImportKey { at: Stamp::MAX, digest: u64::MAX };
+const LAST_PAGE_BOUND: ImportKey = ImportKey { at: Stamp::MAX, digest: u64::MAX };
 
 /// The keys of one room, with a write-back cache of one page.
 pub(in crate::state) struct ImportKeys<'a> {
@@ -115,7 +115,7 @@ impl State {
         let pages = keys::per_room_key(Table::ImportKeys, ns, room);
         let from = keys::import_page_key(ns, room, key.at, key.digest);
         let row = self.kv.scan_from(&pages, Bound::Included(&from)).next();
-        row.map_or((LAST_BOUND, Vec::new()), |(_, row)| decode_state_value_or_panic(&row))
+        row.map_or((LAST_PAGE_BOUND, Vec::new()), |(_, row)| decode_state_value_or_panic(&row))
     }
 
     /// Deletes up to `limit` of a room's pages, and returns how many.

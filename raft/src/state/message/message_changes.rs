@@ -86,10 +86,12 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let old = self.message(ns, room, *message).ok_or(Refusal::NotFound)?;
-        let is_same_content = old.what.message().is_some_and(|old| old.text == text && old.fields == fields);
+        let is_same_content =
+            old.what.message().is_some_and(|content| content.text == text && content.fields == fields);
         let revision_key = keys::room_entry_key(Table::EditRevisions, ns, room, *message);
         let stored_revision: Option<u64> = self.get_row(&revision_key);
-        if is_same_content && (revision.is_none() || *revision == stored_revision) {
+        let is_retry = is_same_content && (revision.is_none() || *revision == stored_revision);
+        if is_retry {
             return Ok(reply_to_repeated_edit(&old));
         }
         if let (Some(revision), Some(stored)) = (*revision, stored_revision)
@@ -171,10 +173,10 @@ impl State {
         let what = RoomEntryBody::Deleted { message };
         let entry = RoomEntry { position: self.position, at: self.time(), user: User::SERVER, what };
         self.put_new_row(keys::room_entry_key(Table::Deletions, ns, room, self.position), &entry);
-        let mut record = self.room_change_counts(ns, room).unwrap_or_default();
-        record.trim_counters_mut().count_appended_entry(&entry);
-        self.trim_after_append(ns, room, &mut record.trim_counters_mut());
-        self.put_room_change_counts(ns, room, &record);
+        let mut counts = self.room_change_counts(ns, room).unwrap_or_default();
+        counts.trim_counters_mut().count_appended_entry(&entry);
+        self.trim_after_append(ns, room, &mut counts.trim_counters_mut());
+        self.put_room_change_counts(ns, room, &counts);
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
     }
 
@@ -213,12 +215,12 @@ impl State {
         for last in [changes.edited, changes.reacted] {
             self.kv.delete(&keys::room_entry_key(Table::ChangeIndex, ns, room, last));
         }
-        let mut record = self.room_change_counts(ns, room).unwrap_or_default();
-        record.names -= changes.reactor_name_bytes();
+        let mut counts = self.room_change_counts(ns, room).unwrap_or_default();
+        counts.names -= changes.reactor_name_bytes();
         if cause == RemovalCause::Trimmed {
-            record.trimmed_edit = record.trimmed_edit.max(changes.edited);
+            counts.trimmed_edit = counts.trimmed_edit.max(changes.edited);
         }
-        self.put_room_change_counts(ns, room, &record);
+        self.put_room_change_counts(ns, room, &counts);
     }
 
     pub(super) fn message_changed_effect(&self, ns: &Namespace, room: &Room, change: MessageChange) -> Effect {
@@ -238,8 +240,8 @@ impl State {
         self.get_row(&keys::per_room_key(Table::RoomChanges, ns, room))
     }
 
-    pub(in crate::state) fn put_room_change_counts(&mut self, ns: &Namespace, room: &Room, record: &RoomChanges) {
-        self.put_row(keys::per_room_key(Table::RoomChanges, ns, room), record);
+    pub(in crate::state) fn put_room_change_counts(&mut self, ns: &Namespace, room: &Room, counts: &RoomChanges) {
+        self.put_row(keys::per_room_key(Table::RoomChanges, ns, room), counts);
     }
 }
 

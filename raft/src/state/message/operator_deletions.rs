@@ -59,12 +59,7 @@ impl State {
                     self.advance_to_unused_position();
                 }
                 deleted_messages += 1;
-                if self.cluster_supports(level::DELETIONS) {
-                    self.add_tombstone(ns, room, *position, effects);
-                } else {
-                    let tombstone = RoomEntryBody::Deleted { message: *position };
-                    self.append_room_entry(ns, room, &User::SERVER, tombstone, |_| {}, effects);
-                }
+                self.announce_deletion(ns, room, *position, effects);
             } else if self.delete_member_event(ns, room, *position, &mut event_scan_from) {
                 deleted_member_events += 1;
             }
@@ -76,6 +71,15 @@ impl State {
         let record = self.room_record_or_new(ns, room);
         self.put_room(ns, room, &record);
         Ok(Reply::Done)
+    }
+
+    fn announce_deletion(&mut self, ns: &Namespace, room: &Room, message: Position, effects: &mut Vec<Effect>) {
+        if self.cluster_supports(level::DELETIONS) {
+            self.add_tombstone(ns, room, message, effects);
+        } else {
+            let tombstone = RoomEntryBody::Deleted { message };
+            self.append_room_entry(ns, room, &User::SERVER, tombstone, |_| {}, effects);
+        }
     }
 
     /// Returns false if there is no such message.
@@ -96,9 +100,9 @@ impl State {
         scan_from: &mut Position,
     ) -> bool {
         let entry: Option<RoomEntry> = self.get_row(&keys::room_entry_key(Table::MemberEvents, ns, room, position));
-        let Some((event, mut events)) = entry.zip(self.member_event_counts(ns, room)) else { return false };
-        self.remove_room_entry(ns, room, &mut events.trim_counters_mut(), &event, scan_from);
-        self.put_row(keys::member_event_counts_key(ns, room), &events);
+        let Some((event, mut counts)) = entry.zip(self.member_event_counts(ns, room)) else { return false };
+        self.remove_room_entry(ns, room, &mut counts.trim_counters_mut(), &event, scan_from);
+        self.put_row(keys::member_event_counts_key(ns, room), &counts);
         if self.cluster_supports(level::PRESENCE_REPLAY) && position > self.last_deleted_member_event(ns, room) {
             self.put_row(keys::per_room_key(Table::DeletedMemberEvents, ns, room), &position);
         }
@@ -142,17 +146,18 @@ impl State {
 
         let any_entry = |_: &Self, _: &EntryTrimInfo| true;
         self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut budget, any_entry);
-        let mut events = self.member_event_counts(ns, room).unwrap_or_default();
-        self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut budget, any_entry);
+        let mut event_counts = self.member_event_counts(ns, room).unwrap_or_default();
+        self.remove_oldest_entries_while(ns, room, &mut event_counts.trim_counters_mut(), &mut budget, any_entry);
         if let Some(mut changes) = self.room_change_counts(ns, room) {
             self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut budget, any_entry);
             self.put_room_change_counts(ns, room, &changes);
         }
         budget -= self.delete_import_keys(ns, room, budget);
 
-        if budget == 0 {
+        let may_have_rows_left = budget == 0;
+        if may_have_rows_left {
             self.put_row(keys::room_row_key(ns, room), &record);
-            self.put_row(keys::member_event_counts_key(ns, room), &events);
+            self.put_row(keys::member_event_counts_key(ns, room), &event_counts);
             return Ok(Reply::Unfinished);
         }
         // Unlike `put_room`, this forgets how far the room was trimmed, because replays would see that as a loss.
@@ -176,7 +181,7 @@ impl State {
             record.members -= 1;
             self.record_room_deletion(ns, &user, room, effects);
             self.kv.delete(&keys::room_member_key(ns, room, &user));
-            self.delete_membership_rows(ns, &user, room);
+            self.remove_room_from_user_rows(ns, &user, room);
             effects.push(self.room_deleted_effect(ns, room, user));
         }
         members
@@ -239,20 +244,20 @@ impl State {
         leaves.len()
     }
 
-    /// Records a room's deletion in a member's user events. A conversation takes two events: it leaves the user's list,
-    /// and it is gone.
-    fn record_room_deletion(&mut self, ns: &Namespace, user: &User, name: &Room, effects: &mut Vec<Effect>) {
-        let room = self.member_room(ns, user, name);
-        let joined = self.joined_at(ns, user, name).unwrap_or_default();
-        let is_conversation = matches!(room, MemberRoom::Conversation { .. });
-        let change = UserChange::Left { room, joined, last_message: Position(0), is_room_deleted: true };
-        if !is_conversation {
-            self.store_user_event(ns, user, change);
-            return;
+    /// Records a room's deletion in a member's user events. A conversation takes two events: `Left` only takes it off
+    /// the user's list, and `Removed` says that it is gone.
+    fn record_room_deletion(&mut self, ns: &Namespace, user: &User, room: &Room, effects: &mut Vec<Effect>) {
+        let member_room = self.member_room(ns, user, room);
+        let joined = self.joined_at(ns, user, room).unwrap_or_default();
+        let is_conversation = matches!(member_room, MemberRoom::Conversation { .. });
+        let left = UserChange::Left { room: member_room, joined, last_message: Position(0), is_room_deleted: true };
+        if is_conversation {
+            self.publish_user_event(ns, user, left, effects);
+            self.advance_past_user_event();
+            self.store_user_event(ns, user, UserChange::Removed { room: room.clone(), sid: None });
+        } else {
+            self.store_user_event(ns, user, left);
         }
-        self.publish_user_event(ns, user, change, effects);
-        self.advance_past_user_event();
-        self.store_user_event(ns, user, UserChange::Removed { room: name.clone(), sid: None });
     }
 
     pub(super) fn last_room_deletion_position(&self) -> Position {

@@ -58,10 +58,10 @@ impl MessageChanges {
 
     /// The counts, and in `mine` the reader's own emojis, unless the message is closed.
     pub(in crate::state) fn reactions_for_reader(&self, reader: Option<&User>) -> Reactions {
-        let has_names = self.emojis.iter().all(|tally| !tally.users.is_empty());
+        let is_closed = self.emojis.iter().any(|tally| tally.users.is_empty());
         Reactions {
             counts: self.emojis.iter().map(|tally| (tally.emoji.clone(), tally.count)).collect(),
-            mine: if has_names { reader.map(|user| self.emojis_of_user(user)) } else { None },
+            mine: if is_closed { None } else { reader.map(|user| self.emojis_of_user(user)) },
         }
     }
 
@@ -246,14 +246,15 @@ impl State {
         let mut changes = self.merged_message_changes(ns, room, message);
         let removed = changes.remove_matching(filter);
         if removed.count > 0 {
-            let remaining = removed.users.iter().map(|user| (user.clone(), changes.emojis_of_user(user))).collect();
+            let remaining_by_user =
+                removed.users.iter().map(|user| (user.clone(), changes.emojis_of_user(user))).collect();
             let change = MessageChange::Reacted { message, reactions: changes.reactions_for_everyone(), cause: None };
             self.put_reactions(ns, room, message, changes);
             effects.push(Effect::ReactionsRemoved {
                 ns: ns.clone(),
                 room: room.clone(),
                 change: Box::new(change),
-                remaining,
+                remaining: remaining_by_user,
             });
         }
         Ok(Reply::ReactionsRemoved(removed.count))

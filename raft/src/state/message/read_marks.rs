@@ -149,9 +149,10 @@ impl State {
         after: Position,
         upto: Position,
     ) -> impl Iterator<Item = EntryHead> {
-        let heads = self.live_ranges(ns, room, after, upto).into_iter().rev().flat_map(move |(after, upto)| {
-            self.entry_heads_before(ns, room, Position(upto.0 + 1)).take_while(move |head| head.position > after)
-        });
+        let heads_in_range = move |(start, end): (Position, Position)| {
+            self.entry_heads_before(ns, room, Position(end.0 + 1)).take_while(move |head| head.position > start)
+        };
+        let heads = self.live_ranges(ns, room, after, upto).into_iter().rev().flat_map(heads_in_range);
         heads.filter(EntryHead::is_message)
     }
 

@@ -98,21 +98,20 @@ impl State {
         if message > last_trimmed {
             return None;
         }
-        let digest = match self.author_digests_around(ns, room, message) {
-            Some(digests) => {
-                // The row lists every trimmed message in its range, so any other id was not one.
-                let (_, digest) = digests.into_iter().find(|(id, _)| *id == message)?;
-                Some(digest)
-            }
-            None => None,
+        let digest = if let Some(digests) = self.digests_of_row_covering(ns, room, message) {
+            // The row lists every trimmed message in its range, so an unlisted id is not a trimmed message.
+            let (_, digest) = digests.into_iter().find(|(id, _)| *id == message)?;
+            Some(digest)
+        } else {
+            None
         };
         let mut deletions = self.room_rows_after::<RoomEntry>(Table::Deletions, ns, room, message);
         let is_deleted = deletions.any(|entry| entry.what == RoomEntryBody::Deleted { message });
         (!is_deleted).then_some(TrimmedMessage { id: message, digest })
     }
 
-    /// The digests of the row that covers this id. `None` if the ring does not reach back that far.
-    fn author_digests_around(&self, ns: &Namespace, room: &Room, message: Position) -> Option<Vec<(Position, u64)>> {
+    /// `None` if the ring does not reach back to this id.
+    fn digests_of_row_covering(&self, ns: &Namespace, room: &Room, message: Position) -> Option<Vec<(Position, u64)>> {
         let rows = self.kv.scan(&keys::per_room_key(Table::TrimmedAuthors, ns, room));
         let rows = rows.map(|(_, row)| decode_state_value_or_panic::<AuthorDigests>(&row));
         rows.filter(|row| row.after < message).max_by_key(|row| row.after).map(|row| row.digests)

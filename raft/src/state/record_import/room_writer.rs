@@ -50,15 +50,15 @@ impl<'a> RoomWriter<'a> {
         room: &'a Room,
         about: &ExportedRoom,
     ) -> Self {
-        let earlier = state.room_origin(ns, room);
-        let is_first = earlier.is_none();
-        let origin = RoomOrigin { export, digest: about.digest, ..earlier.unwrap_or_default() };
+        let earlier_origin = state.room_origin(ns, room);
+        let is_first_import = earlier_origin.is_none();
+        let origin = RoomOrigin { export, digest: about.digest, ..earlier_origin.unwrap_or_default() };
 
         let mut record = state.room_record_or_new(ns, room);
         state.move_member_events_out_of_history(ns, room, &mut record);
         let newest = state.entry_heads_newest_first(ns, room).next().map_or(Position(0), |head| head.position);
         let mut writer = Self { state, effects, ns, room, record, origin, newest, has_stale_caches: false };
-        if is_first {
+        if is_first_import {
             writer.initialize(about);
         }
         writer
@@ -138,24 +138,24 @@ impl<'a> RoomWriter<'a> {
         }
 
         let entry = history_entry(message);
-        let mut record = self.record.clone();
-        record.trim_counters_mut().count_appended_entry(&entry);
-        if state.exceeded_size_limits(ns, room, &record).is_some() {
+        let mut record_with_entry = self.record.clone();
+        record_with_entry.trim_counters_mut().count_appended_entry(&entry);
+        if state.exceeded_size_limits(ns, room, &record_with_entry).is_some() {
             return Err(RecordRefusal::RoomFull);
         }
         state.put_new_row(key, &entry);
-        let has_readers = record.members + record.entered > 0;
+        let has_readers = record_with_entry.members + record_with_entry.entered > 0;
         self.has_stale_caches |= has_readers;
-        self.record = record;
+        self.record = record_with_entry;
         self.newest = self.newest.max(message.id);
         self.origin.extend_to(message.id);
         if entry.what.is_changed() {
-            self.add_changes(message);
+            self.add_edit_and_reactions(message);
         }
         Ok(true)
     }
 
-    fn add_changes(&mut self, message: &ExportedMessage) {
+    fn add_edit_and_reactions(&mut self, message: &ExportedMessage) {
         let Self { state, ns, room, .. } = self;
         let key = |table| keys::room_entry_key(table, ns, room, message.id);
         let mut changes =
@@ -169,8 +169,9 @@ impl<'a> RoomWriter<'a> {
         }
         if changes.emojis.is_empty() {
             state.put_row(key(Table::MessageChanges), &changes);
-            // Make sure that the room has this record, whose existence marks it as changed.
-            state.put_room_change_counts(ns, room, &state.room_change_counts(ns, room).unwrap_or_default());
+            // Store the counts even if they are empty, because their existence marks the room as changed.
+            let counts = state.room_change_counts(ns, room).unwrap_or_default();
+            state.put_room_change_counts(ns, room, &counts);
         } else {
             state.advance_to_unused_position();
             state.put_reactions(ns, room, message.id, changes);
@@ -191,8 +192,8 @@ impl<'a> RoomWriter<'a> {
     fn add_member(&mut self, user: &User, joined: Position) -> Result<bool, RecordRefusal> {
         let Self { state, effects, ns, room, record, .. } = self;
         let other = state.conversation(ns, room).and_then(|conversation| conversation.other_user(user).cloned());
-        let has_blocked = other.is_some_and(|other| state.blocked_users(ns, user).contains(other.as_str()));
-        if has_blocked || state.joined_at(ns, user, room) == Some(joined) {
+        let has_blocked_other = other.is_some_and(|other| state.blocked_users(ns, user).contains(other.as_str()));
+        if has_blocked_other || state.joined_at(ns, user, room) == Some(joined) {
             return Ok(false);
         }
         state.advance_to_unused_position();

@@ -98,9 +98,11 @@ impl NoticeCollector<'_> {
         let state = self.state;
         let ns = &self.session.ns;
         let Some(since) = rooms.values().map(|room| room.since).min() else { return };
-        let member_rows = rooms.values().map(|room| room.members).sum::<u64>().min(MEMBER_SCAN_ROWS) as usize;
-        let changes: Vec<(Position, User)> = state.presence_changes_after(ns, since).take(member_rows + 1).collect();
-        if changes.len() <= member_rows {
+        let member_scan_rows = rooms.values().map(|room| room.members).sum::<u64>().min(MEMBER_SCAN_ROWS) as usize;
+        let changes: Vec<(Position, User)> =
+            state.presence_changes_after(ns, since).take(member_scan_rows + 1).collect();
+        let has_all_changes = changes.len() <= member_scan_rows;
+        if has_all_changes {
             self.add_presence_in_shared_rooms(&changes, rooms);
         } else {
             self.scan_members(rooms.values().copied(), |collector, room, user| {

@@ -152,8 +152,10 @@ impl State {
             .iter()
             .filter(|user| !is_departed_guest(user) && !self.is_member(ns, user, room))
             .collect();
-        // A sender's first message may make it visible to the other user, even if both are members already.
-        if absent.is_empty() && self.conversation_user(ns, room, sender).is_some_and(|row| row.has_written) {
+        // A sender's first message may make it visible to the other user (see `conversation_visibility`), even if both
+        // are members already.
+        let has_sender_written = || self.conversation_user(ns, room, sender).is_some_and(|row| row.has_written);
+        if absent.is_empty() && has_sender_written() {
             return Ok(());
         }
         self.with_visibility_notices(ns, room, effects, |state, effects| {

@@ -56,12 +56,12 @@ impl State {
             self.put_row(keys::room_row_key(ns, room), &record);
         }
 
-        let counted = self.update_row(keys::room_row_key(ns, room), State::new_room_record, |record| {
-            let before = record.members;
-            change(record);
-            Ok::<_, Infallible>((before.max(record.members), record.clone()))
-        });
-        let Ok((peak_members, record)) = counted;
+        let Ok((peak_members, record)) =
+            self.update_row(keys::room_row_key(ns, room), State::new_room_record, |record| {
+                let members_before = record.members;
+                change(record);
+                Ok::<_, Infallible>((members_before.max(record.members), record.clone()))
+            });
         if !self.has_member_events(ns, room, peak_members) {
             if what == RoomEntryBody::Left {
                 // No leave event is stored, so the span goes now. `put_room` deletes the room if it is empty.
@@ -79,20 +79,16 @@ impl State {
 
     fn append_member_event(&mut self, ns: &Namespace, room: &Room, counts_key: KeyBytes, entry: &RoomEntry) {
         self.put_new_row(keys::room_entry_key(Table::MemberEvents, ns, room, entry.position), entry);
-        let bounds = self.history_trim_limits(Table::MemberEvents);
+        let limits = self.history_trim_limits(Table::MemberEvents);
         // `update_row` stores the counts only on `Ok`. If the list must be trimmed first, they come back as `Err`.
-        let added = self.update_row(
-            counts_key.clone(),
-            |_| MemberEventCounts::default(),
-            |events| {
-                let mut list = events.trim_counters_mut();
-                list.count_appended_entry(entry);
-                if bounds.is_satisfied_by(&list) { Ok(()) } else { Err(events.clone()) }
-            },
-        );
-        if let Err(mut events) = added {
-            self.trim_after_append(ns, room, &mut events.trim_counters_mut());
-            self.put_row(counts_key, &events);
+        let count_entry = |counts: &mut MemberEventCounts| {
+            let mut list = counts.trim_counters_mut();
+            list.count_appended_entry(entry);
+            if limits.is_satisfied_by(&list) { Ok(()) } else { Err(counts.clone()) }
+        };
+        if let Err(mut counts) = self.update_row(counts_key.clone(), |_| MemberEventCounts::default(), count_entry) {
+            self.trim_after_append(ns, room, &mut counts.trim_counters_mut());
+            self.put_row(counts_key, &counts);
         }
     }
 
@@ -113,7 +109,7 @@ impl State {
         if self.kv.has(&counts_key) {
             return;
         }
-        let mut events = MemberEventCounts { floor: record.floor, ..MemberEventCounts::default() };
+        let mut counts = MemberEventCounts { floor: record.floor, ..MemberEventCounts::default() };
         let history = keys::room_entries_key_prefix(Table::History, ns, room);
         let entries: Vec<RoomEntry> =
             self.kv.scan(&history).map(|(_, value)| decode_state_value_or_panic(&value)).collect();
@@ -121,15 +117,15 @@ impl State {
         record.entries = 0;
         record.bytes = 0;
         for entry in &entries {
-            if !entry.what.is_member_event() {
+            if entry.what.is_member_event() {
+                self.kv.delete(&keys::room_entry_key(Table::History, ns, room, entry.position));
+                self.put_new_row(keys::room_entry_key(Table::MemberEvents, ns, room, entry.position), entry);
+                counts.trim_counters_mut().count_appended_entry(entry);
+            } else {
                 record.trim_counters_mut().count_appended_entry(entry);
-                continue;
             }
-            self.kv.delete(&keys::room_entry_key(Table::History, ns, room, entry.position));
-            self.put_new_row(keys::room_entry_key(Table::MemberEvents, ns, room, entry.position), entry);
-            events.trim_counters_mut().count_appended_entry(entry);
         }
-        self.put_row(counts_key, &events);
+        self.put_row(counts_key, &counts);
     }
 
     #[doc(hidden)]

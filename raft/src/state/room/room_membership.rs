@@ -167,7 +167,8 @@ impl State {
         }
     }
 
-    pub(in crate::state) fn delete_membership_rows(&mut self, ns: &Namespace, user: &User, room: &Room) {
+    /// Deletes the user's side of a membership. The caller deletes the room's side, which is its member row.
+    pub(in crate::state) fn remove_room_from_user_rows(&mut self, ns: &Namespace, user: &User, room: &Room) {
         if self.conversation(ns, room).is_some() {
             self.remove_user_conversation(ns, user, room);
         } else {
@@ -223,8 +224,8 @@ impl State {
 
     fn end_membership(&mut self, ns: &Namespace, user: &User, room: &Room, effects: &mut Vec<Effect>) {
         let member_key = keys::room_member_key(ns, room, user);
-        let Some(mut spans) = self.get_row::<MembershipSpans>(&member_key) else { return };
-        if let Some(span) = spans.spans.last_mut() {
+        let Some(mut membership) = self.get_row::<MembershipSpans>(&member_key) else { return };
+        if let Some(span) = membership.spans.last_mut() {
             span.left = Some(self.position);
             self.record_own_leave(ns, user, room, span, effects);
         }
@@ -232,9 +233,9 @@ impl State {
         // Move the spans to a former member's row, and index the leave so that trimming can drop them later.
         self.kv.delete(&member_key);
         self.never_left_cache.record_leave(&keys::former_member_key_prefix(ns, user));
-        self.put_row(keys::former_member_key(ns, user, room), &spans);
+        self.put_row(keys::former_member_key(ns, user, room), &membership);
         self.put_row(keys::leave_index_key(ns, room, self.position), user);
-        self.delete_membership_rows(ns, user, room);
+        self.remove_room_from_user_rows(ns, user, room);
 
         let record =
             self.record_member_event(ns, room, user, RoomEntryBody::Left, |record| record.members -= 1, effects);
@@ -258,13 +259,20 @@ impl State {
         span: &MembershipSpan,
         effects: &mut Vec<Effect>,
     ) {
-        let is_announced = self.has_member_events(ns, room, self.room_record_or_new(ns, room).members);
-        let last_message = if is_announced { Position(0) } else { self.span_replay_floor(ns, room, span) };
-        let room = self.member_room(ns, user, room);
-        let left = UserChange::Left { room, joined: span.joined, last_message, is_room_deleted: false };
-        if is_announced {
+        let has_member_events = self.has_member_events(ns, room, self.room_record_or_new(ns, room).members);
+        let leave_event = |last_message: Position| UserChange::Left {
+            room: self.member_room(ns, user, room),
+            joined: span.joined,
+            last_message,
+            is_room_deleted: false,
+        };
+        if has_member_events {
+            // The room announces the leave and keeps the span, so the event is only stored, without a last message.
+            let left = leave_event(Position(0));
             self.store_user_event(ns, user, left);
         } else {
+            // The room drops the span at once, so a replay needs the event to find the span's messages.
+            let left = leave_event(self.span_replay_floor(ns, room, span));
             self.publish_user_event(ns, user, left, effects);
         }
     }

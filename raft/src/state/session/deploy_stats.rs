@@ -107,8 +107,7 @@ impl Deploy {
         self.nodes.first().is_some_and(|first| first.since <= time)
     }
 
-    /// True if the session was disconnected while its node was draining.
-    fn was_session_drained(&self, session: &Session, disconnected_at: Stamp) -> bool {
+    fn was_node_draining(&self, session: &Session, disconnected_at: Stamp) -> bool {
         self.nodes.iter().any(|drained| {
             drained.node == session.node
                 && drained.incarnation == session.incarnation
@@ -221,7 +220,8 @@ impl State {
     /// longest. During a drain, attached sessions count too: a client may return before its disconnect is recorded.
     pub fn session_awaiting_return(&self, ns: &Namespace, user: &User) -> Option<Session> {
         let deploy = self.last_deploy_stats()?;
-        if deploy.unresumed_session_count() == 0 && deploy.is_idle(self.clock) {
+        let is_deploy_over = deploy.unresumed_session_count() == 0 && deploy.is_idle(self.clock);
+        if is_deploy_over {
             return None;
         }
         let is_draining = self.drain_token().is_some();
@@ -230,25 +230,31 @@ impl State {
             let may_be_disconnected = is_draining || !self.is_attached(session);
             may_be_disconnected && self.is_awaiting_outcome(&deploy, session)
         });
-        sessions.into_iter().min_by_key(|session| (self.lost_since(session).unwrap_or(Stamp::MAX), session.first))
+        let away_since = |session: &Session| self.lost_since(session).unwrap_or(Stamp::MAX);
+        sessions.into_iter().min_by_key(|session| (away_since(session), session.first))
     }
 
     /// Records that a session was resumed, even if its disconnect was never recorded. `before` is its previous record.
     pub(super) fn record_deploy_session_resume(&mut self, before: &Session, gap_ms: Option<u64>) {
-        let Some(mut deploy) = self.last_deploy_stats() else { return };
-        let Some(DeployMark::Returned(returned_at)) = self.deploy_mark(&deploy, &before.sid) else {
-            return self.record_outcome(deploy, before, Outcome::Recovered { gap_ms });
-        };
-        // This session was already counted as recovered when its user returned, but that must have been another device.
-        // Replace the gap from then with the real one, and credit the return to the user's next moved session.
-        if let Some(ms) = self.gap_until(before, returned_at) {
-            deploy.remove_resume_gap(ms);
+        let Some(deploy) = self.last_deploy_stats() else { return };
+        if let Some(DeployMark::Returned(returned_at)) = self.deploy_mark(&deploy, &before.sid) {
+            self.reassign_return(deploy, before, returned_at, gap_ms);
+        } else {
+            self.record_outcome(deploy, before, Outcome::Recovered { gap_ms });
         }
-        if let Some(ms) = gap_ms {
+    }
+
+    /// `resumed` was counted as recovered when its user returned, but the returning client was another device. Replaces
+    /// the gap from then with the real one, and credits the return to the user's next moved session.
+    fn reassign_return(&mut self, mut deploy: Deploy, resumed: &Session, returned_at: Stamp, real_gap_ms: Option<u64>) {
+        if let Some(assumed_gap_ms) = self.gap_until(resumed, returned_at) {
+            deploy.remove_resume_gap(assumed_gap_ms);
+        }
+        if let Some(ms) = real_gap_ms {
             deploy.record_resume_gap(ms);
         }
         self.put_deploy_changed_now(deploy);
-        _ = self.record_return(&before.ns, &before.user, returned_at);
+        _ = self.record_return(&resumed.ns, &resumed.user, returned_at);
     }
 
     /// Time from a session's disconnect until `at`. `None` if it was attached then.
@@ -289,7 +295,7 @@ impl State {
         match self.deploy_mark(deploy, &session.sid) {
             Some(DeployMark::ProxyDrained(_)) => true,
             Some(DeployMark::Returned(_)) => false,
-            None => deploy.was_session_drained(session, self.lost_since(session).unwrap_or(self.clock)),
+            None => deploy.was_node_draining(session, self.lost_since(session).unwrap_or(self.clock)),
         }
     }
 

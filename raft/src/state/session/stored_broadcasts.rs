@@ -26,6 +26,7 @@ const STORED_BROADCAST_BYTES_MAX: u64 = 64 << 20;
 const BROADCAST_ROW_OVERHEAD_BYTES: u64 = 64;
 /// Maximum number of expired broadcasts that one command removes.
 const BROADCAST_EXPIRY_BATCH: usize = 1000;
+const TOTALS_ROW: &str = "broadcasts";
 
 /// The name of a socket room or a sid, or [`WHOLE_NAMESPACE`].
 type BroadcastAudience<'a> = Option<&'a str>;
@@ -126,7 +127,7 @@ impl State {
             totals.floor = oldest.position;
             removed += 1;
         }
-        self.put_row(keys::meta_row_key("broadcasts"), &totals);
+        self.put_row(keys::meta_row_key(TOTALS_ROW), &totals);
     }
 
     fn stored_broadcast_after(&self, position: Position) -> Option<StoredBroadcast> {
@@ -163,7 +164,7 @@ impl State {
     }
 
     pub(in crate::state) fn broadcast_totals(&self) -> Option<BroadcastTotals> {
-        self.get_row(&keys::meta_row_key("broadcasts"))
+        self.get_row(&keys::meta_row_key(TOTALS_ROW))
     }
 
     pub(in crate::state) fn audience_record(
@@ -198,7 +199,7 @@ impl State {
     ) -> bool {
         let is_session = |sid: Sid| self.session(&sid).is_some_and(|session| session.ns == *ns);
         match audience {
-            Some(room) => record.sockets > 0 || Sid::parse(room).is_some_and(is_session),
+            Some(room_or_sid) => record.sockets > 0 || Sid::parse(room_or_sid).is_some_and(is_session),
             None => self.kv.scan(&keys::namespace_key_prefix(Table::UserSessions, ns)).next().is_some(),
         }
     }
