@@ -273,7 +273,7 @@ impl State {
         })
     }
 
-    /// End of the user's latest membership whose record was dropped, in any room. A replay from below it is refused.
+    /// End of the user's latest membership whose record was dropped, in any room. A replay from before then is refused.
     pub(super) fn last_dropped_membership_end(&self, ns: &Namespace, user: &User) -> Position {
         self.get_row(&keys::dropped_spans_key(ns, user)).unwrap_or_default()
     }

@@ -83,7 +83,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns false if the user already has the item, or lacks the membership that it belongs to.
+    /// Returns false if the user already has the item, or lacks the membership that it belongs to. `export` is the
+    /// exporting cluster's position, which identifies the export.
     fn import_user_item(
         &mut self,
         export: Position,
@@ -132,7 +133,7 @@ impl State {
         }
         let is_removal = false;
         self.store_block(ns, user, other, is_removal, effects).map_err(|_| RecordRefusal::TooManyBlocks)?;
-        // The blocker leaves a conversation begun in this cluster. An imported one has the right members.
+        // The blocker leaves the two users' conversation, unless it has been a member since that was imported.
         if let Some(room) = self.conversation_of(ns, user, other)
             && !self.is_member_since_import(export, ns, user, &room)
         {
@@ -142,7 +143,7 @@ impl State {
         Ok(true)
     }
 
-    /// Returns false if the ban has ended, or the user already has one that lasts at least as long.
+    /// Returns false if the ban has ended, or the user already has a ban that lasts at least as long.
     fn import_ban(&mut self, user: &User, until: Option<Stamp>, reason: &str, effects: &mut Vec<Effect>) -> bool {
         const FOREVER: Stamp = Stamp::MAX;
         let end = until.unwrap_or(FOREVER);

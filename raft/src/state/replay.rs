@@ -5,13 +5,13 @@
 //! the ranges where the session had silenced it. The rooms are merged by position. A replay is all or nothing: it is
 //! refused if it exceeds a limit, if a span was dropped, or if it starts below a *floor* (the last trimmed position).
 //!
-//! Since level 3, missing member events (joins and leaves) do not refuse a replay. If some of a room's are missing or
-//! would exceed a limit, the replay omits them all and names the room. The same goes for edits and reactions, which are
-//! replayed only for rooms that the session is still subscribed to. A deletion counts as a message, because a client
-//! must not keep showing the deleted text.
+//! Optional parts never refuse a replay. If some of a room's member events (joins and leaves) are missing or would
+//! exceed a limit, the replay omits them all and names the room (since level 3). The same goes for edits and reactions,
+//! which are replayed only for rooms that the session is still subscribed to. Deletions are not optional, because a
+//! client must not keep showing the deleted text.
 //!
-//! A replay reads current rows, but must show nothing from after the session lost access to a room (`access_ends`). For
-//! such a room it contains only entries, and omits any message that was edited later, as if it were deleted.
+//! A replay reads current rows, but must show nothing from after the session lost access to a room (`access_ends`).
+//! From that room it takes only entries, and omits any message that was edited after the loss, as if it were deleted.
 
 mod access_ends;
 mod left_rooms;
@@ -161,6 +161,7 @@ impl State {
         Some(self.room_change_counts(ns, room)?.trimmed_edit)
     }
 
+    /// Where the session was subscribed: its user's memberships, minus its silences, plus the rooms that it entered.
     fn subscribed_ranges(
         &self,
         session: &Session,
@@ -326,8 +327,8 @@ impl ReplayBuilder<'_> {
         let (in_ranges, outside_ranges): (Vec<RoomEntry>, Vec<RoomEntry>) = state
             .room_entries_in_range(Table::MemberEvents, ns, room, offset, end)
             .partition(|entry| ranges.iter().any(|range| range.contains(entry.position)));
-        // An event of this user outside its known membership spans shows that a span was dropped. The ranges alone
-        // cannot show that, because they also exclude the periods when the session had silenced the room.
+        // If the user's own join or leave lies in none of its known spans, a span was dropped. Lying outside `ranges`
+        // does not prove that, because they also exclude the periods when the session had silenced the room.
         let is_in_known_span = |at| state.membership_spans(ns, user, room).is_some_and(|spans| spans.contains(at));
         let was_span_dropped =
             outside_ranges.iter().any(|entry| entry.user == *user && !is_in_known_span(entry.position));
@@ -335,7 +336,7 @@ impl ReplayBuilder<'_> {
     }
 }
 
-/// A range of positions that excludes its start and includes its end.
+/// The positions in `(after, upto]`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct PositionRange {
     after: Position,

@@ -1,4 +1,5 @@
-//! Sessions: a session is opened at a client's first CONNECT, and can then be lost, resumed and ended.
+//! Sessions: a session is opened at a client's first CONNECT, and can then be lost, resumed and ended. It is *attached*
+//! while it has a transport on a live node.
 //!
 //! This file holds a session's record and life cycle. The submodules store what it needs to continue on another node,
 //! and record ended sessions and the reconnects during a deploy.
@@ -126,8 +127,8 @@ impl State {
         Ok(self.announce_seat(&session, Attachment::Opened, effects))
     }
 
-    /// If the user has too many sessions, evicts the one that was lost longest ago. Below level 3, the limit counts
-    /// attached sessions too, and a new session is refused if none is lost.
+    /// If the user has too many lost sessions, evicts the one that was lost longest ago. Attached sessions do not
+    /// count. Below level 3 they do, and a new session is refused if none is lost.
     fn enforce_session_limit(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) -> Result<(), Refusal> {
         let sessions_max = self.limits.sessions_per_user;
         if self.user_sid_set(ns, user).len() < sessions_max {
@@ -311,7 +312,7 @@ impl State {
         if session.guest {
             self.kv.delete(&keys::per_user_key(Table::Blocks, &session.ns, &session.user));
             for room in self.rooms_of_user(&session.ns, &session.user) {
-                // Each leave needs a unique position, even if one command writes several.
+                // Each leave needs its own position.
                 self.advance_to_unused_position();
                 self.remove_member(&session.ns, &session.user, &room, effects);
             }

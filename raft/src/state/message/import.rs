@@ -46,7 +46,7 @@ struct IdConflicts {
     possible_duplicates: u64,
 }
 
-/// A room that the current command imports into. Its two records are stored once, after its last message.
+/// A room that the current command imports into. `record` and `imports` are stored once, after its last message.
 struct TargetRoom<'a> {
     import: &'a RoomImport,
     /// The state's position before the command added anything to this room.
@@ -56,7 +56,6 @@ struct TargetRoom<'a> {
 }
 
 impl ImportRecord {
-    /// Extends the last range if no live message has followed it, and otherwise adds a new one.
     fn add_range(&mut self, after: Position, upto: Position, newest_before_import: Option<Position>) {
         let has_live_entry_after = |end: Position| newest_before_import.is_some_and(|newest| newest > end);
         match self.ranges.last_mut() {
@@ -168,7 +167,7 @@ impl State {
 
         let is_first_added = self.position == target.start;
         if is_first_added {
-            // This scans the history. Left to the room's first join, it would scan all imported messages.
+            // This migration scans the history, so run it before the import makes the history long.
             self.move_member_events_out_of_history(ns, room, &mut target.record);
         }
         self.position = position;

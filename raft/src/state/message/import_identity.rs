@@ -1,24 +1,22 @@
 //! Decides whether a message was already imported into a room: by its id in the source system, or else by its content
 //! (time, user and text). Identical messages are numbered from 0, and that number, `repeat`, is part of the content.
 //!
-//! Only an id that the import file has `Given` identifies its message. One that was found `InFields`, or a mere
-//! `Candidate` such as a `uuid` field, is only recorded for later imports. An *alias* is a second id that an earlier
-//! import may have used.
+//! Only an [`ImportId::Given`] identifies its message. The other variants are only recorded for later imports. An
+//! *alias* is a second id that an earlier import may have used.
+//!
+//! An id *claims* its message's content, so that the same content under another id counts as another message, unless
+//! its alias is known. Content imported without an id is claimed by the first unknown id that arrives with it.
 //!
 //! Each fact is a key in the room's [`ImportKeys`]. No key contains a position, so the keys stay valid in another
-//! cluster. All but the first kind were added in level 18:
+//! cluster. All but unclaimed content were added in level 18:
 //!
-//! - **Content:** a message without an id had this content. The first unknown id with this content is taken to be that
-//!   message's id, and *claims* it by adding the next kind of key.
-//! - **Claimed content:** a message with an id had this content, so a different id means a different message, unless
-//!   its alias is known.
-//! - **Changed content:** a known id came again with this content, so a file without ids does not add it either.
-//! - **Id:** a message had this id.
-//! - **Time and id:** a message with this time had an [`ImportId::Candidate`].
+//! - [`content_key`]: this content was seen, as one of the [`ContentKind`]s.
+//! - [`id_key`]: a message had this id.
+//! - [`candidate_key`]: a message with this time had this [`ImportId::Candidate`].
 //! - [`IDS_COMPLETE`]: the room needs no backfill.
 //!
 //! Below level 18, an id was stored only in the message's fields. Before the first import with ids into such a room,
-//! the proposer reads the ids from the history and *backfills* them in steps.
+//! the proposer reads the ids from the history and *backfills* their keys in steps.
 
 use std::collections::BTreeSet;
 
@@ -82,7 +80,7 @@ impl<'a> KnownMessages<'a> {
         Self { keys, known_ids }
     }
 
-    /// Looks up a message. If the room has it, both its id and its content are recorded as known.
+    /// Looks up a message. If the room has it, this also records any new id or content that it arrived with.
     pub fn recognize(&mut self, state: &mut State, message: &ImportedMessage, id: Option<ImportId>) -> Recognition {
         let key = ImportKey { at: message.at, digest: message.digest };
         let Some(ImportId::Given { id, repeat, alias }) = id else { return self.recognize_by_content(state, key) };

@@ -86,7 +86,6 @@ impl<'a> ImportKeys<'a> {
         }
     }
 
-    /// Caches the page that a key belongs to. Any other cached page is flushed first.
     fn load_page_of(&mut self, state: &mut State, key: ImportKey) -> &mut CachedPage {
         if self.cached.as_ref().is_some_and(|page| !page.covers(key)) {
             self.flush(state);

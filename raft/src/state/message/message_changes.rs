@@ -30,7 +30,7 @@ pub struct MessageChanges {
     pub emojis: Vec<EmojiTally>,
 }
 
-/// A room's totals and limits of changes. The first four fields describe its list of tombstones.
+/// A room's counters and floors for changes. The first four fields describe its list of tombstones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomChanges {
     pub deletions: u64,
@@ -43,7 +43,7 @@ pub struct RoomChanges {
     pub trimmed_edit: Position,
     /// Total bytes of the user names in all reactions. Above a limit, the oldest messages lose their names.
     pub names: u64,
-    /// Newest message that has lost its names. It and all older ones accept no more reactions.
+    /// Newest message that has lost its reactors' names. It and all older ones accept no more reactions.
     pub closed: Position,
 }
 
@@ -76,8 +76,8 @@ impl State {
         self.replace_content(ns, room, &old, text, fields, effects)
     }
 
-    /// Edits a message as an operator. The same content with the same revision changes nothing. Any other edit that has
-    /// a revision is refused unless that is higher than the stored one.
+    /// Edits a message as an operator. The optional `revision` orders edits: it must be higher than the stored one,
+    /// unless the edit is a retry with the same content and revision.
     pub(in crate::state) fn post_edit(
         &mut self,
         ns: &Namespace,
@@ -143,8 +143,8 @@ impl State {
         Ok(Reply::Edited { message, at: self.time() })
     }
 
-    /// Deletes a message that the session's user wrote. A message that is already deleted is a success, because the
-    /// client may retry. A trimmed one may still be in caches, so it gets a tombstone if this user is its known author.
+    /// Deletes a message that the session's user wrote. Deleting it again succeeds, because the client may retry. A
+    /// trimmed message may still be in caches, so it gets a tombstone if this user is known to be its author.
     pub(in crate::state) fn delete_own_message(
         &mut self,
         by: &SessionEpoch,
@@ -212,6 +212,7 @@ impl State {
         let changes = self.message_changes(ns, room, message);
         self.kv.delete(&keys::room_entry_key(Table::MessageChanges, ns, room, message));
         self.kv.delete(&keys::room_entry_key(Table::EditRevisions, ns, room, message));
+        // A position of zero has no index row, so deleting that row does nothing.
         for last in [changes.edited, changes.reacted] {
             self.kv.delete(&keys::room_entry_key(Table::ChangeIndex, ns, room, last));
         }
@@ -235,7 +236,7 @@ impl State {
         entry.what.is_changed() && self.message_changes(ns, room, entry.position).edited > after
     }
 
-    /// The record of a room's changes; `None` if no message was changed or deleted.
+    /// `None` if no message was changed or deleted.
     pub(in crate::state) fn room_change_counts(&self, ns: &Namespace, room: &Room) -> Option<RoomChanges> {
         self.get_row(&keys::per_room_key(Table::RoomChanges, ns, room))
     }

@@ -1,11 +1,12 @@
 //! Deletions by operators: of messages, of rooms, and of everything that mentions a user. Added in level 3.
+//! The scan that finds a user's entries in all rooms is here too.
 //!
 //! Invariants:
 //! - A deleted message leaves a tombstone: an entry with only its id. The tombstone is replayed like a message, so
 //!   clients that were disconnected learn of the deletion too. Below level 6 it is in the history, and since then in a
 //!   separate list.
 //! - A deletion does not count as a loss: it never makes a replay incomplete.
-//! - One command deletes only a bounded number of a room's or user's rows, because apply waits for it.
+//! - One command deletes only a bounded number of a room's or user's rows, because later commands wait for it.
 
 use std::{
     collections::BTreeSet,
@@ -49,7 +50,7 @@ impl State {
 
         let mut deleted_messages = 0;
         let mut deleted_member_events = 0;
-        // After each deletion, the list's oldest entry is looked up again. These cursors skip the rows deleted so far.
+        // Each deletion looks up the oldest message or event again. These cursors skip the rows deleted so far.
         let mut message_scan_from = Position(0);
         let mut event_scan_from = Position(0);
         for position in entries {
@@ -160,7 +161,7 @@ impl State {
             self.put_row(keys::member_event_counts_key(ns, room), &event_counts);
             return Ok(Reply::Unfinished);
         }
-        // Unlike `put_room`, this forgets how far the room was trimmed, because replays would see that as a loss.
+        // Unlike `put_room`, do not remember how far the room was trimmed, because that would refuse replays.
         self.delete_room_records(ns, room);
         if self.cluster_supports(level::DELETIONS) {
             self.put_row(keys::meta_row_key(LAST_ROOM_DELETION_ROW), &self.position.clone());

@@ -85,7 +85,7 @@ impl State {
         members_before: u64,
         members: u64,
     ) -> Option<Effect> {
-        // The two counts differ by one, so the limit is crossed exactly if the lower one is at the limit.
+        // The counts differ by one, so the limit is crossed exactly if the lower count is at the limit.
         let has_crossed = self.cluster_supports(level::RECEIPTS)
             && members_before.min(members) == self.receipt_members_max()
             && self.conversation(ns, room).is_none();
@@ -170,7 +170,7 @@ impl State {
         self.entry_heads_newest_first(ns, room).find(EntryHead::is_message)
     }
 
-    /// The room's history, newest first. Texts are not decoded.
+    /// The *heads* of the room's history: its entries without their texts.
     pub(in crate::state) fn entry_heads_newest_first(
         &self,
         ns: &Namespace,

@@ -59,7 +59,7 @@ impl State {
         if !self.cluster_supports(level::TRIMMED_DELETIONS) {
             return;
         }
-        // Returns the open row if this has filled it, and leaves an empty one in its place.
+        // Returns the open row if the new digest has filled it, and leaves an empty row in its place.
         let append = |open: &mut AuthorDigests| {
             open.digests.push((message, author_digest(message, author)));
             if open.digests.len() != DIGESTS_PER_ROW {

@@ -1,6 +1,6 @@
 //! Writes one room's records from an export into the state.
 //!
-//! A *floor* is a list's last trimmed position. The room's *origin* records how far its import has come.
+//! A *floor* is the last position that was trimmed. The room's *origin* records how far its import has come.
 
 use super::origin::RoomOrigin;
 use crate::{
@@ -41,7 +41,7 @@ pub(super) struct RoomWriter<'a> {
 }
 
 impl<'a> RoomWriter<'a> {
-    /// Creates the room unless it exists.
+    /// Creates the room unless it exists. `export` is the exporting cluster's position.
     pub fn begin(
         state: &'a mut State,
         effects: &'a mut Vec<Effect>,
@@ -67,7 +67,7 @@ impl<'a> RoomWriter<'a> {
     fn initialize(&mut self, about: &ExportedRoom) {
         let Self { state, effects, ns, room, record, origin, .. } = self;
         origin.begun_at = state.position;
-        // A new room inherits the highest floor of all deleted rooms, which may be above the exported messages.
+        // Replace the floor that a new room inherits from deleted rooms, which may be above the exported messages.
         record.floor = about.floor;
         if let Some(trimmed_edit) = about.changes_floor {
             let changes = RoomChanges { trimmed_edit, closed: about.reactions_closed, ..RoomChanges::default() };
@@ -197,6 +197,7 @@ impl<'a> RoomWriter<'a> {
             return Ok(false);
         }
         state.advance_to_unused_position();
+        // `Ok(true)` means that the user was not a member yet.
         match state.add_membership_rows(ns, user, room, joined, effects) {
             Ok(true) => record.members += 1,
             // The user has already joined in this cluster. The exported join wins, because unread messages begin there.
@@ -211,7 +212,7 @@ impl<'a> RoomWriter<'a> {
         }
         if state.has_sessions(ns, user) {
             state.publish_user_event(ns, user, UserChange::Joined(state.member_room(ns, user, room)), effects);
-            // A replay would miss this join, because its position is old. This row refuses replays from before now.
+            // A replay would miss this join, because its position is old. So refuse the user's replays from before now.
             state.put_row(keys::dropped_spans_key(ns, user), &state.position.clone());
         }
         Ok(true)
@@ -239,7 +240,6 @@ impl<'a> RoomWriter<'a> {
         has_imports
     }
 
-    /// `is_complete` is true if the room has now received all of its items.
     pub fn finish(self, is_complete: bool) {
         let Self { state, ns, room, mut record, mut origin, has_stale_caches, .. } = self;
         if is_complete {
@@ -248,7 +248,7 @@ impl<'a> RoomWriter<'a> {
         state.put_row(keys::per_room_key(Table::RoomOrigins, ns, room), &origin);
         if has_stale_caches {
             let mut changes = state.room_change_counts(ns, room).unwrap_or_default();
-            // A client's cursor may be above the new messages. Claiming that changes were trimmed makes it reload.
+            // A client that catches up from its cursor may miss the inserted messages. This floor makes it reload.
             changes.trimmed_edit = state.position;
             state.put_room_change_counts(ns, room, &changes);
         }

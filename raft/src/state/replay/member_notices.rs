@@ -16,7 +16,6 @@ use crate::{
 /// Maximum number of member rows that one replay reads: once for presence, and once for receipts.
 const MEMBER_SCAN_ROWS: u64 = 10_000;
 
-/// News about the members of a room.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberNotice {
     Presence {
@@ -158,6 +157,7 @@ impl NoticeCollector<'_> {
         let mut remaining = MEMBER_SCAN_ROWS;
         for room in rooms {
             if room.members > remaining {
+                // The notice has no position of its own, so it takes the first position that the session missed.
                 let first_missed = Position(room.since.0 + 1);
                 self.add_if_missed(room, first_missed, MemberNotice::Outdated { members: room.members });
                 continue;

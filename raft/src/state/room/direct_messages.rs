@@ -33,7 +33,7 @@ pub struct Conversation {
 impl Conversation {
     /// Names a new conversation. The name is random, because anybody could join a predictable room beforehand.
     pub fn random_name(mut random: [u8; 16]) -> Room {
-        // The alphabet begins with `A` to `Z`, so this makes the first character a capital: see `is_generated_name`.
+        // Make the first character a capital, as `is_generated_name` requires. The alphabet begins with `A` to `Z`.
         random[0] %= 26;
         Room::new(format!("{CONVERSATION_ROOM_PREFIX}{}", bytes_to_url_safe_chars(&random)))
             .expect("it is short, and has no control characters")
@@ -77,7 +77,7 @@ impl State {
     }
 
     /// Adds a message to the conversation between `user` and the recipient, beginning one if necessary. With
-    /// `as_server`, its author is the server, and its `mid` is scoped to both users.
+    /// `as_server`, its author is the server. A retry is recognized by its `mid` within a deduplication *scope*.
     pub(in crate::state) fn post_direct_message(
         &mut self,
         ns: &Namespace,
@@ -109,7 +109,7 @@ impl State {
 
     fn begin_conversation(&mut self, ns: &Namespace, room: &Room, [one, other]: [&User; 2]) -> Result<Room, Refusal> {
         if !Conversation::has_room_name_prefix(room) || self.room(ns, room).is_some() {
-            // A random name never repeats, so the proposer must have sent the same one twice.
+            // A random name never repeats, so this is a duplicate command.
             return Err(Refusal::Moved);
         }
         let mut users = vec![one.clone(), other.clone()];
@@ -210,7 +210,7 @@ impl State {
             self.anonymize_conversation_user(ns, &room, user);
             self.kv.delete(&keys::unpaired_user_key(ns, user, &room));
 
-            // The remaining user gets a new lookup row, so that deleting it later still finds the conversation.
+            // The remaining user gets a new lookup row, so that deleting that user too still finds the conversation.
             let Some(other) = conversation.other_user(user) else { continue };
             if self.cluster_supports(level::ACCESS_RULE) {
                 self.put_row(keys::unpaired_user_key(ns, other, &room), &room);
@@ -227,7 +227,7 @@ impl State {
         self.kv.delete(&keys::user_pair_key(ns, other, one));
     }
 
-    /// The users of a room that is a direct conversation; `None` for any other room.
+    /// `None` if the room is not a direct conversation.
     pub fn conversation(&self, ns: &Namespace, room: &Room) -> Option<Conversation> {
         if !Conversation::has_room_name_prefix(room) {
             return None;
@@ -245,8 +245,8 @@ fn pair_scope(one: &User, other: &User) -> String {
     [one.min(other), one.max(other)].map(recipient_scope).concat()
 }
 
-/// The deduplication scope of a direct message. It names the recipient, because the room may differ on a retry. No room
-/// can have this name.
+/// The deduplication scope of a direct message. It names the recipient, because the room may differ on a retry. The
+/// control character keeps it distinct from any room's name.
 pub(in crate::state) fn recipient_scope(to: &User) -> String {
     format!("\u{1}{to}")
 }

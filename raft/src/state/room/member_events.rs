@@ -64,7 +64,7 @@ impl State {
             });
         if !self.has_member_events(ns, room, peak_members) {
             if what == RoomEntryBody::Left {
-                // No leave event is stored, so the span goes now. `put_room` deletes the room if it is empty.
+                // Without a leave event, the span is dropped at once. `put_room` deletes the room if it is empty.
                 self.drop_ended_membership_spans(ns, room, user, self.position..=self.position);
                 self.put_room(ns, room, &record);
             }
@@ -133,7 +133,7 @@ impl State {
         self.get_row(&keys::room_entry_key(Table::MemberEvents, ns, room, position)).map(|event: RoomEntry| event.at)
     }
 
-    /// The record of a room's member events, or `None` while they are still in its history.
+    /// `None` while the room's member events are still in its history.
     pub(in crate::state) fn member_event_counts(&self, ns: &Namespace, room: &Room) -> Option<MemberEventCounts> {
         self.get_row(&keys::member_event_counts_key(ns, room))
     }
@@ -144,8 +144,8 @@ impl State {
         record.entries + deletions + self.member_event_counts(ns, room).map_or(0, |events| events.entries)
     }
 
-    /// Lowest offset that still gives a complete replay once this span is dropped: the position of the span's last
-    /// message, even if that was trimmed, or zero if it had none. Below level 3, it is the end of the span.
+    /// Lowest offset that still gives a complete replay once the span `(since, until]` is dropped: the position of its
+    /// last message, even if that was trimmed, or zero if it had none. Below level 3, it is `until`.
     pub(super) fn replay_floor_after_span_drop(
         &self,
         ns: &Namespace,

@@ -2,6 +2,11 @@
 //!
 //! A membership is stored as a *span* of positions, which tells a replay what the user may see. A room's *member
 //! events* announce joins and leaves; large rooms and conversations have none, so only the user itself is notified.
+//! A *grant* lets a user's sessions use a room without an access right (see `user::moderation`).
+//!
+//! Each step of a join wraps the next: `join_room_as_member` checks a client's rights, `add_member` announces changes
+//! of visibility in a conversation, `begin_membership` counts and announces the join, and `add_membership_rows` stores
+//! it. A leave goes through `leave_room_as_member`, `remove_member` and `end_membership` in the same way.
 
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +76,7 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let session = self.session_if_allowed(by, room, Action::Join)?;
         self.unsilence_room(&session, room, effects);
+        // A session that has left a granted room gets the grant back when it rejoins.
         if self.has_rejoin_right(&session, room) {
             self.grant_membership(&session.ns, &session.user, room, effects)
         } else {
@@ -90,7 +96,6 @@ impl State {
         })
     }
 
-    /// Like [`State::add_member`], for a caller that is already inside [`State::with_visibility_notices`].
     pub(super) fn begin_membership(
         &mut self,
         ns: &Namespace,
@@ -142,7 +147,7 @@ impl State {
         Ok(true)
     }
 
-    /// Adds a room to the user's list. Returns false if it was already there.
+    /// Returns false if the room was already in the user's list.
     fn add_joined_room(&mut self, ns: &Namespace, user: &User, room: &Room) -> Result<bool, Refusal> {
         enum NotAdded {
             AlreadyListed,
@@ -243,14 +248,13 @@ impl State {
         let members_before = record.members + 1;
         effects.extend(self.receipts_switch(ns, room, user, members_before, record.members));
 
-        // Ending a membership also ends its grant. Renew it, because a session that entered a conversation stays in it.
+        // The `Member` effect takes the grant from the user's seats, but those that entered a conversation need it.
         if record.entered > 0 && self.conversation(ns, room).is_some() {
             effects.push(Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
         }
     }
 
-    /// Records a leave in the user's events. If the room announces it, the event is only stored for replays. Otherwise
-    /// it is sent too. Such a room drops the span at once, so the event keeps the position of the span's last message.
+    /// Records a leave in the user's events.
     fn record_own_leave(
         &mut self,
         ns: &Namespace,
@@ -285,7 +289,7 @@ impl State {
         self.room(ns, room).unwrap_or_else(|| self.new_room_record())
     }
 
-    /// Record for a new room. One of that name may have existed before, so it inherits the floor of all deleted rooms.
+    /// The room may have existed before, so it inherits the highest floor of all deleted rooms.
     pub(in crate::state) fn new_room_record(&self) -> RoomRecord {
         RoomRecord { floor: self.deleted_rooms_floor(), ..RoomRecord::default() }
     }

@@ -17,7 +17,7 @@
 //!   not moved.
 //! - A client that *returns* without its session's secret does not say which session it had, so one of its user's moved
 //!   sessions is [marked](DeployMark) as recovered. That session is not ended, because it may belong to another device.
-//!   If that device resumes it, its gap is corrected, and the mark passes to the user's next moved session.
+//!   If that device resumes it, the mark passes to the user's next moved session.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ const EXACT_GAP_LIMIT_MS: u64 = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deploy {
-    /// Its nodes, in drain order.
+    /// In drain order.
     pub nodes: Vec<DrainedNode>,
     /// When this record last changed, not counting increments of `lost`.
     pub changed: Stamp,
@@ -88,7 +88,7 @@ impl Deploy {
         None
     }
 
-    /// Number of moved sessions that have neither been resumed nor ended yet.
+    /// Number of moved sessions that have neither been resumed nor ended yet: those that are *away*.
     pub fn unresumed_session_count(&self) -> u64 {
         self.moved.saturating_sub(self.recovered + self.lost)
     }
@@ -179,7 +179,7 @@ impl State {
         }
     }
 
-    /// Counts those of these newly disconnected sessions that the deploy has moved.
+    /// Counts the moved sessions among these newly disconnected ones.
     pub(super) fn record_drained_sessions(&mut self, sessions: &[Session]) {
         let Some(mut deploy) = self.last_deploy_stats() else { return };
         let moved = sessions.iter().filter(|session| self.is_awaiting_outcome(&deploy, session)).count() as u64;
@@ -262,7 +262,6 @@ impl State {
         at.checked_sub(self.lost_since(session)?)
     }
 
-    /// Records the end of a session. It counts as lost if it was away.
     pub(super) fn record_deploy_session_end(&mut self, session: &Session) {
         if !self.is_attached(session)
             && let Some(deploy) = self.last_deploy_stats()
@@ -271,7 +270,6 @@ impl State {
         }
     }
 
-    /// Does nothing unless the deploy has moved the session.
     fn record_outcome(&mut self, mut deploy: Deploy, session: &Session, outcome: Outcome) {
         if !self.is_awaiting_outcome(&deploy, session) {
             return;

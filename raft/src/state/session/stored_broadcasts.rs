@@ -57,7 +57,7 @@ pub struct BroadcastTotals {
     pub bytes: u64,
     /// Position of the newest broadcast that was removed.
     pub floor: Position,
-    /// When the oldest broadcast expires, or earlier. Until then, trimming need not read it.
+    /// No later than the oldest broadcast's expiry. Until then, trimming need not read that broadcast.
     pub due: Stamp,
 }
 

@@ -135,7 +135,7 @@ impl State {
                 return Err(refusal);
             }
         };
-        // Insert it before the join's effects, so that sessions without a right to the room receive the join too.
+        // `Granted` goes before the join's effects, so that sessions without a right to the room receive the join too.
         effects.insert(first_effect, Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
         Ok(reply)
     }

@@ -26,7 +26,7 @@ struct OnlineCount {
     coverage: Coverage,
 }
 
-/// How far a count has got. The variants are ordered from less to more.
+/// The users that a count covers. The variants are ordered from fewer to more.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Coverage {
     UpToUser(String),
@@ -84,8 +84,8 @@ impl State {
         count.coverage == Coverage::Complete
     }
 
-    /// Counts the next batch in two ways: members that are online, and online users that are members. It takes the one
-    /// that gets further, so the shorter list bounds the work.
+    /// Counts the next batch in two ways: members that are online, and online users that are members. Returns the count
+    /// that gets further in name order, so the shorter list bounds the work.
     fn count_batch(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> OnlineCount {
         let from_members = self.count_batch_of_members(ns, room, after);
         let online_users = keys::namespace_key_prefix(Table::Presence, ns);

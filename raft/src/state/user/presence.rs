@@ -1,15 +1,15 @@
 //! Presence: which users are online, as others see it.
 //!
 //! ```text
-//!         its first session is attached                    its last session ends, or the leader
-//! absent ──────────────────────────────▶ present (a row) ───────────────────────────────────────▶ absent
-//!         `online`                                         finds it away for too long: `offline`
+//!          its first session is attached                   its last session ends, or the leader
+//! offline ──────────────────────────────▶ online (a row) ───────────────────────────────────────▶ offline
+//!                                                          finds it away for too long
 //! ```
 //!
-//! A session is *attached* while it has a transport. A user is *away* while it is present but has no attached session.
+//! A session is *attached* while it has a transport. A user is *away* while it is online but has no attached session.
 //!
 //! Invariants:
-//! - A present user has a session. An absent user has no attached session.
+//! - An online user has a session. An offline user has no attached session.
 //! - The row holds the position at which one of the user's sessions was last attached. The command that takes an away
 //!   user offline repeats that position, so it has no effect if the user has come back in the meantime.
 //! - Starting or stopping a node changes nobody's presence.
@@ -70,7 +70,7 @@ impl State {
         users.into_iter().filter_map(away).collect()
     }
 
-    /// True if the user is still away, and has not been attached in between.
+    /// True if the user is away, and has not been attached since `away` was read.
     pub fn is_still_away(&self, away: &AwayUser) -> bool {
         self.last_attach_position(&away.ns, &away.user) == Some(away.attached)
             && !self.has_attached_session(&away.ns, &away.user)
@@ -124,7 +124,6 @@ impl State {
         }
     }
 
-    /// Adjusts the online counts, notifies the user's rooms, and stores the position of the transition.
     fn apply_presence_transition(
         &mut self,
         ns: &Namespace,
