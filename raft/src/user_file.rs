@@ -45,8 +45,8 @@ const ASN1_SEQUENCE: u8 = 0x30;
 pub fn read(file: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
     // Limit the read itself, because devices and pipes have no size to check first.
-    let opened = File::open(file).and_then(|file| file.take(USER_FILE_BYTES_MAX + 1).read_to_end(&mut content));
-    match opened {
+    let result = File::open(file).and_then(|file| file.take(USER_FILE_BYTES_MAX + 1).read_to_end(&mut content));
+    match result {
         Ok(_) if content.len() as u64 > USER_FILE_BYTES_MAX => {
             Err("it is larger than 1 MB, so it is probably the wrong file".into())
         }
@@ -78,11 +78,11 @@ pub fn text(content: &[u8]) -> Result<String, String> {
     Ok(text.strip_prefix(BYTE_ORDER_MARK).map(str::to_owned).unwrap_or(text))
 }
 
-fn decode_utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (units, rest) = content.as_chunks::<2>();
-    let units: Vec<u16> = units.iter().map(|bytes| unit(*bytes)).collect();
+fn decode_utf16(content: &[u8], unit_from_bytes: fn([u8; 2]) -> u16) -> Result<String, String> {
+    let (pairs, odd_byte) = content.as_chunks::<2>();
+    let units: Vec<u16> = pairs.iter().map(|pair| unit_from_bytes(*pair)).collect();
     match String::from_utf16(&units) {
-        Ok(text) if rest.is_empty() => Ok(text),
+        Ok(text) if odd_byte.is_empty() => Ok(text),
         _ => Err("it is damaged UTF-16; save the file as UTF-8".to_owned()),
     }
 }
@@ -178,11 +178,12 @@ mod tests {
     #[test]
     fn a_binary_file_is_refused_with_the_command_that_converts_it() {
         let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let start_of_pkcs12_archive = vec![ASN1_SEQUENCE, 0x82, 0x0a, 0x40, ASN1_INTEGER, 1, 3, ASN1_SEQUENCE];
         for (content, command) in [
             (generated.cert.der().to_vec(), "openssl x509"),
             (generated.signing_key.serialize_der(), "openssl pkey -inform"),
             (rcgen::PublicKeyData::subject_public_key_info(&generated.signing_key), "openssl pkey -pubin"),
-            (vec![0x30, 0x82, 0x0a, 0x40, 0x02, 0x01, 0x03, 0x30], "openssl pkcs12"),
+            (start_of_pkcs12_archive, "openssl pkcs12"),
         ] {
             let why = text(&content).unwrap_err();
             assert!(why.contains(command), "{why}");

@@ -31,13 +31,14 @@ const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 const VOTER_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Store {
-    /// Runs the node until it stops, and then reports the reason. A removed node only waits until the others expel it.
-    pub(super) async fn run_node(self, formation: Arc<Formation>, join: Vec<String>, sender: BatchSender) {
+    /// Runs the node until it stops, and then reports the reason. A node that is already removed only waits until the
+    /// others *expel* it, by refusing its connections.
+    pub(super) async fn run_node(self, formation: Arc<Formation>, join_addrs: Vec<String>, sender: BatchSender) {
         let why = if self.is_removed() {
             sender.wait_for_expulsion().await
         } else {
-            match self.form_or_join_cluster(&formation, &join).await {
-                Ok(outcome) => self.run_in_cluster(&outcome, &join, &sender).await,
+            match self.enter_cluster_and_catch_up(&formation, &join_addrs).await {
+                Ok(outcome) => self.run_in_cluster(&outcome, &join_addrs, &sender).await,
                 Err(e) => e,
             }
         };
@@ -46,32 +47,32 @@ impl Store {
         self.0.node_failure.send_replace(Some(why));
     }
 
-    async fn run_in_cluster(&self, outcome: &FormationOutcome, join: &[String], sender: &BatchSender) -> Error {
+    async fn run_in_cluster(&self, outcome: &FormationOutcome, join_addrs: &[String], sender: &BatchSender) -> Error {
         let is_founder = matches!(outcome, FormationOutcome::Found { .. });
         self.0.address_claims.check_before_start(is_founder).await;
         tokio::select! {
             why = sender.run() => why,
             never = self.0.address_claims.run(is_founder) => match never {},
-            never = self.rejoin_while_isolated(join) => match never {},
+            never = self.rejoin_while_isolated(join_addrs) => match never {},
         }
     }
 
     /// Asks to be readmitted while no leader is heard. After a long silence the cluster may have forgotten this node,
-    /// and then the leader sends it nothing, not even that news.
-    async fn rejoin_while_isolated(&self, join: &[String]) -> Infallible {
-        let delay = LOST_CLUSTER_TIMEOUT.min(self.0.members.replace_after);
+    /// and then no leader would ever contact it again.
+    async fn rejoin_while_isolated(&self, join_addrs: &[String]) -> Infallible {
+        let isolated_after = LOST_CLUSTER_TIMEOUT.min(self.0.members.replace_after);
         loop {
             tokio::time::sleep(REJOIN_INTERVAL).await;
-            if self.0.last_contact.borrow().is_some_and(|at| at.elapsed() >= delay) {
-                // Ask all addresses, and not this node, because a former leader that is cut off would admit itself.
-                join_all(self.other_addresses(join).iter().map(|addr| self.request_join(addr))).await;
+            if self.0.last_contact.borrow().is_some_and(|at| at.elapsed() >= isolated_after) {
+                // Unlike `send_address`, skip this node, because a former leader that is cut off would admit itself.
+                join_all(self.other_addresses(join_addrs).iter().map(|addr| self.request_join(addr))).await;
             }
         }
     }
 
-    fn other_addresses(&self, join: &[String]) -> BTreeSet<String> {
+    fn other_addresses(&self, join_addrs: &[String]) -> BTreeSet<String> {
         let others = self.0.consensus.members().into_iter().filter(|(id, _)| *id != self.node());
-        others.map(|(_, other)| other.addr).chain(join.iter().cloned()).collect()
+        others.map(|(_, other)| other.addr).chain(join_addrs.iter().cloned()).collect()
     }
 
     async fn request_join(&self, addr: &str) -> Vec<Result<CallResponse>> {
@@ -79,8 +80,12 @@ impl Store {
         self.0.peers.call_each_address(addr, &request, LIST_MEMBERS_TIMEOUT).await
     }
 
-    async fn form_or_join_cluster(&self, formation: &Formation, join: &[String]) -> Result<FormationOutcome> {
-        let outcome = formation.run(join).await?;
+    async fn enter_cluster_and_catch_up(
+        &self,
+        formation: &Formation,
+        join_addrs: &[String],
+    ) -> Result<FormationOutcome> {
+        let outcome = formation.run(join_addrs).await?;
         if let FormationOutcome::Found { cluster, members } = &outcome {
             tracing::info!(%cluster, voters = members.len(), "forming the cluster");
             let members: BTreeMap<_, Peer> = members.iter().cloned().collect();
@@ -92,7 +97,7 @@ impl Store {
             }
         }
         tokio::select! {
-            () = self.catch_up_with_retries(join) => {}
+            () = self.catch_up_with_retries(join_addrs) => {}
             refusal = self.wait_for_clone_refusal() => return Err(refusal),
         }
         // Before the node can appear ready, check whether `join` leads to another cluster, and compare clocks.
@@ -107,14 +112,14 @@ impl Store {
     async fn wait_for_clone_refusal(&self) -> Error {
         loop {
             tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
-            let failed = self.find_failing_nodes(self.0.consensus.members()).await;
+            let failed = self.probe_for_failures(self.0.consensus.members()).await;
             if let Some(why) = failed.iter().find_map(|(_, error)| clone_refusal(error)) {
                 return Error::refused(why);
             }
         }
     }
 
-    async fn find_failing_nodes(&self, nodes: Vec<(NodeId, Peer)>) -> Vec<(Peer, Error)> {
+    async fn probe_for_failures(&self, nodes: Vec<(NodeId, Peer)>) -> Vec<(Peer, Error)> {
         let probes = nodes.into_iter().map(async |(id, peer)| {
             let response = self.0.peers.call(id, &peer.addr, &CallRequest::Probe, VOTER_PROBE_TIMEOUT).await;
             response.err().map(|error| (peer, error))
@@ -124,22 +129,23 @@ impl Store {
 
     /// Catching up ensures that a node serves no older state than before its restart. openraft's own check for that
     /// needs a log without an uncommitted tail, which may never happen under load.
-    async fn catch_up_with_retries(&self, join: &[String]) {
-        while let Err(e) = self.catch_up(join).await {
+    async fn catch_up_with_retries(&self, join_addrs: &[String]) {
+        while let Err(e) = self.catch_up(join_addrs).await {
             let why = self.explain_catch_up_delay().await.unwrap_or_else(|| e.why().to_owned());
             self.report_catch_up_delay(&why);
             // `catch_up` sends the address only if it differs from the one in this node's log. But an earlier start may
-            // have sent another address, in an entry that never reached this log. So send an unchanged address too.
-            if self.outdated_own_peer().is_none() {
-                _ = self.send_address(join).await;
+            // have given the leader another address, in an entry that never reached this log. So send it in any case.
+            let is_address_unchanged = self.outdated_own_peer().is_none();
+            if is_address_unchanged {
+                _ = self.send_address(join_addrs).await;
             }
             tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
         }
         self.0.startup_note.send_replace(String::new());
     }
 
-    async fn catch_up(&self, join: &[String]) -> Result<()> {
-        self.send_address_if_changed(join).await?;
+    async fn catch_up(&self, join_addrs: &[String]) -> Result<()> {
+        self.send_address_if_changed(join_addrs).await?;
         self.linearizable().await
     }
 
@@ -171,12 +177,12 @@ impl Store {
     ///
     /// # Errors
     /// `Refused` with the leader's reason; `Unavailable` when no leader was found.
-    async fn send_address_if_changed(&self, join: &[String]) -> Result<()> {
+    async fn send_address_if_changed(&self, join_addrs: &[String]) -> Result<()> {
         let peer = &self.0.local.peer;
         let Some(known) = self.outdated_own_peer() else { return Ok(()) };
         // The first node of a restored cluster has neither name nor address until it starts.
         let known = if known.name.is_empty() { "an unnamed node".to_owned() } else { known.to_string() };
-        self.send_address(join).await.map_err(|e| match e {
+        self.send_address(join_addrs).await.map_err(|e| match e {
             Error::Unavailable(why) => Error::unavailable(format!("the cluster knows this node as {known}, and {why}")),
             other => other,
         })?;
@@ -185,7 +191,7 @@ impl Store {
     }
 
     /// Sends this node's name and address to the leader, through any node. Idempotent.
-    async fn send_address(&self, join: &[String]) -> Result<()> {
+    async fn send_address(&self, join_addrs: &[String]) -> Result<()> {
         let me = self.node();
         let peer = &self.0.local.peer;
         // `FromLeader::Leader` is the leader's decision. Try this node first, in case it leads.
@@ -193,7 +199,7 @@ impl Store {
             return admitted.map_err(Error::refused);
         }
         let mut failures = BTreeSet::new();
-        for addr in self.other_addresses(join) {
+        for addr in self.other_addresses(join_addrs) {
             for response in self.request_join(&addr).await {
                 match response {
                     Ok(CallResponse::Join(FromLeader::Leader(admitted))) => return admitted.map_err(Error::refused),
@@ -224,7 +230,7 @@ impl Store {
         let me = self.node();
         let voters = self.0.consensus.voters();
         let other_voters = voters.iter().filter(|(id, _)| *id != me).cloned().collect();
-        let missing = self.find_failing_nodes(other_voters).await;
+        let missing = self.probe_for_failures(other_voters).await;
         let total = voters.len();
         let need = majority(total);
         if total == 0 || total - missing.len() >= need {

@@ -130,28 +130,34 @@ impl Store {
             let freeable_bytes = self.0.log.entry_bytes() + (peak_state_bytes - state_bytes);
             let is_due =
                 is_retry || is_requested || is_compaction_worthwhile(space.level(), state_bytes, freeable_bytes);
-            // A compaction releases the reserve. Just after the disk has filled up, another program might take it.
-            if !is_due || space.has_just_filled() {
-                continue;
+            // Do not release the reserve just after the disk has filled up: the program that filled it might take that
+            // space too.
+            if is_due && !space.has_just_filled() {
+                peak_state_bytes = state_bytes;
+                self.compact_and_report(position, &previous, &retention).await;
             }
-            let began = Instant::now();
-            peak_state_bytes = state_bytes;
-            match self.compact(position, &retention).await {
-                Ok(()) => {
-                    tracing::info!(
-                        %position,
-                        took = ?began.elapsed(),
-                        "compacted: deleted data was removed from this node's files"
-                    );
-                    compaction.status.send_replace(CompactionStatus { position, failure: None });
+        }
+    }
+
+    /// Publishes the result in the status, and after a failure waits until the retry is due.
+    async fn compact_and_report(&self, position: Position, previous: &CompactionStatus, retention: &LogRetention) {
+        let status = &self.0.compaction.status;
+        let began = Instant::now();
+        match self.compact(position, retention).await {
+            Ok(()) => {
+                tracing::info!(
+                    %position,
+                    took = ?began.elapsed(),
+                    "compacted: deleted data was removed from this node's files"
+                );
+                status.send_replace(CompactionStatus { position, failure: None });
+            }
+            Err(e) => {
+                if previous.failure.is_none() {
+                    tracing::warn!("a compaction failed and will be retried: {}", e.why());
                 }
-                Err(e) => {
-                    if !is_retry {
-                        tracing::warn!("a compaction failed and will be retried: {}", e.why());
-                    }
-                    compaction.status.send_modify(|status| status.failure = Some(e.why().to_owned()));
-                    sleep(COMPACTION_RETRY_DELAY.max(began.elapsed())).await;
-                }
+                status.send_modify(|status| status.failure = Some(e.why().to_owned()));
+                sleep(COMPACTION_RETRY_DELAY.max(began.elapsed())).await;
             }
         }
     }
@@ -192,18 +198,19 @@ impl Store {
         // Without a quorum, fail before starting a segment. Otherwise every retry would leave another one behind.
         self.wait_until_applied(log.last_index().unwrap_or_default()).await?;
         let end_of_old_segments = log.start_segment().await?;
-        let last = end_of_old_segments.max(self.read_at(|_, applied| applied));
-        self.wait_until_applied(last).await?;
-        self.write_snapshot_through(last).await?;
-        while !log.is_purged(last) {
-            let is_needed_by_peer = retention.first_entries_that_peers_need().iter().any(|first| *first <= last);
+        let last_to_purge = end_of_old_segments.max(self.read_at(|_, applied| applied));
+        self.wait_until_applied(last_to_purge).await?;
+        self.write_snapshot_through(last_to_purge).await?;
+        while !log.is_purged(last_to_purge) {
+            let is_needed_by_peer =
+                retention.first_entries_that_peers_need().iter().any(|first| *first <= last_to_purge);
             if !is_needed_by_peer {
-                self.0.consensus.raft.trigger().purge_log(last).await.map_err(Error::unavailable)?;
+                self.0.consensus.raft.trigger().purge_log(last_to_purge).await.map_err(Error::unavailable)?;
             }
             sleep(COMPACTION_STEP_POLL_INTERVAL).await;
         }
         log.wait_for_removals().await?;
-        Ok(last)
+        Ok(last_to_purge)
     }
 
     async fn wait_until_applied(&self, index: u64) -> Result<()> {

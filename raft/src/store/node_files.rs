@@ -66,7 +66,7 @@ impl NodeFiles {
         let applied_index = applied.map(|id| id.index);
         let last_index = log.last_index().max(applied_index).unwrap_or_default();
         identity.marker().check_applied(data, identity.node(), last_index)?;
-        let purged = last_purged_index(&log, applied).await?;
+        let purged = last_purged_index_after_repair(&log, applied).await?;
         check_no_log_gap(purged, applied_index)?;
         ensure_covering_snapshot(purged, &snapshots, &checkpoints).await?;
         skip_log_to_checkpoint(&log, applied).await?;
@@ -88,9 +88,10 @@ fn missing_log_error(directory: &Path) -> Error {
 }
 
 /// The last entry that will be missing from the start of the log, once [`skip_log_to_checkpoint`] has run.
-async fn last_purged_index(log: &Log, applied: Option<LogId>) -> Result<Option<u64>> {
+async fn last_purged_index_after_repair(log: &Log, applied: Option<LogId>) -> Result<Option<u64>> {
     let state = log.clone().get_log_state().await.map_err(Error::fatal)?;
-    let purged = if state.last_log_id < applied { applied } else { state.last_purged_log_id };
+    let is_checkpoint_ahead = state.last_log_id < applied;
+    let purged = if is_checkpoint_ahead { applied } else { state.last_purged_log_id };
     Ok(purged.map(|id| id.index))
 }
 

@@ -136,14 +136,14 @@ mod tests {
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn a_deleted_file_that_stays_readable_is_reported_once() {
-        let (file, name) = tempfile::NamedTempFile::new().unwrap().into_parts();
+        let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
         let mount = PathBuf::from(format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&file)));
         let mut detector = DeletionDetector::default();
         let mut is_reported = || !poll(&mut detector, &mount) && detector.has_found_stale_mount();
         for _ in 0..3 {
             assert!(!is_reported(), "the file still exists");
         }
-        name.close().unwrap();
+        path.close().unwrap();
         assert!(!is_reported(), "the first sighting could be a rename");
         assert!(is_reported());
         assert!(!is_reported(), "it is reported only once");

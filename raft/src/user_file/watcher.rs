@@ -203,27 +203,27 @@ mod tests {
         PollOutcome { is_reloaded, logged }
     }
 
-    fn watcher_with_files(files: usize) -> FileWatcher {
-        FileWatcher { files: vec![PathBuf::new(); files], contents: vec![Ok("a".into()); files], ..Default::default() }
+    fn watcher_of_files_containing_a(count: usize) -> FileWatcher {
+        FileWatcher { files: vec![PathBuf::new(); count], contents: vec![Ok("a".into()); count], ..Default::default() }
     }
 
     #[test]
     fn a_file_is_reloaded_when_it_changes_and_each_error_is_logged_once() {
-        let mut watcher = watcher_with_files(1);
-        let mut find = |text: &str| poll(&mut watcher, &[text], Timer);
+        let mut watcher = watcher_of_files_containing_a(1);
+        let mut poll_reading = |text: &str| poll(&mut watcher, &[text], Timer);
         let unchanged = PollOutcome { is_reloaded: false, logged: None };
         let broken = PollOutcome { is_reloaded: true, logged: Some("x".to_owned()) };
-        assert_eq!(find("a"), unchanged);
-        assert_eq!(find("x"), broken);
-        assert_eq!(find("x"), unchanged);
-        assert_eq!(find("b"), PollOutcome { is_reloaded: true, logged: None });
-        assert_eq!(find("b"), unchanged);
-        assert_eq!(find("x"), broken, "the same error is logged again after a repair");
+        assert_eq!(poll_reading("a"), unchanged);
+        assert_eq!(poll_reading("x"), broken);
+        assert_eq!(poll_reading("x"), unchanged);
+        assert_eq!(poll_reading("b"), PollOutcome { is_reloaded: true, logged: None });
+        assert_eq!(poll_reading("b"), unchanged);
+        assert_eq!(poll_reading("x"), broken, "the same error is logged again after a repair");
     }
 
     #[test]
     fn an_error_of_several_files_is_debounced_except_on_sighup() {
-        let mut watcher = watcher_with_files(2);
+        let mut watcher = watcher_of_files_containing_a(2);
         assert_eq!(poll(&mut watcher, &["b", "a"], Timer).logged, None, "the second file may follow");
         assert_eq!(poll(&mut watcher, &["b", "b"], Timer).logged, None, "it has followed");
         assert_eq!(poll(&mut watcher, &["a", "b"], Timer).logged, None);

@@ -111,7 +111,10 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
         mid: Some("mid 7".to_owned()),
     };
     let reply = c.node(0).execute_with_retry(retry).await.reply;
-    assert!(matches!(reply, Reply::Published { position, .. } if position < about.position));
+    assert!(
+        matches!(reply, Reply::Published { position, .. } if position < about.position),
+        "a retry of a message from before the backup is deduplicated"
+    );
 
     // New positions are above all positions of the old cluster.
     let after_restore = c.node(0).execute_with_retry(publish_command(&ann, "\"new\"")).await.position;
@@ -119,7 +122,7 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
         assert!(state.is_skipped_position(after_backup), "the old cluster may have used it, so the new one skips it");
         assert!(!state.is_skipped_position(about.position));
         assert!(!state.is_skipped_position(after_restore));
-        assert!(after_restore > after_backup);
+        assert!(after_restore > after_backup, "new positions are above those of the old cluster");
     });
 
     grow_to_three_voters(&mut c).await;
@@ -150,10 +153,10 @@ async fn a_backup_has_edits_read_marks_and_conversations_except_those_of_guests(
     let [ann, guest] = ["ann", "guest"].map(|name| SessionEpoch { sid: test_sid(name), generation: 1 });
     // The last command was a message, so its position is that message's id.
     let message = c.store(0).read(|state| state.position());
-    let talk = Room::new("moim:talk").unwrap();
+    let conversation = Room::new("moim:talk").unwrap();
     let direct = DirectMessage {
         to: test_user("ann"),
-        name: Some(talk.clone()),
+        name: Some(conversation.clone()),
         text: nth_message_text(0),
         fields: String::new(),
         mid: None,
@@ -182,47 +185,53 @@ async fn a_backup_has_edits_read_marks_and_conversations_except_those_of_guests(
         let changed = state.message(&test_ns(), &lobby_room(), message).unwrap();
         assert_eq!(changed.what.message().unwrap().text, nth_message_text(99));
         assert_eq!(state.reactions(&test_ns(), &lobby_room(), &changed, Some(&test_user("ann"))).mine.unwrap(), ["x"]);
-        assert_eq!(
-            ["bob", "guest-1"].map(|name| state.read_mark(&test_ns(), &test_user(name), &lobby_room())),
-            [Some(message), None]
-        );
+        let read_mark = |name| state.read_mark(&test_ns(), &test_user(name), &lobby_room());
+        assert_eq!(read_mark("bob"), Some(message));
+        assert_eq!(read_mark("guest-1"), None);
         let room_count = |name| state.rooms_of_user(&test_ns(), &test_user(name)).len();
         assert_eq!(room_count("ann"), 2, "the lobby and the conversation");
         assert_eq!(room_count("guest-1"), 0);
         assert_eq!(state.blocked_users(&test_ns(), &test_user("ann")).len(), 1);
         assert_eq!(state.blocked_users(&test_ns(), &test_user("guest-1")).len(), 0, "a guest's block is dropped");
-        assert_eq!(state.members(&test_ns(), &talk, None, MEMBER_PAGE_SIZE), [test_user("ann")]);
+        assert_eq!(state.members(&test_ns(), &conversation, None, MEMBER_PAGE_SIZE), [test_user("ann")]);
     });
+}
+
+async fn refusal_to_restore(file: &Path) -> String {
+    let data = file.with_file_name("n1");
+    let Err(Error::Refused(why)) = restore(file, &data, &[]).await else { panic!("must be refused") };
+    let directory_marker = file.with_file_name("n1.cluster");
+    assert!(!data.exists() && !directory_marker.exists(), "nothing may be written");
+    why
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
-    let data = temp.path().join("n1");
     let intact = fs::read(golden_backup_path()).unwrap();
-    let must_refuse = async || {
-        let Err(Error::Refused(why)) = restore(&file, &data, &[]).await else { panic!("must be refused") };
-        let directory_marker = temp.path().join("n1.cluster");
-        assert!(!data.exists() && !directory_marker.exists(), "nothing may be written");
-        why
-    };
     // Flip a bit in each byte, then cut the file at each length. Do so in place, as some file systems sync a rewrite.
     fs::write(&file, &intact).unwrap();
     let handle = fs::File::options().write(true).open(&file).unwrap();
     for (offset, byte) in intact.iter().enumerate() {
         handle.write_all_at(&[byte ^ 1], offset as u64).unwrap();
-        must_refuse().await;
+        refusal_to_restore(&file).await;
         handle.write_all_at(&[*byte], offset as u64).unwrap();
     }
     for length in (0..intact.len()).rev() {
         handle.set_len(length as u64).unwrap();
-        must_refuse().await;
+        refusal_to_restore(&file).await;
     }
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refusal_says_what_is_wrong_with_the_backup() {
+    let temp = tempfile::tempdir().unwrap();
+    let file = temp.path().join("backup");
+    let intact = fs::read(golden_backup_path()).unwrap();
     let refusal_of = async |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
-        must_refuse().await
+        refusal_to_restore(&file).await
     };
     assert!(refusal_of(&intact[..intact.len() - 1]).await.contains("is truncated. Copy the backup again"));
     assert!(refusal_of(&[&intact[..], b"x"].concat()).await.contains("is damaged"));
@@ -295,10 +304,12 @@ async fn a_backup_without_a_quorum_is_marked_stale_and_an_old_node_learns_of_its
     restore(&file, &c.data_dir(0), &c.addrs).await.unwrap();
     c.reopen_node(0).await;
     c.wait_started().await;
-    wait_until(|| c.data_dir(0).join("identity.served").exists()).await;
+    let has_served_clients = || c.data_dir(0).join("identity.served").exists();
+    wait_until(has_served_clients).await;
     c.reopen_node(1).await;
     wait_until(|| c.store(1).status().entering.contains("was restored from a backup as cluster")).await;
-    wait_until(|| c.store(0).status().newcomer.is_some()).await;
+    let warns_of_old_cluster = || c.store(0).status().newcomer.is_some();
+    wait_until(warns_of_old_cluster).await;
     assert_eq!(c.store(0).status().elsewhere, "", "the restored node only warns, and does not give way");
 }
 

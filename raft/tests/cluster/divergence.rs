@@ -21,11 +21,14 @@ use crate::fault_link_setup::cluster_with_fault_links;
 use crate::fault_proxy::LinkMode;
 use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, lobby_room, publish_command, wait_until};
 
-/// Starts three voters and a learner, and replicates the message "true". Returns the leader's index and the voters.
+const ORIGINAL_TEXT: &str = "true";
+const FORGED_TEXT: &str = "lies";
+
+/// Starts three voters and a learner, and publishes [`ORIGINAL_TEXT`]. Returns the leader's index and the voters.
 async fn cluster_with_learner() -> (InProcessCluster, usize, BTreeSet<NodeId>) {
     let c = InProcessCluster::with_long_lease(4, 3).await;
     let by = c.node(0).open_lobby_session("client").await;
-    c.node(0).execute_with_retry(publish_command(&by, "true")).await;
+    c.node(0).execute_with_retry(publish_command(&by, ORIGINAL_TEXT)).await;
     c.assert_converged().await;
     let leader = c.leader_index().await;
     let voters = c.store(leader).status().voters;
@@ -99,7 +102,7 @@ async fn a_leader_is_elected_again_if_its_only_fit_successor_is_lost_during_a_tr
     let (mut c, links) = cluster_with_fault_links(3).await;
     let diverged = (c.leader_index().await + 1) % 3;
     let by = c.node(diverged).open_lobby_session("client").await;
-    c.node(diverged).execute_with_retry(publish_command(&by, "true")).await;
+    c.node(diverged).execute_with_retry(publish_command(&by, ORIGINAL_TEXT)).await;
     make_diverged(&mut c, diverged).await;
     let leader = c.leader_index().await;
     let successor = (0..3).find(|i| ![leader, diverged].contains(i)).unwrap();
@@ -117,10 +120,10 @@ async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
     c.stop_node(diverged).await;
     // Without its checkpoint, the node reapplies the log, where one word differs and all checksums are valid.
     fs::remove_dir_all(c.data_dir(diverged).join("state")).unwrap();
-    tamper_with_logged_message(&c.data_dir(diverged).join("log"), "true", "lies").await;
+    tamper_with_logged_message(&c.data_dir(diverged).join("log"), ORIGINAL_TEXT, FORGED_TEXT).await;
     c.reopen_node(diverged).await;
     c.wait_started().await;
-    assert_eq!(c.node(diverged).lobby_texts(), ["lies"]);
+    assert_eq!(c.node(diverged).lobby_texts(), [FORGED_TEXT]);
 
     wait_until(|| {
         c.running_nodes().all(|node| {

@@ -37,8 +37,8 @@ fn random_bytes(seed: u64) -> Vec<u8> {
 }
 
 /// Returns a 2 MB state that is not in any checkpoint yet, and its applied point.
-fn uncheckpointed_state(state: &Path, snapshots: &Snapshots) -> (Checkpoints, Kv, AppliedPoint) {
-    let (checkpoints, LoadedCheckpoint { mut kv, .. }) = Checkpoints::open(state, snapshots).unwrap();
+fn uncheckpointed_state(state_dir: &Path, snapshots: &Snapshots) -> (Checkpoints, Kv, AppliedPoint) {
+    let (checkpoints, LoadedCheckpoint { mut kv, .. }) = Checkpoints::open(state_dir, snapshots).unwrap();
     for n in 0..KV_PAIR_COUNT {
         let key = [&[HISTORY_TABLE][..], &n.to_be_bytes()].concat();
         kv.put(key.into(), random_bytes(n).into());

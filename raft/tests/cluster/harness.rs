@@ -90,23 +90,6 @@ impl InProcessCluster {
         Self::start(listeners, addrs, expect, KNOWN, LONG_ELECTION_TIMEOUT).await
     }
 
-    /// Restarts all nodes and returns the leader. The followers get an election timeout that outlasts the test, so they
-    /// replace the leader only if its connections close or it transfers leadership.
-    pub async fn restart_with_endless_lease(&mut self) -> usize {
-        let leader = self.leader_index().await;
-        let size = self.nodes.len();
-        // The leader stops last, so that its log is the longest.
-        for nth in 1..=size {
-            self.stop_node((leader + nth) % size).await;
-        }
-        for i in 0..size {
-            self.election_timeout = if i == leader { ELECTION_TIMEOUT } else { TEST_WAIT_TIMEOUT * 2 };
-            self.reopen_node(i).await;
-        }
-        self.wait_started().await;
-        leader
-    }
-
     pub async fn with_levels(levels: Levels, size: usize, expect: usize) -> Self {
         let (listeners, addrs) = bind_listeners(size).await;
         Self::start(listeners, addrs, expect, levels, ELECTION_TIMEOUT).await
@@ -223,6 +206,23 @@ impl InProcessCluster {
     pub async fn reopen_node(&mut self, i: usize) {
         let listener = ports::listen(&self.listen_addrs[i]).await;
         self.nodes[i] = Some(self.open_node(i, listener).await);
+    }
+
+    /// Restarts all nodes and returns the leader. The followers get an election timeout that outlasts the test, so they
+    /// replace the leader only if its connections close or it transfers leadership.
+    pub async fn restart_with_endless_lease(&mut self) -> usize {
+        let leader = self.leader_index().await;
+        let size = self.nodes.len();
+        // The leader stops last, so that its log is the longest.
+        for nth in 1..=size {
+            self.stop_node((leader + nth) % size).await;
+        }
+        for i in 0..size {
+            self.election_timeout = if i == leader { ELECTION_TIMEOUT } else { TEST_WAIT_TIMEOUT * 2 };
+            self.reopen_node(i).await;
+        }
+        self.wait_started().await;
+        leader
     }
 
     /// Starts stopped nodes at new addresses, all of which appear in each node's `join` list.

@@ -41,8 +41,8 @@ const FRAME_HEADER_BYTES: usize = 10;
 const STEP_KIND_AND_LANE_BYTES: usize = 2;
 const BULK_LANE: u8 = 3;
 
-/// Runs a TCP proxy that throttles the bulk lane, which carries snapshots, until `unthrottled` is true.
-async fn throttle_snapshot_lane(
+/// Runs a TCP proxy that throttles and counts the connections of the bulk lane, which carries snapshots.
+async fn run_throttling_proxy(
     listener: TcpListener,
     to: String,
     snapshot_connections: Arc<AtomicUsize>,
@@ -102,9 +102,9 @@ async fn publish_until_stopped(
     published: Arc<AtomicUsize>,
 ) {
     #[expect(clippy::disallowed_methods, reason = "a test")]
-    let window = Arc::new(tokio::sync::Semaphore::new(4));
+    let in_flight = Arc::new(tokio::sync::Semaphore::new(4));
     while keep_running.load(Ordering::SeqCst) {
-        let permit = window.clone().acquire_owned().await.unwrap();
+        let permit = in_flight.clone().acquire_owned().await.unwrap();
         let published = published.clone();
         store.propose(
             publish_command(&by, "load"),
@@ -129,7 +129,7 @@ async fn cluster_behind_throttling_proxies(
         let proxy_listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
         addrs.push(proxy_listener.local_addr().unwrap().to_string());
         let node_addr = node_listener.local_addr().unwrap().to_string();
-        tokio::spawn(throttle_snapshot_lane(
+        tokio::spawn(run_throttling_proxy(
             proxy_listener,
             node_addr,
             snapshot_connections.clone(),

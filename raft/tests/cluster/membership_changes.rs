@@ -16,6 +16,7 @@ use crate::harness::{
 };
 
 const LEARNER_PROMOTION_DELAY: Duration = Duration::from_secs(3);
+const PROMOTION_LAG_ENTRIES_MAX: usize = 1000;
 
 fn node_ids(c: &InProcessCluster, nodes: impl IntoIterator<Item = usize>) -> Vec<NodeId> {
     nodes.into_iter().map(|i| c.store(i).node()).collect()
@@ -31,12 +32,12 @@ async fn try_change_members(by: &Store, change: MembershipChange) -> Result<(), 
 
 /// Retries a change until it succeeds, because a node that has just started may still be catching up.
 async fn change_members_with_retry(by: &Store, wanted: MembershipChange) {
+    let first_attempt = try_change_members(by, wanted.clone()).await;
     let done = async {
         while try_change_members(by, wanted.clone()).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let first_attempt = try_change_members(by, wanted.clone()).await;
     assert!(timeout(TEST_WAIT_TIMEOUT, done).await.is_ok(), "{wanted:?} never succeeded; at first: {first_attempt:?}");
 }
 
@@ -94,8 +95,8 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     let id = c.store(learner).node();
     let store = c.store(leader);
     c.stop_node(learner).await;
-    // Put the learner more than 1000 entries behind, the limit for a promotion. Each message is a separate entry.
-    for n in 0..1100 {
+    // Each message is a separate log entry.
+    for n in 0..PROMOTION_LAG_ENTRIES_MAX + 100 {
         c.node(leader).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
     let promote = || try_change_members(&store, MembershipChange::Promote { node: id });
@@ -363,9 +364,9 @@ async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
     let mut c = InProcessCluster::new(3).await;
     let by = c.node(0).open_lobby_session("client").await;
     c.node(0).execute_with_retry(publish_command(&by, "before")).await;
-    let mut swapped_addrs = c.listen_addrs.clone();
-    swapped_addrs.rotate_left(1);
     let correct_addrs = c.listen_addrs.clone();
+    let mut swapped_addrs = correct_addrs.clone();
+    swapped_addrs.rotate_left(1);
     restart_all_on(&mut c, swapped_addrs).await;
 
     // Node 0 now listens on the address of node 1.
@@ -468,11 +469,11 @@ async fn a_restarted_node_cannot_take_the_name_of_a_running_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_that_changes_addresses_at_once_reconnects() {
     let mut c = InProcessCluster::new(3).await;
-    // Each round stops `moved + down` nodes, starting with the leader. The first `moved` return at new addresses, and
-    // must accept a write before the rest return.
-    for (moved, down) in [(3, 0), (2, 0), (1, 1)] {
+    // The first `moved` of the stopped nodes return at new addresses. The cluster must then accept a write, before the
+    // other `still_down` nodes return at their old addresses.
+    for (moved, still_down) in [(3, 0), (2, 0), (1, 1)] {
         let leader = c.leader_index().await;
-        let stopped: Vec<usize> = (0..moved + down).map(|i| (leader + i) % 3).collect();
+        let stopped: Vec<usize> = (0..moved + still_down).map(|i| (leader + i) % 3).collect();
         for i in &stopped {
             c.stop_node(*i).await;
         }

@@ -102,7 +102,8 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
 
     // The new version starts on the same directories.
     c.levels = vec![NEXT_RELEASE_LEVELS; 4];
-    c.nodes.push(None);
+    let stopped_extra_node = None;
+    c.nodes.push(stopped_extra_node);
     for i in [2, 3] {
         c.reopen_node(i).await;
     }

@@ -326,7 +326,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
     ReplicationPitfall {
         problem: "a node keeps serving reads after Raft has stopped permanently",
-        solution: "`Store::fatal` returns the reason, and the process exits",
+        solution: "`Store::wait_for_fatal_error` returns the reason, and the process exits",
         tests: &[
             ("tests/cluster/mixed_versions.rs", "a_node_that_applies_an_unknown_command_stops_with_an_explanation"),
             ("tests/log/entry_cache.rs", "a_stored_entry_that_is_not_what_was_written_is_fatal"),

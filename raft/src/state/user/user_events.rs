@@ -99,7 +99,7 @@ impl State {
         &self,
         Session { ns, user, .. }: &Session,
         offset: Position,
-        spans: &[(Room, MembershipSpans)],
+        spans_by_room: &[(Room, MembershipSpans)],
     ) -> Option<Vec<UserEvent>> {
         if !self.cluster_supports(level::USER_EVENTS) {
             return Some(Vec::new());
@@ -109,9 +109,9 @@ impl State {
             UserChange::Left { room, joined, .. } if *joined > offset => Some((*joined, room.clone())),
             _ => None,
         });
-        let joins_of_current_rooms = spans.iter().filter_map(|(room, spans)| {
-            let span = spans.spans.last().filter(|span| span.left.is_none() && span.joined > offset)?;
-            Some((span.joined, self.member_room(ns, user, room)))
+        let joins_of_current_rooms = spans_by_room.iter().filter_map(|(room, memberships)| {
+            let current = memberships.spans.last().filter(|span| span.left.is_none())?;
+            (current.joined > offset).then(|| (current.joined, self.member_room(ns, user, room)))
         });
         let joins = joins_of_former_rooms
             .chain(joins_of_current_rooms)

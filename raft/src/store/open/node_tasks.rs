@@ -71,12 +71,12 @@ impl StartedRaftParts {
     ) -> (Store, Feeds) {
         let (started_sender, started) = watch::channel(false);
         let cluster = self.build_cluster_parts(&config, &options, started);
-        let address_claims = self.address_claim_monitor(stored_claim, &tasks);
+        let address_claims = self.restore_address_claim_monitor(stored_claim, &tasks);
         self.spawn_consensus_tasks(&cluster, &config, &tasks);
         let retention = self.spawn_file_tasks(&config, &tasks);
         let last_contact = self.spawn_timers(&cluster, &config, options, &tasks);
 
-        let (call_handler, feeds) = self.peer_call_handler(&cluster, plays);
+        let (call_handler, feeds) = self.build_call_handler_and_feeds(&cluster, plays);
         let request_handler = call_handler.request_handler.clone();
         tasks.spawn_graceful(serve(
             listener,
@@ -94,7 +94,7 @@ impl StartedRaftParts {
             tasks.spawn(watch_join_addresses(formation, join, self.consensus.clone(), self.replica.clone()));
         }
 
-        let sender = self.batch_sender(&cluster, config.info, started_sender, &tasks);
+        let sender = self.build_batch_sender(&cluster, config.info, started_sender, &tasks);
         let store = Store(Arc::new(StoreInner {
             wait_reason: cluster.formation.waiting(),
             foreign_cluster: cluster.formation.foreign_cluster_status(),
@@ -193,7 +193,7 @@ impl StartedRaftParts {
         }
     }
 
-    fn address_claim_monitor(&self, stored_claim: Option<String>, tasks: &StoreTasks) -> AddressClaimMonitor {
+    fn restore_address_claim_monitor(&self, stored_claim: Option<String>, tasks: &StoreTasks) -> AddressClaimMonitor {
         let monitor = AddressClaimMonitor::new(
             self.local.clone(),
             self.consensus.clone(),
@@ -276,7 +276,11 @@ impl StartedRaftParts {
         contact
     }
 
-    fn peer_call_handler(&self, cluster: &ClusterParts, plays: mpsc::Receiver<Play>) -> (Arc<PeerCallHandler>, Feeds) {
+    fn build_call_handler_and_feeds(
+        &self,
+        cluster: &ClusterParts,
+        plays: mpsc::Receiver<Play>,
+    ) -> (Arc<PeerCallHandler>, Feeds) {
         let (bus_feed, bus) = mpsc::channel(QUEUED_BUS_FRAMES_MAX);
         let (tunnel_feed, tunnels) = mpsc::channel(QUEUED_TUNNELS_MAX);
         let handler = PeerCallHandler {
@@ -294,7 +298,7 @@ impl StartedRaftParts {
         (Arc::new(handler), Feeds { plays, bus, tunnels })
     }
 
-    fn batch_sender(
+    fn build_batch_sender(
         &self,
         cluster: &ClusterParts,
         node_info: NodeInfo,
