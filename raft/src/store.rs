@@ -1,4 +1,5 @@
-//! The store's public interface: open it, propose commands, read the state, follow the feed of effects, and close it.
+//! The store's public interface: propose commands, read the state, follow the feed of effects, send to other nodes,
+//! report the status, change the leader or the members, and close. The `open` module opens a store.
 
 mod cluster_join;
 mod compaction;
@@ -123,10 +124,10 @@ pub struct StoreStatus {
     pub peers: Vec<(NodeId, Peer)>,
     /// Why the node is not in a cluster yet; empty when it is in one.
     pub waiting: String,
-    /// Why the node serves nobody because of another cluster: either it is alone and `join` leads there, or that
-    /// cluster has a member at this node's address. Empty otherwise.
+    /// Why the node has stopped serving in favour of another cluster: either the node is alone and `join` leads to that
+    /// cluster, or that cluster has a member at this node's address. Empty otherwise.
     pub elsewhere: String,
-    /// Warning about such another cluster, if this node keeps serving and keeps that cluster out.
+    /// Warning that another cluster was found in one of those two ways, but that this node keeps serving.
     pub newcomer: Option<String>,
     /// Why the node, although in a cluster, has not started yet; empty once it has, or while the reason is unknown.
     pub entering: String,
@@ -137,7 +138,7 @@ pub struct StoreStatus {
     /// Time since the last contact with a leader that has a quorum; `None` when there never was one.
     pub silent_for: Option<Duration>,
     /// Age of this node's oldest uncommitted batch, once its proposals have timed out. `None` while the disk is full,
-    /// which already explains it.
+    /// because `disk_full` already explains the delay.
     pub stuck_for: Option<Duration>,
     /// Why another node recently refused this one, or was not the node expected at its address.
     pub refused: Option<String>,
@@ -201,6 +202,7 @@ struct StoreInner {
     address_claims: AddressClaimMonitor,
     startup_note: watch::Sender<String>,
     started: watch::Receiver<bool>,
+    /// Time of the last contact with a leader, recorded periodically by the timer task.
     last_contact: watch::Receiver<Option<Instant>>,
     request_handler: Arc<OnceLock<CallHandler>>,
     compaction: CompactionState,
@@ -208,8 +210,8 @@ struct StoreInner {
 }
 
 impl Store {
-    /// Queues a command for the log. The ticket receives the result that this node's apply computed, or `unavailable`.
-    /// Its callback runs on the task that reads the feed, so it must not block.
+    /// Queues a command for the log. The ticket receives the result of applying it on this node, or `unavailable`.
+    /// The ticket's callback runs on the task that reads the feed, so it must not block.
     pub fn propose(&self, command: Command, ticket: Ticket) {
         self.0.proposals.push(command, ticket);
     }
@@ -229,14 +231,14 @@ impl Store {
         self.0.proposals.push_and_wait(command).await
     }
 
-    /// Waits while this node's checkpoints are behind. A bulk writer calls this before each command, so that it waits
-    /// instead of apply, which would hold up all clients.
+    /// Waits while this node's checkpoints are behind. A bulk writer calls this before each command. Otherwise apply
+    /// would have to wait for the checkpoints, which would hold up all clients.
     pub fn wait_for_bulk_write_capacity(&self) -> BoxFuture<'_, Result<()>> {
         self.0.consensus.run_machine_job(|machine| machine.bulk_write_capacity()).boxed()
     }
 
     /// The command that releases this node's drain token (its exclusive right to drain), if it was taken in
-    /// `incarnation` or earlier. Below level 2 the command is not fenced, so a late one also releases a newer token.
+    /// `incarnation` or earlier. Before `Undrain` is supported, a delayed command may also release a newer token.
     pub fn end_drain_command(&self, incarnation: Incarnation) -> Command {
         let node = self.node();
         if self.cluster_supports(level::FENCED_UNDRAIN) {
@@ -300,8 +302,8 @@ impl Store {
         }
     }
 
-    /// Returns the index and state hash at an applied index, or the newest for `None`. If that hash is not remembered,
-    /// the error holds the oldest and newest index that are.
+    /// Returns `(index, state hash)` at an applied index, or at the newest for `None`. If that hash is not remembered,
+    /// the error is the `(oldest, newest)` index whose hash is.
     pub fn hash_at(&self, index: Option<u64>) -> std::result::Result<(u64, u128), (u64, u64)> {
         self.0.replica.hash_at(index)
     }
@@ -362,8 +364,8 @@ impl Store {
             let others = self.status().peers.into_iter().filter(|(id, _)| *id != me);
             let checks = join_all(others.map(async |(id, peer)| {
                 let failure = dial(with_new, &peer.addr, Lane::Call, Some(id)).await.err();
-                // A refusal counts only if the node accepts the current credentials; otherwise the cause lies
-                // elsewhere. With new certificates it always counts, because the current ones may have expired.
+                // Blame the new secret for a refusal only if the node accepts the current one. Always blame new
+                // certificates: the current ones may have expired, so they are no basis for a comparison.
                 let blames_new_credentials =
                     has_new_certificates || dial(with_current, &peer.addr, Lane::Call, Some(id)).await.is_ok();
                 match failure {
@@ -394,7 +396,7 @@ impl Store {
         _ = self.0.replica.cost_observer.set(Box::new(observer));
     }
 
-    /// Liveness of another node: the time since anything arrived from it, and since one of its connections ended.
+    /// How long ago anything arrived from another node, and how long ago one of its connections ended.
     pub fn peer_liveness(&self, of: NodeId) -> Liveness {
         self.0.local.peer_liveness(of)
     }
@@ -458,7 +460,7 @@ impl Store {
             entering: self.0.startup_note.borrow().clone(),
             // The note is polled only every two seconds, so it may be stale on a node that has just become a voter.
             learner: if is_voter { String::new() } else { self.0.members.state.learner_note.borrow().clone() },
-            // After a restart of the whole cluster, the leader must first correct the time of day.
+            // After a restart of the whole cluster, the leader counts as started once it has corrected the time of day.
             started: *self.0.started.borrow() && (!leads || !self.0.clock.is_shift_pending()),
             refused: self.0.local.last_refusal_by_peer(),
             silent_for: contact.map(|at| at.elapsed()),
@@ -492,7 +494,7 @@ impl Store {
         .boxed()
     }
 
-    /// Transfers leadership to that voter if this node leads and the voter [may lead](Store::check_may_lead). Waits
+    /// Transfers leadership to `to` if this node leads and `to` [may lead](Store::check_may_lead). Waits
     /// until another node leads, for at most three seconds.
     pub fn transfer_leadership_to(&self, to: NodeId) -> BoxFuture<'_, ()> {
         async move {
@@ -524,7 +526,7 @@ impl Store {
                 let time_left = deadline.saturating_duration_since(Instant::now());
                 match self.0.members.change_via_leader(change, time_left).await {
                     Ok(leader_decision) => return leader_decision.map_err(Error::refused),
-                    // The change removed this very node, which was expelled before it got the response.
+                    // The change removed this node itself, so it was refused as a peer before it got the response.
                     Err(Error::Refused(_)) if change.removes(self.node()) && self.is_removed() => return Ok(()),
                     Err(Error::Unavailable(_)) if Instant::now() < deadline => {}
                     Err(e) => return Err(e),
@@ -560,7 +562,6 @@ impl Store {
         _ = self.0.local.address_claims.yielded.subscribe().wait_for(Option::is_some).await;
     }
 
-    /// True if this node was permanently removed from its cluster.
     pub fn is_removed(&self) -> bool {
         self.0.leadership.is_removed(self.node())
     }
@@ -575,8 +576,8 @@ impl Store {
             let reason = |failure: &Option<Error>| failure.clone().unwrap_or_else(|| Error::fatal("stopped"));
             tokio::select! {
                 biased;
-                // The order is the priority. Root causes come first, because Raft's own error then only says that the
-                // failed part is gone.
+                // The order is the priority. Raft comes last, because when one of its parts fails, Raft stops too, with
+                // an error that does not name the cause.
                 Ok(failure) = apply_failure.wait_for(Option::is_some) => reason(&failure),
                 e = self.0.log.wait_for_failure() => e,
                 why = self.0.checkpoint_health.failure() => Error::fatal(why),
@@ -599,7 +600,7 @@ impl Store {
         async move {
             self.0.proposals.refuse("this node is stopping");
             self.0.tasks.shutdown().await;
-            // Refuse again, because the node's tasks could have queued more proposals until they stopped.
+            // Refuse again, permanently, because the node's tasks could have queued proposals until they stopped.
             self.0.proposals.close("this node is stopping");
             if let Err(e) = self.0.consensus.raft.shutdown().await {
                 tracing::error!("Raft did not stop cleanly: {e}");
@@ -613,7 +614,7 @@ impl Store {
                 tracing::warn!("the last checkpoint is taking too long: the next start applies more of the log");
             }
             self.0.log.close().await?;
-            // The marker lets the next start detect a data directory that was replaced by an older copy.
+            // The marker, a file beside the data directory, lets the next start detect an older copy of the directory.
             let identity = self.0.local.identity();
             if let Err(e) = identity.marker().record_applied(self.node(), *self.0.replica.applied().borrow()) {
                 folder_marker::warn_marker_not_updated(&e);

@@ -29,9 +29,7 @@ pub use crate::aliases::user_file::*;
 
 /// A bundle of all public certificate authorities takes a quarter of this.
 const USER_FILE_BYTES_MAX: u64 = 1 << 20;
-/// [`redacted_path`] never redacts a shorter path.
 const REDACTED_PATH_LEN_MIN: usize = 32;
-/// Some editors put this at the start of a file.
 pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 const ASN1_INTEGER: u8 = 0x02;

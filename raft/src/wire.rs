@@ -31,8 +31,8 @@ pub struct WireVote {
     pub committed: bool,
 }
 
-/// A log entry's term and zero-based index. `node` is ignored, because a term has only one leader. It is 0, except in
-/// the first version's files, where it is the leader's id.
+/// A log entry's term and zero-based index. `node` is written as 0 and ignored when read, because a term has only one
+/// leader. The first version wrote the leader's id there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireLogId {
     pub term: u64,

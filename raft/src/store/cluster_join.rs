@@ -1,8 +1,8 @@
-//! A node's startup sequence: it finds its cluster, catches up, and then sends its proposals to the leader. While it
-//! cannot catch up, it reports why.
+//! Runs a node. It forms or finds its cluster and catches up, reporting any delay. From then on it sends its proposals
+//! to the leader, and asks to be readmitted whenever it is isolated.
 //!
-//! A `Join` request carries the node's name and address. A member also sends it to update these, and to be readmitted
-//! if the cluster may have forgotten it. The `join` parameters are the addresses in `--join`.
+//! A `Join` request carries the node's name and address. Sending it admits a new node, readmits a forgotten one, or
+//! updates a member's name and address. `join_addrs` are the addresses in `--join`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,6 +49,7 @@ impl Store {
 
     async fn run_in_cluster(&self, outcome: &FormationOutcome, join_addrs: &[String], sender: &BatchSender) -> Error {
         let is_founder = matches!(outcome, FormationOutcome::Found { .. });
+        // Another cluster that expects a member at this node's address *claims* it, which may stop this node serving.
         self.0.address_claims.check_before_start(is_founder).await;
         tokio::select! {
             why = sender.run() => why,
@@ -100,15 +101,15 @@ impl Store {
             () = self.catch_up_with_retries(join_addrs) => {}
             refusal = self.wait_for_clone_refusal() => return Err(refusal),
         }
-        // Before the node can appear ready, check whether `join` leads to another cluster, and compare clocks.
+        // Before the node can appear ready, check whether `--join` leads to another cluster, and compare clocks.
         formation.wait_for_join_check().await;
         self.0.clock.compare_clocks().await;
         Ok(outcome)
     }
 
     /// Probes the members until one refuses this process as a clone, which is a second process with a running node's
-    /// id. This runs only until the node has caught up; later, such a refusal would come from a node with an outdated
-    /// address.
+    /// id. This runs only until the node has caught up. After that, a member could refuse it as a clone only because
+    /// that member has an outdated address.
     async fn wait_for_clone_refusal(&self) -> Error {
         loop {
             tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
@@ -194,7 +195,7 @@ impl Store {
     async fn send_address(&self, join_addrs: &[String]) -> Result<()> {
         let me = self.node();
         let peer = &self.0.local.peer;
-        // `FromLeader::Leader` is the leader's decision. Try this node first, in case it leads.
+        // Try this node first, in case it leads. Only the leader responds with `FromLeader::Leader`.
         if let FromLeader::Leader(admitted) = self.0.members.admit_learner(me, peer.clone()).await {
             return admitted.map_err(Error::refused);
         }
@@ -219,7 +220,7 @@ impl Store {
         Some(format!("it is receiving a snapshot from the cluster ({percent} % done)"))
     }
 
-    /// The leader's note on this node, if this node is a voter. A learner's note has its own status field.
+    /// The remark on this node in the leader's member list, if it is a voter. A learner's has its own status field.
     async fn leader_note_on_this_node(&self) -> Option<String> {
         let members = self.members().await.ok()?;
         members.into_iter().find(|member| member.node == self.node() && member.voter)?.note

@@ -11,7 +11,8 @@
 //! - No file contains anything that was deleted up to the mark. The mark is stored last, so an interrupted compaction
 //!   is repeated.
 //! - Commands and reads continue. A reachable node gets the entries that it lacks before they are purged.
-//! - Each step needs space for at most one more copy of the state. The *reserve*, a placeholder file, provides it.
+//! - Each step needs space for at most one more copy of the state. A placeholder file, the *reserve*, holds that space
+//!   and is released during a compaction.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -36,17 +37,15 @@ use crate::{
 
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const COMPACTION_STEP_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Timeout for the entries of the old segments to be committed.
 const SEGMENT_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the snapshot and the purge together, in case a node is reachable but never catches up.
 const LOG_COMPACTION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The delay after a failure is this or the duration of the failed attempt, whichever is longer.
 const COMPACTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Result of a node's compactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompactionStatus {
-    /// Everything deleted up to this position is gone from the node's files.
+    /// The mark: everything deleted up to this position is gone from the node's files.
     pub position: Position,
     /// Why the last attempt failed. The node retries.
     pub failure: Option<String>,
@@ -54,9 +53,8 @@ pub struct CompactionStatus {
 
 pub(super) struct CompactionState {
     status: watch::Sender<CompactionStatus>,
-    /// The position of the latest request for only this node to compact.
+    /// The state's position at the latest call of [`Store::compact_and_wait`].
     requested_here: watch::Sender<Position>,
-    /// Held during a compaction.
     running: Mutex<()>,
 }
 
@@ -66,7 +64,7 @@ impl CompactionState {
         Self { status, requested_here: watch::Sender::default(), running: Mutex::default() }
     }
 
-    /// Blocks compactions if the disk may have space for only one more copy of the state.
+    /// Blocks compactions while the disk is low, because two copies of the state might not fit at the same time.
     pub async fn lock_if_low_on_space(&self, space: &SpaceMonitor) -> Option<MutexGuard<'_, ()>> {
         if space.level() != DiskSpaceLevel::Enough { Some(self.running.lock().await) } else { None }
     }
@@ -109,14 +107,14 @@ impl Store {
         let compaction = &self.0.compaction;
         let space = &self.0.consensus.space;
         let mut requested_here = compaction.requested_here.subscribe();
-        // Files do not shrink with the state, so what it has lost since its peak is space that a compaction frees.
+        // Files do not shrink with the state, so a compaction frees the difference between its peak and current size.
         let mut peak_state_bytes = 0;
         loop {
             tokio::select! {
                 () = next_tick(COMPACTION_CHECK_INTERVAL) => {}
                 _ = requested_here.changed() => {}
             }
-            // Skip this check while apply holds the lock, because it may be reading a hung disk.
+            // Skip this round while apply has locked the state, because apply may be stuck on a hung disk.
             let Some((requested_by_cluster, position)) =
                 self.0.replica.try_read(|state| (state.requested_compaction(), state.position()))
             else {
@@ -195,7 +193,7 @@ impl Store {
     /// Removes all current log segments. Returns the last index that was purged.
     async fn replace_log_by_snapshot(&self, retention: &LogRetention) -> Result<u64> {
         let log = &self.0.log;
-        // Without a quorum, fail before starting a segment. Otherwise every retry would leave another one behind.
+        // This fails without a quorum. Fail before starting a segment, or every retry would leave another one behind.
         self.wait_until_applied(log.last_index().unwrap_or_default()).await?;
         let end_of_old_segments = log.start_segment().await?;
         let last_to_purge = end_of_old_segments.max(self.read_at(|_, applied| applied));

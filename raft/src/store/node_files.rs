@@ -26,7 +26,6 @@ pub(crate) struct NodeFiles {
     pub log: Log,
     pub snapshots: Snapshots,
     pub checkpoints: Checkpoints,
-    /// The state that this start continues from.
     pub initial_state: LoadedCheckpoint,
     pub events: SavedEvents,
 }
@@ -45,7 +44,8 @@ impl NodeFiles {
             return Err(missing_log_error(&log_directory));
         }
 
-        // Read the checkpoint and the events on other threads, in parallel with the log. sled also needs a fresh stack.
+        // Read the checkpoint and the events on other threads, in parallel with the log. sled, which holds the
+        // checkpoint, also needs the full stack of a separate thread.
         let state_directory = data.join("state");
         let snapshots_for_rebuild = snapshots.clone();
         let opening_checkpoint =
@@ -61,13 +61,15 @@ impl NodeFiles {
         let opened_checkpoint = checkpoint_task.map_err(Error::fatal)?;
         let (checkpoints, initial_state) = opened_checkpoint?;
 
-        // Refuse a directory that is older than its marker says, or that has a gap. Then make the files agree.
+        // Refuse a directory that is an older copy, according to the marker file beside it, or that lacks entries.
         let applied = initial_state.point.as_ref().and_then(|point| point.applied).map(LogId::from);
         let applied_index = applied.map(|id| id.index);
         let last_index = log.last_index().max(applied_index).unwrap_or_default();
         identity.marker().check_applied(data, identity.node(), last_index)?;
         let purged = last_purged_index_after_repair(&log, applied).await?;
         check_no_log_gap(purged, applied_index)?;
+
+        // Make the files agree with each other.
         ensure_covering_snapshot(purged, &snapshots, &checkpoints).await?;
         skip_log_to_checkpoint(&log, applied).await?;
         raise_vote_to_last_term(&log, identity.node()).await?;
@@ -95,7 +97,7 @@ async fn last_purged_index_after_repair(log: &Log, applied: Option<LogId>) -> Re
     Ok(purged.map(|id| id.index))
 }
 
-/// Refuses to start when entries were purged that neither the checkpoint nor the snapshot it was rebuilt from contains.
+/// Refuses to start if the log has purged entries that the loaded state does not contain.
 fn check_no_log_gap(purged: Option<u64>, applied: Option<u64>) -> Result<()> {
     match purged {
         Some(purged) if applied < Some(purged) => Err(Error::refused(format!(
@@ -142,7 +144,8 @@ async fn skip_log_to_checkpoint(log: &Log, applied: Option<LogId>) -> Result<()>
 }
 
 /// Raises the vote to the last entry's term, which can be higher if the directory was copied while the node ran. The
-/// node would otherwise stand in a term that already had a leader. It votes for itself, so as to support nobody else.
+/// node could otherwise campaign in a term that already had a leader. The raised vote is for the node itself, so that
+/// it supports no other candidate in that term.
 async fn raise_vote_to_last_term(log: &Log, node: NodeId) -> Result<()> {
     let last_term = log.last_log_id().map_or(0, |id| id.leader_id.term);
     if log.vote().map_or(0, |vote| vote.leader_id().term) < last_term {

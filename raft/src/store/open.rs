@@ -44,15 +44,15 @@ use crate::{
 /// Settings that are not in [`StoreConfig`], because a new field there would break code that constructs it.
 #[derive(Default)]
 pub struct StoreOptions {
-    /// The limits that an operator has set on this node. `None` if it enforces [`StoreConfig::limits`] whenever it
-    /// leads.
+    /// The limits that an operator has set on this node. With `None`, the node enforces [`StoreConfig::limits`] instead
+    /// whenever it leads.
     pub limits: Option<LimitSettings>,
     /// True if this node takes the vote of a voter that stops or fails.
     pub takes_votes: bool,
 }
 
 impl StoreOptions {
-    /// How many voters a node with these settings expects. `None` if it only joins, which `usize::MAX` stands for.
+    /// `None` if the node only joins a cluster, which [`StoreConfig::expect`] expresses as `usize::MAX`.
     fn expected_voters(&self, config: &StoreConfig) -> Option<usize> {
         if self.takes_votes {
             return Some(TRANSFER_VOTERS_MIN);
@@ -97,12 +97,13 @@ impl Store {
             let proposals = Arc::new(Proposals::default());
             let tasks = StoreTasks::default();
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
-            // An earlier process may have detected a disk rollback, or another cluster at this address.
+            // An earlier process may have recorded that the disk was rolled back, which refuses this start, or that
+            // another cluster claims this address, which keeps the node from serving.
             rollback::check_stored_verdict(&config.data, files.identity.node())?;
             let stored_claim = AddressClaimMonitor::read_stored_claim(&config.data)?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);
             let health = files.checkpoints.health();
-            // Boxed separately, because it holds all of Raft by value, and the outer future is on the caller's stack.
+            // Boxed separately, because this future holds all of Raft, and the outer one is on the caller's stack.
             let start = Box::pin(async move {
                 let parts =
                     StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())
@@ -177,7 +178,8 @@ impl StartedRaftParts {
         log.protect_committed();
         replica.refuse_gaps();
 
-        // Unacknowledged appends renew the lease during their grace period, which delays an election, so keep it short.
+        // For a grace period, the leader keeps sending appends to a follower that has stopped responding. They renew
+        // the leader's lease there and so delay an election. Keep the period short.
         let network = PeerClientFactory::new(local.clone()).with_append_grace(config.election / 3);
         let settings = Arc::new(raft_handle::raft_config(config.election, config.heartbeat)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;
@@ -201,7 +203,6 @@ impl StartedRaftParts {
     }
 }
 
-/// The cluster as this node's connections see it.
 struct PeerClusterView {
     replica: Arc<Replica>,
     consensus: RaftHandle,
@@ -225,7 +226,6 @@ impl ClusterView for PeerClusterView {
         self.replica.read(|state| state.is_removed(node)) && self.consensus.is_outside_committed_config(node)
     }
 
-    /// `None` unless this cluster started from the data of `cluster`. Then, whether an operator has abandoned that one.
     fn succeeds(&self, cluster: &str) -> Option<bool> {
         self.replica.read(|state| {
             let predecessor = state.predecessors().iter().find(|predecessor| predecessor.cluster == cluster)?;

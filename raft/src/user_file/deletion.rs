@@ -1,11 +1,11 @@
 //! Tells a deleted file apart from one whose directory has gone missing.
 //!
 //! An operator deletes a key file to revoke the key, but a missing directory is a fault and must revoke nothing. An
-//! unmounted volume leaves its mount point behind, so an empty directory counts as missing unless it is the very one
-//! that held the file.
+//! unmounted volume leaves an empty mount point behind. So an empty directory counts as missing, unless it has the same
+//! inode as when the file was last read.
 //!
-//! A bind-mounted file, common in containers, stays readable after the host deletes or replaces it. Only its link count
-//! reveals that.
+//! It also detects a *stale mount*: a bind-mounted file, common in containers, stays readable after the host deletes or
+//! replaces it. Only its hard link count of 0 reveals that.
 
 use std::{
     fs,
@@ -17,11 +17,11 @@ use super::link_chain;
 
 #[derive(Clone, Default)]
 pub(super) struct DeletionDetector {
-    /// The directories that held the file and its links at the last successful read, if any.
+    /// The directories of the file and of its symbolic links at the last successful read. Empty before that read.
     directories_at_last_read: Vec<DirectoryId>,
     /// True if the file is missing but its directory exists.
     pub is_deleted: bool,
-    /// Number of consecutive polls that found a link count of 0.
+    /// Number of consecutive polls that found a hard link count of 0.
     unlinked_polls: u8,
 }
 
@@ -45,8 +45,8 @@ impl DeletionDetector {
         self.unlinked_polls = if is_unlinked { self.unlinked_polls.saturating_add(1) } else { 0 };
     }
 
-    /// True for a single poll when a mount still shows a deleted file. It waits for the second sighting, because the
-    /// first can race with a rename.
+    /// True only on the second consecutive poll that finds a stale mount, so that it is reported once. The first poll
+    /// may merely have raced with a rename.
     pub fn has_found_stale_mount(&self) -> bool {
         self.unlinked_polls == 2
     }
@@ -76,7 +76,6 @@ mod tests {
 
     use super::*;
 
-    /// Polls the file once. Returns true if it counts as deleted.
     fn poll(detector: &mut DeletionDetector, file: &Path) -> bool {
         detector.observe(file, fs::read(file).is_ok());
         detector.is_deleted

@@ -1,6 +1,7 @@
-//! Polls files that people edit, and reloads them when they change.
+//! Polls files that people edit. [`FileWatcher::run`] reloads them when they change, while
+//! [`FileWatcher::report_each_poll`] leaves that decision to its caller.
 //!
-//! It compares contents rather than modification times, because a mounted secret changes behind a symbolic link.
+//! Contents are compared rather than modification times, because a mounted secret changes behind a symbolic link.
 
 use std::{fmt, future::pending, path::PathBuf, sync::Arc, time::Duration};
 
@@ -28,8 +29,8 @@ pub struct FileWatcher {
     sighup_subject: Option<&'static str>,
     /// Why the last reload failed.
     error: Option<String>,
-    /// The value of `error` once it has been logged, so that a file that stays broken is reported once. It is shared
-    /// with clones, which return it from [`FileWatcher::reload_error`].
+    /// Takes the value of `error` when that is logged, so that a file that stays broken is reported once. Clones share
+    /// it, and return it from [`FileWatcher::reload_error`].
     logged_error: Arc<Mutex<Option<String>>>,
 }
 
@@ -64,7 +65,7 @@ impl FileWatcher {
         &self.contents
     }
 
-    /// Why the files currently cannot be used. Call this on a clone that was kept before [`run`](Self::run).
+    /// Why the files cannot be used now. [`run`](Self::run) consumes the watcher, so call this on an earlier clone.
     pub fn reload_error(&self) -> Option<String> {
         self.logged_error.lock().clone()
     }
@@ -122,7 +123,7 @@ impl FileWatcher {
         }
     }
 
-    /// Reloads the contents if they have changed. Returns an error if it should be logged now.
+    /// Returns an error if it should be logged now.
     fn reload_if_changed(
         &mut self,
         contents: Vec<FileReadResult>,
@@ -190,8 +191,8 @@ mod tests {
         logged: Option<String>,
     }
 
-    /// Simulates a poll that finds `texts`, which are valid if all are "a" or all are "b". An error is their
-    /// concatenation.
+    /// Simulates a poll that reads one text from each file. The reload succeeds if all texts are "a" or all are "b",
+    /// and otherwise fails with their concatenation as the error.
     fn poll(watcher: &mut FileWatcher, texts: &[&str], trigger: PollTrigger) -> PollOutcome {
         let mut is_reloaded = false;
         let contents = texts.iter().map(|text| Ok((*text).into())).collect();

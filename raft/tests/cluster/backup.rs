@@ -32,7 +32,7 @@ fn nth_message_text(n: usize) -> String {
     format!("\"message {n}\"")
 }
 
-/// Creates the members ann and bob and a guest in the lobby, a room with only a session in it, a ban, and messages.
+/// Creates a lobby with messages and with ann, bob and a guest in it, a room with only ann's session in it, and a ban.
 async fn populate_backup_state(node: &InProcessNode) {
     let ann = node.open_lobby_session("ann").await;
     node.open_lobby_session("bob").await;
@@ -67,7 +67,7 @@ async fn restart_from_backup(c: &mut InProcessCluster, i: usize, file: &Path) {
     c.wait_started().await;
 }
 
-/// Sessions are not restored, and so neither is the guest or the room that only a session was in.
+/// Sessions are not restored. The guest and the room "alone" existed only through sessions, so they are gone too.
 fn assert_restored_state(node: &InProcessNode) {
     node.store.read(|state| {
         assert_eq!(lobby_texts(state), (0..BACKUP_MESSAGE_COUNT).map(nth_message_text).collect::<Vec<_>>());
@@ -102,7 +102,6 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     assert_restored_state(c.node(0));
     assert_ne!(c.store(0).cluster(), old_cluster);
 
-    // A retry of a message from before the backup is deduplicated.
     let ann = c.node(0).open_session("ann2", "ann").await;
     let retry = Command::Publish {
         by: ann.clone(),
@@ -116,7 +115,6 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
         "a retry of a message from before the backup is deduplicated"
     );
 
-    // New positions are above all positions of the old cluster.
     let after_restore = c.node(0).execute_with_retry(publish_command(&ann, "\"new\"")).await.position;
     c.store(0).read(|state| {
         assert!(state.is_skipped_position(after_backup), "the old cluster may have used it, so the new one skips it");
@@ -298,7 +296,7 @@ async fn a_backup_without_a_quorum_is_marked_stale_and_an_old_node_learns_of_its
     let about = Backup::open(&file).unwrap().about;
     assert!(about.is_stale() && about.counts.messages == 1, "{about:?}");
 
-    // Restore node 0 and let it serve. Then node 1 returns, still a member of the old cluster.
+    // Restore node 0 as a new cluster. Then node 1 returns, still a member of the old one.
     c.stop_node(0).await;
     fs::remove_dir_all(c.data_dir(0)).unwrap();
     restore(&file, &c.data_dir(0), &c.addrs).await.unwrap();

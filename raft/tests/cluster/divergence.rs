@@ -48,7 +48,7 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     let diverged_id = c.store(diverged).node();
     make_diverged(&mut c, diverged).await;
 
-    // Make the diverged node's predecessor the leader, so that the diverged node would normally lead next.
+    // Leadership would pass from `predecessor` to `diverged` to `successor`. Start with `predecessor` as the leader.
     let succession = succession_from(diverged_id, &voters);
     let [_, successor_id, predecessor_id] = succession[..] else { panic!("there are three voters") };
     let [successor, predecessor] =
@@ -80,6 +80,7 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     wait_until(|| c.running_nodes().all(|node| node.store.status().diverged.is_none())).await;
 }
 
+/// A spare is a learner that is willing to take the vote of a voter that shuts down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_diverged_spare_takes_no_vote() {
     let (mut c, leader, voters) = cluster_with_learner().await;
@@ -87,7 +88,7 @@ async fn a_diverged_spare_takes_no_vote() {
     c.takes_votes = true;
     make_diverged(&mut c, diverged).await;
 
-    // The healthy spare starts later, so the diverged one would otherwise be chosen.
+    // The diverged spare is the only one when the voter declares that it leaves, yet the vote goes to a later spare.
     let leaving = c.store((0..4).find(|i| ![leader, diverged].contains(i)).unwrap());
     internal::declare_leaving(&leaving).await;
     let healthy = c.add_node("healthy").await;
@@ -95,8 +96,8 @@ async fn a_diverged_spare_takes_no_vote() {
     c.wait_for_voters(staying.chain([c.store(healthy).node()])).await;
 }
 
-/// The successor is cut off during a transfer, and the diverged node never stands. The old leader has stopped accepting
-/// writes, so it must win a new election.
+/// The leader stops accepting writes for a transfer, but its successor is cut off, and the diverged node never
+/// campaigns. Writes can therefore resume only if the old leader wins a new election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_is_elected_again_if_its_only_fit_successor_is_lost_during_a_transfer() {
     let (mut c, links) = cluster_with_fault_links(3).await;
@@ -114,7 +115,7 @@ async fn a_leader_is_elected_again_if_its_only_fit_successor_is_lost_during_a_tr
     assert!(c.store(leader).status().term > term, "the write succeeded only after a new election");
 }
 
-/// Changes the message "true" in the node's log, and waits until all nodes report the divergence.
+/// Restarts the node with [`FORGED_TEXT`] in its log, and waits until all nodes report the divergence.
 async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
     let diverged_id = c.store(diverged).node();
     c.stop_node(diverged).await;
@@ -133,7 +134,6 @@ async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
     .await;
 }
 
-/// Retries a change until it succeeds, and returns every leader that any node saw in the meantime.
 async fn leaders_seen_during_change(c: &InProcessCluster, by: &Store, change: &MembershipChange) -> BTreeSet<NodeId> {
     let mut leaders = BTreeSet::new();
     let last_error = Cell::new(None);

@@ -95,6 +95,7 @@ fn a_full_disk_during_a_checkpoint_rebuild_fails_the_start() {
     checkpoints.checkpoint(kv.freeze(), point);
     checkpoints.snapshot().blocking_recv().unwrap().expect("there is free space");
 
+    // An empty state directory is rebuilt from that snapshot, which is too large for this disk.
     let state = disk.path.join("state");
     let (sender, receiver) = mpsc::channel();
     let start = thread::spawn(move || sender.send(Checkpoints::open(&state, &snapshots).err()));

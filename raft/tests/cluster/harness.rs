@@ -1,5 +1,5 @@
 //! Runs a cluster in one process, with stores on loopback listeners and data in temporary directories. Each node has a
-//! *player*, a task that records the applied commands from the store's feed.
+//! *player*, a task that records the applied commands from the store's feed. `i` is a node's index, not its id.
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
@@ -53,6 +53,7 @@ pub struct InProcessCluster {
     /// The addresses that the nodes advertise.
     pub addrs: Vec<String>,
     pub expected_voters: usize,
+    /// `None` while a node is stopped.
     pub nodes: Vec<Option<InProcessNode>>,
     /// Each node's name. Changes to this and the following fields take effect when a node next starts.
     pub names: Vec<String>,
@@ -79,7 +80,7 @@ impl InProcessCluster {
         Self::with_voters(size, size).await
     }
 
-    /// Starts `size` nodes that form a cluster with `expect` voters.
+    /// Starts `size` nodes, of which `expect` become voters and the rest learners.
     pub async fn with_voters(size: usize, expect: usize) -> Self {
         Self::with_levels(KNOWN, size, expect).await
     }
@@ -272,8 +273,8 @@ impl InProcessCluster {
         }
     }
 
-    /// Writes until the running followers have purged all current entries. The log is kept back to the older of two
-    /// snapshots, so this takes three snapshots.
+    /// Writes until the running followers have purged all current entries. The log reaches back to the second newest
+    /// snapshot, so one new snapshot is not enough. This waits for three.
     pub async fn write_until_log_is_purged(&self, leader: usize, by: &SessionEpoch) {
         for _ in 0..3 {
             let applied = self.store(leader).status().applied;
@@ -365,7 +366,7 @@ impl InProcessNode {
         SessionEpoch { sid: test_sid(name), generation: 1 }
     }
 
-    /// The session and its user are both called `name`.
+    /// The session must have been opened with `name` as both its own name and its user's.
     pub fn resume_session_command(&self, epoch: &SessionEpoch, name: &str) -> Command {
         Command::Resume { read: epoch.clone(), ns: test_ns(), user: User::new(name).unwrap(), pid: test_pid(name) }
     }

@@ -30,8 +30,8 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Stops node 1, the last follower, and gets a message into the leader's log only. Returns the pending proposal. The
-/// text must be large, so that the log's size shows when it has arrived.
+/// With node 2 already stopped, stops node 1 and gets a message into node 0's log only. Returns the pending proposal.
+/// The text must be large, so that the log's size shows when it has arrived.
 async fn publish_without_quorum(
     c: &mut InProcessCluster,
     by: &SessionEpoch,
@@ -64,7 +64,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     let uncommitted_text = "2".repeat(10_000);
     let pending = publish_without_quorum(&mut c, &ann, &uncommitted_text).await;
 
-    // Node 1 has lost its disk, and is configured to join the remaining node.
+    // Node 1 loses its disk. It finds the old cluster, and must later switch to the recovered one.
     fs::remove_dir_all(c.data_dir(1)).unwrap();
     c.reopen_node(1).await;
     let old_cluster = c.store(0).cluster();
@@ -73,6 +73,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     c.stop_node(0).await;
     assert!(pending.await.unwrap().is_err(), "the message was never committed");
 
+    // Recover node 0.
     let copy_before_recovery = c.data_dir(0).with_file_name("aside");
     copy_dir(&c.data_dir(0), &copy_before_recovery);
     let node = SurvivingNode::open(&c.data_dir(0)).await.unwrap();
@@ -85,7 +86,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     assert_ne!(c.store(0).cluster(), old_cluster);
     wait_until(|| wiped.cluster() == c.store(0).cluster()).await;
 
-    // Node 2 returns with its old disk.
+    // Node 2 returns with its old disk, and is refused until it is wiped.
     c.reopen_node(2).await;
     let why = c.wait_for_refusal(2).await;
     assert!(

@@ -81,7 +81,7 @@ async fn copy_throttled(dialer: TcpStream, node: TcpStream, mut unthrottled: wat
     let slowly = async {
         let mut bytes = vec![0; 16 << 10];
         while let Ok(n @ 1..) = from_dialer.read(&mut bytes).await {
-            // 16 KiB every 400 ms is fast enough that the link does not count as broken.
+            // Pause after each chunk until throttling ends. At this rate the link does not yet count as broken.
             _ = timeout(Duration::from_millis(400), unthrottled.wait_for(|unthrottled| *unthrottled)).await;
             if to_node.write_all(&bytes[..n]).await.is_err() {
                 break;
@@ -94,7 +94,6 @@ async fn copy_throttled(dialer: TcpStream, node: TcpStream, mut unthrottled: wat
     }
 }
 
-/// Keeps up to four messages in flight.
 async fn publish_until_stopped(
     store: Store,
     by: SessionEpoch,

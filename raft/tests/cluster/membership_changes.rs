@@ -115,7 +115,7 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    // Send the requests while the learner starts, because a slow start may finish only after it has caught up.
+    // Request the promotion during the start, because by the end of a slow start the learner may have caught up.
     let ((), promotion) = tokio::join!(c.reopen_node(learner), timeout(TEST_WAIT_TIMEOUT, promoted));
     promotion.expect("the learner is eventually promoted");
     // The reason depends on what takes longest: starting, catching up, or proving that it keeps up.
@@ -126,8 +126,7 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     c.wait_for_voters(node_ids(&c, 0..4)).await;
 }
 
-/// A node that lost its disk returns with a new id and the same name. It reports why it is a learner until it replaces
-/// its old id. The test does this twice.
+/// A node that lost its disk keeps its name. Until it has replaced its old id, it reports why it is a learner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id() {
     let mut c = InProcessCluster::new(3).await;
@@ -159,7 +158,7 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
     }
     assert_eq!(c.node(lost).lobby_texts(), ["before", "after 0", "after 1"]);
 
-    // The new voter counts: the cluster works with any one of the others gone.
+    // The new voter counts: the cluster still commits with one of the other two stopped.
     let leader = c.leader_index().await;
     let gone = if leader == lost { survivor } else { leader };
     c.stop_node(gone).await;
@@ -209,7 +208,7 @@ async fn removing_the_leader_transfers_leadership_first() {
     let remaining = node_ids(&c, others);
     for i in others {
         wait_until(|| c.store(i).status().voters.iter().all(|id| remaining.contains(id))).await;
-        // The sessions of the removed node expire like those of a node that is down.
+        // The removed node's session is detached, as if that node were down.
         wait_until(|| attached(i) == Some(false)).await;
     }
     assert!(c.store(others[0]).status().term > term_before);
@@ -221,7 +220,7 @@ async fn removing_the_leader_transfers_leadership_first() {
     c.node(others[1]).open_session("another", "another").await;
 }
 
-/// The request outlasts a leadership transfer, after which the new leader must see that the learner keeps up.
+/// The request waits for a leadership transfer, and then for the new leader to see the learner keep up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_request_is_enough_to_replace_the_leader() {
     let c = InProcessCluster::with_voters(4, 3).await;
@@ -259,7 +258,7 @@ async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_b
     c.stop_node(dead).await;
     let store = c.store(alive);
     loop {
-        // Unlike `members`, a change is retried until a leader responds, so this one also waits for a leader.
+        // `members` fails without a leader. This invalid change waits for one, because a change is retried.
         let unknown_removal = try_change_members(&store, MembershipChange::Remove { node: 0 }).await;
         assert!(unknown_removal.is_err(), "no node has that id");
         let members = store.members().await.expect("there is a leader");
@@ -301,7 +300,6 @@ async fn the_old_directory_of_a_removed_node_is_refused_and_an_empty_one_is_a_ne
     assert_eq!(c.store(leader).status().term, term_before, "there was no election");
 }
 
-/// A removed node that was cut off keeps requesting votes. It learns of its removal without disturbing the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is_back() {
     let (c, links) = cluster_with_fault_links(3).await;
@@ -389,7 +387,6 @@ async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
     assert_eq!(c.node(2).lobby_texts(), ["before"]);
 }
 
-/// Everything that a node acknowledged before a restart must be there as soon as it serves again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_serves_nothing_older_than_it_served_before() {
     let mut c = InProcessCluster::new(3).await;
@@ -415,7 +412,6 @@ async fn a_node_with_a_duplicate_name_reports_it_and_waits_until_the_first_is_go
     let why = c.store(second).status().waiting;
     assert!(why.contains(&c.store(first).node().to_string()) && why.contains("--name"), "{why}");
     assert_eq!(c.store(first).status().peers.len(), 3, "the second node was not admitted");
-    // The first node is stopped, as the message recommends.
     c.stop_node(first).await;
     c.wait_started().await;
     wait_until(|| c.store(second).status().learner.contains("moim node replace")).await;
@@ -494,7 +490,7 @@ async fn a_majority_that_changes_addresses_at_once_reconnects() {
     }
 }
 
-/// The leader has moved, or was never in the `join` list. Here the list has a dead address in its place.
+/// The new node's `join` list, which is `c.addrs`, has a dead address in place of the leader's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_without_knowing_the_leaders_address() {
     let mut c = InProcessCluster::new(3).await;

@@ -21,7 +21,6 @@ const FIRST_RELEASE_LEVELS: Levels = Levels { min: 1, max: 1 };
 const CURRENT_RELEASE_LEVELS: Levels = KNOWN;
 const NEXT_RELEASE_LEVELS: Levels = Levels { max: KNOWN.max + 1, ..KNOWN };
 
-/// The part of an error message that says that `who` does not support the next release's level.
 fn next_level_is_unknown_to(who: &str) -> String {
     format!("at level {}, but {who} only supports levels 1 to {}", NEXT_RELEASE_LEVELS.max, KNOWN.max)
 }
@@ -37,9 +36,9 @@ async fn restart_with_levels(c: &mut InProcessCluster, i: usize, levels: Levels)
     c.wait_started().await;
 }
 
-/// Waits until the leader has compared the nodes' levels, which leaves no trace if the level stays. The same periodic
-/// check first restores the leader's configured limits. So this changes the limits twice: between the first time that
-/// they are restored and the second, the levels were compared.
+/// Waits until the leader has checked whether the level can rise, which leaves no trace if it cannot. The leader runs a
+/// periodic task that first restores its configured limits and then checks the level. So this changes the limits twice:
+/// between the two restorations, the level must have been checked.
 async fn wait_for_level_check(c: &InProcessCluster) {
     let node = c.running_nodes().next().expect("a node that runs");
     let configured = node.store.read(|state| state.limits().clone());
@@ -127,11 +126,11 @@ async fn a_learner_of_an_older_version_holds_the_cluster_level_back() {
     wait_for_cluster_level(&c, NEXT_RELEASE_LEVELS.max).await;
 }
 
-/// Two commands serve as examples: the one that forgets expired `mid`s (deduplication ids), and `Undrain`.
+/// The examples are `ForgetMids`, which deletes expired deduplication ids (`mid`s), and `Undrain`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn level_2_commands_are_proposed_only_from_level_2_on() {
     let mut c = InProcessCluster::with_levels(FIRST_RELEASE_LEVELS, 2, 2).await;
-    // A short `mid` window takes effect at a restart. Node 1 is upgraded meanwhile, but node 0 keeps the level at 1.
+    // Restart both nodes to shorten the `mid` window. Node 1 is also upgraded, but node 0 keeps the level at 1.
     c.limits.mid_window_ms = 300;
     restart_with_levels(&mut c, 0, FIRST_RELEASE_LEVELS).await;
     restart_with_levels(&mut c, 1, CURRENT_RELEASE_LEVELS).await;

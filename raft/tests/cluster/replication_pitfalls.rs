@@ -450,7 +450,7 @@ fn dangerous_openraft_features_are_not_used() {
         let paths: Vec<PathBuf> = files_using(word).collect();
         assert!(paths.is_empty(), "{word} in {paths:?}");
     }
-    // `SetNodes` changes an address in place. Only `members.rs` may use it, once the node has proved that it is there.
+    // `SetNodes` changes an address in place. Only `members.rs` may use it, once the node has proved its new address.
     assert!(files_using("SetNodes").eq([crate_directory().join("src/cluster/members.rs")]));
 }
 

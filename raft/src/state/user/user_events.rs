@@ -1,9 +1,9 @@
 //! Each user's log of [events](UserEvent), which tells a recovering session what it missed. Added in level 8.
 //!
 //! Invariants:
-//! - A user has a log only while it has a session. The log is bounded, and complete above its floor.
-//! - Joins are not stored. A replay rebuilds them from the current memberships and from `Left` events, which both hold
-//!   the join's position.
+//! - A user has a log only while it has a session. The log keeps the newest events: all those above its `floor`.
+//! - Joins are not stored. A replay rebuilds a join from the membership if the user is still in the room, and otherwise
+//!   from the `Left` event, which records the join's position.
 //! - No two events for one session share a position, so a client can recover between any two.
 
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ impl UserEventLog {
 }
 
 impl State {
-    /// Notifies all of the user's sessions of a change at the current position, including those that are away.
+    /// Publishes a change at the current position: live to the user's attached sessions, and stored for the others.
     pub(in crate::state) fn publish_user_event(
         &mut self,
         ns: &Namespace,
@@ -48,7 +48,7 @@ impl State {
         }
     }
 
-    /// Stores a change only for the sessions that are away, because another effect notifies the attached ones.
+    /// Only stores a change, for sessions that recover later. The caller's own effect notifies the attached sessions.
     pub(in crate::state) fn store_user_event(&mut self, ns: &Namespace, user: &User, change: UserChange) {
         if !self.cluster_supports(level::USER_EVENTS)
             || matches!(change, UserChange::Joined(_))
@@ -93,8 +93,8 @@ impl State {
         }
     }
 
-    /// The user's events after an offset, with its joins, in any order; `None` if some were trimmed. `spans` must
-    /// include the membership spans of the user's current rooms.
+    /// The user's stored events and rebuilt joins after an offset, in any order; `None` if some were trimmed.
+    /// `spans_by_room` must include the user's current rooms.
     pub(in crate::state) fn user_events_after(
         &self,
         Session { ns, user, .. }: &Session,

@@ -58,8 +58,7 @@ struct ClusterParts {
 }
 
 impl StartedRaftParts {
-    /// Starts all tasks of the node. `stored_claim` is set if an earlier process yielded its address to another
-    /// cluster.
+    /// `stored_claim` is set if an earlier process stopped serving because another cluster has a member at its address.
     pub(super) fn spawn_node_tasks(
         self,
         config: StoreConfig,
@@ -86,7 +85,8 @@ impl StartedRaftParts {
             tasks.stop_token(),
         ));
 
-        // Only a node that already has a cluster watches `join`. Decide that before `run_node` can form one.
+        // Only a node that had a cluster before this start checks whether `--join` leads to another one. So decide
+        // this before `run_node` is spawned and can form a cluster.
         if self.local.identity().is_settled() {
             cluster.formation.expect_join_check();
             let formation = cluster.formation.clone();
@@ -207,7 +207,6 @@ impl StartedRaftParts {
         monitor
     }
 
-    /// Starts heartbeats, elections, membership changes, and the checks of the node's health.
     fn spawn_consensus_tasks(&self, cluster: &ClusterParts, config: &StoreConfig, tasks: &StoreTasks) {
         let consensus = &self.consensus;
         tasks.spawn(consensus.clone().run_heartbeat_loop(config.heartbeat));
@@ -223,11 +222,10 @@ impl StartedRaftParts {
         tasks.spawn(cluster.own_vote.clone().run());
     }
 
-    /// Starts the tasks that reload the secret, record the applied index in the directory's marker, and purge the log.
     fn spawn_file_tasks(&self, config: &StoreConfig, tasks: &StoreTasks) -> Arc<LogRetention> {
         let Self { local, consensus, network, replica, log, snapshots, .. } = self;
         let node = local.node();
-        // A new cluster refuses a weak secret, but an existing one only warns.
+        // A weak secret is refused when a cluster is formed. In an existing cluster it only causes this warning.
         if local.identity().is_settled()
             && let Err(too_weak) = local.secret.check_strength()
         {
@@ -247,7 +245,7 @@ impl StartedRaftParts {
         retention
     }
 
-    /// Starts the cluster's timers. Returns a watch on the last contact with a leader.
+    /// Returns a watch on the last contact with a leader, which the timers record.
     fn spawn_timers(
         &self,
         cluster: &ClusterParts,
