@@ -35,15 +35,14 @@ fn snapshot_file_log_index(snapshot: &Path) -> u64 {
 async fn write_until_next_snapshot(node: &InProcessNode, session: &SessionEpoch, data: &Path) -> PathBuf {
     let previous = snapshot_files(data).first().cloned();
     node.write_filler_entries(session, ENTRIES_PER_SNAPSHOT + 50).await;
-    let is_new = |newest: &PathBuf| Some(newest) > previous.as_ref();
+    let is_new = |newest: &PathBuf| previous.as_ref().is_none_or(|previous| newest > previous);
     let is_next_one_due =
         |newest: &PathBuf| snapshot_file_log_index(newest) + ENTRIES_PER_SNAPSHOT <= node.store.status().applied;
     wait_until(|| snapshot_files(data).first().is_some_and(|newest| is_new(newest) && !is_next_one_due(newest))).await;
     snapshot_files(data).remove(0)
 }
 
-/// Returns the first and last index in a stopped node's log.
-async fn log_index_range(data: &Path) -> RangeInclusive<u64> {
+async fn stopped_log_indexes(data: &Path) -> RangeInclusive<u64> {
     let log = Log::open(&data.join("log"), WalOptions::default()).unwrap();
     let last = log.last_index().unwrap();
     let (_cached, entries) = log.counts();
@@ -85,14 +84,14 @@ async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_o
     let session = c.node(0).open_lobby_session("client").await;
     let data = c.data_dir(0);
     let first_snapshot = write_until_next_snapshot(c.node(0), &session, &data).await;
-    let first_copy = data.join("kept");
+    let first_copy = data.join("copy-of-first-snapshot");
     fs::copy(&first_snapshot, &first_copy).unwrap();
 
     // Write until there is a gap between the first snapshot and the log, which is purged in the background.
     loop {
         write_until_next_snapshot(c.node(0), &session, &data).await;
         c.stop_node(0).await;
-        let log_start = *log_index_range(&data).await.start();
+        let log_start = *stopped_log_indexes(&data).await.start();
         if log_start > snapshot_file_log_index(&first_copy) + 1 {
             break;
         }
@@ -118,7 +117,7 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     c.node(0).write_filler_entries(&session, 10).await;
     c.stop_node(0).await;
 
-    let shorter_log = data.join("before");
+    let shorter_log = data.join("shorter-log");
     fs::create_dir(&shorter_log).unwrap();
     for file in fs::read_dir(data.join("log")).unwrap().map(|file| file.unwrap()) {
         fs::copy(file.path(), shorter_log.join(file.file_name())).unwrap();
@@ -132,7 +131,7 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     fs::remove_dir_all(data.join("log")).unwrap();
     fs::rename(&shorter_log, data.join("log")).unwrap();
     assert_eq!(snapshot_files(&data).first(), Some(&snapshot), "ten more entries are not enough for a newer one");
-    let log_end = *log_index_range(&data).await.end();
+    let log_end = *stopped_log_indexes(&data).await.end();
     assert!(snapshot_file_log_index(&snapshot) < log_end, "the snapshot does not cover the lost entries either");
 
     c.reopen_node(0).await;
@@ -177,10 +176,15 @@ async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
 /// Restarts node 0 and returns the first index in its log, which can be inspected only while the node is stopped.
 async fn restart_and_read_log_start(c: &mut InProcessCluster) -> u64 {
     c.stop_node(0).await;
-    let log_start = *log_index_range(&c.data_dir(0)).await.start();
+    let log_start = *stopped_log_indexes(&c.data_dir(0)).await.start();
     c.reopen_node(0).await;
     c.wait_started().await;
     log_start
+}
+
+async fn restart_until_log_is_purged(c: &mut InProcessCluster) {
+    let purged = async { while restart_and_read_log_start(c).await == 0 {} };
+    timeout(TEST_WAIT_TIMEOUT, purged).await.expect("the log is purged up to the first snapshot");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -194,16 +198,11 @@ async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previo
             write_until_next_snapshot(c.node(0), &session, &data).await;
         }
 
-        let expects_purge = snapshot_count > 1;
-        let purged = async {
-            loop {
-                let is_purged = restart_and_read_log_start(&mut c).await > 0;
-                if is_purged || !expects_purge {
-                    break;
-                }
-            }
-        };
-        timeout(TEST_WAIT_TIMEOUT, purged).await.expect("the log is purged up to the first snapshot");
+        if snapshot_count == 1 {
+            timeout(TEST_WAIT_TIMEOUT, restart_and_read_log_start(&mut c)).await.expect("the node restarts");
+        } else {
+            restart_until_log_is_purged(&mut c).await;
+        }
         c.node(0).write_filler_entries(&session, 10).await;
 
         let newest_index = None;
@@ -216,7 +215,7 @@ async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previo
 
         c.reopen_node(0).await;
         c.wait_started().await;
-        assert_eq!(c.store(0).hash_at(Some(index)), Ok((index, hash)));
+        assert_eq!(c.store(0).hash_at(Some(index)), Ok((index, hash)), "the same state is rebuilt");
         assert!(!newest.exists(), "the damaged snapshot is moved aside");
     }
 }

@@ -112,19 +112,19 @@ async fn a_lost_user_goes_offline_after_the_grace_period_but_not_on_a_node_resta
     let leader = c.leader_index().await;
     let stays = (leader + 1) % 3;
     let restarted = (leader + 2) % 3;
-    let back = c.node(restarted).open_lobby_session("back").await;
-    let gone = c.node(stays).open_lobby_session("gone").await;
+    let returning_session = c.node(restarted).open_lobby_session("back").await;
+    let lost_session = c.node(stays).open_lobby_session("gone").await;
 
     c.stop_node(restarted).await;
     c.reopen_node(restarted).await;
     c.wait_started().await;
-    let resume = c.node(restarted).resume_session_command(&back, "back");
+    let resume = c.node(restarted).resume_session_command(&returning_session, "back");
     assert!(matches!(c.node(restarted).execute_with_retry(resume).await.reply, Reply::Seated { generation: 2, .. }));
 
-    let lost = Instant::now();
-    c.node(stays).execute_with_retry(Command::Lost(vec![gone])).await;
+    let lost_at = Instant::now();
+    c.node(stays).execute_with_retry(Command::Lost(vec![lost_session])).await;
     wait_until(|| c.running_nodes().all(|node| !played_presence_events(node).is_empty())).await;
-    assert!(lost.elapsed() >= PRESENCE_GRACE);
+    assert!(lost_at.elapsed() >= PRESENCE_GRACE);
     let online = |name: &str| c.store(0).read(|state| state.is_online(&test_ns(), &User::new(name).unwrap()));
     wait_until(|| !online("gone")).await;
     assert!(online("back"));
@@ -152,7 +152,7 @@ async fn a_ticket_completes_once_when_its_command_is_played() {
     resume_player(node);
     wait_until(|| completions.load(Ordering::SeqCst) == 20).await;
     node.execute_with_retry(publish_command(&session, "after")).await;
-    assert_eq!(completions.load(Ordering::SeqCst), 20);
+    assert_eq!(completions.load(Ordering::SeqCst), 20, "no ticket has completed a second time");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,9 +202,9 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
             .expect("the other two are a quorum");
     }
 
-    let outcomes = Arc::new(AtomicUsize::new(0));
+    let completions = Arc::new(AtomicUsize::new(0));
     let store = c.store(slow);
-    let counter = outcomes.clone();
+    let counter = completions.clone();
     store.propose(
         publish_command(&local_session, TEXT),
         Ticket::new(move |_| _ = counter.fetch_add(1, Ordering::SeqCst)),
@@ -214,9 +214,9 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
     // Let time pass: this read times out later than the batch does, so a resend would be due by then.
     store.linearizable().await.expect_err("the player delays the apply");
     c.node(leader).execute_with_retry(publish_command(&session, "later")).await;
-    assert_eq!(count_in_log(&c.data_dir(leader), TEXT), 1);
+    assert_eq!(count_in_log(&c.data_dir(leader), TEXT), 1, "the batch was not resent");
     resume_player(c.node(slow));
-    wait_until(|| outcomes.load(Ordering::SeqCst) == 1).await;
+    wait_until(|| completions.load(Ordering::SeqCst) == 1).await;
     c.node(slow).execute_with_retry(publish_command(&local_session, "after")).await;
     c.assert_converged().await;
 }
@@ -244,7 +244,7 @@ async fn the_leader_sweeps_rooms_that_everybody_left() {
             c.node(0).execute_with_retry(noop_command()).await;
         }
     };
-    timeout(TEST_WAIT_TIMEOUT, swept).await.expect("nobody can read it any more");
+    timeout(TEST_WAIT_TIMEOUT, swept).await.expect("the empty room is swept once its history has expired");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -295,7 +295,8 @@ async fn a_node_closes_although_nobody_reads_its_feed() {
     timeout(TEST_WAIT_TIMEOUT, store.close()).await.expect("closes in time").unwrap();
     drop(store);
     resume_player(c.node(1));
-    assert!(timeout(TEST_WAIT_TIMEOUT, pending_proposal).await.expect("the ticket completes").unwrap().is_err());
+    let outcome = timeout(TEST_WAIT_TIMEOUT, pending_proposal).await.expect("the ticket completes").unwrap();
+    assert!(outcome.is_err(), "closing fails the proposal that was waiting behind the full feed");
 
     c.nodes[1] = None; // Its store is closed already.
     c.reopen_node(1).await;
@@ -321,7 +322,7 @@ async fn writes_continue_without_one_node_and_it_catches_up() {
 
         c.reopen_node(stopped).await;
         c.wait_started().await;
-        assert!(c.store(stopped).read(|state| state.position()) > end, "started after it had caught up");
+        assert!(c.store(stopped).read(|state| state.position()) > end, "a node catches up before it counts as started");
         c.assert_converged().await;
         assert_eq!(c.node(stopped).lobby_texts(), c.node(other).lobby_texts());
         let first_played = c.node(stopped).played.lock().unwrap().first().map(|applied| applied.position);
@@ -355,11 +356,10 @@ async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
     };
     timeout(TEST_WAIT_TIMEOUT, refused).await.expect("refused at once");
 
-    let back = (0..3).find(|i| c.nodes[*i].is_none()).unwrap();
-    c.reopen_node(back).await;
+    let returning = (0..3).find(|i| c.nodes[*i].is_none()).unwrap();
+    c.reopen_node(returning).await;
     c.wait_started().await;
-    let node = c.node(back);
-    node.open_lobby_session("another").await;
+    c.node(returning).open_lobby_session("another").await;
     wait_until(|| *store.started().borrow()).await;
     let read_succeeds = async { while store.linearizable().await.is_err() {} };
     assert!(timeout(TEST_WAIT_TIMEOUT, read_succeeds).await.is_ok(), "two nodes are a quorum again");
@@ -452,7 +452,8 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
 
     for transfer in 1..=2 {
         let leader = c.leader_index().await;
-        wait_until(|| outcomes.lock().unwrap().len() > 300 * transfer).await;
+        let outcomes_before_transfer = 300 * transfer;
+        wait_until(|| outcomes.lock().unwrap().len() > outcomes_before_transfer).await;
         c.store(leader).transfer_leadership().await;
         let statuses = c.running_nodes().map(|node| node.store.status());
         let status: Vec<_> = statuses.map(|status| (status.node, status.leader, status.term)).collect();
@@ -485,8 +486,9 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
     }
 }
 
-/// Maps each proposal's text to its position, or to the reason it was refused.
-type ProposalOutcomes = HashMap<String, Result<Position, String>>;
+type ProposalOutcomes = HashMap<ProposalText, Result<Position, RefusalReason>>;
+type ProposalText = String;
+type RefusalReason = String;
 
 /// A leadership transfer must not cause refusals, but a busy machine may lose its quorum.
 fn assert_only_a_lost_quorum_caused_refusals(outcomes: &ProposalOutcomes) {
@@ -543,7 +545,8 @@ async fn propose_numbered_messages(
         });
         store.propose(publish_command(&session, text), ticket);
     }
-    drop(timeout(TEST_WAIT_TIMEOUT, window.acquire_many(IN_FLIGHT_MAX)).await.expect("all tickets complete"));
+    let all_permits_returned = window.acquire_many(IN_FLIGHT_MAX);
+    drop(timeout(TEST_WAIT_TIMEOUT, all_permits_returned).await.expect("all tickets complete"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -629,32 +632,31 @@ async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     let mut cluster = InProcessCluster::new(3).await;
     cluster.wait_started().await;
     let identity = cluster.data_dir(0).join("identity");
-    let old = std::fs::read(&identity).unwrap();
+    let identity_of_first_run = std::fs::read(&identity).unwrap();
     cluster.stop_node(0).await;
     cluster.reopen_node(0).await;
     cluster.wait_started().await;
     cluster.stop_node(0).await;
 
-    let before = cluster.store(1).status().applied;
-    std::fs::write(&identity, old).unwrap();
+    let applied_before = cluster.store(1).status().applied;
+    std::fs::write(&identity, identity_of_first_run).unwrap();
     // The marker beside the data directory records the node's progress. With it, the node would refuse to start.
     std::fs::remove_file(folder_marker::path(&cluster.data_dir(0))).unwrap();
     cluster.reopen_node(0).await;
     cluster.wait_started().await;
     assert_eq!(cluster.store(0).incarnation(), 3, "this is its third start");
-    let entries = cluster.store(1).status().applied - before;
+    let entries = cluster.store(1).status().applied - applied_before;
     assert!(entries < 100, "one start should take only a few entries, but took {entries}");
     cluster.assert_converged().await;
 }
 
-/// Replaces `to` if it exists.
-fn copy_dir(from: &Path, to: &Path) {
+fn replace_dir_with_copy(from: &Path, to: &Path) {
     _ = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();
     for file in fs::read_dir(from).unwrap() {
         let file = file.unwrap().path();
         let to = to.join(file.file_name().unwrap());
-        if file.is_dir() { copy_dir(&file, &to) } else { _ = fs::copy(&file, &to).unwrap() }
+        if file.is_dir() { replace_dir_with_copy(&file, &to) } else { _ = fs::copy(&file, &to).unwrap() }
     }
 }
 
@@ -673,33 +675,36 @@ async fn an_old_copy_of_a_data_directory_does_not_start() {
     let mut c = InProcessCluster::new(1).await;
     let data = c.data_dir(0);
     let [after_first_run, mid_second_run, current] = ["early", "running", "last"].map(|name| data.with_extension(name));
+    let back_up_to = |backup: &Path| replace_dir_with_copy(&data, backup);
+    let restore_from = |backup: &Path| replace_dir_with_copy(backup, &data);
+
     c.stop_node(0).await;
-    copy_dir(&data, &after_first_run);
+    back_up_to(&after_first_run);
     c.reopen_node(0).await;
     let session = c.node(0).open_lobby_session("client").await;
-    copy_dir(&data, &mid_second_run);
+    back_up_to(&mid_second_run);
     for n in 0..10 {
         c.node(0).execute_with_retry(publish_command(&session, format!("acknowledged {n}"))).await;
     }
     c.stop_node(0).await;
-    copy_dir(&data, &current);
+    back_up_to(&current);
 
-    copy_dir(&after_first_run, &data);
+    restore_from(&after_first_run);
     let why = expect_node_open_error(&c, 0).await;
     assert!(why.starts_with("refused: ") && why.contains("it was started 1 times, the node 2 times"), "{why}");
 
-    copy_dir(&mid_second_run, &data);
+    restore_from(&mid_second_run);
     let why = expect_node_open_error(&c, 0).await;
     assert!(why.contains("its log ends at") && why.contains("moim node replace") && why.contains(".cluster"), "{why}");
 
-    copy_dir(&current, &data);
+    restore_from(&current);
     c.reopen_node(0).await;
     c.wait_started().await;
-    assert_eq!(c.node(0).lobby_texts().len(), 10);
+    assert_eq!(c.node(0).lobby_texts().len(), 10, "the current copy starts, with every message");
     c.stop_node(0).await;
 
     // An operator can still start an old copy by deleting the marker.
-    copy_dir(&mid_second_run, &data);
+    restore_from(&mid_second_run);
     fs::remove_file(folder_marker::path(&data)).unwrap();
     c.reopen_node(0).await;
     c.wait_started().await;
@@ -714,11 +719,11 @@ async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_rest
     let follower = (leader + 1) % 3;
     let other = (leader + 2) % 3;
     let data = c.data_dir(follower);
-    let [old, new] = ["old", "new"].map(|name| data.with_extension(name));
+    let [old_copy, current_copy] = ["old", "new"].map(|name| data.with_extension(name));
     let session = c.node(leader).open_lobby_session("client").await;
     c.assert_converged().await;
     c.stop_node(follower).await;
-    copy_dir(&data, &old);
+    replace_dir_with_copy(&data, &old_copy);
     c.reopen_node(follower).await;
     c.wait_started().await;
     for n in 0..10 {
@@ -726,9 +731,9 @@ async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_rest
     }
     c.assert_converged().await;
     c.stop_node(follower).await;
-    copy_dir(&data, &new);
+    replace_dir_with_copy(&data, &current_copy);
 
-    copy_dir(&old, &data);
+    replace_dir_with_copy(&old_copy, &data);
     fs::remove_file(folder_marker::path(&data)).unwrap();
     c.reopen_node(follower).await;
     let why = c.wait_for_refusal(follower).await;
@@ -738,7 +743,7 @@ async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_rest
 
     c.node(other).execute_with_retry(publish_command(&session, "the others continue")).await;
     c.stop_node(follower).await;
-    copy_dir(&new, &data);
+    replace_dir_with_copy(&current_copy, &data);
     c.reopen_node(follower).await;
     c.wait_started().await;
     c.assert_converged().await;

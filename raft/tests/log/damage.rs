@@ -20,6 +20,7 @@ use crate::{
 /// Small enough that every bit can be flipped.
 const SEGMENT_BYTES: u64 = 600;
 const SEGMENT_HEADER_BYTES: usize = 56;
+const LARGE_SEGMENT_BYTES: u64 = 1 << 20;
 
 /// Writes at least three segments, with votes, a truncation, a purge and commit points. `append` takes a term first.
 async fn write_sample_log(dir: &Path) -> (LogTestRig, LogContents) {
@@ -185,9 +186,9 @@ async fn assert_bit_flips_refused_in_segment(n: usize) {
     let fixture = LogDamageFixture::after_close().await;
     let path = &fixture.segments[n];
     let mut bytes = fs::read(path).unwrap();
-    let flipped_bytes_max = 4096;
-    let from = bytes.len().saturating_sub(flipped_bytes_max);
-    for bit in from * 8..bytes.len() * 8 {
+    let tail_bytes_max = 4096;
+    let tail_start = bytes.len().saturating_sub(tail_bytes_max);
+    for bit in tail_start * 8..bytes.len() * 8 {
         flip_bit(&mut bytes, bit);
         fixture.assert_open_refused(path, Overwrite(&bytes), &format!("segment {n}, bit {bit}")).await;
         flip_bit(&mut bytes, bit);
@@ -224,22 +225,22 @@ async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
     let fixture = LogDamageFixture::after_kill().await;
     let whole = fixture.last_segment_bytes();
     // As the cut moves towards the end, the log is first refused, and then opens with more and more entries.
-    let mut recovered = 0;
+    let mut recovered_entries = 0;
     for cut in 0..whole.len() {
         match fixture.open_with_last_segment(&whole[..cut]).await {
             Ok(contents) => {
                 assert!(contents.is_prefix_of(&fixture.expected), "cut at {cut}: {contents:?}");
-                assert!(contents.entries.len() >= recovered, "cut at {cut} keeps less than an earlier cut");
-                recovered = contents.entries.len();
+                assert!(contents.entries.len() >= recovered_entries, "cut at {cut} keeps less than an earlier cut");
+                recovered_entries = contents.entries.len();
             }
             Err(why) => {
-                assert_eq!(recovered, 0, "an earlier cut was accepted, but not the one at {cut}: {why}");
+                assert_eq!(recovered_entries, 0, "an earlier cut was accepted, but not the one at {cut}: {why}");
                 assert!(why.starts_with("refused"), "cut at {cut}: {why}");
             }
         }
     }
     let written = fixture.expected.entries.len();
-    assert!(recovered == written || recovered == written - 1, "losing the last byte costs at most the last entry");
+    assert!((written - 1..=written).contains(&recovered_entries), "losing the last byte costs at most the last entry");
 }
 
 #[tokio::test]
@@ -260,7 +261,8 @@ async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
         let whole = fixture.last_segment_bytes();
         let older = fs::read(&fixture.segments[0]).unwrap();
         let noise: Vec<u8> = (0..6000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-        let start_of_first_group = &whole[SEGMENT_HEADER_BYTES..][..42];
+        let bytes_before_tear = 42;
+        let start_of_first_group = &whole[SEGMENT_HEADER_BYTES..][..bytes_before_tear];
         let torn_group = [start_of_first_group, &[0; 512]].concat();
         for (case, tail) in [
             ("zeros", &vec![0; 5000]),
@@ -296,8 +298,8 @@ async fn zeros_preallocated_after_a_killed_logs_end_are_overwritten() {
 async fn records_of_an_earlier_log_at_the_same_offset_are_ignored() {
     let dirs = [temp_directory::temp_dir(), temp_directory::temp_dir()];
     // Both logs stay open, because closing one would write a group that the other lacks at that offset.
-    let rigs = dirs.each_ref().map(|dir| LogTestRig::new(Log::open(dir.path(), options(1 << 20)).unwrap()));
-    let [mut earlier, mut current] = rigs;
+    let [mut earlier, mut current] =
+        dirs.each_ref().map(|dir| LogTestRig::new(Log::open(dir.path(), options(LARGE_SEGMENT_BYTES)).unwrap()));
     for index in 0..9 {
         earlier.append(1, index..index + 1).await;
         if index < 4 {
@@ -312,7 +314,8 @@ async fn records_of_an_earlier_log_at_the_same_offset_are_ignored() {
     let spliced = temp_directory::temp_dir();
     fs::copy(current_file.with_file_name("mark"), spliced.path().join("mark")).unwrap();
     fs::write(spliced.path().join(current_file.file_name().unwrap()), [current_bytes, earlier_tail].concat()).unwrap();
-    assert_eq!(LogContents::read_from(&Log::open(spliced.path(), options(1 << 20)).unwrap()).await, current.expected);
+    let spliced_log = Log::open(spliced.path(), options(LARGE_SEGMENT_BYTES)).unwrap();
+    assert_eq!(LogContents::read_from(&spliced_log).await, current.expected);
 }
 
 #[tokio::test]
@@ -355,7 +358,8 @@ async fn purged_segments_that_come_back_are_removed_again() {
     let dir = fixture.log_dir();
     let first = segment_number(&fixture.segments[0]);
     assert!(first > 2, "the sample log must have purged two segments");
-    fs::write(segment_path(&dir, first - 2), b"of another time").unwrap();
+    let purged_segment_before_a_gap = segment_path(&dir, first - 2);
+    fs::write(purged_segment_before_a_gap, b"of another time").unwrap();
     assert_eq!(open_and_read(&dir).await, fixture.expected);
     assert_eq!(segments(&dir), fixture.segments);
 }
@@ -370,36 +374,37 @@ async fn a_log_in_use_refuses_a_second_owner() {
     Log::open(dir.path(), options(SEGMENT_BYTES)).unwrap();
 }
 
+/// Waits until the log's only segment is longer than `len` and the mark is at its end. Returns the segment's length.
+async fn wait_for_mark_beyond(dir: &Path, len: u64) -> u64 {
+    let mark_file = || fs::read(dir.join("mark")).unwrap();
+    let segment_len = || fs::metadata(&segments(dir)[0]).unwrap().len();
+    // The mark file holds the synced length as eight bytes.
+    let is_mark_at_end = || mark_file().windows(8).any(|bytes| bytes == segment_len().to_be_bytes());
+    let polling = async {
+        while segment_len() <= len || !is_mark_at_end() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), polling).await.expect("the mark is at the end of the file");
+    segment_len()
+}
+
 #[tokio::test]
 async fn sync_mark_catches_up_when_the_log_is_idle() {
     let dir = temp_directory::temp_dir();
     let eager_mark_options = || moim_raft::disk::log::WalOptions {
         mark_every: Duration::from_millis(5),
-        ahead_bytes: 0,
-        ..options(1 << 20)
+        ahead_bytes: 0, // Without preallocation, the file ends where the log does.
+        ..options(LARGE_SEGMENT_BYTES)
     };
     let mut rig = LogTestRig::new(Log::open(dir.path(), eager_mark_options()).unwrap());
     rig.append(1, 0..3).await;
+    let len_before_commit = wait_for_mark_beyond(dir.path(), 0).await;
 
-    let mark_file = || fs::read(dir.path().join("mark")).unwrap();
-    let segment_len = || fs::metadata(&segments(dir.path())[0]).unwrap().len();
-    // The mark file holds the synced length as eight bytes.
-    let is_mark_at_end = || mark_file().windows(8).any(|bytes| bytes == segment_len().to_be_bytes());
-    let wait_for_mark_beyond = async |len: u64| {
-        let polling = async {
-            while segment_len() <= len || !is_mark_at_end() {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(120), polling).await.expect("the mark is at the end of the file");
-        segment_len()
-    };
-    let len_before_commit = wait_for_mark_beyond(0).await;
-
-    // A commit point is written with the next group or when the mark moves. No group follows here, so saving the commit
-    // point must wake the idle log and make it move the mark.
+    // A *commit point* records how far the log is committed, and is written with the next group or when the mark moves.
+    // No group follows here, so saving the commit point must wake the idle log and make it move the mark.
     rig.log.save_committed(Some(log_test_rig::log_id(1, 2))).await.unwrap();
-    wait_for_mark_beyond(len_before_commit).await;
+    wait_for_mark_beyond(dir.path(), len_before_commit).await;
 
     let killed = temp_directory::temp_dir();
     copy_directory(dir.path(), &killed.path().join("copy")).unwrap();

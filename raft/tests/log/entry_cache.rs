@@ -19,7 +19,8 @@ use crate::{
 const ENTRY_CACHE_BYTES: usize = 4 << 10;
 
 fn small_cache_options() -> WalOptions {
-    WalOptions { cache_bytes: ENTRY_CACHE_BYTES, ..options(2000) }
+    let segment_bytes = 2000;
+    WalOptions { cache_bytes: ENTRY_CACHE_BYTES, ..options(segment_bytes) }
 }
 
 async fn append_and_sync(log: &mut Log, term: u64, indexes: Range<u64>) {
@@ -86,7 +87,7 @@ async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
 
 /// After a start, `apply` reads the whole log in consecutive parts.
 #[tokio::test]
-async fn apply_reads_a_long_log_in_parts() {
+async fn a_log_too_long_for_one_read_is_streamed_in_full() {
     let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), WalOptions { segment_bytes: 3 << 20, ..small_cache_options() }).unwrap();
     let one_mib_entry = |index| {
@@ -109,7 +110,7 @@ async fn entries_that_replace_queued_entries_are_read_from_the_file() {
     let dir = temp_directory::temp_dir();
     // Declared before the gate, so that a panic opens the gate first: dropping the log waits for the blocked sync.
     let mut log;
-    let (open_gate, gate) = mpsc::channel::<()>();
+    let (unblock_syncs, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
     let sync = move |file: &fs::File| {
         let _ = gate.lock().unwrap().recv();
@@ -128,7 +129,7 @@ async fn entries_that_replace_queued_entries_are_read_from_the_file() {
     let whole = [expected_entries(1, 0..4), expected_entries(3, 4..6), expected_entries(4, 6..15)].concat();
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), whole, "from memory");
 
-    drop(open_gate);
+    drop(unblock_syncs);
     last.await.unwrap().unwrap();
     let (cached, all) = log.counts();
     assert_eq!((cached, all), (0, 15));

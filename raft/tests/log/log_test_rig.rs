@@ -113,16 +113,16 @@ impl LogTestRig {
         self.expected.entries.extend(indexes.map(|index| (index, term_and_payload(entry(term, index)))));
     }
 
-    /// Truncates the log from `next` on. This is durable only with the next write.
-    pub async fn truncate(&mut self, next: u64) {
+    /// Removes the entries from `first_removed` on. This is durable only with the next write.
+    pub async fn truncate(&mut self, first_removed: u64) {
         let expected = &self.expected;
         let id_at = |index| match expected.entries.get(&index) {
             Some((term, _)) => Some(log_id(*term, index)),
             None => expected.purged,
         };
-        let last_kept = next.checked_sub(1).and_then(id_at);
+        let last_kept = first_removed.checked_sub(1).and_then(id_at);
         self.log.truncate_after(last_kept).await.unwrap();
-        self.expected.entries.split_off(&next);
+        self.expected.entries.split_off(&first_removed);
     }
 
     /// Purges the log up to and including `index`. This is durable only with the next write.

@@ -18,6 +18,7 @@ use crate::{
 /// Small enough that files are constantly created and removed.
 const SEGMENT_BYTES: u64 = 300;
 const ENTRY_COUNT: u64 = 40;
+const FATAL_ERROR_PREFIX: &str = "final: ";
 
 /// The tests below run this under `strace`. It appends and purges until it is done or fails.
 #[tokio::test]
@@ -35,7 +36,7 @@ async fn child_that_writes() {
             Err(e) => Err(e),
         };
         if let Err(e) = outcome {
-            println!("final: {e}");
+            println!("{FATAL_ERROR_PREFIX}{e}");
             log.wait_for_failure().await;
             assert!(queue_append(&mut log, 1, index..index + 1).await.is_err());
             return;
@@ -86,7 +87,7 @@ fn count_acks_under_fault(inject: &str, log_dir: &Path) -> u64 {
     let stdout = String::from_utf8_lossy(&child.stdout).into_owned();
     assert!(child.status.success(), "{inject}: {stdout}{}", String::from_utf8_lossy(&child.stderr));
     // An error's text may contain the word "acknowledged" too.
-    let is_ack = |line: &&str| line.contains("acknowledged ") && !line.contains("final: ");
+    let is_ack = |line: &&str| line.contains("acknowledged ") && !line.contains(FATAL_ERROR_PREFIX);
     stdout.lines().filter(is_ack).count() as u64
 }
 
@@ -101,13 +102,15 @@ async fn assert_log_is_complete_and_writable(log_dir: &Path, acknowledged: u64, 
     rig.append(2, next..next + 3).await;
 }
 
-/// Each string is a segment's number. A write is recorded when it begins and a sync when it returns, so that a write
-/// during a sync counts as coming before it.
+/// The number in the name of a *segment*, which is one of the log's files.
+type SegmentNumber = String;
+
+/// A write is recorded when it begins and a sync when it returns, so a write during a sync counts as coming before it.
 #[derive(Debug)]
 enum TracedSyscall {
-    Created(String),
-    Wrote(String),
-    Synced(String),
+    Created(SegmentNumber),
+    Wrote(SegmentNumber),
+    Synced(SegmentNumber),
     DirectorySynced,
     Removed,
     Acknowledged,
@@ -130,25 +133,37 @@ fn parse_strace_output(trace: &str) -> Vec<TracedSyscall> {
             unfinished_by_pid.insert(pid, call);
         }
 
-        let segment = call.split('/').find_map(|part| part.split_once(".wal").map(|(number, _)| number.to_owned()));
-        let is_create = call.starts_with("openat") && call.contains("O_CREAT");
-        let is_write = call.starts_with("pwrite64");
-        let is_preallocation = is_write && call.contains(ZERO_WRITE_PREFIX);
-        let is_sync = call.starts_with("fdatasync") || call.starts_with("fsync");
-        let is_on_log_directory = call.contains("/log>");
-        let is_ack_on_stdout = call.starts_with("write(1") && call.contains("acknowledged");
-        match segment {
-            Some(file) if is_create && begins => out.push(TracedSyscall::Created(file)),
-            Some(_) if is_preallocation => {} // Nobody waits for these zeros.
-            Some(file) if is_write && begins => out.push(TracedSyscall::Wrote(file)),
-            Some(file) if is_sync && returns => out.push(TracedSyscall::Synced(file)),
-            Some(_) if call.starts_with("unlink") && returns => out.push(TracedSyscall::Removed),
-            None if is_sync && returns && is_on_log_directory => out.push(TracedSyscall::DirectorySynced),
-            None if is_ack_on_stdout && begins => out.push(TracedSyscall::Acknowledged),
-            _ => {}
-        }
+        out.extend(classify_call(call, CallProgress { begins, returns }));
     }
     out
+}
+
+/// Which ends of a call one line of the trace shows. An uninterrupted call has both on the same line.
+#[derive(Clone, Copy)]
+struct CallProgress {
+    begins: bool,
+    returns: bool,
+}
+
+fn classify_call(call: &str, progress: CallProgress) -> Option<TracedSyscall> {
+    let CallProgress { begins, returns } = progress;
+    let segment = call.split('/').find_map(|part| part.split_once(".wal").map(|(number, _)| number.to_owned()));
+    let is_create = call.starts_with("openat") && call.contains("O_CREAT");
+    let is_write = call.starts_with("pwrite64");
+    let is_preallocation = is_write && call.contains(ZERO_WRITE_PREFIX);
+    let is_sync = call.starts_with("fdatasync") || call.starts_with("fsync");
+    let is_on_log_directory = call.contains("/log>");
+    let is_ack_on_stdout = call.starts_with("write(1") && call.contains("acknowledged");
+    match segment {
+        Some(segment) if is_create && begins => Some(TracedSyscall::Created(segment)),
+        Some(_) if is_preallocation => None, // Nobody waits for these zeros.
+        Some(segment) if is_write && begins => Some(TracedSyscall::Wrote(segment)),
+        Some(segment) if is_sync && returns => Some(TracedSyscall::Synced(segment)),
+        Some(_) if call.starts_with("unlink") && returns => Some(TracedSyscall::Removed),
+        None if is_sync && returns && is_on_log_directory => Some(TracedSyscall::DirectorySynced),
+        None if is_ack_on_stdout && begins => Some(TracedSyscall::Acknowledged),
+        _ => None,
+    }
 }
 
 #[tokio::test]
@@ -161,7 +176,7 @@ async fn files_and_directory_are_synced_in_order_and_nothing_is_acknowledged_bef
     let trace = String::from_utf8_lossy(&child.stderr).into_owned();
     let mut unsynced_segments = HashSet::new();
     let mut is_directory_synced = true;
-    let mut awaiting_header = None;
+    let mut segment_awaiting_header = None;
     let mut created = 0;
     let mut removed = 0;
     let mut acknowledged = 0;
@@ -170,14 +185,14 @@ async fn files_and_directory_are_synced_in_order_and_nothing_is_acknowledged_bef
             TracedSyscall::Created(file) => {
                 assert!(unsynced_segments.is_empty(), "{at}: {file} is created before {unsynced_segments:?} is synced");
                 is_directory_synced = false;
-                awaiting_header = Some(file);
+                segment_awaiting_header = Some(file);
                 created += 1;
             }
             TracedSyscall::Wrote(file) => {
                 // Only a new segment's header may be written before the directory is synced.
                 if !is_directory_synced {
                     assert_eq!(
-                        awaiting_header.take(),
+                        segment_awaiting_header.take(),
                         Some(file.clone()),
                         "{at}: records are written before the directory's sync"
                     );
@@ -210,7 +225,7 @@ async fn data_of_a_failed_sync_is_rewritten_at_reopening() {
     let dir = temp_directory::temp_dir();
     let log = dir.path().join("log");
     let child = run_under_strace(&["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=4"], &log);
-    assert!(String::from_utf8_lossy(&child.stdout).contains("final: "), "the fault must hit");
+    assert!(String::from_utf8_lossy(&child.stdout).contains(FATAL_ERROR_PREFIX), "the fault must hit");
     let again = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync"], &log);
     let trace = String::from_utf8_lossy(&again.stderr).into_owned();
     let first = parse_strace_output(&trace).into_iter().next();

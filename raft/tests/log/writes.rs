@@ -40,7 +40,7 @@ fn options_with_sync_hook(
 async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
     const APPEND_COUNT: u64 = 100;
     let dir = temp_directory::temp_dir();
-    let (open_gate, gate) = mpsc::channel::<()>();
+    let (unblock_syncs, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
     let syncs = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&syncs);
@@ -58,7 +58,7 @@ async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
         assert_eq!(log.try_get_log_entries(index..=index).await.unwrap(), [entry(1, index)], "readable at once");
         outcomes.push(outcome);
     }
-    drop(open_gate);
+    drop(unblock_syncs);
 
     outcomes.pop().unwrap().await.unwrap().unwrap();
     for outcome in &mut outcomes {
@@ -107,11 +107,11 @@ async fn first_failed_sync_fails_all_pending_and_later_writes() {
 }
 
 #[tokio::test]
-async fn flusher_panic_fails_all_pending_writes() {
+async fn a_panic_of_the_syncing_thread_fails_all_pending_writes() {
     let dir = temp_directory::temp_dir();
     // Declared before the gate, so that a panic opens the gate first: dropping the log waits for the blocked sync.
     let mut log;
-    let (open_gate, gate) = mpsc::channel::<()>();
+    let (unblock_syncs, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
     let options = options_with_sync_hook(1 << 20, move |_| {
         let _ = gate.lock().unwrap().recv();
@@ -122,7 +122,7 @@ async fn flusher_panic_fails_all_pending_writes() {
     for index in 0..20 {
         waiting.push(queue_append(&mut log, 1, index..index + 1).await.unwrap());
     }
-    drop(open_gate);
+    drop(unblock_syncs);
     for outcome in waiting {
         outcome.await.expect("every append completes").unwrap_err();
     }
@@ -257,8 +257,9 @@ async fn a_purge_beyond_the_last_entry_advances_the_logs_end() {
     let mut rig = LogTestRig::new(Log::open(dir.path(), options(100)).unwrap());
     rig.append(1, 0..5).await;
     rig.purge(40).await;
-    assert!(queue_append(&mut rig.log, 9, 5..6).await.is_err(), "the next index is 41, no longer 5");
-    rig.append(9, 41..43).await;
+    let term_of_purge = 9;
+    assert!(queue_append(&mut rig.log, term_of_purge, 5..6).await.is_err(), "the next index is 41, no longer 5");
+    rig.append(term_of_purge, 41..43).await;
     let written = rig.expected.clone();
     drop(rig);
     assert_eq!(LogContents::read_from(&Log::open(dir.path(), options(100)).unwrap()).await, written);
@@ -363,8 +364,9 @@ async fn random_log_operations_agree_with_the_model() {
                     rig.truncate(next).await;
                 }
                 Operation::Purge => {
-                    first += 1 + rng.next_below(next - first);
-                    rig.purge(first - 1).await;
+                    let last_purged = first + rng.next_below(next - first);
+                    rig.purge(last_purged).await;
+                    first = last_purged + 1;
                 }
                 Operation::Reopen => {
                     let closes_cleanly = rng.next_below(2) == 0;

@@ -66,7 +66,7 @@ impl FormingNode {
     }
 
     /// Waits for the outcome, and then lets the node admit others that ask to join, as a leader would.
-    async fn wait_for_formation(&mut self) -> FormationOutcome {
+    async fn wait_for_formation_then_lead(&mut self) -> FormationOutcome {
         let ended = timeout(WAIT_TIMEOUT, &mut self.formation).await;
         let status = self.node.formation.waiting().borrow().clone();
         let outcome = ended.unwrap_or_else(|_| panic!("still {status}")).unwrap().unwrap();
@@ -107,7 +107,8 @@ fn formed_cluster_id(outcome: &FormationOutcome) -> &str {
 
 /// Checks that the nodes form one cluster with one founder. Returns the cluster's id and its founding members.
 async fn assert_one_cluster_formed(nodes: &mut [FormingNode]) -> (String, Vec<NodeId>) {
-    let outcomes = futures_util::future::join_all(nodes.iter_mut().map(FormingNode::wait_for_formation)).await;
+    let outcomes = nodes.iter_mut().map(FormingNode::wait_for_formation_then_lead);
+    let outcomes = futures_util::future::join_all(outcomes).await;
     let clusters: BTreeSet<&str> = outcomes.iter().map(formed_cluster_id).collect();
     assert_eq!(clusters.len(), 1, "{outcomes:?}");
     let mut founded = outcomes.iter().filter_map(|outcome| match outcome {
@@ -123,7 +124,7 @@ async fn assert_one_cluster_formed(nodes: &mut [FormingNode]) -> (String, Vec<No
         assert_eq!(
             marker.lines().next(),
             Some(cluster.as_str()),
-            "the file beside the data directory names the cluster"
+            "the marker, a file beside the data directory, names the cluster"
         );
     }
     (cluster, members)
@@ -191,11 +192,11 @@ async fn a_founder_stopped_before_raft_init_founds_the_same_cluster() {
     let temp = temp_directory::temp_dir();
     let setup = make_node_setups(&temp, 1).remove(0);
     let mut forming = FormingNode::start(&setup, &[], 1).await;
-    let first = forming.wait_for_formation().await;
+    let first = forming.wait_for_formation_then_lead().await;
     assert!(matches!(&first, FormationOutcome::Found { members, .. } if members.len() == 1));
     forming.stop().await;
     let mut forming = FormingNode::start(&setup, &[], 1).await;
-    assert_eq!(forming.wait_for_formation().await, first);
+    assert_eq!(forming.wait_for_formation_then_lead().await, first);
 
     // Once Raft is initialized, the founder is an ordinary member.
     forming.node.raft.initialized.store(true, Ordering::SeqCst);
@@ -206,7 +207,7 @@ async fn a_founder_stopped_before_raft_init_founds_the_same_cluster() {
 /// The second founder has a lower id, knows all nodes, and appears while the first one is forming.
 #[tokio::test]
 async fn a_lower_id_founder_that_starts_during_formation_makes_no_second_cluster() {
-    for _ in 0..5 {
+    for _attempt in 0..5 {
         let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 4);
         let partial_join = addresses_of([&setups[1], &setups[2], &setups[3]]);
@@ -290,7 +291,8 @@ async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
     let join = addresses_of(&setups);
     let second = FormingNode::start(&setups[1], &join, 3).await;
     let third = FormingNode::start(&setups[2], &join, 3).await;
-    third.node.app.delay_ms.store(500, Ordering::SeqCst);
+    third.node.app.formation_delay_ms.store(500, Ordering::SeqCst);
+    // A node whose `join` list is enough for a cluster refuses unlisted founders, so the absent one must be listed.
     let join_with_absent_founder = [join, vec![ABSENT_FOUNDER_ADDRESS.to_owned()]].concat();
     let founder = FormingNode::start(&setups[0], &join_with_absent_founder, 3).await;
     wait_until(|| {
@@ -312,7 +314,7 @@ async fn a_node_bound_meanwhile_ignores_an_earlier_probe() {
     let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 1);
     let formed = NetworkTestNode::start_in_cluster(&temp.path().join("formed"), "formed", CLUSTER_SECRET).await;
-    formed.app.delay_ms.store(500, Ordering::SeqCst);
+    formed.app.formation_delay_ms.store(500, Ordering::SeqCst);
     let forming = FormingNode::start(&setups[0], std::slice::from_ref(&formed.addr), 3).await;
     wait_until(|| formed.app.formation_requests.load(Ordering::SeqCst) == 1).await;
     bind_to_absent_founder(&forming, "other").await;
@@ -383,8 +385,8 @@ async fn nodes_that_no_list_names_do_not_found_the_cluster() {
     for setup in &setups[..4] {
         nodes.push(FormingNode::start(setup, &join, 3).await);
     }
-    for extra in &nodes[..2] {
-        extra.wait_for_status("does not lead to the founder").await;
+    for unlisted in &nodes[..2] {
+        unlisted.wait_for_status("does not lead to the founder").await;
     }
     nodes.push(FormingNode::start(&setups[4], &join, 3).await);
     let (_, members) = assert_one_cluster_formed(&mut nodes).await;
@@ -435,8 +437,8 @@ async fn nodes_that_lost_their_data_directories_form_no_cluster_but_may_join_one
     }
 
     // None of the three disks is mounted after a restart. Only the markers beside the data directories remain.
-    let kept = temp.path().join("kept");
-    fs::rename(&setups[0].dir, &kept).unwrap();
+    let unmounted_dir = temp.path().join("unmounted");
+    fs::rename(&setups[0].dir, &unmounted_dir).unwrap();
     for setup in &setups[1..] {
         fs::remove_dir_all(&setup.dir).unwrap();
     }
@@ -451,12 +453,12 @@ async fn nodes_that_lost_their_data_directories_form_no_cluster_but_may_join_one
     // One disk is mounted again. The other two nodes join its cluster as new ones.
     nodes.remove(0).stop().await;
     fs::remove_dir_all(&setups[0].dir).unwrap();
-    fs::rename(&kept, &setups[0].dir).unwrap();
+    fs::rename(&unmounted_dir, &setups[0].dir).unwrap();
     let first = FormingNode::start(&setups[0], &join, 3).await;
     first.node.raft.initialized.store(true, Ordering::SeqCst);
     first.node.app.leads.store(true, Ordering::SeqCst);
     for forming in &mut nodes {
-        assert_eq!(forming.wait_for_formation().await, FormationOutcome::Member { cluster: cluster.clone() });
+        assert_eq!(forming.wait_for_formation_then_lead().await, FormationOutcome::Member { cluster: cluster.clone() });
     }
 }
 
@@ -465,7 +467,7 @@ async fn a_single_node_that_lost_its_data_directory_is_refused_with_advice() {
     let temp = temp_directory::temp_dir();
     let setup = make_node_setups(&temp, 1).remove(0);
     let mut forming = FormingNode::start(&setup, &[], 1).await;
-    forming.wait_for_formation().await;
+    forming.wait_for_formation_then_lead().await;
     forming.stop().await;
     fs::remove_dir_all(&setup.dir).unwrap();
     let forming = FormingNode::start(&setup, &[], 1).await;

@@ -49,16 +49,17 @@ async fn start_node_with_secret(dir: &Path, secret: &str) -> NetworkTestNode {
 
 /// A cluster that is at `level`, and whose nodes have all announced the same levels.
 struct FixedLevelsClusterView {
-    level: Level,
-    announced: Levels,
+    cluster_level: Level,
+    announced_by_every_node: Levels,
 }
 
-const PRE_TLS_CLUSTER: FixedLevelsClusterView = FixedLevelsClusterView { level: 2, announced: PRE_TLS_LEVELS };
-const TLS_CLUSTER: FixedLevelsClusterView = FixedLevelsClusterView { level: 3, announced: KNOWN };
+const PRE_TLS_CLUSTER: FixedLevelsClusterView =
+    FixedLevelsClusterView { cluster_level: 2, announced_by_every_node: PRE_TLS_LEVELS };
+const TLS_CLUSTER: FixedLevelsClusterView = FixedLevelsClusterView { cluster_level: 3, announced_by_every_node: KNOWN };
 
 impl ClusterView for FixedLevelsClusterView {
     fn level(&self) -> Option<Level> {
-        Some(self.level)
+        Some(self.cluster_level)
     }
 
     fn addr_of(&self, _node: NodeId) -> Option<String> {
@@ -66,7 +67,7 @@ impl ClusterView for FixedLevelsClusterView {
     }
 
     fn levels_of(&self, _node: NodeId) -> Option<Levels> {
-        Some(self.announced)
+        Some(self.announced_by_every_node)
     }
 
     fn is_removed(&self, _node: NodeId) -> bool {
@@ -174,7 +175,7 @@ async fn an_eavesdropper_sees_no_plaintext() {
 
 /// Flips one bit in transit, in each direction. That connection fails, and the next one works.
 #[tokio::test]
-async fn an_altered_byte_ends_the_connection() {
+async fn a_bit_flipped_in_either_direction_ends_the_connection_and_the_next_one_works() {
     let temp = temp_directory::temp_dir();
     let a = start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await;
     let b = start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await;
@@ -218,7 +219,8 @@ async fn nodes_one_step_apart_in_a_secret_rotation_reach_each_other() {
     for (step, files) in steps.into_iter().enumerate() {
         let dir = temp.path().join(format!("n{step}"));
         let addr = ports::reserve_address().to_string();
-        nodes.push(NetworkTestNode::start_with_secret(&dir, &addr, "one", Secret::open(files).unwrap()).await);
+        let secret = Secret::open(files).unwrap();
+        nodes.push(NetworkTestNode::start_in_cluster_with_secret(&dir, &addr, "one", secret).await);
     }
     for (i, from) in nodes.iter().enumerate() {
         for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {

@@ -89,7 +89,7 @@ impl RaftLogStorage<TypeConfig> for InMemoryRaftLog {
 
 #[derive(Clone)]
 pub struct InMemoryStateMachine {
-    dir: PathBuf,
+    snapshot_dir: PathBuf,
     pub state: Arc<Mutex<InMemoryAppliedState>>,
 }
 
@@ -98,13 +98,12 @@ pub struct InMemoryAppliedState {
     pub payloads: Vec<Bytes>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// How many snapshots were received from another node.
-    pub installed: usize,
+    pub snapshots_received: usize,
 }
 
 impl InMemoryStateMachine {
-    pub fn new(dir: PathBuf) -> Self {
-        Self { dir, state: Arc::default() }
+    pub fn new(snapshot_dir: PathBuf) -> Self {
+        Self { snapshot_dir, state: Arc::default() }
     }
 }
 
@@ -147,7 +146,7 @@ impl RaftStateMachine<TypeConfig> for InMemoryStateMachine {
         state.payloads = codec::from_body(&fs::read(&snapshot.path)?)?;
         state.applied = meta.last_log_id;
         state.membership = meta.last_membership.clone();
-        state.installed += 1;
+        state.snapshots_received += 1;
         fs::remove_file(&snapshot.path)
     }
 
@@ -161,7 +160,7 @@ impl RaftSnapshotBuilder<TypeConfig> for InMemoryStateMachine {
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotFile>> {
         let state = self.state.lock().unwrap();
-        let path = self.dir.join(format!("snapshot-{}", state.applied.map_or(0, |id| id.index)));
+        let path = self.snapshot_dir.join(format!("snapshot-{}", state.applied.map_or(0, |id| id.index)));
         fs::write(&path, codec::body(&state.payloads)?)?;
         let meta = SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() };
         Ok(Snapshot { meta, snapshot: SnapshotFile { path } })

@@ -107,8 +107,7 @@ pub struct EchoPeerApp {
     pub joined: Mutex<Vec<NodeId>>,
     /// If true, `Form` fails with `Unavailable`, as if the node were stopping.
     pub rejects_form: AtomicBool,
-    /// Delay before each response to a formation request.
-    pub delay_ms: AtomicU64,
+    pub formation_delay_ms: AtomicU64,
     /// How many formation requests have been handled, including those whose response is still delayed.
     pub formation_requests: AtomicU64,
     /// `Ask("gate")` waits for a permit before it responds.
@@ -123,7 +122,7 @@ impl PeerApp for EchoPeerApp {
             }
             if let Some(response) = self.formation.handle_peer_request(&from, &request).await {
                 self.formation_requests.fetch_add(1, Ordering::SeqCst);
-                tokio::time::sleep(Duration::from_millis(self.delay_ms.load(Ordering::SeqCst))).await;
+                tokio::time::sleep(Duration::from_millis(self.formation_delay_ms.load(Ordering::SeqCst))).await;
                 return Ok(response);
             }
             match request {
@@ -171,9 +170,9 @@ pub struct NetworkTestNode {
 }
 
 impl NetworkTestNode {
-    /// Starts a node on the data directory `dir` that listens on `addr` and expects a cluster of `expect` voters.
-    pub async fn start(dir: &Path, addr: &str, secret: &str, expect: usize) -> NetworkTestNode {
-        Self::start_with_identity(Identity::open(dir).unwrap(), addr, Secret::new(secret), expect).await
+    /// Starts a node that belongs to no cluster, unless its data directory `dir` already names one.
+    pub async fn start(dir: &Path, addr: &str, secret: &str, expected_voters: usize) -> NetworkTestNode {
+        Self::start_with_identity(Identity::open(dir).unwrap(), addr, Secret::new(secret), expected_voters).await
     }
 
     pub async fn start_in_cluster(dir: &Path, cluster: &str, secret: &str) -> NetworkTestNode {
@@ -181,10 +180,15 @@ impl NetworkTestNode {
     }
 
     pub async fn start_in_cluster_at(dir: &Path, addr: &str, cluster: &str, secret: &str) -> NetworkTestNode {
-        Self::start_with_secret(dir, addr, cluster, Secret::new(secret)).await
+        Self::start_in_cluster_with_secret(dir, addr, cluster, Secret::new(secret)).await
     }
 
-    pub async fn start_with_secret(dir: &Path, addr: &str, cluster: &str, secret: Secret) -> NetworkTestNode {
+    pub async fn start_in_cluster_with_secret(
+        dir: &Path,
+        addr: &str,
+        cluster: &str,
+        secret: Secret,
+    ) -> NetworkTestNode {
         let mut identity = Identity::open(dir).unwrap();
         identity
             .set_cluster_binding(ClusterBinding::Settled { cluster: cluster.to_owned(), founding: Vec::new() })
@@ -193,7 +197,12 @@ impl NetworkTestNode {
         Self::start_with_identity(identity, addr, secret, expected_voters).await
     }
 
-    async fn start_with_identity(identity: Identity, addr: &str, secret: Secret, expect: usize) -> NetworkTestNode {
+    async fn start_with_identity(
+        identity: Identity,
+        addr: &str,
+        secret: Secret,
+        expected_voters: usize,
+    ) -> NetworkTestNode {
         let listener = ports::listen(addr).await;
         let addr = listener.local_addr().unwrap().to_string();
         let name = identity.dir().file_name().unwrap().to_string_lossy().into_owned();
@@ -201,7 +210,7 @@ impl NetworkTestNode {
         let local = Arc::new(LocalNode::new(identity, peer, secret));
         let peers = Arc::new(Peers::new(Arc::clone(&local)));
         let raft = Arc::new(RecordingRaft::default());
-        let formation = Arc::new(Formation::new(Arc::clone(&local), Arc::clone(&peers), raft.clone(), expect));
+        let formation = Arc::new(Formation::new(Arc::clone(&local), Arc::clone(&peers), raft.clone(), expected_voters));
         let (bus_in, bus) = mpsc::unbounded_channel();
         let (tunnels_in, tunnels) = mpsc::unbounded_channel();
         let app = Arc::new(EchoPeerApp {
@@ -211,7 +220,7 @@ impl NetworkTestNode {
             leads: AtomicBool::new(false),
             joined: Mutex::default(),
             rejects_form: AtomicBool::new(false),
-            delay_ms: AtomicU64::new(0),
+            formation_delay_ms: AtomicU64::new(0),
             formation_requests: AtomicU64::new(0),
             #[expect(clippy::disallowed_methods, reason = "a test")]
             gate: Semaphore::new(0),

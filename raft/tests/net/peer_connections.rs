@@ -33,6 +33,7 @@ use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
+    task::JoinHandle,
     time::{Instant, timeout},
 };
 
@@ -162,27 +163,31 @@ async fn an_address_hint_that_failed_is_forgotten_until_it_is_set_again() {
     assert_eq!(reached_node(&a, dead_addr, Lane::Raft, id).await, b.id);
 }
 
-/// `b` belongs to another cluster, so it refuses every dial. A proxy in front of it counts the dials.
+/// Starts a proxy to `target` that counts its connections in `dials`. Returns the proxy's address and its task.
+async fn start_counting_proxy(target: String, dials: Arc<AtomicUsize>) -> (String, JoinHandle<()>) {
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = proxy.local_addr().unwrap().to_string();
+    let forwarding = tokio::spawn(async move {
+        loop {
+            let (mut dialer, _) = proxy.accept().await.unwrap();
+            dials.fetch_add(1, Ordering::SeqCst);
+            let mut node = TcpStream::connect(&target).await.unwrap();
+            tokio::spawn(async move { _ = tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
+        }
+    });
+    (addr, forwarding)
+}
+
+/// `b` belongs to another cluster, so it refuses every dial.
 #[tokio::test]
 async fn a_refused_dialer_backs_off_and_keeps_retrying() {
     let temp = temp_directory::temp_dir();
     let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
     let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "two", "secret").await;
-    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let dials = Arc::new(AtomicUsize::new(0));
-    let addr = proxy.local_addr().unwrap().to_string();
-    let foreign_addr = b.addr.clone();
-    let counted = dials.clone();
-    let mut network = PeerClientFactory::new(Arc::clone(&a.local));
-    let forwarding = tokio::spawn(async move {
-        loop {
-            let (mut dialer, _) = proxy.accept().await.unwrap();
-            counted.fetch_add(1, Ordering::SeqCst);
-            let mut node = TcpStream::connect(&foreign_addr).await.unwrap();
-            tokio::spawn(async move { _ = tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
-        }
-    });
+    let (addr, forwarding) = start_counting_proxy(b.addr.clone(), dials.clone()).await;
 
+    let mut network = PeerClientFactory::new(Arc::clone(&a.local));
     let via_proxy = Peer { name: "peer".into(), addr: addr.clone() };
     let mut client = network.new_heartbeat_client(b.id, &via_proxy).await;
     let began = Instant::now();
@@ -243,14 +248,14 @@ async fn a_dialer_detects_another_node_at_the_expected_address() {
     let (a, b) = start_node_pair(&temp).await;
     let c = NetworkTestNode::start_in_cluster(&temp.path().join("c"), "one", "secret").await;
     let mut network = PeerClientFactory::new(Arc::clone(&a.local));
-    for (wanted, there) in [(&b, &c), (&c, &b)] {
-        let why = refusal_reason(dial(&a.local, &there.addr, Lane::Raft, Some(wanted.id)).await);
+    for (wanted, wrong) in [(&b, &c), (&c, &b)] {
+        let why = refusal_reason(dial(&a.local, &wrong.addr, Lane::Raft, Some(wanted.id)).await);
         assert!(why.contains(&format!("{:016x}, but reached", wanted.id)), "{why}");
-        let mut client = network.new_client(wanted.id, &peer_info(there)).await;
+        let mut client = network.new_client(wanted.id, &peer_info(wrong)).await;
         let sent = client.append_entries(append_entries_request(&[]), default_rpc_option()).await;
         assert!(matches!(sent, Err(RPCError::Unreachable(_))), "{sent:?}");
-        assert!(there.raft.appended.lock().unwrap().is_empty());
-        let called = a.peers.call(wanted.id, &there.addr, &CallRequest::Probe, ONE_SECOND).await;
+        assert!(wrong.raft.appended.lock().unwrap().is_empty(), "nothing reaches the wrong node");
+        let called = a.peers.call(wanted.id, &wrong.addr, &CallRequest::Probe, ONE_SECOND).await;
         assert!(refusal_reason(called).contains("but reached node"));
     }
 }
@@ -298,7 +303,7 @@ async fn a_connection_that_sends_garbage_is_closed_without_a_response() {
         let _ = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut response)).await.expect("closed in time");
         assert!(response.is_empty(), "{response:?}");
     }
-    b.call_peer(&a, "0", WAIT_TIMEOUT).await.unwrap();
+    b.call_peer(&a, "0", WAIT_TIMEOUT).await.expect("the node still serves its peers");
 }
 
 #[tokio::test]
@@ -314,7 +319,7 @@ async fn a_4_gib_frame_length_is_refused_before_and_after_the_handshake() {
         let closed = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
         assert!(closed.is_ok(), "the node must not wait for the body");
     }
-    b.call_peer(&a, "0", WAIT_TIMEOUT).await.unwrap();
+    b.call_peer(&a, "0", WAIT_TIMEOUT).await.expect("the node still serves its peers");
 }
 
 #[tokio::test]
@@ -326,7 +331,8 @@ async fn a_silent_handshake_times_out_at_both_ends() {
     let silent_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = silent_listener.local_addr().unwrap().to_string();
     let (closed, dialed) = tokio::join!(closes, dial(&b.local, &addr, Lane::Raft, None));
-    assert!(closed && matches!(dialed, Err(Error::Unavailable(_))));
+    assert!(closed, "a listener closes the connection of a silent dialer");
+    assert!(matches!(dialed, Err(Error::Unavailable(_))), "a dialer gives up on a silent listener");
 }
 
 /// Sends 300 requests over one connection, and answers the first one last.
@@ -425,7 +431,7 @@ async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
-    let entry = append_entries_request(&[Bytes::from_static(b"x")]);
+    let with_entry = append_entries_request(&[Bytes::from_static(b"x")]);
     let commit_only = append_entries_request(&[]);
     let mut responses = async |requests: Vec<_>| {
         let responses = client.stream_append(stream::iter(requests), default_rpc_option()).await.unwrap();
@@ -437,7 +443,7 @@ async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
     assert_eq!(acks, [Some(log_id(4))], "the mock acknowledges an empty append with the preceding index");
 
     b.raft.stalls_empty_appends.store(true, Ordering::SeqCst);
-    let requests = vec![entry.clone(), commit_only.clone(), commit_only, entry];
+    let requests = vec![with_entry.clone(), commit_only.clone(), commit_only, with_entry];
     assert_eq!(responses(requests).await, [Some(log_id(5)); 2], "both entries are acknowledged");
     assert_eq!(b.raft.appended.lock().unwrap().len(), 2 + 4, "the peer has received every request of both streams");
 }
@@ -491,8 +497,9 @@ async fn a_snapshot_of_20_mib_arrives_byte_for_byte() {
         let (bytes, snapshot) = make_patterned_snapshot(&temp, len);
         let meta = snapshot.meta.clone();
         let vote = Vote::new_committed(4, a.id);
-        let never = std::future::pending::<ReplicationClosed>();
-        let reply = client.full_snapshot(vote, snapshot, never, RPCOption::new(20 * ONE_SECOND)).await.unwrap();
+        let never_cancelled = std::future::pending::<ReplicationClosed>();
+        let reply =
+            client.full_snapshot(vote, snapshot, never_cancelled, RPCOption::new(20 * ONE_SECOND)).await.unwrap();
         assert_eq!(reply.vote, vote);
         let (got_meta, file) = b.raft.installed.lock().unwrap().pop().unwrap();
         assert_eq!(got_meta, meta);
@@ -511,9 +518,9 @@ async fn a_snapshot_is_refused_without_enough_free_space() {
     // A sparse file of 4 TiB takes no disk space here, but the receiver would need twice that size.
     fs::File::options().write(true).open(&snapshot.snapshot.path).unwrap().set_len(4 << 40).unwrap();
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
-    let never = std::future::pending::<ReplicationClosed>();
-    let option = RPCOption::new(WAIT_TIMEOUT);
-    let sent = timeout(WAIT_TIMEOUT, client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never, option)).await;
+    let never_cancelled = std::future::pending::<ReplicationClosed>();
+    let sending = client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never_cancelled, default_rpc_option());
+    let sent = timeout(WAIT_TIMEOUT, sending).await;
     let error = sent.expect("the refusal comes before the transfer").unwrap_err();
     assert!(error.to_string().contains("not accepted: it may take 8388608 MiB"), "{error}");
     assert_eq!((count_incoming_snapshots(&b), b.raft.installed.lock().unwrap().len()), (0, 0));
@@ -542,8 +549,8 @@ async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
 
     let (bytes, mut snapshot) = make_patterned_snapshot(&temp, 3 << 20);
     snapshot.meta.last_log_id = Some(log_id(900));
-    let never = std::future::pending::<ReplicationClosed>();
-    client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never, default_rpc_option()).await.unwrap();
+    let never_cancelled = std::future::pending::<ReplicationClosed>();
+    client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never_cancelled, default_rpc_option()).await.unwrap();
     let (_, file) = b.raft.installed.lock().unwrap().pop().unwrap();
     assert!(fs::read(&file.path).unwrap() == bytes);
     fs::remove_file(file.path).unwrap();
@@ -621,9 +628,8 @@ async fn a_tunnel_is_a_plain_stream_of_bytes_for_as_long_as_both_hold_it() {
     there.read_exact(&mut seen).await.unwrap();
     assert_eq!(&seen, b"GET / HTTP/1.1", "from its first byte on");
     drop(there);
-    assert_eq!(here.read(&mut seen).await.unwrap(), 0);
-    assert!(
-        refusal_reason(a.peers.tunnel(b.id + 1, &b.addr).await).contains("but reached node"),
-        "another node is there"
-    );
+    assert_eq!(here.read(&mut seen).await.unwrap(), 0, "dropping one end closes the other");
+
+    let wrong_id = b.id + 1;
+    assert!(refusal_reason(a.peers.tunnel(wrong_id, &b.addr).await).contains("but reached node"));
 }

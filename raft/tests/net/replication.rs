@@ -91,10 +91,16 @@ impl InMemoryRaftNode {
         self.raft.metrics().borrow_watched().current_leader
     }
 
-    /// Waits for the leader's next request.
-    async fn wait_for_leader_contact(&self) {
+    async fn wait_for_next_leader_contact(&self) {
         let now = Instant::now();
         wait_until("the leader is heard", || self.leader_contact.last() > Some(now)).await;
+    }
+
+    /// Taking a snapshot purges the whole log, because `max_in_snapshot_log_to_keep` is 0.
+    async fn purge_log(&self) {
+        let last = self.raft.metrics().borrow_watched().last_log_index;
+        self.raft.trigger().snapshot().await.unwrap();
+        wait_until("purged", || self.raft.metrics().borrow_watched().purged.map(|id| id.index) == last).await;
     }
 
     /// Followers know the leader from its first request, but it accepts writes only once a quorum has responded.
@@ -130,31 +136,29 @@ async fn rafts_elect_replicate_transfer_leadership_and_send_a_snapshot() {
         a.write(payload.clone()).await;
     }
     wait_until("all applied", || nodes.iter().all(|node| node.applied_payloads() == payloads)).await;
-    b.wait_for_leader_contact().await;
-    c.wait_for_leader_contact().await;
+    b.wait_for_next_leader_contact().await;
+    c.wait_for_next_leader_contact().await;
 
     a.raft.trigger().transfer_leader(b.id).await.unwrap();
     wait_until("b leads", || b.accepts_writes()).await;
 
     // Purge the log, so that a new node needs a snapshot.
     b.write(Bytes::from_static(b"after")).await;
-    let last = b.raft.metrics().borrow_watched().last_log_index;
-    b.raft.trigger().snapshot().await.unwrap();
-    wait_until("purged", || b.raft.metrics().borrow_watched().purged.map(|id| id.index) == last).await;
+    b.purge_log().await;
     let d = start_in_memory_raft(&temp, "d").await;
     let wait_until_caught_up = true;
     b.raft.add_learner(d.id, d.peer.clone(), wait_until_caught_up).await.unwrap();
     wait_until("d has all", || d.applied_payloads().len() == payloads.len() + 1).await;
-    assert_eq!(d.machine.state.lock().unwrap().installed, 1);
+    assert_eq!(d.machine.state.lock().unwrap().snapshots_received, 1, "the log is purged, so d needs a snapshot");
 
     // Cut off `c`. It records no further contact, while the other follower receives several more heartbeats.
     c.stop.cancel();
-    a.wait_for_leader_contact().await;
+    a.wait_for_next_leader_contact().await;
     let last_contact = c.leader_contact.last();
     for _heartbeat in 0..5 {
-        a.wait_for_leader_contact().await;
+        a.wait_for_next_leader_contact().await;
     }
-    assert_eq!(c.leader_contact.last(), last_contact);
+    assert_eq!(c.leader_contact.last(), last_contact, "a node that is cut off records no further contact");
     for node in nodes.iter().chain([&d]) {
         node.raft.shutdown().await.unwrap();
     }

@@ -34,6 +34,7 @@ use crate::node_fixture::NetworkTestNode;
 use crate::temp_directory;
 
 const MIB: u64 = 1 << 20;
+const NEVER_BREAKS: u64 = u64::MAX;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 type TestSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
@@ -68,43 +69,47 @@ async fn start_disconnecting_proxy(to: &str) -> DisconnectingProxy {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let forwarded = Arc::new(AtomicU64::new(0));
-    let breaks_at = Arc::new(AtomicU64::new(u64::MAX));
-    let counted = forwarded.clone();
-    let limit = breaks_at.clone();
+    let breaks_at = Arc::new(AtomicU64::new(NEVER_BREAKS));
+    let proxy = DisconnectingProxy { addr, forwarded: forwarded.clone(), breaks_at: breaks_at.clone() };
     let to = to.to_owned();
     tokio::spawn(async move {
         loop {
-            let (mut dialer, _) = listener.accept().await.unwrap();
-            let mut node = TcpStream::connect(&to).await.unwrap();
-            let counted = counted.clone();
-            let limit = limit.clone();
-            tokio::spawn(async move {
-                let mut from_dialer = vec![0; 64 << 10];
-                let mut from_node = vec![0; 64 << 10];
-                loop {
-                    tokio::select! {
-                        read = dialer.read(&mut from_dialer) => {
-                            let Ok(n @ 1..) = read else { return };
-                            if node.write_all(&from_dialer[..n]).await.is_err() {
-                                return;
-                            }
-                            let forwarded = counted.fetch_add(n as u64, Ordering::SeqCst) + n as u64;
-                            if forwarded >= limit.load(Ordering::SeqCst) {
-                                return;
-                            }
-                        }
-                        read = node.read(&mut from_node) => {
-                            let Ok(n @ 1..) = read else { return };
-                            if dialer.write_all(&from_node[..n]).await.is_err() {
-                                return;
-                            }
-                        }
-                    }
-                }
-            });
+            let (dialer, _) = listener.accept().await.unwrap();
+            let node = TcpStream::connect(&to).await.unwrap();
+            tokio::spawn(forward_until_break(dialer, node, forwarded.clone(), breaks_at.clone()));
         }
     });
-    DisconnectingProxy { addr, forwarded, breaks_at }
+    proxy
+}
+
+async fn forward_until_break(
+    mut dialer: TcpStream,
+    mut node: TcpStream,
+    forwarded: Arc<AtomicU64>,
+    breaks_at: Arc<AtomicU64>,
+) {
+    let mut from_dialer = vec![0; 64 << 10];
+    let mut from_node = vec![0; 64 << 10];
+    loop {
+        tokio::select! {
+            read = dialer.read(&mut from_dialer) => {
+                let Ok(n @ 1..) = read else { return };
+                if node.write_all(&from_dialer[..n]).await.is_err() {
+                    return;
+                }
+                let total = forwarded.fetch_add(n as u64, Ordering::SeqCst) + n as u64;
+                if total >= breaks_at.load(Ordering::SeqCst) {
+                    return;
+                }
+            }
+            read = node.read(&mut from_node) => {
+                let Ok(n @ 1..) = read else { return };
+                if dialer.write_all(&from_node[..n]).await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
 }
 
 async fn send_snapshot(
@@ -115,8 +120,9 @@ async fn send_snapshot(
 ) -> Result<(), String> {
     let peer = Peer { name: "peer".into(), addr: addr.to_owned() };
     let mut client = network.clone().new_snapshot_client(to.id, &peer).await;
-    let never = std::future::pending::<ReplicationClosed>();
-    let sent = client.full_snapshot(Vote::new_committed(4, 7), snapshot, never, RPCOption::new(WAIT_TIMEOUT)).await;
+    let never_cancelled = std::future::pending::<ReplicationClosed>();
+    let sent =
+        client.full_snapshot(Vote::new_committed(4, 7), snapshot, never_cancelled, RPCOption::new(WAIT_TIMEOUT)).await;
     sent.map(|_| ()).map_err(|e| e.to_string())
 }
 
@@ -135,7 +141,7 @@ async fn a_broken_transfer_resumes_at_its_offset() {
         send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 1, 30 * MIB)).await.unwrap_err();
         assert!(take_installed_snapshots(&b).is_empty(), "a partial file is not installed");
     }
-    proxy.breaks_at.store(u64::MAX, Ordering::SeqCst);
+    proxy.breaks_at.store(NEVER_BREAKS, Ordering::SeqCst);
     send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 1, 30 * MIB)).await.unwrap();
     let files = take_installed_snapshots(&b);
     assert_eq!(files.len(), 1);
@@ -153,7 +159,7 @@ async fn a_transfer_does_not_resume_from_another_file_for_the_same_index() {
     let proxy = start_disconnecting_proxy(&b.addr).await;
     proxy.breaks_at.store(5 * MIB, Ordering::SeqCst);
     send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 1, 10 * MIB)).await.unwrap_err();
-    proxy.breaks_at.store(u64::MAX, Ordering::SeqCst);
+    proxy.breaks_at.store(NEVER_BREAKS, Ordering::SeqCst);
     send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 2, 10 * MIB)).await.unwrap();
     let files = take_installed_snapshots(&b);
     assert!(files_are_equal(&files[0].path, &temp.path().join("snapshot-2")));
@@ -163,13 +169,13 @@ async fn a_transfer_does_not_resume_from_another_file_for_the_same_index() {
 fn files_are_equal(one: &Path, other: &Path) -> bool {
     let [one, other] = [one, other].map(|path| File::open(path).unwrap());
     let len = one.metadata().unwrap().len();
-    let part = |file: &File, at: u64| {
+    let mib_at = |file: &File, at: u64| {
         let mut bytes = vec![0; (len - at).min(MIB) as usize];
         file.read_exact_at(&mut bytes, at).unwrap();
         bytes
     };
     len == other.metadata().unwrap().len()
-        && (0..len).step_by(MIB as usize).all(|at| part(&one, at) == part(&other, at))
+        && (0..len).step_by(MIB as usize).all(|at| mib_at(&one, at) == mib_at(&other, at))
 }
 
 fn resident_memory_bytes() -> u64 {

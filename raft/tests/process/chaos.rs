@@ -38,8 +38,7 @@ const LINK_DELAYS_MS: [u64; 5] = [0, 0, 1, 10, 40];
 const NODE_REPLACE_DELAY: Duration = Duration::from_secs(2);
 /// A round continues until it has this many acks.
 const CHAOS_ROUND_ACKS_MIN: usize = 100;
-/// An episode continues until it has seen this many terms.
-const CHAOS_RAFT_TERMS_MIN: usize = 5;
+const CHAOS_EPISODE_TERMS_MIN: usize = 5;
 /// A node counts as having lost its leader after this long without contact.
 const LEADER_LOSS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -102,7 +101,7 @@ const WEIGHTED_FAULTS: [ChaosFault; 14] = [
 enum FaultRepair {
     Start(usize),
     Resume(usize),
-    HealLink(usize, usize),
+    HealLink { from: usize, to: usize },
 }
 
 struct ChaosRun {
@@ -180,14 +179,15 @@ impl ChaosRun {
     async fn run_episode(mut self) {
         let has_covered_enough = |chaos: &Self| {
             let terms = chaos.fleet.ledger.lock().unwrap().term_count();
-            terms >= CHAOS_RAFT_TERMS_MIN && WEIGHTED_FAULTS.iter().all(|fault| chaos.fault_counts.contains_key(fault))
+            terms >= CHAOS_EPISODE_TERMS_MIN
+                && WEIGHTED_FAULTS.iter().all(|fault| chaos.fault_counts.contains_key(fault))
         };
         while self.began.elapsed() < CHAOS_EPISODE_DURATION || !has_covered_enough(&self) {
             self.run_round().await;
         }
         let acked = self.fleet.ack_count();
-        let unknown = self.fleet.ledger.lock().unwrap().unknown;
-        self.log(&format!("{acked} acknowledged, {unknown} unknown, {:?}", self.fault_counts));
+        let unknown_outcomes = self.fleet.ledger.lock().unwrap().unknown;
+        self.log(&format!("{acked} acknowledged, {unknown_outcomes} unknown, {:?}", self.fault_counts));
         self.fleet.close().await;
     }
 
@@ -204,7 +204,7 @@ impl ChaosRun {
         self.set_random_delays();
         self.fleet.start_all_loads().await;
         let end = Instant::now() + CHAOS_ROUND_DURATION;
-        let mut first_fault = self.uncovered_fault();
+        let mut first_fault = self.fault_not_yet_injected();
         while Instant::now() < end || self.fleet.ack_count() - acked_before < CHAOS_ROUND_ACKS_MIN {
             // Faults at this rate can prevent a quorum for minutes. A round that is past its end and still lacks acks
             // therefore lets the cluster recover before each further fault.
@@ -238,8 +238,8 @@ impl ChaosRun {
         }
     }
 
-    /// Returns a fault that earlier rounds could not inject. A round starts with it, while all nodes are healthy.
-    fn uncovered_fault(&self) -> Option<ChaosFault> {
+    /// Returns a fault that earlier rounds have missed. The next round starts with it, while all nodes are healthy.
+    fn fault_not_yet_injected(&self) -> Option<ChaosFault> {
         let is_first_round = self.fault_counts.is_empty();
         if is_first_round {
             return None;
@@ -284,7 +284,7 @@ impl ChaosRun {
                     self.fleet.node(i).signal(Signal::CONT);
                     self.paused[i] = false;
                 }
-                FaultRepair::HealLink(from, to) => self.fleet.links().set(from, to, LinkMode::Pass),
+                FaultRepair::HealLink { from, to } => self.fleet.links().set(from, to, LinkMode::Pass),
             }
         }
     }
@@ -299,13 +299,13 @@ impl ChaosRun {
         self.fleet.running_indexes().into_iter().filter(|i| !self.paused[*i]).collect()
     }
 
-    /// Injects a fault at the active node `i`. Returns false if the fault is not possible right now.
-    async fn inject_fault(&mut self, fault: ChaosFault, i: usize) -> bool {
+    /// Injects a fault and schedules its repair. Returns false if the fault is not possible right now.
+    async fn inject_fault(&mut self, fault: ChaosFault, victim: usize) -> bool {
         let active = self.active_nodes();
-        let mode = self.random.pick(&[LinkMode::Hold, LinkMode::Drop, LinkMode::Reset]);
-        let other = self.random.pick(&[(i + 1) % 3, (i + 2) % 3]);
+        let cut_mode = self.random.pick(&[LinkMode::Hold, LinkMode::Drop, LinkMode::Reset]);
+        let peer = self.random.pick(&[(victim + 1) % 3, (victim + 2) % 3]);
         match fault {
-            Kill => self.kill(i).await,
+            Kill => self.kill(victim).await,
             KillAll => {
                 for i in active {
                     self.kill(i).await;
@@ -313,27 +313,28 @@ impl ChaosRun {
             }
             LoseDisk if self.disk_lost_this_round => return false,
             LoseDisk => {
-                self.kill(i).await;
+                self.kill(victim).await;
                 self.log("its disk is gone");
-                self.fleet.wipe_disk(i);
+                self.fleet.wipe_disk(victim);
                 self.disk_lost_this_round = true;
             }
             Pause => {
-                self.log(&format!("pause {i}"));
-                self.fleet.node(i).signal(Signal::STOP);
-                self.paused[i] = true;
-                self.schedule_repair(1000..=5000, FaultRepair::Resume(i));
+                self.log(&format!("pause {victim}"));
+                self.fleet.node(victim).signal(Signal::STOP);
+                self.paused[victim] = true;
+                self.schedule_repair(1000..=5000, FaultRepair::Resume(victim));
             }
             TransferLeadership => {
                 let Some(leader) = self.leader_among(&active).await else { return false };
                 self.log(&format!("transfer from {leader}"));
                 self.fleet.node(leader).send("transfer").await;
             }
-            CutOneWay => self.cut_links(&[(i, other)], mode),
-            CutBothWays => self.cut_links(&[(i, other), (other, i)], mode),
+            CutOneWay => self.cut_links(&[(victim, peer)], cut_mode),
+            CutBothWays => self.cut_links(&[(victim, peer), (peer, victim)], cut_mode),
             Isolate => {
-                let others = (0..3).filter(|other| *other != i);
-                self.cut_links(&others.flat_map(|other| [(i, other), (other, i)]).collect::<Vec<_>>(), mode);
+                let others = (0..3).filter(|other| *other != victim);
+                let directions: Vec<_> = others.flat_map(|other| [(victim, other), (other, victim)]).collect();
+                self.cut_links(&directions, cut_mode);
             }
         }
         true
@@ -348,9 +349,9 @@ impl ChaosRun {
     fn cut_links(&mut self, directions: &[(usize, usize)], mode: LinkMode) {
         self.log(&format!("{mode:?} {directions:?}"));
         let end = Instant::now() + Duration::from_millis(self.random.between(500, 4000));
-        for (from, to) in directions {
-            self.fleet.links().set(*from, *to, mode);
-            self.scheduled_repairs.push((end, FaultRepair::HealLink(*from, *to)));
+        for &(from, to) in directions {
+            self.fleet.links().set(from, to, mode);
+            self.scheduled_repairs.push((end, FaultRepair::HealLink { from, to }));
         }
     }
 

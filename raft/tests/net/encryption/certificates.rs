@@ -85,9 +85,9 @@ async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
         for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
             for lane in ALL_LANES {
                 let dialed = dial(&from.local, &to.addr, lane, Some(to.id)).await;
-                if (has_no_certificate(i) && requires_certificate(j))
-                    || (has_no_certificate(j) && requires_certificate(i))
-                {
+                let is_certificate_missing = (has_no_certificate(i) && requires_certificate(j))
+                    || (has_no_certificate(j) && requires_certificate(i));
+                if is_certificate_missing {
                     let why = refusal_reason(dialed);
                     assert!(why.contains("--peer-tls-cert and --peer-tls-key"), "{i} to {j} for {lane:?}: {why}");
                 } else {
@@ -141,20 +141,18 @@ async fn a_certificate_needs_one_of_the_allowed_names_if_any_are_listed() {
         |name| require_certificates(&a, authority.issue_for_name(name, FUTURE_YEAR), &authority.root_store);
     assert!(
         refusal_reason(set_certificate_of_a("shop.example")).contains("peer-tls.names"),
-        "no other node would accept it"
+        "a node rejects its own certificate if the name is not allowed"
     );
     set_certificate_of_a("a.moim.example").unwrap();
 
-    let cases = [("10.0.0.1", Lane::Raft), ("*.moim.example", Lane::Beat), ("shop.example", Lane::Call)];
-    for (name, lane) in cases {
+    let dial_b_named = async |name: &str, lane: Lane| {
         present_certificate(&b, authority.issue_for_name(name, FUTURE_YEAR));
-        let dialed = dial(&a.local, &b.addr, lane, Some(b.id)).await;
-        if name == "shop.example" {
-            assert!(refusal_reason(dialed).contains("has none of the names in peer-tls.names"));
-        } else {
-            dialed.unwrap_or_else(|e| panic!("{name}: {e}"));
-        }
-    }
+        dial(&a.local, &b.addr, lane, Some(b.id)).await
+    };
+    dial_b_named("10.0.0.1", Lane::Raft).await.expect("the address is listed");
+    dial_b_named("*.moim.example", Lane::Beat).await.expect("the wildcard covers a listed name");
+    let why = refusal_reason(dial_b_named("shop.example", Lane::Call).await);
+    assert!(why.contains("has none of the names in peer-tls.names"), "{why}");
 }
 
 /// Both CAs are trusted while the certificates are renewed one by one, without a restart.
