@@ -1,5 +1,5 @@
 //! Tests damaged or missing snapshot files: a node that needs a snapshot eventually receives an intact one, and a
-//! starting node recovers from the remaining files.
+//! starting node recovers from the remaining files. A node normally starts from its *checkpoint*, the state on disk.
 
 use std::{
     fs,
@@ -139,7 +139,7 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     assert_new_node_joins_by_snapshot(&mut c).await;
 }
 
-/// A power cut has lost unsynced entries, and left the older entries that they had replaced.
+/// Simulates a power cut that undid an unsynced overwrite, so that the log holds entries of an earlier term again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
     let mut c = InProcessCluster::new(1).await;

@@ -1,5 +1,5 @@
 //! Tests the store's guarantees in clusters whose nodes stop, restart, change leaders, lag behind or return with old
-//! data. A node's *feed* is the bounded queue that carries applied commands to its player.
+//! data. A node's *feed* is the queue of at most 256 applied entries that wait for its player.
 
 use std::{
     collections::HashMap,
@@ -28,7 +28,7 @@ use crate::{
     test_size::test_size,
 };
 
-/// Returns a command that enters the log but changes nothing, because node 0 does not exist.
+/// Returns a command that enters the log but changes nothing, because no node has the id 0.
 fn noop_command() -> Command {
     Command::EndDrain { node: 0 }
 }
@@ -160,7 +160,7 @@ async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
     let c = InProcessCluster::new(3).await;
     let leader = c.leader_index().await;
     let slow = (leader + 1) % 3;
-    // Positions are compared below, so wait until the new cluster has set its level, which skips some.
+    // A new cluster skips some positions when it sets its compatibility level. Wait for that, to see no gaps below.
     wait_until(|| c.store(leader).status().level.is_some()).await;
     let session = c.node(leader).open_lobby_session("client").await;
     let start = c.node(slow).execute_with_retry(noop_command()).await.position;
@@ -211,7 +211,7 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
     );
     wait_until(|| c.node(leader).lobby_texts().last().is_some_and(|last| last == TEXT)).await;
 
-    // Let time pass: this read times out later than the batch does, so a resend would be due by then.
+    // This read only lets time pass. It times out later than the batch does, so a resend would be due by then.
     store.linearizable().await.expect_err("the player delays the apply");
     c.node(leader).execute_with_retry(publish_command(&session, "later")).await;
     assert_eq!(count_in_log(&c.data_dir(leader), TEXT), 1, "the batch was not resent");
@@ -274,7 +274,6 @@ async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command(
     assert_eq!(expired_per_command(), vec![sessions_per_command; sessions / sessions_per_command]);
 }
 
-/// Node 1's feed is full, and one of its own proposals is still pending.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_closes_although_nobody_reads_its_feed() {
     let mut c = InProcessCluster::new(3).await;
@@ -403,6 +402,7 @@ async fn the_state_survives_a_full_restart_and_nothing_is_played_again() {
     assert!(new_incarnations.zip(old_incarnations).all(|(new, old)| new >= old + 4), "each node restarted four times");
 }
 
+/// What happens to a node's *checkpoint*, its state on disk. The `CURRENT` file names the directory of the data files.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum CheckpointDamage {
     None,
@@ -557,7 +557,8 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
     let session = c.node(leader).open_lobby_session("client").await;
     c.stop_node(away).await;
     c.write_until_log_is_purged(leader, &session).await;
-    // A leader keeps the entries that a recently seen node still needs, whereas a follower has already purged them.
+    // A leader keeps the entries that a recently seen node still needs, so it would send no snapshot. The follower has
+    // already purged those entries, so make it the leader.
     c.replace_leader(leader).await;
     c.reopen_node(away).await;
     c.wait_started().await;
@@ -566,7 +567,7 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
     wait_until(|| c.node(away).installed_snapshots.load(Ordering::SeqCst) == 1).await;
     assert_eq!(c.node(away).lobby_texts(), c.node(leader).lobby_texts());
 
-    // The installed snapshot is usable: the node's proposals take effect, and it restarts from there.
+    // The node can propose on top of the installed snapshot, and restart from it.
     let local_session = c.node(away).open_lobby_session("own").await;
     c.node(away).execute_with_retry(publish_command(&local_session, "after")).await;
     c.stop_node(away).await;
@@ -668,8 +669,8 @@ async fn expect_node_open_error(cluster: &InProcessCluster, i: usize) -> String 
     }
 }
 
-/// Together with a lagging node, the old copy could form a majority that lacks acknowledged commands. It is detected by
-/// the *marker*, a file beside the data directory that records the node's progress.
+/// An old copy could form a majority with a lagging node, and so lose acknowledged commands. A node detects the copy
+/// by its *marker*, a file beside the data directory that records the node's progress.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_data_directory_does_not_start() {
     let mut c = InProcessCluster::new(1).await;

@@ -111,7 +111,7 @@ impl LogDamageFixture {
             Ok(log) => Ok(LogContents::read_from(&log).await),
             Err(e) => Err(e.to_string()),
         };
-        // A successful open may have changed any file, so all are restored.
+        // A successful open may have changed any file, so all are restored. After a refusal, only `path` needs that.
         if contents.is_ok() {
             fs::remove_dir_all(&dir).unwrap();
             copy_directory(&self.backup.path().join("log"), &dir).unwrap();
@@ -219,7 +219,7 @@ async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
     assert_eq!(contents.as_ref(), Ok(&without_last_group), "cut at {cut} of {}", bytes.len());
 }
 
-/// A truncated file looks like a shorter log. Only the mark, here at the segment's start, can reveal the loss.
+/// A truncated file looks like a shorter log. Only the mark can reveal the loss, and it is at the last segment's start.
 #[tokio::test]
 async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
     let fixture = LogDamageFixture::after_kill().await;

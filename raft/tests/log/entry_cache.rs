@@ -68,7 +68,7 @@ async fn reopened_log_indexes_all_entries_but_caches_none() {
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), expected_entries(1, 0..300));
 }
 
-/// After a final truncation, only the file knows the term of the new last entry.
+/// A reopened log caches nothing, so it must read the term of its last remaining entry from the file.
 #[tokio::test]
 async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
     let dir = temp_directory::temp_dir();
@@ -85,7 +85,6 @@ async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
     assert_eq!(LogContents::read_from(&log).await, written);
 }
 
-/// After a start, `apply` reads the whole log in consecutive parts.
 #[tokio::test]
 async fn a_log_too_long_for_one_read_is_streamed_in_full() {
     let dir = temp_directory::temp_dir();
@@ -108,7 +107,8 @@ async fn a_log_too_long_for_one_read_is_streamed_in_full() {
 #[tokio::test]
 async fn entries_that_replace_queued_entries_are_read_from_the_file() {
     let dir = temp_directory::temp_dir();
-    // Declared before the gate, so that a panic opens the gate first: dropping the log waits for the blocked sync.
+    // Dropping the log waits for the blocked sync, so a failing test would hang unless `unblock_syncs` is dropped
+    // first. Variables are dropped in reverse order, which is why `log` is declared here.
     let mut log;
     let (unblock_syncs, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
@@ -119,7 +119,7 @@ async fn entries_that_replace_queued_entries_are_read_from_the_file() {
     let options = WalOptions { cache_bytes: 0, sync: std::sync::Arc::new(sync), ..options(300) };
     log = Log::open(dir.path(), options).unwrap();
 
-    // Nothing is synced until `open_gate` is dropped, so both truncations remove entries that are still queued.
+    // Nothing is synced until `unblock_syncs` is dropped, so both truncations remove entries that are still queued.
     drop(queue_append(&mut log, 1, 0..4).await.unwrap());
     drop(queue_append(&mut log, 3, 4..20).await.unwrap());
     log.truncate_after(Some(log_test_rig::log_id(3, 8))).await.unwrap();

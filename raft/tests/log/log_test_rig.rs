@@ -21,7 +21,7 @@ use openraft::{
 };
 use tokio::sync::oneshot;
 
-/// Options that cache almost nothing, so that reads go to the files, and in which no timer records the synced length.
+/// Options that cache almost nothing, so that reads go to the files. No timer updates the record of the synced length.
 pub fn options(segment_bytes: u64) -> WalOptions {
     WalOptions {
         segment_bytes,
@@ -136,7 +136,7 @@ impl LogTestRig {
     }
 }
 
-/// Appends without waiting, and returns a receiver for the outcome.
+/// Appends without waiting for the sync, and returns a receiver for the sync's outcome.
 pub async fn queue_append(
     log: &mut Log,
     term: u64,

@@ -66,7 +66,7 @@ fn run_under_strace(args: &[&str], dir: &Path) -> Output {
 async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledged() {
     let mut stopped_runs_per_fault = HashMap::new();
     for fault in ["pwrite64:error=EIO", "pwrite64:error=ENOSPC", "fdatasync:error=EIO", "fsync:error=EIO"] {
-        // Fail the nth such call. A late one may never happen, or happen only after the last ack.
+        // For a large `n`, the nth call may never happen, or happen only after the last ack.
         for n in (1..6).chain([9, 14, 23]) {
             let dir = temp_directory::temp_dir();
             let log_dir = dir.path().join("log");
@@ -116,7 +116,7 @@ enum TracedSyscall {
     Acknowledged,
 }
 
-/// How `strace` shows a write of zeros. No write of records matches, because its fifth byte is never 0.
+/// How `strace` shows the write of zeros that preallocates space. In a write of records, the fifth byte is never 0.
 const ZERO_WRITE_PREFIX: &str = r#", "\0\0\0\0\0"#;
 
 /// Reads the output of `strace -f -y`. A call that another thread interrupts begins on one line and returns on another.

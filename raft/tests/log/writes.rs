@@ -44,7 +44,7 @@ async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
     let gate = std::sync::Mutex::new(gate);
     let syncs = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&syncs);
-    // The first sync blocks until `open_gate` is dropped, when everything is queued.
+    // The first sync blocks until `unblock_syncs` is dropped, when everything is queued.
     let options = options_with_sync_hook(1 << 20, move |_| {
         counted.fetch_add(1, Ordering::SeqCst);
         let _ = gate.lock().unwrap().recv();
@@ -109,7 +109,8 @@ async fn first_failed_sync_fails_all_pending_and_later_writes() {
 #[tokio::test]
 async fn a_panic_of_the_syncing_thread_fails_all_pending_writes() {
     let dir = temp_directory::temp_dir();
-    // Declared before the gate, so that a panic opens the gate first: dropping the log waits for the blocked sync.
+    // Dropping the log waits for the blocked sync, so a failing test would hang unless `unblock_syncs` is dropped
+    // first. Variables are dropped in reverse order, which is why `log` is declared here.
     let mut log;
     let (unblock_syncs, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
@@ -201,7 +202,7 @@ async fn a_killed_process_loses_nothing_acknowledged() {
     assert!(recovered.entries.len() >= acknowledged, "{}", recovered.entries.len());
 }
 
-/// Entries of an older term replace newer ones across a segment boundary.
+/// Entries of an older term replace those of a newer term, also across a segment boundary.
 #[tokio::test]
 async fn entries_that_replace_a_longer_conflicting_tail_are_readable() {
     for segment_bytes in [1, 300, 1 << 20] {

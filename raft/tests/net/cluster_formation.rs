@@ -2,7 +2,9 @@
 //!
 //! The node with the lowest id, the *founder*, proposes a cluster in a `Form` request. A member that accepts is *bound*
 //! to that founder, and the cluster is *settled* once all have. Raft is mocked, so tests set its state by hand.
-//! `setups` are always sorted by node id, and the last argument of `start` is the number of voters that a node expects.
+//!
+//! `setups` are sorted by node id. `start` takes a `join` list, the addresses that the node probes for other nodes, and
+//! the number of voters that the node expects.
 
 use std::{
     collections::BTreeSet,
@@ -204,7 +206,7 @@ async fn a_founder_stopped_before_raft_init_founds_the_same_cluster() {
     assert_eq!(again, FormationOutcome::Member { cluster: formed_cluster_id(&first).to_owned() });
 }
 
-/// The second founder has a lower id, knows all nodes, and appears while the first one is forming.
+/// Node 0 has the lowest id and lists all nodes. It starts while the other three, which do not list it, are forming.
 #[tokio::test]
 async fn a_lower_id_founder_that_starts_during_formation_makes_no_second_cluster() {
     for _attempt in 0..5 {
@@ -221,7 +223,7 @@ async fn a_lower_id_founder_that_starts_during_formation_makes_no_second_cluster
     }
 }
 
-/// Two founders that do not know each other both need the same node.
+/// Nodes 0 and 1 are founders that do not know each other, and both need node 4.
 #[tokio::test]
 async fn two_founders_that_share_only_one_member_make_one_cluster() {
     for round in 0..6 {
@@ -241,7 +243,7 @@ async fn two_founders_that_share_only_one_member_make_one_cluster() {
     }
 }
 
-/// Like the previous test, but the shared node is bound to a proposal that cannot complete yet.
+/// The first founder stops after it has bound the shared node, so its proposal cannot complete yet.
 #[tokio::test]
 async fn a_bound_node_accepts_no_other_founder() {
     let temp = temp_directory::temp_dir();
@@ -283,7 +285,7 @@ async fn bind_to_absent_founder(forming: &FormingNode, cluster: &str) {
     assert_eq!(forming.node.formation.handle_peer_request(&from, &request).await, Some(CallResponse::Form(Ok(()))));
 }
 
-/// All members accept, but the founder accepts another proposal while the last response is in flight.
+/// Both members accept, but the founder itself accepts another founder's proposal before the last response arrives.
 #[tokio::test]
 async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
     let temp = temp_directory::temp_dir();
@@ -375,7 +377,7 @@ async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
     assert!(setups[3..].iter().all(|setup| joined.contains(&setup.id)));
 }
 
-/// Five nodes share a `join` list of three. The unlisted two have the lowest ids, and start before the last one.
+/// All five nodes have a `join` list of nodes 2, 3 and 4. Nodes 0 and 1 have the lowest ids, and start before node 4.
 #[tokio::test]
 async fn nodes_that_no_list_names_do_not_found_the_cluster() {
     let temp = temp_directory::temp_dir();
@@ -393,7 +395,6 @@ async fn nodes_that_no_list_names_do_not_found_the_cluster() {
     assert_eq!(members, setups[2..].iter().map(|setup| setup.id).collect::<Vec<_>>());
 }
 
-/// Four nodes form a cluster of three, and any of them is killed and restarted at any moment.
 #[tokio::test]
 async fn random_restarts_while_forming_make_one_cluster() {
     for seed in 0..8_u64 {

@@ -1,7 +1,8 @@
 //! Tests the encryption of connections between nodes, including man-in-the-middle attacks, all on loopback. Nodes have
 //! a connection for each *lane*, or kind of traffic. Test nodes echo an `Ask("<ms> …")` after that many milliseconds.
 //!
-//! Released versions without TLS, the *old* nodes, are imitated by the `pre_tls_` functions.
+//! Released versions without TLS, the *old* nodes, are imitated by the `pre_tls_` functions. Each node announces the
+//! compatibility *levels* that it supports, and TLS came with level 3.
 
 mod certificates;
 
@@ -47,7 +48,6 @@ async fn start_node_with_secret(dir: &Path, secret: &str) -> NetworkTestNode {
     NetworkTestNode::start_in_cluster(dir, "one", secret).await
 }
 
-/// A cluster that is at `level`, and whose nodes have all announced the same levels.
 struct FixedLevelsClusterView {
     cluster_level: Level,
     announced_by_every_node: Levels,
@@ -173,7 +173,6 @@ async fn an_eavesdropper_sees_no_plaintext() {
     }
 }
 
-/// Flips one bit in transit, in each direction. That connection fails, and the next one works.
 #[tokio::test]
 async fn a_bit_flipped_in_either_direction_ends_the_connection_and_the_next_one_works() {
     let temp = temp_directory::temp_dir();
@@ -349,7 +348,7 @@ async fn a_downgrade_to_plaintext_is_refused() {
     assert!(why.contains("something between them blocks"), "{why}");
     assert_eq!(plain.load(SeqCst), 1, "the dialer has tried plaintext, and noticed that the node supports TLS");
 
-    // The listener refuses as well, if a dialer announces levels that support TLS and yet continues in plaintext.
+    // The listener also refuses a dialer that announces the current levels, which include TLS, over plaintext.
     let mut stream = TcpStream::connect(&b.addr).await.unwrap();
     let hello = pre_tls_hello(Lane::Raft, KNOWN);
     let why = pre_tls_dial_handshake(&mut stream, CLUSTER_SECRET, &hello).await.unwrap_err();
@@ -518,7 +517,7 @@ async fn an_old_node_is_dialed_with_or_without_tls_according_to_the_dialers_clus
     assert_eq!(take_attempts(), [DialAttempt::Tls]);
 }
 
-/// The log still says that the other node runs an old version.
+/// In `a`'s view of the cluster, `b` still runs an old version.
 #[tokio::test]
 async fn a_node_that_was_upgraded_is_reached_with_tls_before_it_has_announced_anything() {
     let temp = temp_directory::temp_dir();

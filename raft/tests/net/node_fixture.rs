@@ -47,7 +47,6 @@ pub struct RecordingRaft {
     pub appended: Mutex<Vec<AppendEntriesRequest<TypeConfig>>>,
     pub votes: Mutex<Vec<(VoteKind, VoteRequest<TypeConfig>)>>,
     pub installed: Mutex<Vec<(SnapshotMeta, SnapshotFile)>>,
-    /// If true, appends without entries get no response.
     pub stalls_empty_appends: AtomicBool,
 }
 

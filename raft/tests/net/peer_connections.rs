@@ -207,8 +207,8 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
         a.local.last_refusal_by_peer()
     );
 
-    // A node of the right cluster takes over the address. Once the backoff for `b` has passed, a dial for `b` connects
-    // again. It still fails, but now because it has reached `c`.
+    // Replace the proxy with `c`. While `a` backs off, a dial for `b` fails without connecting. The loop ends when `a`
+    // connects again, and finds that it has reached `c` instead of `b`.
     forwarding.abort();
     _ = forwarding.await;
     let c = NetworkTestNode::start_in_cluster_at(&temp.path().join("c"), &addr, "one", "secret").await;
@@ -241,7 +241,6 @@ async fn a_node_is_never_its_own_peer() {
     assert!(refusal_reason(dial(&a.local, &a.addr, Lane::Raft, None).await).contains("both ends"));
 }
 
-/// The addresses of two nodes are mixed up. Nothing reaches the wrong one.
 #[tokio::test]
 async fn a_dialer_detects_another_node_at_the_expected_address() {
     let temp = temp_directory::temp_dir();
@@ -379,7 +378,7 @@ async fn a_call_times_out_at_its_deadline_and_a_broken_link_reconnects() {
     }
 }
 
-/// The dialer's bytes are held back until its first call has ended.
+/// A proxy accepts the connection, but starts forwarding the handshake only after the first call has timed out.
 #[tokio::test]
 async fn a_handshake_that_outlasts_its_call_is_reused_by_the_next_call() {
     let temp = temp_directory::temp_dir();
@@ -438,7 +437,7 @@ async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
         responses.map(|response| response.unwrap().unwrap()).collect::<Vec<_>>().await
     };
 
-    // Of two commit indexes, only the first awaits a response, because it probes which entries the peer has.
+    // Of two requests without entries, only the first awaits a response, which tells what entries the peer has.
     let acks = responses(vec![commit_only.clone(), commit_only.clone()]).await;
     assert_eq!(acks, [Some(log_id(4))], "the mock acknowledges an empty append with the preceding index");
 

@@ -142,7 +142,6 @@ async fn rafts_elect_replicate_transfer_leadership_and_send_a_snapshot() {
     a.raft.trigger().transfer_leader(b.id).await.unwrap();
     wait_until("b leads", || b.accepts_writes()).await;
 
-    // Purge the log, so that a new node needs a snapshot.
     b.write(Bytes::from_static(b"after")).await;
     b.purge_log().await;
     let d = start_in_memory_raft(&temp, "d").await;
@@ -151,7 +150,7 @@ async fn rafts_elect_replicate_transfer_leadership_and_send_a_snapshot() {
     wait_until("d has all", || d.applied_payloads().len() == payloads.len() + 1).await;
     assert_eq!(d.machine.state.lock().unwrap().snapshots_received, 1, "the log is purged, so d needs a snapshot");
 
-    // Cut off `c`. It records no further contact, while the other follower receives several more heartbeats.
+    // Cut off `c`, and use the heartbeats that `a` still receives as a clock.
     c.stop.cancel();
     a.wait_for_next_leader_contact().await;
     let last_contact = c.leader_contact.last();

@@ -45,7 +45,7 @@ async fn start_node_pair(temp: &TempDir) -> (NetworkTestNode, NetworkTestNode) {
     (a, b)
 }
 
-/// Creates the sparse file `snapshot-<id>`. Each MiB starts with `id` and its own number, so that mix-ups show.
+/// Creates the sparse file `snapshot-<id>`. Each MiB starts with `id` and that MiB's number, so that mix-ups show.
 fn make_sparse_snapshot(temp: &TempDir, id: u8, bytes: u64) -> TestSnapshot {
     let path = temp.path().join(format!("snapshot-{id}"));
     let file = File::create(&path).unwrap();
@@ -58,7 +58,7 @@ fn make_sparse_snapshot(temp: &TempDir, id: u8, bytes: u64) -> TestSnapshot {
     Snapshot { meta, snapshot: SnapshotFile { path } }
 }
 
-/// A proxy that drops the connection once the total that it has forwarded to the receiver reaches `breaks_at`.
+/// A proxy that drops a connection once it has forwarded `breaks_at` bytes to the receiver, over all connections.
 struct DisconnectingProxy {
     addr: String,
     forwarded: Arc<AtomicU64>,
@@ -165,7 +165,6 @@ async fn a_transfer_does_not_resume_from_another_file_for_the_same_index() {
     assert!(files_are_equal(&files[0].path, &temp.path().join("snapshot-2")));
 }
 
-/// Compares two files one MiB at a time.
 fn files_are_equal(one: &Path, other: &Path) -> bool {
     let [one, other] = [one, other].map(|path| File::open(path).unwrap());
     let len = one.metadata().unwrap().len();
@@ -185,7 +184,7 @@ fn resident_memory_bytes() -> u64 {
     kib * 1024
 }
 
-/// Set in the child process that runs the test below alone, because it measures the memory of the whole process.
+/// The test below measures the memory of the whole process, so it reruns itself alone in a child that has this set.
 const CHILD_PROCESS_VAR: &str = "MOIM_TEST_ALONE";
 
 #[test]

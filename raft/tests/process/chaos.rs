@@ -2,9 +2,9 @@
 //! are cut in one or both directions, with delays from LAN to intercontinental. After all faults are repaired, every
 //! node must hold each acknowledged write exactly once.
 //!
-//! The short run injects each fault once. The long run consists of *episodes* of about a minute, each with the next
-//! seed. An episode consists of *rounds*: about ten seconds of faults, then a check. To start a long run, or replay one
-//! episode:
+//! By default, the test injects each fault once. A long run consists of *episodes* of about a minute, each with the
+//! next seed. An episode consists of *rounds*: about ten seconds of faults, then a check. To start a long run, or
+//! replay one episode:
 //!
 //! ```text
 //! MOIM_TEST_CHAOS_SECONDS=7200 cargo test --test process chaos -- --nocapture
@@ -36,7 +36,6 @@ const CHAOS_ROUND_DURATION: Duration = Duration::from_secs(9);
 const LINK_DELAYS_MS: [u64; 5] = [0, 0, 1, 10, 40];
 /// How long a node may be silent before it is replaced. Some pauses are shorter than this, and some longer.
 const NODE_REPLACE_DELAY: Duration = Duration::from_secs(2);
-/// A round continues until it has this many acks.
 const CHAOS_ROUND_ACKS_MIN: usize = 100;
 const CHAOS_EPISODE_TERMS_MIN: usize = 5;
 /// A node counts as having lost its leader after this long without contact.
@@ -66,8 +65,8 @@ async fn acknowledged_writes_survive_random_faults() {
 enum ChaosFault {
     Kill,
     KillAll,
-    /// Kills the node and empties its disk. A second disk is lost only after the first node has been replaced, because
-    /// the guarantees need two of three disks.
+    /// Kills the node and empties its disk. The guarantees need two of three disks, so this happens at most once in a
+    /// round, and a round ends only after the node has been replaced.
     LoseDisk,
     Pause,
     TransferLeadership,
@@ -96,7 +95,6 @@ const WEIGHTED_FAULTS: [ChaosFault; 14] = [
     Isolate,
 ];
 
-/// The action that ends a fault.
 #[derive(Clone, Copy, Debug)]
 enum FaultRepair {
     Start(usize),
@@ -260,7 +258,6 @@ impl ChaosRun {
         eprintln!("{:8.3} {what}", self.began.elapsed().as_secs_f64());
     }
 
-    /// Repairs all faults, and waits until every node is back.
     async fn repair_all(&mut self) {
         let after_all_repairs = Instant::now() + Duration::from_secs(3600);
         self.repair_due_faults(after_all_repairs).await;
@@ -294,7 +291,6 @@ impl ChaosRun {
         self.scheduled_repairs.push((at, repair));
     }
 
-    /// Returns the nodes that are running and not paused.
     fn active_nodes(&self) -> Vec<usize> {
         self.fleet.running_indexes().into_iter().filter(|i| !self.paused[*i]).collect()
     }

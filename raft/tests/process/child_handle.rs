@@ -3,9 +3,9 @@
 //! A node is this test binary, started again to run [`CHILD_ENTRY_TEST_NAME`] with [`NODE_ADDR_VAR`] set.
 //!
 //! Requests and responses are lines on the child's stdin and stdout, matched by a leading number: `7 hash 812` gets
-//! `@7 ok …` or `@7 no …`. [`child_node`] lists them all. Invariants:
+//! `@7 ok …` or `@7 no …`. [`child_node`] lists all requests. Invariants:
 //!
-//! * A node responds only for itself: it has a private pipe and opens its own listener.
+//! * A response cannot come from the wrong node, because each node has a private pipe and opens its own listener.
 //! * A node exits with its parent, however the parent dies, because its stdin closes. If the node is paused, the kernel
 //!   wakes it with `SIGHUP`, because it leads an orphaned process group.
 //! * Nothing that a node printed is lost: [`NodeProcess::wait_for_exit`] reads the pipe to its end.
@@ -35,7 +35,7 @@ use crate::{
 
 /// The environment variable that makes a process a node. Its value is the listen address.
 pub const NODE_ADDR_VAR: &str = "MOIM_PROCESS_NODE";
-/// The test that turns this binary into a node.
+/// The name of the test that turns this binary into a node.
 pub const CHILD_ENTRY_TEST_NAME: &str = "process_node";
 /// Timeout for every wait. Only a test that hangs should reach it.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -47,7 +47,6 @@ pub fn run_node_if_child() {
     }
 }
 
-/// The parent's handle on one node.
 pub struct NodeProcess {
     pub pid: u32,
     pub addr: String,

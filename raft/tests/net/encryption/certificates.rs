@@ -51,7 +51,7 @@ fn present_certificate(node: &NetworkTestNode, certificate: Arc<CertifiedKey>) {
     node.local.certificates.set(Some(certificate), None).unwrap();
 }
 
-/// Makes the node present `certificate`, and require of its peers one that `authorities` have signed.
+/// Makes the node present `certificate`, and accept only peers whose certificates `authorities` have signed.
 fn require_certificates(
     node: &NetworkTestNode,
     certificate: Arc<CertifiedKey>,
