@@ -149,10 +149,12 @@ async fn respond_to_parent(node: Arc<ChildNode>, number: String, request: String
 /// Makes the `nth` pass through `point`, a named place in the store's code, fail, pause or kill the process.
 #[cfg(debug_assertions)]
 fn arm_failpoint(words: &str) {
+    const EIO: i32 = 5;
+    const ENOSPC: i32 = 28;
     let [point, nth, action] = words.split(' ').collect::<Vec<_>>()[..] else { panic!("{words}") };
     let action: fn() -> std::io::Result<()> = match action {
-        "eio" => || Err(std::io::Error::from_raw_os_error(5)),
-        "enospc" => || Err(std::io::Error::from_raw_os_error(28)),
+        "eio" => || Err(std::io::Error::from_raw_os_error(EIO)),
+        "enospc" => || Err(std::io::Error::from_raw_os_error(ENOSPC)),
         // Like `kill -9`: nothing is unwound or flushed.
         "kill" => || std::process::abort(),
         "pause" => || {
@@ -172,7 +174,7 @@ fn arm_failpoint(words: &str) {
 
 struct ChildNode {
     store: Store,
-    name: String,
+    name_with_id: String,
     load: Arc<Mutex<Option<RunningWriteLoad>>>,
     names_issued: AtomicU64,
     fatal_watcher: JoinHandle<()>,
@@ -205,8 +207,8 @@ async fn open_child_node(words: &str, listener: TcpListener) -> moim_raft::Resul
     let load = Arc::<Mutex<Option<RunningWriteLoad>>>::default();
     let fatal_watcher = tokio::spawn(exit_on_fatal_error(store.clone(), load.clone()));
     // Include the id, because a node with the same name on a new disk counts its incarnations from 1 again.
-    let name = format!("{name}.{:x}", store.node());
-    Ok(ChildNode { store, name, load, names_issued: AtomicU64::new(0), fatal_watcher })
+    let name_with_id = format!("{name}.{:x}", store.node());
+    Ok(ChildNode { store, name_with_id, load, names_issued: AtomicU64::new(0), fatal_watcher })
 }
 
 async fn exit_on_fatal_error(store: Store, load: Arc<Mutex<Option<RunningWriteLoad>>>) {
@@ -253,10 +255,10 @@ impl ChildNode {
             "status" => Ok(self.status_line()),
             "hash" => self.state_hash(words.parse().map_err(|_| "no index")?).await,
             "load" => {
-                let running =
-                    RunningWriteLoad::start(self.store.clone(), self.name.clone(), WriteLoadOptions::parse(words));
-                let before = self.load.lock().unwrap().replace(running);
-                if before.is_some() { Err("there was a load".to_owned()) } else { Ok(String::new()) }
+                let options = WriteLoadOptions::parse(words);
+                let running = RunningWriteLoad::start(self.store.clone(), self.name_with_id.clone(), options);
+                let previous_load = self.load.lock().unwrap().replace(running);
+                if previous_load.is_some() { Err("there was a load".to_owned()) } else { Ok(String::new()) }
             }
             "acked" => {
                 let running = self.load.lock().unwrap();
@@ -270,7 +272,7 @@ impl ChildNode {
                 let (total_bytes, message_bytes) = words.split_once(' ').ok_or("fill BYTES EACH")?;
                 let total_bytes = total_bytes.parse().map_err(|_| "no bytes")?;
                 let message_bytes = message_bytes.parse().map_err(|_| "no bytes")?;
-                bulk_writer::write_filler_messages(&self.store, self.unique_name(), total_bytes, message_bytes)
+                bulk_writer::write_filler_messages(&self.store, self.next_user_name(), total_bytes, message_bytes)
                     .await
                     .map(|()| String::new())
                     .map_err(|e| e.to_string())
@@ -337,13 +339,13 @@ impl ChildNode {
         Ok(format!("index={index} hash={hash:032x}"))
     }
 
-    fn unique_name(&self) -> String {
+    fn next_user_name(&self) -> String {
         let n = self.names_issued.fetch_add(1, Ordering::Relaxed);
-        format!("w.{}.{}.{n}", self.name, self.store.incarnation())
+        format!("w.{}.{}.{n}", self.name_with_id, self.store.incarnation())
     }
 
     async fn try_probe_write(&self) -> Result<String, String> {
-        open_session(&self.store, &self.unique_name()).await.map(|_| String::new()).map_err(|e| e.to_string())
+        open_session(&self.store, &self.next_user_name()).await.map(|_| String::new()).map_err(|e| e.to_string())
     }
 
     fn dump_messages(&self) -> String {

@@ -34,8 +34,8 @@ async fn assert_exited_with_reason(fleet: &mut ProcessFleet, victim: usize, why:
     assert_eq!(answered_callers, [victim], "all of its callers got responses");
 }
 
-/// Waits until the node accepts a write, which it never does after its log has failed. Returns false if it exits.
-async fn wait_for_accepted_write(fleet: &mut ProcessFleet, i: usize) -> bool {
+/// Retries a write until the node accepts it or exits. A node whose log has failed never accepts one.
+async fn accepts_write_before_exiting(fleet: &mut ProcessFleet, i: usize) -> bool {
     let began = Instant::now();
     loop {
         let Err(why) = fleet.node(i).request("write").await else { return true };
@@ -52,7 +52,7 @@ async fn wait_for_accepted_write(fleet: &mut ProcessFleet, i: usize) -> bool {
 async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
     let mut fleet = ProcessFleet::new(disk_fault_fleet_options()).await;
     let mut random = FaultRng::new(0);
-    for (point, error, max_nth) in [
+    for (point, error, passes_max) in [
         ("log-before-write", "enospc", 60),
         ("log-before-write", "eio", 60),
         ("log-after-write", "eio", 60), // This simulates a failed sync.
@@ -68,12 +68,12 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
         let is_vote = point.starts_with("vote");
         let fails_leader = random.below(2) == 0 && !is_vote;
         let victim = if fails_leader { leader } else { (leader + 1) % 3 };
-        let nth = 1 + random.below(max_nth);
+        let nth = 1 + random.below(passes_max);
 
         fleet.node(victim).request(&format!("arm {point} {nth} {error}")).await.unwrap();
         if is_vote {
-            let to = fleet.ids[victim];
-            _ = fleet.node(leader).request(&format!("transfer {to}")).await;
+            let victim_id = fleet.ids[victim];
+            _ = fleet.node(leader).request(&format!("transfer {victim_id}")).await;
         }
         assert_exited_with_reason(&mut fleet, victim, if error == "eio" { EIO_TEXT } else { ENOSPC_TEXT }).await;
         let hits = std::mem::take(&mut fleet.ledger.lock().unwrap().failpoint_hits);
@@ -103,7 +103,7 @@ async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     fleet.wait_for_acks(50).await;
-    assert!(wait_for_accepted_write(&mut fleet, victim).await, "the node has exited");
+    assert!(accepts_write_before_exiting(&mut fleet, victim).await, "the node has exited");
     let leftovers: Vec<_> = std::fs::read_dir(fleet.data_dirs[victim].join("snapshots")).unwrap().collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
     fleet.stop_all_loads().await;
@@ -150,6 +150,7 @@ impl NearlyFullFleet {
     async fn new(nodes: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let disk = Mount::tmpfs(dir.path().join("full"), "256m").unwrap();
+        let ballast_bytes = 242 << 20;
         let mut data_dirs = vec![disk.path.join("data")];
         data_dirs.extend((1..nodes).map(|i| dir.path().join(format!("n{i}"))));
         let options = FleetOptions { nodes, data_dirs: Some(data_dirs), ..disk_fault_fleet_options() };
@@ -157,7 +158,7 @@ impl NearlyFullFleet {
         fleet.make_leader(0).await;
         fleet.start_all_loads().await;
         fleet.wait_for_acks(50).await;
-        std::fs::write(disk.path.join("ballast"), vec![1; 242 << 20]).unwrap();
+        std::fs::write(disk.path.join("ballast"), vec![1; ballast_bytes]).unwrap();
         Self { fleet, disk, _dir: dir }
     }
 
@@ -244,7 +245,7 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
         if let Err(why) = started {
             assert!(why.contains(ENOSPC_TEXT), "{why}");
             fleet.start_node(0).await.expect("there is free space");
-        } else if !wait_for_accepted_write(&mut fleet, 0).await {
+        } else if !accepts_write_before_exiting(&mut fleet, 0).await {
             assert_exited_with_reason(&mut fleet, 0, ENOSPC_TEXT).await;
             fleet.start_node(0).await.expect("there is free space");
         }

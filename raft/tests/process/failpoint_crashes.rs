@@ -47,17 +47,16 @@ impl FailpointCrashRun {
         }
     }
 
-    async fn arm_failpoint(&self, i: usize, point: &str, nth: u64) {
+    async fn arm_crash(&self, i: usize, point: &str, nth: u64) {
         self.fleet.node(i).request(&format!("arm {point} {nth} kill")).await.expect("it accepts the request");
     }
 
-    /// Crashes one node under load, on one of its next `max_nth` passes through the failpoint.
-    async fn crash_one_node(&mut self, point: &str, role: CrashVictimRole, max_nth: u64) {
+    async fn crash_one_node(&mut self, point: &str, role: CrashVictimRole, passes_max: u64) {
         self.fleet.start_all_loads().await;
         self.fleet.wait_for_acks(20).await;
         let victim = self.pick_victim(role).await;
-        let nth = 1 + self.random.below(max_nth);
-        self.arm_failpoint(victim, point, nth).await;
+        let nth = 1 + self.random.below(passes_max);
+        self.arm_crash(victim, point, nth).await;
         self.restart_after_crash(victim, point, &format!("{role:?}, time {nth}")).await;
     }
 
@@ -69,7 +68,7 @@ impl FailpointCrashRun {
         let victims: Vec<usize> = (0..3).filter(|i| *i != killed_last).collect();
         for victim in &victims {
             let nth = 1 + self.random.below(FREQUENT_POINT_PASSES_MAX);
-            self.arm_failpoint(*victim, point, nth).await;
+            self.arm_crash(*victim, point, nth).await;
         }
         for victim in &victims {
             self.assert_crashed_at(*victim, point, "All").await;
@@ -88,10 +87,13 @@ impl FailpointCrashRun {
         let leader = self.fleet.leader().await;
         let victim = (leader + 1) % 3;
         let other = (leader + 2) % 3;
-        self.arm_failpoint(victim, point, 1).await;
-        let to = self.fleet.ids[if role == CrashVictimRole::Leader { victim } else { other }];
+        self.arm_crash(victim, point, 1).await;
+        let next_leader = match role {
+            CrashVictimRole::Leader => victim,
+            CrashVictimRole::Follower => other,
+        };
         // The response depends on when the victim dies.
-        _ = self.fleet.node(leader).request(&format!("transfer {to}")).await;
+        _ = self.fleet.node(leader).request(&format!("transfer {}", self.fleet.ids[next_leader])).await;
         self.restart_after_crash(victim, point, &format!("{role:?}")).await;
     }
 
@@ -110,7 +112,7 @@ impl FailpointCrashRun {
         // A leader keeps the entries that an absent node needs, so let a follower lead, which has purged them.
         self.fleet.node(leader).request(&format!("transfer {}", self.fleet.ids[other])).await.unwrap();
         self.fleet.spawn_process(victim).await;
-        self.arm_failpoint(victim, point, 1).await;
+        self.arm_crash(victim, point, 1).await;
         self.fleet.open_node_store(victim).await.expect("it opens");
         self.restart_after_crash(victim, point, "Follower").await;
     }

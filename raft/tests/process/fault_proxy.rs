@@ -211,14 +211,14 @@ async fn forward_connection(dialer: TcpStream, to: usize, table: watch::Receiver
     let connection = Arc::new(Connection { to, hello: Mutex::default(), table, losses });
     let (from_dialer, to_dialer) = dialer.into_split();
     let (from_node, to_node) = node.into_split();
-    let both = async {
+    let pump_both_directions = async {
         tokio::join!(
             connection.pump(Direction::FromDialer, from_dialer, to_node),
             connection.pump(Direction::ToDialer, from_node, to_dialer)
         )
     };
     tokio::select! {
-        _ = both => {}
+        _ = pump_both_directions => {}
         () = connection.wait_until_must_close() => {}
     }
 }
@@ -293,8 +293,8 @@ impl Connection {
         let mut buffer = vec![0; 64 << 10];
         loop {
             let len = from.read(&mut buffer).await.unwrap_or(0);
-            if direction == Direction::FromDialer && self.identify_dialer(&buffer[..len]) {
-                // The connection now belongs to a link. This empty update makes `wait_until_must_close` check its mode.
+            if direction == Direction::FromDialer && self.try_identify_dialer(&buffer[..len]) {
+                // The link's mode applies only from now on, so wake `wait_until_must_close` to check it.
                 self.losses.send_modify(|_| {});
             }
             let is_eof = len == 0;
@@ -335,7 +335,7 @@ impl Connection {
     }
 
     /// Collects the first bytes of the connection. Returns true if they have just identified the dialer.
-    fn identify_dialer(&self, bytes: &[u8]) -> bool {
+    fn try_identify_dialer(&self, bytes: &[u8]) -> bool {
         // Always lock the table before the hello, to avoid a deadlock.
         let table = self.table.borrow();
         let mut hello = self.hello.lock().unwrap();

@@ -60,11 +60,11 @@ async fn each_direction_of_a_link_can_be_cut_separately() {
         }
         let began = Instant::now();
         let other = (leader + 1) % 3;
-        let id = fleet.ids[leader];
+        let old_leader_id = fleet.ids[leader];
         loop {
             let status = fleet.node(other).request("status").await.unwrap();
-            let followed: u64 = parse_key_value(&status, "leader");
-            if followed != NO_LEADER && followed != id {
+            let leader_id: u64 = parse_key_value(&status, "leader");
+            if leader_id != NO_LEADER && leader_id != old_leader_id {
                 break;
             }
             assert!(began.elapsed() < WAIT_TIMEOUT, "{mode:?}: {status}");
@@ -116,7 +116,8 @@ async fn process_parent() {
         // The kernel ends a stopped orphan with `SIGHUP`, but only if all its threads stopped before the parent exits.
         let threads = || std::fs::read_dir(format!("/proc/{}/task", node.pid)).expect("it is there").flatten();
         let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        let is_stopped = |thread| stat(thread).contains(") T ");
+        let stopped_state = ") T ";
+        let is_stopped = |thread| stat(thread).contains(stopped_state);
         while !threads().all(is_stopped) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

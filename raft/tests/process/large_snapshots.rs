@@ -119,13 +119,13 @@ impl FleetWithLaggingNode {
     async fn wait_for_heartbeats(&self) {
         let began = Instant::now();
         let id = self.fleet.ids[self.lagging].to_string();
-        let is_recent = |silent: &str| silent.parse().is_ok_and(|ms| Duration::from_millis(ms) < began.elapsed());
+        let is_new_contact = |silent: &str| silent.parse().is_ok_and(|ms| Duration::from_millis(ms) < began.elapsed());
         let leader_has_heard = |members: &str| {
             let silences = find_key_value(members, "silent").unwrap_or_default().split(',');
-            silences.filter_map(|pair| pair.split_once(':')).any(|(node, silent)| node == id && is_recent(silent))
+            silences.filter_map(|pair| pair.split_once(':')).any(|(node, silent)| node == id && is_new_contact(silent))
         };
         self.fleet.poll_until(self.leader, "members", leader_has_heard, began).await;
-        let lagging_has_heard = |status: &str| find_key_value(status, "silent").is_some_and(is_recent);
+        let lagging_has_heard = |status: &str| find_key_value(status, "silent").is_some_and(is_new_contact);
         self.fleet.poll_until(self.lagging, "status", lagging_has_heard, began).await;
     }
 
@@ -250,17 +250,17 @@ async fn a_receiver_killed_mid_transfer_installs_no_partial_snapshot() {
     for kill_at_bytes in [2 * MIB, 4 * MIB] {
         cluster.wait_for_snapshot_bytes(kill_at_bytes).await;
         cluster.fleet.kill(cluster.lagging).await;
-        let (part, bytes) = cluster.partial_snapshot().expect("the partial file stays while the node is down");
+        let (partial_path, bytes) = cluster.partial_snapshot().expect("the partial file stays while the node is down");
         let leader_files = cluster.snapshot_files(cluster.leader);
-        let whole = leader_files.iter().map(|path| path.metadata().unwrap().len()).max().unwrap();
-        assert!((kill_at_bytes..whole).contains(&bytes), "{bytes} of {whole}");
+        let total_bytes = leader_files.iter().map(|path| path.metadata().unwrap().len()).max().unwrap();
+        assert!((kill_at_bytes..total_bytes).contains(&bytes), "{bytes} of {total_bytes}");
         let before = cluster.snapshot_files(cluster.lagging);
 
         // Restart the node in isolation, to see that it still has its old state.
         cluster.fleet.links().set_all_of(cluster.lagging, LinkMode::Hold);
         cluster.fleet.start_node(cluster.lagging).await.unwrap();
         assert!(!cluster.has_lagging_node_advanced().await);
-        assert_eq!(cluster.partial_snapshot(), Some((part, bytes)), "the partial file is kept for resuming");
+        assert_eq!(cluster.partial_snapshot(), Some((partial_path, bytes)), "the partial file is kept for resuming");
         assert_eq!(cluster.snapshot_files(cluster.lagging), before, "a partial file is not a snapshot");
         cluster.fleet.links().heal();
     }
@@ -273,7 +273,7 @@ async fn a_sender_killed_mid_transfer_is_replaced_by_another() {
     let mut cluster = small_lagging_fleet().await;
     cluster.fleet.start_node(cluster.lagging).await.unwrap();
     cluster.wait_for_snapshot_bytes(2 * MIB).await;
-    let (part, _) = cluster.partial_snapshot().unwrap();
+    let (partial_path, _) = cluster.partial_snapshot().unwrap();
     cluster.fleet.kill(cluster.leader).await;
     assert!(!cluster.has_lagging_node_advanced().await, "a partial snapshot is not installed");
 
@@ -281,7 +281,7 @@ async fn a_sender_killed_mid_transfer_is_replaced_by_another() {
     cluster.fleet.start_load(cluster.healthy_follower).await;
     cluster.limit_bandwidth_to_lagging(None);
     cluster.fleet.wait_for_acks(20).await;
-    assert!(!part.exists(), "a partial file is left");
+    assert!(!partial_path.exists(), "a partial file is left");
     cluster.fleet.start_node(cluster.leader).await.unwrap();
     cluster.fleet.stop_all_loads().await;
     cluster.assert_caught_up().await;

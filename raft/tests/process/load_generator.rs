@@ -27,8 +27,7 @@ use crate::{
 };
 
 pub const WRITE_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How many rooms a proposer cycles through when it joins and leaves.
-const ROOM_COUNT: u64 = 100;
+const ROOMS_PER_JOINING_PASS: u64 = 100;
 
 /// Arguments of the `load` request: `proposers=8 pause=0 write=publish|join acks=yes|no`.
 #[derive(Clone, Copy, Debug)]
@@ -129,9 +128,9 @@ pub struct RunningWriteLoad {
 
 impl RunningWriteLoad {
     pub fn start(store: Store, node: String, load: WriteLoadOptions) -> Self {
-        // Makes names unique within a process. The incarnation makes them unique between processes.
-        static LOAD_RUN_COUNTER: AtomicU64 = AtomicU64::new(0);
-        let number = LOAD_RUN_COUNTER.fetch_add(1, Ordering::Relaxed);
+        // The load's number makes proposer names unique within a process, and the incarnation between processes.
+        static LOADS_STARTED: AtomicU64 = AtomicU64::new(0);
+        let load_number = LOADS_STARTED.fetch_add(1, Ordering::Relaxed);
         let stop = CancellationToken::new();
         let stats = Arc::<Mutex<WriteLoadStats>>::default();
         let mut proposers = JoinSet::new();
@@ -145,7 +144,7 @@ impl RunningWriteLoad {
                     if stop.is_cancelled() {
                         return;
                     }
-                    let name = format!("p.{node}.{}.{number}.{i}.{attempt}", store.incarnation());
+                    let name = format!("p.{node}.{}.{load_number}.{i}.{attempt}", store.incarnation());
                     if run_proposer(&store, &name, load, &stats, &stop).await.is_err() {
                         sleep(WRITE_RETRY_DELAY).await;
                     }
@@ -189,22 +188,15 @@ async fn run_proposer(
         }
         let command = if load.joins {
             let by = by.clone();
-            let room = Room::new(format!("r{}", n % ROOM_COUNT)).expect("a short name");
-            let is_joining_pass = (n / ROOM_COUNT).is_multiple_of(2);
+            let room = Room::new(format!("r{}", n % ROOMS_PER_JOINING_PASS)).expect("a short name");
+            let is_joining_pass = (n / ROOMS_PER_JOINING_PASS).is_multiple_of(2);
             if is_joining_pass { Command::Join { by, room } } else { Command::Leave { by, room } }
         } else {
             Command::Publish { by: by.clone(), room: room.clone(), text: n.to_string(), mid: None }
         };
         let began = Instant::now();
         let outcome = store.propose_and_wait(command).await;
-        let line = match &outcome {
-            Ok(applied) => match applied.reply {
-                Reply::Refused(_) => format!("refused {name} {n}"),
-                _ => format!("ack {name} {n} {}", applied.position.0),
-            },
-            Err(Error::Unavailable(_)) => format!("unknown {name} {n}"),
-            Err(why) => format!("trouble {name} {n} {why}"),
-        };
+        let line = outcome_line(name, n, &outcome);
         stats.lock().unwrap().record(&outcome, began);
         let is_unexpected_error = line.starts_with("trouble");
         if load.acks || is_unexpected_error {
@@ -221,6 +213,15 @@ async fn run_proposer(
         }
     }
     Ok(())
+}
+
+fn outcome_line(proposer: &str, n: u64, outcome: &moim_raft::Result<AppliedCommand>) -> String {
+    match outcome {
+        Ok(applied) if matches!(applied.reply, Reply::Refused(_)) => format!("refused {proposer} {n}"),
+        Ok(applied) => format!("ack {proposer} {n} {}", applied.position.0),
+        Err(Error::Unavailable(_)) => format!("unknown {proposer} {n}"),
+        Err(why) => format!("trouble {proposer} {n} {why}"),
+    }
 }
 
 #[cfg(test)]

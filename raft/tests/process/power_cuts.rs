@@ -49,8 +49,8 @@ async fn cut_power_repeatedly(fs_type: &'static str, cuts: usize) {
         // Start a new cluster now and then, because histories are never trimmed.
         let batch = left.min(30);
         let mut run = PowerCutRun::new(fs_type, seed).await;
-        for n in 0..batch {
-            run.cut_power_and_recover([PowerCutScope::One, PowerCutScope::Two, PowerCutScope::All][n % 3]).await;
+        for scope in [PowerCutScope::One, PowerCutScope::Two, PowerCutScope::All].into_iter().cycle().take(batch) {
+            run.cut_power_and_recover(scope).await;
         }
         run.fleet.close().await;
         left -= batch;

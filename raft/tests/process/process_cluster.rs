@@ -21,6 +21,7 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const NO_ID_YET: u64 = 0;
 
 pub struct FleetOptions {
     pub nodes: usize,
@@ -76,15 +77,15 @@ impl ProcessFleet {
     pub async fn new(options: FleetOptions) -> Self {
         let n = options.nodes;
         let dir = temp_directory::temp_dir();
-        let data = options.data_dirs.clone();
-        let data = data.unwrap_or_else(|| (0..n).map(|i| dir.path().join(format!("n{i}"))).collect());
+        let default_data_dirs = || (0..n).map(|i| dir.path().join(format!("n{i}"))).collect();
+        let data_dirs: Vec<PathBuf> = options.data_dirs.clone().unwrap_or_else(default_data_dirs);
         let links = if options.links { Some(Links::new(n).await) } else { None };
         let ledger = Arc::<Mutex<WriteOutcomeLedger>>::default();
         let addrs = vec![String::new(); n];
         let nodes = (0..n).map(|_| None).collect();
-        let ids = vec![0; n];
+        let ids = vec![NO_ID_YET; n];
         let incarnations = vec![SeenIncarnations::default(); n];
-        let mut fleet = Self { dir, options, links, nodes, ids, ledger, data_dirs: data, addrs, incarnations };
+        let mut fleet = Self { dir, options, links, nodes, ids, ledger, data_dirs, addrs, incarnations };
         for i in 0..n {
             fleet.spawn_process(i).await;
         }
@@ -134,7 +135,7 @@ impl ProcessFleet {
             replace_after.as_millis(),
         );
         let id: u64 = parse_key_value(&self.node(i).request(&request).await?, "node");
-        assert!(self.ids[i] == 0 || self.ids[i] == id, "node {i} came back as another one");
+        assert!(self.ids[i] == NO_ID_YET || self.ids[i] == id, "node {i} came back as another one");
         self.ids[i] = id;
         if let Some(links) = &self.links {
             links.set_node_id(i, id);
@@ -161,7 +162,7 @@ impl ProcessFleet {
         assert!(self.nodes[i].is_none(), "it does not run");
         std::fs::remove_dir_all(&self.data_dirs[i]).unwrap();
         std::fs::remove_file(moim_raft::disk::folder_marker::path(&self.data_dirs[i])).unwrap();
-        self.ids[i] = 0;
+        self.ids[i] = NO_ID_YET;
         self.incarnations[i] = SeenIncarnations::default();
     }
 
@@ -230,7 +231,7 @@ impl ProcessFleet {
     pub async fn wait_started(&mut self) -> Duration {
         let began = Instant::now();
         for i in self.running_indexes() {
-            let started = |status: &str| has_key_value(status, "started", "true");
+            let started = |status: &str| find_key_value(status, "started") == Some("true");
             let status = self.poll_until(i, "status", started, began).await;
             let incarnation = parse_key_value(&status, "incarnation");
             let seen = &mut self.incarnations[i];
@@ -337,8 +338,4 @@ impl ProcessFleet {
             assert!(node.wait_for_exit().await.success());
         }
     }
-}
-
-fn has_key_value(words: &str, key: &str, wanted: &str) -> bool {
-    find_key_value(words, key) == Some(wanted)
 }

@@ -68,17 +68,17 @@ impl WriteOutcomeLedger {
         violations.extend(contested_terms.map(|(term, leaders)| format!("term {term} had the leaders {leaders:?}")));
 
         let mut stored: BTreeMap<WriteId, u64> = BTreeMap::new();
-        let mut last_by_proposer: BTreeMap<String, u64> = BTreeMap::new();
+        let mut last_n_by_proposer: BTreeMap<String, u64> = BTreeMap::new();
         for line in dump.lines() {
             let mut words = line.split(' ');
             let Some(proposer) = words.next() else { continue };
             let Some(Ok(position)) = words.next().map(str::parse::<u64>) else { continue };
             let Some(Ok(n)) = words.next().map(str::parse::<u64>) else { continue };
-            if let Some(before) = stored.insert((proposer.to_owned(), n), position) {
-                violations.push(format!("{proposer} {n} is there twice, at {before} and {position}"));
+            if let Some(earlier_position) = stored.insert((proposer.to_owned(), n), position) {
+                violations.push(format!("{proposer} {n} is there twice, at {earlier_position} and {position}"));
             }
-            let previous = last_by_proposer.insert(proposer.to_owned(), n);
-            if previous.is_some_and(|before| before > n) {
+            let previous_n = last_n_by_proposer.insert(proposer.to_owned(), n);
+            if previous_n.is_some_and(|previous_n| previous_n > n) {
                 violations.push(format!("{proposer} {n} comes after a later one"));
             }
         }
@@ -130,6 +130,6 @@ mod tests {
             assert!(violations.iter().any(|violation| violation.contains(what)), "{what}: {violations:?}");
         }
         assert!(!ledger_from_lines(&["term 3 77", "term 3 78"]).violations("").is_empty(), "two leaders");
-        assert!(!ledger_from_lines(&["trouble a 3 why"]).violations("").is_empty());
+        assert!(!ledger_from_lines(&["trouble a 3 why"]).violations("").is_empty(), "an unexpected line");
     }
 }

@@ -138,7 +138,7 @@ impl DiskStateFixture {
     }
 
     fn reopen(&mut self) {
-        self.checkpoints = None; // Close them before opening their directory again.
+        self.checkpoints = None; // This closes their directory, so that it can be opened again.
         self.state = State::default();
         let opened = Checkpoints::open_with_timeouts(&self.dir.join("state"), &self.snapshots, self.timeouts);
         let (checkpoints, loaded) = opened.unwrap();

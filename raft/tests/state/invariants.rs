@@ -172,11 +172,6 @@ impl StateTestDriver {
         })
     }
 
-    /// Resumes alice's session "a", claiming to have read it at `generation`.
-    fn take_over_session(&mut self, epoch: &SessionEpoch, generation: Generation) -> Reply {
-        self.resume_session(&epoch_at_generation(epoch, generation), "a", "alice")
-    }
-
     fn join(&mut self, by: &SessionEpoch, room: &str) -> AppliedCommand {
         self.apply(Command::Join { by: by.clone(), room: test_room(room) })
     }

@@ -212,7 +212,7 @@ impl ModelComparisonRun {
         }
     }
 
-    fn apply(&mut self, batch: &Batch) -> BatchOutcome {
+    fn apply_to_both_states(&mut self, batch: &Batch) -> BatchOutcome {
         let outcome = self.state.apply(batch);
         self.disk.apply(batch, &outcome);
         self.maybe_disturb_disk();
@@ -240,7 +240,7 @@ impl ModelComparisonRun {
         let batch = Batch { node, incarnation, sequence: 1, stamp: 0, commands };
         self.model.live_incarnations.insert(node, incarnation);
         self.model.position += 1;
-        assert!(matches!(self.apply(&batch), BatchOutcome::Applied(_)));
+        assert!(matches!(self.apply_to_both_states(&batch), BatchOutcome::Applied(_)));
     }
 
     /// Applies a batch of a few commands from a random node. Each is chosen after the model has applied the last.
@@ -254,7 +254,7 @@ impl ModelComparisonRun {
         let is_declared_down = !self.model.live_incarnations.contains_key(&node);
         if is_declared_down {
             let batch = Batch { node, incarnation, sequence, stamp: 0, commands: vec![] };
-            assert!(matches!(self.apply(&batch), BatchOutcome::Skipped(_)));
+            assert!(matches!(self.apply_to_both_states(&batch), BatchOutcome::Skipped(_)));
             return self.start_node(node);
         }
         // The stamp mostly grows a little. Sometimes it jumps, forward or back.
@@ -273,7 +273,9 @@ impl ModelComparisonRun {
         }
         self.counters_by_node.insert(node, BatchCounters { incarnation, last_sequence: sequence });
         let batch = Batch { node, incarnation, sequence, stamp, commands };
-        let BatchOutcome::Applied(applied) = self.apply(&batch) else { panic!("a live node's next batch was skipped") };
+        let BatchOutcome::Applied(applied) = self.apply_to_both_states(&batch) else {
+            panic!("a live node's next batch was skipped")
+        };
         for (i, result) in applied.iter().enumerate() {
             let command = &batch.commands[i];
             let is_accepted = !matches!(result.reply, Reply::Refused(_));
@@ -493,9 +495,9 @@ fn start_model_comparison(seed: u64) -> ModelComparisonRun {
     let sequence = 2;
     // Some histories begin at a level, and others reach it along the way.
     let level = 1 + (seed % 4) as u16;
-    let first = vec![Command::SetLimits(limits), Command::SetLevel(level)];
-    let command_count = first.len() as u64;
-    run.apply(&Batch { node, incarnation: 1, sequence, stamp: 0, commands: first });
+    let setup = vec![Command::SetLimits(limits), Command::SetLevel(level)];
+    let command_count = setup.len() as u64;
+    run.apply_to_both_states(&Batch { node, incarnation: 1, sequence, stamp: 0, commands: setup });
     run.counters_by_node.insert(node, BatchCounters { incarnation: 1, last_sequence: sequence });
     run.model.position += command_count;
     run.model.set_level(level);

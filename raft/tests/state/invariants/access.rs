@@ -112,7 +112,8 @@ fn writer_in_an_older_conversation_stays_visible_after_its_message_is_deleted_or
         let message = s.state.position();
         s.send_direct(&ann, "bob", "hi").unwrap();
         s.apply(Command::SetLevel(level::ACCESS_RULE));
-        s.stamp += 8 * DAY_MS;
+        let past_history_ttl = 8 * DAY_MS;
+        s.stamp += past_history_ttl;
         s.apply(if is_deleted {
             Command::Delete { by: bob, room: room.clone(), message }
         } else {
@@ -206,8 +207,10 @@ fn mid_belongs_to_its_namespace_and_survives_the_upgrade() {
     };
     let first = s.apply_for_reply(post("/a", "hello"));
     s.apply(Command::SetLevel(level::SCOPED_MIDS));
-    assert_eq!(s.apply_for_reply(post("/a", "hello")), first);
-    assert!(["/b", "/c"].into_iter().all(|ns| s.apply(post(ns, "hello")).is_new_message()));
+    assert_eq!(s.apply_for_reply(post("/a", "hello")), first, "a retry from before the level rose is recognised");
+    for ns in ["/b", "/c"] {
+        assert!(s.apply(post(ns, "hello")).is_new_message(), "the same `mid` is new in {ns}");
+    }
     assert_eq!(s.apply_for_reply(post("/b", "other")), Reply::Refused(Refusal::MidReused));
 }
 
@@ -221,7 +224,9 @@ fn room_proves_the_authors_of_its_last_4000_trimmed_messages() {
     let authors_per_row = 32;
     let authors_max = 4000;
     let forgotten = 2 * authors_per_row;
-    let ids: Vec<Position> = (0..forgotten + authors_max + 1).map(|_| s.publish(&ann, "r", "x").position).collect();
+    let trimmed = forgotten + authors_max;
+    let in_history = 1;
+    let ids: Vec<Position> = (0..trimmed + in_history).map(|_| s.publish(&ann, "r", "x").position).collect();
     let mut delete_and_count_effects = |by: &SessionEpoch, nth: usize| {
         let applied = s.apply(Command::Delete { by: by.clone(), room: test_room("r"), message: ids[nth] });
         (applied.reply, applied.effects.len())

@@ -7,8 +7,8 @@ use super::*;
 
 /// Eve's sessions `away`, which is replayed, and `other`. Ann writes all messages.
 struct Sessions {
-    away: SessionEpoch,
-    other: SessionEpoch,
+    eve_replayed: SessionEpoch,
+    eve_other: SessionEpoch,
     ann: SessionEpoch,
 }
 
@@ -20,17 +20,17 @@ struct Stay {
 
 const STAYS: [Stay; 4] = [
     Stay { begin: join, end: revoke },
-    Stay { begin: join, end: |by| Command::Leave { by: by.other.clone(), room: test_room("r") } },
+    Stay { begin: join, end: |by| Command::Leave { by: by.eve_other.clone(), room: test_room("r") } },
     Stay { begin: enter, end: revoke },
-    Stay { begin: enter, end: |by| Command::Exit { by: by.away.clone(), room: test_room("r") } },
+    Stay { begin: enter, end: |by| Command::Exit { by: by.eve_replayed.clone(), room: test_room("r") } },
 ];
 
 fn join(by: &Sessions) -> Command {
-    Command::Join { by: by.away.clone(), room: test_room("r") }
+    Command::Join { by: by.eve_replayed.clone(), room: test_room("r") }
 }
 
 fn enter(by: &Sessions) -> Command {
-    Command::Enter { by: by.away.clone(), room: test_room("r") }
+    Command::Enter { by: by.eve_replayed.clone(), room: test_room("r") }
 }
 
 fn revoke(_: &Sessions) -> Command {
@@ -45,15 +45,15 @@ struct EvesReplay {
 
 impl StateTestDriver {
     fn open_sessions(&mut self) -> Sessions {
-        let away = self.open_session("away", "eve");
-        let other = self.open_session("other", "eve");
+        let eve_replayed = self.open_session("away", "eve");
+        let eve_other = self.open_session("other", "eve");
         let ann = self.open_session("ann", "ann");
         self.join(&ann, "r");
-        Sessions { away, other, ann }
+        Sessions { eve_replayed, eve_other, ann }
     }
 
     fn replay_eve(&self, by: &Sessions, offset: Position, seam: Position) -> EvesReplay {
-        let session = self.state.session(&by.away.sid).unwrap();
+        let session = self.state.session(&by.eve_replayed.sid).unwrap();
         let with_receipts = true;
         let (replay, notices) =
             self.state.replay_with_notices(&session, (offset, seam), LARGE_REPLAY_LIMIT, with_receipts).unwrap();
@@ -71,7 +71,7 @@ fn replay_has_nothing_from_after_the_end_of_access() {
             let mut s = StateTestDriver::at_newest_level(|limits| limits.presence_limit = presence_limit);
             let by = s.open_sessions();
             s.join(&by.ann, "kept");
-            s.join(&by.away, "kept");
+            s.join(&by.eve_replayed, "kept");
             let offset = s.apply(begin(&by)).position;
             let [edited_early, edited_late] = ["1", "2"].map(|text| s.publish(&by.ann, "r", text).position);
             let elsewhere = s.publish(&by.ann, "kept", "3").position;
@@ -105,7 +105,7 @@ fn replay_has_the_later_edit_for_a_session_that_is_back_or_has_only_silenced_the
         s.edit_message(&by.ann, "r", message, "edited");
         s.apply(begin(&by));
         assert_eq!(s.replay_eve(&by, offset, s.state.position()).texts, ["edited"]);
-        s.exit(&by.away, "r");
+        s.exit(&by.eve_replayed, "r");
         assert_eq!(
             s.replay_eve(&by, offset, s.state.position()).texts,
             ["edited"],
@@ -122,9 +122,10 @@ fn replay_has_no_edit_from_after_a_conversation_was_left() {
     s.send_direct(&by.ann, "eve", "1").unwrap();
     let room = s.send_direct(&by.ann, "eve", "2").unwrap();
     let message = s.state.position();
-    s.leave(&by.other, room.as_str());
+    s.leave(&by.eve_other, room.as_str());
     s.edit_message(&by.ann, room.as_str(), message, "after the end");
-    assert_eq!(s.replay_eve(&by, offset, s.state.position()).texts, ["1"]);
+    let texts = s.replay_eve(&by, offset, s.state.position()).texts;
+    assert_eq!(texts, ["1"], "the second message is omitted, because its current text is from after the end");
 }
 
 #[test]
@@ -148,7 +149,7 @@ fn rejoin_repeats_a_membership_but_does_not_undo_a_removal() {
     let mut s = StateTestDriver::new();
     s.apply(Command::SetLevel(level::MEMBER_REJOIN - 1));
     let by = s.open_sessions();
-    let rejoin = || Command::Rejoin { by: by.away.clone(), room: test_room("r") };
+    let rejoin = || Command::Rejoin { by: by.eve_replayed.clone(), room: test_room("r") };
     s.apply(join(&by));
     assert_eq!(
         s.apply_for_reply(rejoin()),

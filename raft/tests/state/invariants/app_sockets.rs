@@ -77,7 +77,7 @@ fn a_replay_has_exactly_the_events_that_were_due() {
     s.change_socket(&ada, SocketChange::Join(to_strings(&["elm", "oak"])));
     s.store_broadcast(&["oak", "elm"], &[], "two rooms");
     s.store_broadcast(&["oak"], &["elm"], "excepted");
-    s.store_broadcast(&[], &[ada.sid.as_str()], "her own");
+    s.store_broadcast(&[], &[ada.sid.as_str()], "excepted by id");
     s.store_broadcast(&["ash"], &[], "another room");
     s.store_broadcast(&[], &[], "all");
     s.store_broadcast(&[ada.sid.as_str()], &[], "by id");

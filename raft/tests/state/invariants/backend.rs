@@ -18,7 +18,7 @@ fn lobby_with_alice(change: impl FnOnce(&mut Limits)) -> (StateTestDriver, Sessi
     (s, alice)
 }
 
-fn outbox(s: &StateTestDriver) -> Vec<EventId> {
+fn outbox_event_ids(s: &StateTestDriver) -> Vec<EventId> {
     let ids: Vec<_> = s.state.outbox_events().map(|(id, _)| id).collect();
     assert_eq!(reloaded(&s.state).outbox(), s.state.outbox());
     assert_eq!(ids.len() as u64, s.state.outbox().events);
@@ -42,12 +42,13 @@ fn the_outbox_keeps_deleted_messages_until_their_ack_and_then_asks_for_a_compact
 
     s.apply(Command::Delete { by: alice, room: test_room("lobby"), message: sent[4].position });
     s.apply(Command::Compact);
-    assert_eq!(outbox(&s), sent, "neither trimming nor deletion removes an event");
+    assert_eq!(outbox_event_ids(&s), sent, "neither trimming nor deletion removes an event");
     assert_eq!(s.state.first_uncompacted_deletion(), None);
 
     let ack = |nth: usize| Command::AckWebhook(sent[nth]);
     s.apply_all(vec![ack(2), ack(2), ack(0)]);
-    assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (&sent[3..], None), "repeated and late acks do nothing");
+    assert_eq!(outbox_event_ids(&s), &sent[3..], "an ack covers earlier events; repeated and late acks do nothing");
+    assert_eq!(s.state.outbox().gap(), None);
     assert!(s.state.first_uncompacted_deletion().is_some(), "the acked events count as a new deletion");
 }
 
@@ -57,11 +58,12 @@ fn a_full_outbox_drops_the_oldest_events_and_has_a_gap_until_that_is_acked() {
     subscribe(&mut s, "message", 1000);
     let sent = publish_and_get_event_ids(&mut s, &alice, 30);
     let (dropped, kept) = sent.split_at(s.state.outbox().dropped as usize);
-    assert!((800..=1000).contains(&s.state.outbox().bytes));
+    assert!((800..=1000).contains(&s.state.outbox().bytes), "no more is dropped than necessary");
     s.apply(Command::AckWebhook(sent[0]));
     assert_eq!(s.state.outbox().gap(), dropped.last().copied(), "the gap is the id of the last dropped event");
     s.apply(Command::AckWebhook(*dropped.last().unwrap()));
-    assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (kept, None));
+    assert_eq!(outbox_event_ids(&s), kept);
+    assert_eq!(s.state.outbox().gap(), None);
 }
 
 #[test]
@@ -73,24 +75,29 @@ fn only_the_oldest_event_is_skipped_and_leaves_a_gap() {
     assert_eq!(skip(1), Reply::Refused(Refusal::NotFound), "it is not the oldest");
     assert_eq!(skip(0), Reply::Done);
     assert_eq!(skip(0), Reply::Refused(Refusal::NotFound), "it is gone");
-    assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (&sent[1..], Some(sent[0])));
+    assert_eq!(outbox_event_ids(&s), &sent[1..]);
+    assert_eq!(s.state.outbox().gap(), Some(sent[0]));
     assert_eq!(sent[0].to_string().parse(), Ok(sent[0]), "an id survives a round trip through text");
 }
 
 #[test]
 fn the_outbox_lasts_as_long_as_any_node_has_a_webhook() {
     let (mut s, alice) = lobby_with_alice(|_| {});
+    let node_of_alice = 1;
+    let restarted_node = 2;
     subscribe(&mut s, "left", 1000);
-    s.proposer = 2;
+    s.proposer = restarted_node;
     subscribe(&mut s, "message", 1000);
-    s.start_node(2);
-    s.proposer = 1;
+    s.start_node(restarted_node);
+
+    s.proposer = node_of_alice;
     s.publish(&alice, "lobby", "1");
     s.leave(&alice, "lobby");
     s.apply(Command::DeclareWebhook(None));
-    assert_eq!(outbox(&s).len(), 2, "the message and the leave stay for node 2, whose webhook outlives its restart");
-    s.apply(Command::Removed { node: 2 });
-    assert_eq!((outbox(&s).len(), s.state.outbox().bytes), (0, 0));
+    assert_eq!(outbox_event_ids(&s).len(), 2, "both events stay, because the restarted node still has a webhook");
+
+    s.apply(Command::Removed { node: restarted_node });
+    assert_eq!((outbox_event_ids(&s).len(), s.state.outbox().bytes), (0, 0));
 }
 
 /// The application may rewrite a message before it is stored, and differently for each retry with the same `mid`.
@@ -118,7 +125,7 @@ fn a_retry_is_recognised_by_its_original_however_it_was_changed() {
 }
 
 #[test]
-fn data_keeps_an_empty_room_and_leaves_no_row() {
+fn room_data_keeps_an_empty_room_alive_and_leaves_no_row_once_removed() {
     let (mut s, _) = lobby_with_alice(|_| {});
     let set = |data: Option<&str>| Command::SetRoomData {
         ns: test_ns(),
@@ -127,11 +134,11 @@ fn data_keeps_an_empty_room_and_leaves_no_row() {
     };
     let room_name_in_key = b"new\0";
     let rows = |s: &StateTestDriver| s.state.pairs().filter(|(key, _)| key.ends_with(room_name_in_key)).count();
-    for end in [set(None), Command::DeleteRoom { ns: test_ns(), room: test_room("new") }] {
+    for removal in [set(None), Command::DeleteRoom { ns: test_ns(), room: test_room("new") }] {
         assert_eq!(s.apply(set(Some("1"))).effects.len(), 1);
         assert_eq!(s.apply(set(Some("1"))).effects.len(), 0, "the same data has no effect");
         assert_eq!(rows(&s), 2, "the room and its data");
-        s.apply(end);
+        s.apply(removal);
         assert_eq!(rows(&s), 0);
     }
 }
@@ -169,7 +176,7 @@ fn each_unread_message_is_found_by_exactly_one_of_the_push_queries() {
     let (_, event) = s.state.outbox_events().next().unwrap();
     let ClusterEventKind::Offline { since, .. } = event.kind else { panic!("{event:?}") };
     let missed = s.state.messages_above_read_mark((&ns, &room), &user, (since, event.position));
-    assert_eq!(missed.map(|message| message.position).collect::<Vec<_>>(), [unread]);
+    assert_eq!(missed.map(|message| message.position).collect::<Vec<_>>(), [unread], "unread when bob went offline");
 
     s.apply(Command::Ban { user: user.clone(), for_ms: None, reason: String::new() });
     assert_eq!(offline_recipients(&s, while_offline), [], "a banned user gets no push");
@@ -200,7 +207,7 @@ fn a_late_edit_of_an_operator_undoes_no_later_one() {
 }
 
 #[test]
-fn posts_are_marked_only_when_all_nodes_can_read_the_mark() {
+fn posts_are_marked_as_by_an_operator_only_once_all_nodes_can_read_the_mark() {
     let mut s = StateTestDriver::new();
     for level in [level::OPERATOR_EVENTS - 1, level::OPERATOR_EVENTS] {
         s.apply(Command::SetLevel(level));

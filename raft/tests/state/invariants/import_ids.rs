@@ -30,9 +30,15 @@ fn parse_line(line: &str) -> Line<'_> {
     }
 }
 
-/// Imports a file whose lines are words of the form `id:text` or `text`, all with the same time. Returns the number of
-/// new messages, and the indexes of known ids whose text has changed.
-fn import(driver: &mut StateTestDriver, file: &str) -> (u64, Vec<usize>) {
+#[derive(Debug, PartialEq)]
+struct FileOutcome {
+    new_messages: u64,
+    /// Indexes of the lines whose id is known, but with another text.
+    changed_lines: Vec<usize>,
+}
+
+/// Imports a file whose lines are words of the form `id:text` or `text`, all with the same time.
+fn import(driver: &mut StateTestDriver, file: &str) -> FileOutcome {
     let lines: Vec<_> = file.split_whitespace().map(parse_line).collect();
     let ids = lines.iter().enumerate().map(|(nth, line)| {
         let repeat = lines[..nth].iter().filter(|earlier| earlier.text == line.text).count() as u64;
@@ -40,7 +46,9 @@ fn import(driver: &mut StateTestDriver, file: &str) -> (u64, Vec<usize>) {
     });
     let room = RoomImportWithIds { import: room_import(lines.iter().map(|line| line.text)), ids: ids.collect() };
     match driver.apply_for_reply(Command::ImportWithIds(vec![room])) {
-        Reply::ImportedWithIds { outcome, changed, .. } => (outcome.imported, changed),
+        Reply::ImportedWithIds { outcome, changed, .. } => {
+            FileOutcome { new_messages: outcome.imported, changed_lines: changed }
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -85,18 +93,19 @@ fn files_with_and_without_ids_add_each_message_once() {
 fn changed_message_is_reported_each_time() {
     let mut driver = StateTestDriver::at_newest_level(|_| {});
     import(&mut driver, "1:a 2:b");
-    assert_eq!(import(&mut driver, "3:a 1:a 2:x"), (1, vec![2]));
-    assert_eq!(import(&mut driver, "3:a 1:a 2:x"), (0, vec![2]));
+    assert_eq!(import(&mut driver, "3:a 1:a 2:x"), FileOutcome { new_messages: 1, changed_lines: vec![2] });
+    assert_eq!(import(&mut driver, "3:a 1:a 2:x"), FileOutcome { new_messages: 0, changed_lines: vec![2] });
 }
 
 #[test]
 fn any_number_of_equal_messages_with_different_ids_is_imported() {
     let mut driver = StateTestDriver::at_newest_level(|_| {});
     let new_messages_in_first_and_second_pass = [1, 0];
-    for imported in new_messages_in_first_and_second_pass {
+    for new_messages in new_messages_in_first_and_second_pass {
         for nth in 0..200 {
             let shuffled_id = nth * 37 % 200;
-            assert_eq!(import(&mut driver, &format!("{shuffled_id}:a")), (imported, vec![]));
+            let outcome = import(&mut driver, &format!("{shuffled_id}:a"));
+            assert_eq!(outcome, FileOutcome { new_messages, changed_lines: vec![] });
         }
     }
 }
@@ -106,8 +115,8 @@ fn each_of_many_equal_messages_without_an_id_matches_one_later_id() {
     let mut driver = StateTestDriver::at_newest_level(|_| {});
     import(&mut driver, &"a ".repeat(70));
     for id in 0..80 {
-        let (imported, _) = import(&mut driver, &format!("{id}:a"));
-        assert_eq!(imported, if id < 70 { 0 } else { 1 }, "{id}");
+        let new_messages = import(&mut driver, &format!("{id}:a")).new_messages;
+        assert_eq!(new_messages, if id < 70 { 0 } else { 1 }, "{id}");
     }
 }
 
@@ -128,8 +137,8 @@ fn backfill_records_the_ids_of_imported_messages_only() {
     assert_eq!(positions_to_backfill(&driver), None);
     assert_eq!(
         import(&mut driver, "5:a 1:x 2:y 3:z 4:c"),
-        (2, vec![1, 2, 3]),
-        "ids 1 to 3 are known; 4 is new, because the live message got no id"
+        FileOutcome { new_messages: 2, changed_lines: vec![1, 2, 3] },
+        "ids 1 to 3 are known; 5 is new, and so is 4, because the live message got no id"
     );
 }
 
@@ -139,7 +148,8 @@ fn deleted_room_keeps_no_ids() {
     import(&mut driver, "1:a");
     while driver.apply_for_reply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") }) == Reply::Unfinished {}
     let is_last = true;
-    driver.apply(backfill(Vec::new(), is_last));
+    let late_backfill = backfill(Vec::new(), is_last);
+    driver.apply(late_backfill);
     // A room's keys are a table byte, followed by its namespace and name.
     assert!(!driver.state.pairs().any(|(key, _)| key[1..].starts_with(b"/\0r\0")));
 }

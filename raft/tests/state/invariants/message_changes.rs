@@ -9,24 +9,24 @@ use super::*;
 const PAGE_SIZE: usize = 10;
 
 impl StateTestDriver {
-    pub(super) fn edit_message(&mut self, by: &SessionEpoch, name: &str, message: Position, text: &str) -> Reply {
+    pub(super) fn edit_message(&mut self, by: &SessionEpoch, room: &str, message: Position, text: &str) -> Reply {
         let text = text.to_owned();
         let fields = String::new();
-        self.apply_for_reply(Command::Edit { by: by.clone(), room: test_room(name), message, text, fields })
+        self.apply_for_reply(Command::Edit { by: by.clone(), room: test_room(room), message, text, fields })
     }
 
-    pub(super) fn react(&mut self, by: &SessionEpoch, name: &str, message: Position, emoji: &str) -> Reply {
+    pub(super) fn react(&mut self, by: &SessionEpoch, room: &str, message: Position, emoji: &str) -> Reply {
         self.apply_for_reply(Command::React {
             by: by.clone(),
-            room: test_room(name),
+            room: test_room(room),
             message,
             emoji: emoji.to_owned(),
             remove: false,
         })
     }
 
-    pub(super) fn delete_message(&mut self, by: &SessionEpoch, name: &str, message: Position) -> Reply {
-        self.apply_for_reply(Command::Delete { by: by.clone(), room: test_room(name), message })
+    pub(super) fn delete_message(&mut self, by: &SessionEpoch, room: &str, message: Position) -> Reply {
+        self.apply_for_reply(Command::Delete { by: by.clone(), room: test_room(room), message })
     }
 
     pub(super) fn open_session_and_join(&mut self, name: &str, user: &str) -> SessionEpoch {
@@ -107,7 +107,8 @@ fn replay_keeps_the_readers_reaction_despite_another_after_the_seam() {
     s.edit_message(&ann, "r", plan, "a new plan");
     let replay = s.state.replay(&s.state.session(&ann.sid).unwrap(), plan, seam, LARGE_REPLAY_LIMIT).unwrap();
     let [(_, at, MessageChange::Reacted { reactions, .. })] = &replay.changes[..] else { panic!("{replay:?}") };
-    assert_eq!((*at, reactions.mine.clone()), (seam, Some(vec!["+1".to_owned()])));
+    assert_eq!(*at, seam, "the later reaction does not move the change past the seam");
+    assert_eq!(reactions.mine, Some(vec!["+1".to_owned()]));
 }
 
 const EMOJIS_PER_MESSAGE_MAX: usize = 20;
@@ -119,15 +120,21 @@ fn reactions_are_bounded_for_a_message_and_for_a_room() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let long_name = |n: usize| format!("{n:0>127}");
     let stored_name_bytes = 128;
-    let names_per_message = 64 * 1024 / stored_name_bytes;
-    let users: Vec<SessionEpoch> = (0..26).map(|n| s.open_session_and_join(&n.to_string(), &long_name(n))).collect();
-    let messages: Vec<Position> = (0..17).map(|_| s.publish(&users[0], "r", "m").position).collect();
+    let names_per_message: usize = 64 * 1024 / stored_name_bytes;
+    let user_count = names_per_message.div_ceil(EMOJIS_PER_MESSAGE_MAX);
+    let users: Vec<SessionEpoch> =
+        (0..user_count).map(|n| s.open_session_and_join(&n.to_string(), &long_name(n))).collect();
+    let full_messages_per_room = 16;
+    let messages: Vec<Position> =
+        (0..full_messages_per_room + 1).map(|_| s.publish(&users[0], "r", "m").position).collect();
+    let last_user = users.last().unwrap();
+    let last_emoji = (EMOJIS_PER_MESSAGE_MAX - 1).to_string();
     for message in &messages {
         let all_reactions = users.iter().flat_map(|by| (0..EMOJIS_PER_MESSAGE_MAX).map(move |emoji| (by, emoji)));
         for (by, emoji) in all_reactions.take(names_per_message) {
             assert_ne!(s.react(by, "r", *message, &emoji.to_string()), too_many);
         }
-        assert_eq!(s.react(&users[25], "r", *message, "19"), too_many, "one name more does not fit");
+        assert_eq!(s.react(last_user, "r", *message, &last_emoji), too_many, "one name more does not fit");
     }
 
     let reactions = |s: &StateTestDriver, nth: usize| {
@@ -152,11 +159,12 @@ fn an_edit_trims_nothing_and_the_room_may_grow_to_twice_its_size() {
     let ann = s.open_session_and_join("ann", "ann");
     let [first, second] = ["a", "b"].map(|text| s.publish(&ann, "r", text).position);
     assert!(matches!(s.edit_message(&ann, "r", second, &"x".repeat(1800)), Reply::Edited { .. }));
-    assert_eq!(s.edit_message(&ann, "r", first, &"x".repeat(100)), Reply::Refused(Refusal::TooLarge));
-    assert!(matches!(s.edit_message(&ann, "r", first, "c"), Reply::Edited { .. }));
+    let past_twice_the_size = s.edit_message(&ann, "r", first, &"x".repeat(100));
+    assert_eq!(past_twice_the_size, Reply::Refused(Refusal::TooLarge));
+    assert!(matches!(s.edit_message(&ann, "r", first, "c"), Reply::Edited { .. }), "an edit that adds no bytes");
     assert_eq!(s.history_texts("r").len(), 3, "the join and both messages");
     s.publish(&ann, "r", "next");
-    assert_eq!(s.history_texts("r"), ["+ann", "next"]);
+    assert_eq!(s.history_texts("r"), ["+ann", "next"], "the next message trims the room");
 }
 
 #[test]
@@ -219,7 +227,7 @@ fn a_cache_learns_of_an_older_deletion_and_of_a_deleted_room() {
     assert!(cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE), "the cache of a deleted room is replaced");
     assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&new]);
     cache.since = Position(u64::MAX);
-    assert!(cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE), "an id of another cluster");
+    assert!(cache.catch_up(&s.state, &test_room("r"), PAGE_SIZE), "so is a cache from the future, or another cluster");
 }
 
 #[test]

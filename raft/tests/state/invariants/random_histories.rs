@@ -28,10 +28,10 @@ impl RandomHistoryRun {
         choices[self.rng.below(choices.len() as u64) as usize].clone()
     }
 
-    fn open_session(&mut self, nth: usize) -> SessionEpoch {
+    fn open_session(&mut self, user_index: usize) -> SessionEpoch {
         let name = format!("s{}", self.driver.state.position().0);
-        let is_guest = USER_NAMES[nth] == "guest";
-        self.driver.try_open_session(&name, USER_NAMES[nth], is_guest).unwrap()
+        let is_guest = USER_NAMES[user_index] == "guest";
+        self.driver.try_open_session(&name, USER_NAMES[user_index], is_guest).unwrap()
     }
 
     fn rooms(&self) -> Vec<Room> {
@@ -127,7 +127,8 @@ impl RandomHistoryRun {
     /// Checks that a client's cache holds exactly the room's kept messages, or just the newest if `may_lack_older`.
     fn assert_client_cache(&self, room: &Room, cached: &BTreeMap<Position, String>, may_lack_older: bool) {
         // A cache may still hold messages that the room has trimmed, or that belonged to a deleted room.
-        let last_trimmed = self.driver.state.room(&test_ns(), room).map_or(Position(u64::MAX), |record| record.floor);
+        let everything_trimmed = Position(u64::MAX);
+        let last_trimmed = self.driver.state.room(&test_ns(), room).map_or(everything_trimmed, |record| record.floor);
         let mut expected = self.kept_messages(room);
         if may_lack_older {
             let oldest_cached = cached.keys().next();
@@ -149,11 +150,13 @@ impl RandomHistoryRun {
         let mut messages = before.clone();
         let session = state.session(&anns_epoch.sid)?;
         let joined = state.joined_at(&test_ns(), &test_user("ann"), &test_room("r"))?;
-        if joined >= offset {
+        let has_joined_since_offset = joined >= offset;
+        if has_joined_since_offset {
             return None;
         }
         let replay = state.replay(&session, offset, state.position(), LARGE_REPLAY_LIMIT).ok()?;
-        if !replay.missed.is_empty() {
+        let omits_changes = !replay.missed.is_empty();
+        if omits_changes {
             return None;
         }
         for (_, entry) in replay.entries.iter().filter(|(room, _)| *room == test_room("r")) {
@@ -207,9 +210,9 @@ fn run_random_history(seed: u64, checks: &mut CheckCounts) {
         for room in run.rooms() {
             let cache = caches.entry(room.clone()).or_default();
             let limit = 1 + run.rng.below(8) as usize;
-            let was_trimmed = cache.catch_up(&run.driver.state, &room, limit);
-            run.assert_client_cache(&room, &cache.messages, was_trimmed);
-            if was_trimmed {
+            let was_replaced = cache.catch_up(&run.driver.state, &room, limit);
+            run.assert_client_cache(&room, &cache.messages, was_replaced);
+            if was_replaced {
                 checks.outdated_caches += 1;
             } else {
                 checks.updated_caches += 1;
@@ -225,7 +228,8 @@ fn assert_no_rows_outlive_the_users(mut run: RandomHistoryRun, seed: u64) {
     for name in USER_NAMES {
         run.apply_and_compare_with_reloaded(Command::DeleteUser { user: test_user(name) });
     }
-    run.driver.stamp += 8 * DAY_MS;
+    let past_history_ttl = 8 * DAY_MS;
+    run.driver.stamp += past_history_ttl;
     run.apply_and_compare_with_reloaded(Command::Sweep(
         run.rooms().into_iter().map(|room| (test_ns(), room)).collect(),
     ));

@@ -111,7 +111,7 @@ fn repeating_an_import_adds_nothing_and_restores_nothing_deleted() {
 fn messages_that_clients_send_during_an_import_come_last_and_are_not_evicted() {
     let (mut s, alice) = cluster_past_the_export(3);
     import(&mut s, with_more_parts_to_come(export(&[message(101)])));
-    let cursor = s.publish(&alice, "r", "own").position;
+    let cache_cursor = s.publish(&alice, "r", "own").position;
     let outcome = import(&mut s, export(&[message(102), message(103)]));
     assert_eq!(
         (outcome.added.len(), outcome.refusal),
@@ -120,8 +120,8 @@ fn messages_that_clients_send_during_an_import_come_last_and_are_not_evicted() {
     );
     let page_size = 9;
     assert!(
-        s.state.room_changes_since(&test_ns(), &test_room("r"), cursor, page_size).trimmed,
-        "a cache must be reloaded"
+        s.state.room_changes_since(&test_ns(), &test_room("r"), cache_cursor, page_size).trimmed,
+        "a client's cache must be reloaded, because 102 was inserted before its cursor"
     );
     s.publish(&alice, "r", "next");
     assert_eq!(s.history_texts("r"), ["102", "+alice", "own", "next"]);
@@ -152,11 +152,12 @@ fn room_with_a_history_of_its_own_is_refused_or_skipped() {
 fn room_accepts_only_records_of_the_export_that_created_it() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     import(&mut s, with_more_parts_to_come(export(&[message(101)])));
-    let other = export_of("r", ExportedRoom { digest: 7, ..ExportedRoom::default() }, &[message(102)]);
-    assert_eq!(import(&mut s, other).refusal, Some(RecordRefusal::Conflict));
+    let other_export = export_of("r", ExportedRoom { digest: 7, ..ExportedRoom::default() }, &[message(102)]);
+    assert_eq!(import(&mut s, other_export).refusal, Some(RecordRefusal::Conflict), "its digest differs");
+
     s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
     let rest = as_later_part(export(&[message(102)]));
-    assert_eq!(import(&mut s, rest).refusal, Some(RecordRefusal::Deleted));
+    assert_eq!(import(&mut s, rest).refusal, Some(RecordRefusal::Deleted), "a later part does not recreate the room");
     assert_eq!(s.state.room(&test_ns(), &test_room("r")), None);
 }
 

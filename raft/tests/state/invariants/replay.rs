@@ -23,6 +23,7 @@ fn a_replay_covers_join_to_leave_inclusive() {
     assert_eq!(s.replay_session("m", offset).unwrap(), ["r:+me", "r:1", "r:2", "r:-me", "r:+me", "r:3"]);
     assert_eq!(s.replay_session("m", middle).unwrap(), ["r:-me", "r:+me", "r:3"]);
     assert_eq!(s.replay_session("m", Position(0)), s.replay_session("m", offset), "nothing from before the session");
+
     let seam = s.state.position();
     s.publish(&other, "r", "above the seam");
     assert_eq!(s.replay_up_to_seam("m", middle, seam, LARGE_REPLAY_LIMIT).unwrap(), ["r:-me", "r:+me", "r:3"]);
@@ -87,18 +88,20 @@ fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
     assert_eq!(
         s.state.membership_spans(&test_ns(), &test_user("me"), &test_room("r")),
         None,
-        "the dropped span has no row"
+        "the span is dropped once its entries are trimmed"
     );
     assert_eq!(s.replay_session("m", offset), Err(ReplayRefusalReason::Trimmed));
     assert_eq!(s.replay_session("m", left).unwrap(), NOTHING, "the client has seen the leave");
+
     let fresh = s.open_session("n", "me");
     assert_eq!(s.replay_session("n", offset).unwrap(), NOTHING, "a later session misses nothing");
+
     let rows_before = s.state.pairs().count();
     let rows_per_session = 4;
     s.apply(Command::Close(me));
     s.apply(Command::Close(fresh));
     let rows_deleted = rows_before - s.state.pairs().count();
-    assert!(rows_deleted > 2 * rows_per_session, "the marker of the dropped span goes with the user's last session");
+    assert!(rows_deleted > 2 * rows_per_session, "the row that notes the dropped span goes with the last session");
 }
 
 #[test]
@@ -131,8 +134,9 @@ fn entries_of_an_entered_room_are_replayed_even_if_the_user_joined_later() {
     let seam = s.state.position();
     assert_eq!(s.replay_session("m", entered).unwrap(), ["r:1", "r:+me", "r:2"]);
     assert_eq!(s.replay_session("t", entered).unwrap(), ["r:+me", "r:2"]);
-    let exactly = ReplayLimit { entries: 3, bytes: 2 };
-    assert_eq!(s.replay_up_to_seam("m", entered, seam, exactly).unwrap().len(), 3, "an entry is counted once");
+    let tight_limit = ReplayLimit { entries: 3, bytes: 2 };
+    let replay = s.replay_up_to_seam("m", entered, seam, tight_limit).unwrap();
+    assert_eq!(replay.len(), 3, "an entry counts once, although it is due through both the enter and the join");
     s.leave(&tab, "r");
     s.publish(&other, "r", "3");
     assert_eq!(s.replay_session("m", entered).unwrap(), ["r:1", "r:+me", "r:2", "r:-me", "r:3"]);
@@ -152,12 +156,13 @@ fn entries_missed_before_an_exit_are_still_replayed() {
     s.publish(&other, "r", "3");
     assert_eq!(s.replay_session("m", entered).unwrap(), ["r:1", "r:3"]);
     assert_eq!(s.replay_session("m", exited).unwrap(), ["r:3"]);
-    // Only the last 16 exits are kept, so what was missed before older ones can no longer be determined.
-    let kept = s.state.position();
+
+    // Only the last 16 exits are kept, so the state can no longer tell what was due before the exit above.
+    let after_dropped_exit = s.state.position();
     for _ in 0..16 {
         s.enter(&me, "other");
         s.exit(&me, "other");
     }
     assert_eq!(s.replay_session("m", entered), Err(ReplayRefusalReason::Trimmed));
-    assert_eq!(s.replay_session("m", kept).unwrap(), NOTHING);
+    assert_eq!(s.replay_session("m", after_dropped_exit).unwrap(), NOTHING);
 }

@@ -2,6 +2,13 @@
 
 use super::*;
 
+impl StateTestDriver {
+    /// Resumes alice's session "a", which succeeds only if it is at `generation`. Success increments the generation.
+    fn take_over_session(&mut self, epoch: &SessionEpoch, generation: Generation) -> Reply {
+        self.resume_session(&epoch_at_generation(epoch, generation), "a", "alice")
+    }
+}
+
 #[test]
 fn expire_needs_the_generation_and_a_session_without_a_transport() {
     let mut s = StateTestDriver::new();
@@ -46,12 +53,11 @@ fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
 #[test]
 fn a_sessions_offline_gap_begins_when_its_own_node_incarnation_ends() {
     let mut s = StateTestDriver::new();
-    let first = s.open_session("a", "alice");
-    let second = s.open_session("b", "bob");
-    s.apply(Command::Lost(vec![second.clone()]));
+    let alice = s.open_session("a", "alice");
+    let bob = s.open_session("b", "bob");
+    s.apply(Command::Lost(vec![bob.clone()]));
     s.start_node(1);
-    let bob = s.resume_session(&second, "b", "bob");
-    assert!(matches!(bob, Reply::Seated { generation: 2, .. }));
+    assert!(matches!(s.resume_session(&bob, "b", "bob"), Reply::Seated { generation: 2, .. }));
     s.stamp += 7000;
     s.start_node(1);
     s.stamp += 2000;
@@ -65,8 +71,8 @@ fn a_sessions_offline_gap_begins_when_its_own_node_incarnation_ends() {
         user: test_user(user),
         pid: test_pid(name),
     };
-    assert_eq!(gap(s.apply(resume(first, "a", "alice"))), Some(9000), "lost with the first restart");
-    assert_eq!(gap(s.apply(resume(epoch_at_generation(&second, 2), "b", "bob"))), Some(2000), "lost with the second");
+    assert_eq!(gap(s.apply(resume(alice, "a", "alice"))), Some(9000), "lost with the first restart");
+    assert_eq!(gap(s.apply(resume(epoch_at_generation(&bob, 2), "b", "bob"))), Some(2000), "lost with the second");
 }
 
 #[test]
@@ -105,20 +111,23 @@ fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
         s.stamp += 1000;
         assert!(matches!(s.take_over_session(&alice, generation), Reply::Seated { .. }));
     }
+    let window_ms = 10_000;
     let since_first_takeover = 2000;
-    s.stamp += 10_000 - since_first_takeover - 1;
+    s.stamp += window_ms - since_first_takeover - 1;
     assert_eq!(
         s.take_over_session(&alice, 4),
         Reply::Refused(Refusal::Contested),
         "the fourth takeover within ten seconds"
     );
     assert!(s.state.is_attached(&s.state.session(&alice.sid).unwrap()), "the session stays where it is");
+
     s.apply(Command::Lost(vec![epoch_at_generation(&alice, 4)]));
     assert!(
         matches!(s.take_over_session(&alice, 4), Reply::Seated { generation: 5, .. }),
         "a lost session can always be resumed"
     );
-    assert_eq!(s.take_over_session(&alice, 5), Reply::Refused(Refusal::Contested));
+    assert_eq!(s.take_over_session(&alice, 5), Reply::Refused(Refusal::Contested), "it is attached again");
+
     s.stamp += 1;
     assert!(
         matches!(s.take_over_session(&alice, 5), Reply::Seated { generation: 6, .. }),
@@ -145,15 +154,16 @@ fn a_session_contested_by_two_clients_stays_with_its_current_client() {
                 "{interval}: {generation}"
             );
         }
+        let last_generation = takeovers_max + 1;
         s.stamp += interval;
-        assert_eq!(s.take_over_session(&alice, 11), Reply::Refused(Refusal::Contested), "{interval}");
+        assert_eq!(s.take_over_session(&alice, last_generation), Reply::Refused(Refusal::Contested), "{interval}");
         assert!(s.state.is_attached(&s.state.session(&alice.sid).unwrap()), "the session stays where it is");
         let since_first_takeover = takeovers_max * interval;
         s.stamp += window_ms - since_first_takeover - 1;
-        assert_eq!(s.take_over_session(&alice, 11), Reply::Refused(Refusal::Contested), "{interval}");
+        assert_eq!(s.take_over_session(&alice, last_generation), Reply::Refused(Refusal::Contested), "{interval}");
         s.stamp += 1;
         assert!(
-            matches!(s.take_over_session(&alice, 11), Reply::Seated { .. }),
+            matches!(s.take_over_session(&alice, last_generation), Reply::Seated { .. }),
             "the first takeover does not count any more"
         );
     }

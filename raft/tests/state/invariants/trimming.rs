@@ -164,11 +164,11 @@ fn a_late_clock_shift_changes_nothing_and_bans_keep_their_duration() {
     let before_any_shift = 0;
     s.apply(Command::Shift { seen: before_any_shift, ms: DAY_MS as i64 });
     s.apply(Command::Shift { seen: before_any_shift, ms: -5 });
-    assert_eq!(s.state.time(), s.stamp + DAY_MS, "the second shift did not know of the first");
+    assert_eq!(s.state.time(), s.stamp + DAY_MS, "the second shift is ignored, because it did not know of the first");
     let is_guest = false;
-    assert_eq!(s.try_open_session("e", "eve", is_guest), Err(Refusal::Banned));
+    assert_eq!(s.try_open_session("e", "eve", is_guest), Err(Refusal::Banned), "the shift does not end the ban");
     s.stamp += HOUR_MS;
-    assert!(s.try_open_session("e", "eve", is_guest).is_ok());
+    assert!(s.try_open_session("e", "eve", is_guest).is_ok(), "the ban ends after its hour");
 }
 
 #[test]

@@ -135,7 +135,7 @@ fn change_of_a_replaced_connection_is_refused_but_one_from_before_an_upgrade_is_
     let sid = test_sid("ada");
     let mut sequence = 1;
     let epoch = |generation| SessionEpoch { sid: sid.clone(), generation };
-    let mut join = |s: &mut StateTestDriver, generation, room: &str| {
+    let mut join_at_generation = |s: &mut StateTestDriver, generation, room: &str| {
         sequence += 1;
         let change = SocketChange::Join(vec![room.to_owned()]);
         s.apply_operation(sequence, WorkerOperation::FencedChange { epoch: epoch(generation), change }).reply
@@ -143,17 +143,17 @@ fn change_of_a_replaced_connection_is_refused_but_one_from_before_an_upgrade_is_
     // `Keep` is an upgrade in place. Like a resume, it starts a new generation, but on the same connection.
     s.apply_operation(1, open_on_node(1));
     s.apply(Command::Keep(epoch(1)));
-    assert_eq!(join(&mut s, 1, "a"), Reply::Done);
+    assert_eq!(join_at_generation(&mut s, 1, "a"), Reply::Done);
 
     let user = sid.as_str();
     assert!(matches!(s.resume_session(&epoch(2), "ada", user), Reply::Seated { generation: 3, .. }));
     s.apply(Command::Keep(epoch(3)));
-    assert_eq!(join(&mut s, 1, "b"), Reply::Refused(Refusal::Moved));
-    assert_eq!(join(&mut s, 2, "c"), Reply::Refused(Refusal::Moved));
-    assert_eq!(join(&mut s, 3, "d"), Reply::Done);
-    assert_eq!(join(&mut s, 4, "e"), Reply::Done);
+    assert_eq!(join_at_generation(&mut s, 1, "b"), Reply::Refused(Refusal::Moved));
+    assert_eq!(join_at_generation(&mut s, 2, "c"), Reply::Refused(Refusal::Moved));
+    assert_eq!(join_at_generation(&mut s, 3, "d"), Reply::Done);
+    assert_eq!(join_at_generation(&mut s, 4, "e"), Reply::Done);
     assert_eq!(Vec::from_iter(s.state.socket_rooms(&sid).into_keys()), ["a", "d", "e"]);
 
     s.apply(Command::Close(epoch(4)));
-    assert_eq!(s.state.last_worker_resume(&sid), None);
+    assert_eq!(s.state.last_worker_resume(&sid), None, "the record of the resume is deleted with the session");
 }
