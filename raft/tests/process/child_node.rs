@@ -11,7 +11,7 @@
 //! | `open` | `data= name= at= join=A,B expect= heartbeat= election= replace= snapshot=` | `node=` |
 //! | `status` | | `node= leader= term= committed= applied= snapshot= incarnation= started= voters= silent=` |
 //! | `hash` | an index | `index= hash=`, once that index is applied |
-//! | `load` | see [`WriteLoadOptions`] | |
+//! | `load` | see [`WriteLoadOptions`] | a *load* has started, which keeps writing in the background |
 //! | `acked` | | `acked=` of that load, so far |
 //! | `unload` | | see [`crate::load_generator::WriteLoadStats`] |
 //! | `fill` | total bytes, bytes per message | the messages were written, to a namespace that is not dumped |
@@ -27,9 +27,9 @@
 //!
 //! Times are in milliseconds. In `status`, `silent` is the time since the last contact with a leader that has a quorum.
 //!
-//! The events are `listening ADDR`, `term T LEADER` (whenever either changes), the load's `ack`, `unknown` and
-//! `refused`, and `hit POINT`. Before exiting with 1, a node prints `fatal WHY`, then `answered`, or `hanging` if a
-//! caller got no response.
+//! The events are `listening ADDR`, `term T LEADER` (whenever either changes), `hit POINT` (at an armed failpoint), and
+//! the outcome of each write of a load: `ack`, `unknown`, `refused` or `trouble`. If its store fails, a node prints
+//! `fatal WHY`, then `answered` if all pending writes got a response or else `hanging`, and exits with 1.
 
 use std::{
     fmt::Display,
@@ -61,10 +61,8 @@ use crate::{
     load_generator::{RunningWriteLoad, WriteLoadOptions},
 };
 
-/// Set by the `go` request, which ends all pauses at failpoints.
 static FAILPOINTS_RESUMED: AtomicBool = AtomicBool::new(false);
 
-/// First character of every line that a node prints.
 pub const CHILD_OUTPUT_PREFIX: char = '@';
 
 /// What `status` reports as `leader` while there is none.
@@ -85,7 +83,7 @@ pub fn print_to_parent(line: impl Display) {
     }
 }
 
-/// Runs as a node until the parent sends `close` or exits.
+/// Runs until the parent sends `close` or exits.
 pub fn run_child_node(listen: &str) -> ! {
     // libtest may have printed half a line.
     println!();
@@ -127,7 +125,7 @@ async fn serve_parent_requests(listen: &str, mut requests: mpsc::UnboundedReceiv
                 print_to_parent(format_args!("{number} ok"));
             }
             (_, Some(node)) => {
-                // Spawn a task, so that a slow request does not block the others.
+                // A slow request must not block the others.
                 tokio::spawn(respond_to_parent(node.clone(), number.to_owned(), request.to_owned()));
             }
             _ => print_to_parent(format_args!("{number} no it is not open")),
@@ -225,6 +223,7 @@ async fn exit_on_fatal_error(store: Store, load: Arc<Mutex<Option<RunningWriteLo
     exit(1);
 }
 
+/// Stands in for the server's player: a proposal returns only once its command's *ticket* is resolved.
 async fn resolve_all_tickets(mut feeds: Feeds) {
     while let Some(play) = feeds.plays.recv().await {
         if let Play::Commands(commands) = play {
@@ -386,7 +385,7 @@ pub async fn open_session_in_namespace(
     Ok((sid, applied))
 }
 
-/// Stretches a name to 32 pseudo-random bytes with FNV-1a, for a session's private id (`pid`) and its public one.
+/// Stretches a name to 32 pseudo-random bytes with FNV-1a.
 fn hash_name(name: &str) -> [u8; 32] {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     let mut bytes = [0; 32];

@@ -23,7 +23,7 @@ fn disk_fault_fleet_options() -> FleetOptions {
     FleetOptions { load, snapshot_every: 50, ..FleetOptions::default() }
 }
 
-/// Checks that the node responded to all its callers, and exited with a single line that contains `why`.
+/// Waits for the node to exit, and checks that it responded to all its callers and reported `why` in a single line.
 async fn assert_exited_with_reason(fleet: &mut ProcessFleet, victim: usize, why: &str) {
     let status = fleet.wait_for_exit(victim).await;
     let reported = std::mem::take(&mut fleet.ledger.lock().unwrap().fatal);
@@ -47,7 +47,7 @@ async fn accepts_write_before_exiting(fleet: &mut ProcessFleet, i: usize) -> boo
     }
 }
 
-/// Exactly one write or sync fails. A retry would succeed, which this test would detect.
+/// Only one write or sync fails, so a node that wrongly retried it would stay up and fail this test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
     let mut fleet = ProcessFleet::new(disk_fault_fleet_options()).await;
@@ -114,12 +114,12 @@ async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
     fleet.close().await;
 }
 
-/// All three nodes write a checkpoint at the same moment, to disks that stall.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_concurrent_checkpoints_block_no_commit() {
     let never = 1 << 30;
     let mut fleet = ProcessFleet::new(FleetOptions { snapshot_every: never, ..disk_fault_fleet_options() }).await;
     fleet.start_all_loads().await;
+    // Stall the next checkpoint of each node, and expect acks while all three are stalled.
     for i in 0..3 {
         fleet.node(i).request("arm checkpoint-before-batch 1 pause").await.unwrap();
     }
@@ -237,8 +237,8 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
         assert_exited_with_reason(&mut fleet, 0, ENOSPC_TEXT).await;
         fleet.wait_for_acks(50).await;
 
-        // Restart the node on the full disk, and only then free space. It may fail to start, or start on its reserve of
-        // disk space and use that up too soon. In both cases it must report the full disk, and start at the next try.
+        // Restart the node on the full disk, and only then free space. The start may fail, or the node may use up its
+        // reserve of disk space before more is freed. In both cases it must report the full disk, and then start again.
         let started = fleet.start_node(0).await;
         std::fs::remove_file(&ballast).unwrap();
         disk.resize("128m");

@@ -1,4 +1,5 @@
-//! Crashes a leader or follower at each failpoint, and checks that it comes back and loses no acknowledged write.
+//! Crashes a leader or follower at each *failpoint*, a named place in the store's code, and checks that the node comes
+//! back and loses no acknowledged write.
 //!
 //! `MOIM_TEST_NIGHTLY=1 cargo test --test process crash` tries each point in both roles.
 
@@ -15,7 +16,7 @@ use crate::{
 const SIGABRT: i32 = 6;
 /// Small enough to get a snapshot about every two seconds.
 const ENTRIES_PER_SNAPSHOT: u64 = 50;
-/// How many passes through a failpoint a crash may wait for, by how often a node under load reaches that point.
+/// A crash happens on a random pass through its failpoint, up to this one.
 const FREQUENT_POINT_PASSES_MAX: u64 = 40;
 const RARE_POINT_PASSES_MAX: u64 = 1;
 
@@ -80,7 +81,7 @@ impl FailpointCrashRun {
         self.assert_recovered(point, "All").await;
     }
 
-    /// Crashes a node while it votes, either for itself as the next leader or for another node.
+    /// Crashes a follower while it votes during a leadership transfer. `role` is the role that it would have had next.
     async fn crash_during_vote(&mut self, point: &str, role: CrashVictimRole) {
         self.fleet.start_all_loads().await;
         self.fleet.wait_for_acks(20).await;
@@ -117,7 +118,6 @@ impl FailpointCrashRun {
         self.restart_after_crash(victim, point, "Follower").await;
     }
 
-    /// Waits for the victim to crash, continues without it, and restarts it.
     async fn restart_after_crash(&mut self, victim: usize, point: &str, scenario: &str) {
         self.assert_crashed_at(victim, point, scenario).await;
         self.fleet.wait_for_acks(50).await;
@@ -125,7 +125,6 @@ impl FailpointCrashRun {
         self.assert_recovered(point, scenario).await;
     }
 
-    /// Checks that the node died at this point. Otherwise the run proves nothing.
     async fn assert_crashed_at(&mut self, victim: usize, point: &str, scenario: &str) {
         let status = self.fleet.wait_for_exit(victim).await;
         let hits = std::mem::take(&mut self.fleet.ledger.lock().unwrap().failpoint_hits);

@@ -1,8 +1,8 @@
-//! A TCP proxy that injects faults: each direction of a link between two nodes can be held, cut or reset.
+//! A TCP proxy that injects faults into each direction between two nodes: see [`LinkMode`].
 //!
 //! Each node advertises the address of a proxy listener in front of it. The first bytes of a connection, its *hello*,
-//! identify the dialer, so the proxy knows each byte's sender and receiver. A *link* is everything that A sends to B on
-//! any connection: requests, heartbeats and responses. Connections from unknown nodes always pass.
+//! identify the *dialer*, the node that opened it. So the proxy knows each byte's sender and receiver. A *link* is
+//! everything that A sends to B on any connection, whichever node dialed. Connections from unknown nodes always pass.
 //!
 //! A link can also have a delay, and a bandwidth limit that its connections share.
 
@@ -32,7 +32,7 @@ pub enum LinkMode {
     Hold,
     /// Bytes are dropped. Once the link passes again, connections that have lost bytes are closed.
     Drop,
-    /// Closes all connections immediately, including new ones.
+    /// Closes all connections between the two nodes immediately, including new ones.
     Reset,
     /// Closes only the connections that the sender has dialed, as some firewalls do. Its bytes pass on the others.
     Refuse,
@@ -56,7 +56,7 @@ struct BandwidthLimit {
 }
 
 impl BandwidthLimit {
-    /// Waits until this many bytes may pass.
+    /// Waits until the link is idle, and keeps it busy for as long as these bytes take.
     async fn throttle(&self, bytes: usize) {
         let start = {
             let mut busy_until = self.busy_until.lock().unwrap();
@@ -71,7 +71,7 @@ impl BandwidthLimit {
 
 pub struct Links {
     table: watch::Sender<LinkTable>,
-    /// The proxy addresses that the nodes advertise.
+    /// The addresses that the nodes advertise.
     pub addrs: Vec<String>,
     _listeners: JoinSet<()>,
 }
@@ -104,7 +104,6 @@ impl Links {
         self.table.send_modify(|table| table.ids[i] = Some(id.to_be_bytes()));
     }
 
-    /// Sets the mode for everything that `from` sends to `to`.
     pub fn set(&self, from: usize, to: usize, mode: LinkMode) {
         self.table.send_modify(|table| table.modes[from][to] = mode);
     }
@@ -114,7 +113,6 @@ impl Links {
         self.set(b, a, mode);
     }
 
-    /// Sets all links of one node.
     pub fn set_all_of(&self, i: usize, mode: LinkMode) {
         (0..self.addrs.len()).filter(|other| *other != i).for_each(|other| self.set_both(i, other, mode));
     }
@@ -151,7 +149,6 @@ async fn accept_connections(listener: TcpListener, to: usize, table: watch::Rece
     }
 }
 
-/// A connection to node `to`. Its dialer is unknown until the hello arrives.
 struct Connection {
     to: usize,
     hello: Mutex<Hello>,
@@ -224,7 +221,7 @@ async fn forward_connection(dialer: TcpStream, to: usize, table: watch::Receiver
 }
 
 impl Connection {
-    /// Returns the sender and receiver for a direction, once the dialer is known.
+    /// Returns the sender and receiver, once the dialer is known.
     fn endpoints(&self, direction: Direction) -> Option<(usize, usize)> {
         let dialer = self.hello.lock().unwrap().dialer?;
         Some(match direction {
@@ -237,7 +234,6 @@ impl Connection {
         self.endpoints(direction).map_or(LinkMode::Pass, |(from, to)| table.modes[from][to])
     }
 
-    /// Waits until the chunk may arrive, given the link's bandwidth and delay.
     async fn wait_for_transit(&self, direction: Direction, chunk: &Chunk) {
         let Some((from, to)) = self.endpoints(direction) else { return };
         let (bandwidth, delay) = {
@@ -275,7 +271,6 @@ impl Connection {
         }
     }
 
-    /// Forwards one direction of the connection.
     async fn pump(&self, direction: Direction, from: OwnedReadHalf, to: OwnedWriteHalf) {
         let (sender, receiver) = mpsc::channel(CHUNKS_PER_DIRECTION_MAX);
         let reading = async {
@@ -345,14 +340,14 @@ impl Connection {
         let take_len = HELLO_BYTES_MAX.saturating_sub(hello.first_bytes.len()).min(bytes.len());
         hello.first_bytes.extend(&bytes[..take_len]);
         let is_in_hello = |id: &Option<[u8; 8]>| id.is_some_and(|id| hello_contains_id(&hello.first_bytes, &id));
-        // A hello names its sender, and often its receiver as well, so skip the latter.
+        // A hello contains the id of the dialer, and often that of the dialed node too.
         let dialer = (0..table.ids.len()).find(|i| *i != self.to && is_in_hello(&table.ids[*i]));
         hello.dialer = dialer;
         dialer.is_some()
     }
 }
 
-/// Searches only the hello, a preamble and one frame, because later bytes may name any node.
+/// Searches only the hello, which is a preamble and one frame, because later bytes may name any node.
 fn hello_contains_id(bytes: &[u8], id: &[u8; 8]) -> bool {
     const PREAMBLE_BYTES: usize = 12;
     const FRAME_HEADER_BYTES: usize = 10;

@@ -30,6 +30,7 @@ async fn a_killed_node_restarts_with_its_id_and_a_higher_incarnation() {
     fleet.kill(leader).await;
     fleet.wait_for_acks(100).await;
     fleet.start_node(leader).await.unwrap();
+    // `assert_converged` also checks the incarnation, and `start_node` the id.
     fleet.stop_all_loads().await;
     fleet.assert_converged().await;
     fleet.close().await;
@@ -76,7 +77,7 @@ async fn each_direction_of_a_link_can_be_cut_separately() {
     fleet.close().await;
 }
 
-/// A paused leader is replaced, and gets linearizable reads (`fresh`) before it finds out. It must not trust a lease.
+/// A paused leader is replaced, and is asked for linearizable reads (`fresh`) before it finds out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_paused_serves_no_stale_read() {
     let fleet = ProcessFleet::new(FleetOptions::default()).await;
@@ -86,7 +87,7 @@ async fn a_leader_that_was_paused_serves_no_stale_read() {
         fleet.node(old).signal(Signal::STOP);
         fleet.poll_until_ok(other, "write", Instant::now()).await;
         let written: u64 = parse_key_value(&fleet.node(other).request("status").await.unwrap(), "applied");
-        // The requests are already queued when the node resumes.
+        // The reads are already queued when the old leader resumes, so it would serve them if it trusted a lease.
         let requests = (0..5).map(|_| fleet.node(old).request("fresh"));
         let waking = async {
             tokio::time::sleep(Duration::from_millis(50)).await;

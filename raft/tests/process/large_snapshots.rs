@@ -1,5 +1,5 @@
-//! Tests large snapshot transfers between processes. They affect only the receiver, memory use does not grow with their
-//! size, and a crash midway leaves nothing that looks like a complete snapshot.
+//! Tests large snapshot transfers between processes. A transfer disturbs no elections or commits, memory use does not
+//! grow with its size, and a crash midway leaves nothing that looks like a complete snapshot.
 
 use std::{
     fs,
@@ -41,7 +41,8 @@ impl FleetWithLaggingNode {
             parse_key_value(&fleet.node(lagging).request("status").await.unwrap(), "applied");
         fleet.kill(lagging).await;
 
-        // The log is purged only after a second snapshot, so the writes must not outrun the first few snapshots.
+        // The next leader purges its log only after a second snapshot. So until it has taken a few, pause the writes
+        // whenever its next snapshot is overdue.
         let may_write_more = |status: &str| {
             let snapshot: u64 = parse_key_value(status, "snapshot");
             let applied: u64 = parse_key_value(status, "applied");
@@ -129,7 +130,6 @@ impl FleetWithLaggingNode {
         self.fleet.poll_until(self.lagging, "status", lagging_has_heard, began).await;
     }
 
-    /// Checks that the lagging node reaches the state of the others, and that no partial file is left.
     async fn assert_caught_up(mut self) {
         self.fleet.assert_converged().await;
         assert!(self.has_lagging_node_advanced().await);
@@ -151,7 +151,7 @@ fn list_files(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect()
 }
 
-/// Returns the total size of a directory tree, ignoring files that are removed in the meantime.
+/// Ignores files that are removed in the meantime.
 fn directory_size_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let bytes = |entry: fs::DirEntry| match entry.metadata() {
@@ -198,12 +198,12 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     let receiver = cluster.fleet.node(cluster.lagging).pid;
     let receiver_baseline = process_memory_bytes(receiver, "VmRSS");
 
-    // Commits and heartbeats continue during the transfer. Sending postpones new snapshots, which would use memory.
+    // Commits and heartbeats must continue. While it sends, the leader postpones new snapshots, which would use memory.
     cluster.fleet.start_all_loads().await;
     for mib in 1..=5 {
         cluster.limit_bandwidth_to_lagging(Some(2 * MIB));
         cluster.wait_for_snapshot_bytes(mib * MIB).await;
-        // At this rate the rest takes minutes, so even on a busy machine the writes finish first.
+        // Slow down so far that the transfer cannot end during the next two waits, even on a busy machine.
         cluster.limit_bandwidth_to_lagging(Some(MIB / 4));
         cluster.fleet.wait_for_acks(50).await;
         cluster.wait_for_heartbeats().await;
@@ -211,7 +211,7 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     assert!(cluster.partial_snapshot().is_some(), "all of this comes before the end of the snapshot");
     cluster.fleet.stop_all_loads().await;
 
-    // Let the transfer finish, and compare the peak memory of both ends with the size of the state.
+    // Let the transfer finish, and check the peak memory of both ends.
     cluster.limit_bandwidth_to_lagging(Some(30 * MIB));
     let mut receiver_growth = 0;
     while cluster.partial_snapshot().is_some() {
@@ -235,7 +235,7 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     cluster.fleet.close().await;
 }
 
-/// Creates a fleet whose snapshot takes long enough over a throttled link to be interrupted.
+/// The snapshot takes long enough over the throttled link to be interrupted.
 async fn small_lagging_fleet() -> FleetWithLaggingNode {
     let snapshot_every = 20;
     let cluster = FleetWithLaggingNode::new(16 * MIB, snapshot_every).await;
@@ -277,7 +277,7 @@ async fn a_sender_killed_mid_transfer_is_replaced_by_another() {
     cluster.fleet.kill(cluster.leader).await;
     assert!(!cluster.has_lagging_node_advanced().await, "a partial snapshot is not installed");
 
-    // Whichever leader sends the next snapshot, the partial file must go.
+    // With one node dead, a write commits only once the lagging node has installed the new leader's snapshot.
     cluster.fleet.start_load(cluster.healthy_follower).await;
     cluster.limit_bandwidth_to_lagging(None);
     cluster.fleet.wait_for_acks(20).await;

@@ -35,8 +35,7 @@ pub struct WriteLoadOptions {
     pub proposers: usize,
     /// Milliseconds between a response and the next write.
     pub pause_ms: u64,
-    /// If true, proposers join and leave rooms instead of sending messages. Such writes cannot be verified, so only
-    /// benchmarks use them.
+    /// If true, proposers join and leave rooms instead of sending messages. Such writes cannot be verified.
     pub joins: bool,
     /// True if each outcome is reported to the parent.
     pub acks: bool,

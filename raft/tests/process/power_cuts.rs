@@ -58,6 +58,7 @@ async fn cut_power_repeatedly(fs_type: &'static str, cuts: usize) {
     }
 }
 
+/// How many of the three nodes lose power.
 #[derive(Clone, Copy, Debug)]
 enum PowerCutScope {
     One,
@@ -103,7 +104,7 @@ impl PowerCutRun {
             PowerCutScope::All => vec![first, second, third],
         };
         if !victims.contains(&third) {
-            // Isolate the third node, so that the first two form the quorum.
+            // Isolate the third node, so that the next writes reach only the first two.
             self.fleet.links().set_all_of(third, LinkMode::Hold);
         }
         let acks = self.random.between(50, 150) as usize;
@@ -112,7 +113,7 @@ impl PowerCutRun {
 
         self.cut_power(&victims).await;
 
-        // The quorum's other node stays down, so that only the victim has the last writes.
+        // The second node has the last writes too. Keep it down, so that they must come from the victim's disk.
         if let PowerCutScope::One = cut {
             self.fleet.kill(second).await;
         }

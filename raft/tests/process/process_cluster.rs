@@ -1,5 +1,5 @@
 //! Runs a *fleet*, a cluster of child processes, and checks their states against the *ledger* of writes that they
-//! reported. Requests to a node and its responses are lines of text, with values as `key=value`.
+//! reported. `child_node.rs` lists the requests that a node understands, and its responses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,8 +56,8 @@ pub struct ProcessFleet {
     pub dir: TempDir,
     pub options: FleetOptions,
     pub links: Option<Links>,
+    /// `None` while a node is down.
     pub nodes: Vec<Option<NodeProcess>>,
-    /// The node ids, or 0 for a node that has none yet.
     pub ids: Vec<u64>,
     pub ledger: Arc<Mutex<WriteOutcomeLedger>>,
     pub data_dirs: Vec<PathBuf>,
@@ -73,7 +73,7 @@ struct SeenIncarnations {
 }
 
 impl ProcessFleet {
-    /// Starts all nodes and waits until they form a cluster.
+    /// Waits until the nodes form a cluster.
     pub async fn new(options: FleetOptions) -> Self {
         let n = options.nodes;
         let dir = temp_directory::temp_dir();
@@ -143,7 +143,7 @@ impl ProcessFleet {
         Ok(())
     }
 
-    /// Starts a process and opens its store. If that fails, no process is left.
+    /// On failure, no process is left.
     pub async fn start_node(&mut self, i: usize) -> Result<(), String> {
         self.spawn_process(i).await;
         let opened = self.open_node_store(i).await;
@@ -179,7 +179,7 @@ impl ProcessFleet {
         }
     }
 
-    /// Makes node `i` the leader. That may take several transfers, as a new leader cannot tell yet who can take over.
+    /// Repeats the leadership transfer if needed, because a new leader cannot tell yet which nodes can take over.
     pub async fn make_leader(&self, i: usize) {
         let began = Instant::now();
         while !self.is_leader(i).await {
@@ -246,7 +246,7 @@ impl ProcessFleet {
         began.elapsed()
     }
 
-    /// Repeats a request to node `i` until `wanted` accepts the response, or until [`WAIT_TIMEOUT`] after `began`.
+    /// Repeats a request to node `i` until `wanted` accepts the response. Panics [`WAIT_TIMEOUT`] after `began`.
     pub async fn poll_until(&self, i: usize, request: &str, wanted: impl Fn(&str) -> bool, began: Instant) -> String {
         loop {
             let response = self.node(i).request(request).await;
@@ -286,7 +286,6 @@ impl ProcessFleet {
         }
     }
 
-    /// Waits until this many more writes are acknowledged.
     pub async fn wait_for_acks(&self, more: usize) {
         let began = Instant::now();
         let goal = self.ack_count() + more;

@@ -18,7 +18,7 @@ pub struct WriteOutcomeLedger {
     leaders_by_term: BTreeMap<u64, BTreeSet<u64>>,
     /// The index and final message of each node that exited with a fatal error.
     pub fatal: Vec<(usize, String)>,
-    /// Those of them that responded to all callers first.
+    /// The nodes that responded to all their callers after a fatal error.
     pub answered_callers: Vec<usize>,
     /// Each node's index with a failpoint that it has reached.
     pub failpoint_hits: Vec<(usize, String)>,

@@ -1,4 +1,7 @@
 //! Test fixture: a state with checkpoints and snapshots in a directory, and the log of batches that produced it.
+//!
+//! The state collects its changes in an in-memory *overlay*. A checkpoint *freezes* that overlay and writes it to disk
+//! in the background. Once written, the frozen overlay can be discarded.
 
 use std::{
     path::{Path, PathBuf},
@@ -24,7 +27,7 @@ pub struct DiskStateFixture {
     snapshots: Snapshots,
     checkpoints: Option<Checkpoints>,
     pub state: State,
-    /// Each checkpoint freezes one overlay. This counts those that have since been dropped from memory.
+    /// Counts since the checkpoints were opened, as does `Checkpoints::written`.
     discarded_overlays: u64,
     log: Vec<(Batch, BatchOutcome)>,
     applied_batches: usize,
@@ -41,7 +44,6 @@ impl DiskStateFixture {
         disk
     }
 
-    /// Opens the state in `dir`, and applies the rest of the log.
     pub fn open(dir: &Path, log: Vec<(Batch, BatchOutcome)>, timeouts: SledTimeouts) -> Self {
         let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
         let (checkpoints, loaded) = Checkpoints::open_with_timeouts(&dir.join("state"), &snapshots, timeouts).unwrap();
@@ -87,14 +89,13 @@ impl DiskStateFixture {
         AppliedPoint { applied: Some(self.applied_log_id()), membership, hash: sum.hash, pairs: sum.pairs }
     }
 
-    /// Begins a checkpoint without waiting for it.
     pub fn begin_checkpoint(&mut self) {
         let point = self.applied_point();
         let changes = self.state.kv_mut().freeze();
         self.checkpoints().checkpoint(changes, point);
     }
 
-    /// Drops the in-memory changes that finished checkpoints hold, even while another one is being written.
+    /// Discards the overlays of finished checkpoints, even while another checkpoint is being written.
     pub fn discard_written_changes(&mut self) {
         while self.discarded_overlays < self.checkpoints().written() {
             self.discarded_overlays += 1;
@@ -103,7 +104,6 @@ impl DiskStateFixture {
         }
     }
 
-    /// Writes a snapshot, and checks that it captures the current state.
     pub fn write_snapshot(&mut self) -> PathBuf {
         self.begin_checkpoint();
         let (path, point) = self.checkpoints().snapshot().blocking_recv().unwrap().unwrap();
@@ -120,7 +120,7 @@ impl DiskStateFixture {
         std::fs::copy(&oldest, &received).unwrap();
         let id = SnapshotReader::open(&oldest).unwrap().point().applied.map(LogId::from);
         let loaded = self.checkpoints().install(&received, id).blocking_recv().unwrap().unwrap();
-        // The frozen changes of earlier checkpoints go with the old state.
+        // The frozen overlays belong to the old state, so none is left to discard.
         self.discarded_overlays = self.checkpoints().written();
         let old_kv = std::mem::take(self.state.kv_mut());
         self.replay_from_loaded(loaded);

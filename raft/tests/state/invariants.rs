@@ -1,5 +1,5 @@
 //! Tests of state machine invariants that need arithmetic or many sessions; `golden_scripts.rs` covers the others. This
-//! file holds the shared test driver.
+//! file holds the shared test driver, which derives a session's `sid` and `pid` from its `name`.
 
 mod access;
 mod access_ends;
@@ -75,6 +75,7 @@ struct StateTestDriver {
     state: State,
     /// The leader's timestamp for the next batch, in milliseconds.
     stamp: u64,
+    /// Indexed by node id, from 1 to 3.
     counters_by_node: [BatchCounters; 4],
     /// The node that proposes the next commands.
     proposer: u64,
@@ -125,7 +126,6 @@ impl StateTestDriver {
         self.apply(Command::Started(NodeInfo::default()));
     }
 
-    /// Builds a node's next batch without applying it.
     fn next_batch(&mut self, node: u64, commands: Vec<Command>) -> Batch {
         let counters = &mut self.counters_by_node[node as usize];
         counters.last_sequence += 1;

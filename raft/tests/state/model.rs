@@ -1,6 +1,9 @@
 //! Model-based test: applies random histories to the state and to a naive model, which must agree. Checkpoints,
 //! snapshots, installations and restarts along the way must not change any reply or byte.
 //!
+//! A user *joins* and *leaves* a room, and a single session *enters* and *exits* it. Joins and leaves are *member
+//! events*. An entry is *due* to the sessions that were in its room.
+//!
 //! `MOIM_TEST_NIGHTLY=1 cargo test --test state model` tries ten times as many histories.
 
 mod naive;
@@ -81,7 +84,7 @@ struct ModelComparisonRun {
     disk: DiskStateFixture,
     counters_by_node: BTreeMap<u64, BatchCounters>,
     last_sid: u64,
-    /// Joins and leaves are frequent, so that a room reaches its limit for these *member events*.
+    /// Joins and leaves are frequent, so that a room reaches its limit for member events.
     high_churn: bool,
     coverage: Coverage,
 }
@@ -103,7 +106,7 @@ struct Coverage {
     replays: usize,
     refusals: usize,
     forgotten_mids: usize,
-    /// Rooms whose joins and leaves a replay left out. It lists them as `untold`.
+    /// Rooms whose member events a replay left out. It lists them as `untold`.
     omitted_rooms: usize,
 }
 
@@ -243,7 +246,7 @@ impl ModelComparisonRun {
         assert!(matches!(self.apply_to_both_states(&batch), BatchOutcome::Applied(_)));
     }
 
-    /// Applies a batch of a few commands from a random node. Each is chosen after the model has applied the last.
+    /// Each command of the batch is chosen after the model has applied the one before.
     fn apply_random_batch(&mut self) {
         let node = 1 + self.rng.below(NODE_COUNT);
         if self.rng.below(60) == 0 {
@@ -349,7 +352,7 @@ impl ModelComparisonRun {
     fn compare_rows_per_table(&self) {
         let mut tables = BTreeMap::<u8, BTreeSet<Vec<u8>>>::new();
         for (key, _) in self.state.pairs() {
-            // Member events count as history, because the state moves those of an old room only when it must.
+            // Count member events as history, since the state moves them out of an old room's history only lazily.
             let byte = if key[0] == table::MEMBER_EVENTS { table::HISTORY } else { key[0] };
             tables.entry(byte).or_default().insert(key[1..].to_vec());
         }
@@ -375,7 +378,7 @@ impl ModelComparisonRun {
             let offset = self.rng.below(model.position + 1);
             let replay_in =
                 |state: &State| state.replay(&session, Position(offset), Position(model.position), NO_REPLAY_LIMIT);
-            // The state on disk takes another path: it skips sled if sled has nothing after the offset.
+            // The state on disk takes a shortcut: it skips its database if that has nothing after the offset.
             assert_eq!(replay_in(&self.disk.state), replay_in(state), "{n} from {offset}");
             match replay_in(state) {
                 Ok(replay) => {
@@ -392,7 +395,7 @@ impl ModelComparisonRun {
         }
     }
 
-    /// A replay must have every due message. It may lack a room's joins and leaves, but only if some may be missing.
+    /// A replay must have every due message. It may omit a room's member events only if some of them may be gone.
     fn assert_replay_is_complete(&self, sid: u64, offset: u64, replay: Replay) {
         let model = &self.model;
         let session = &model.sessions[&sid];
@@ -403,7 +406,7 @@ impl ModelComparisonRun {
                 model.member_events_floor(room) > since || model.leaves_since(session.user, room, since) > 0;
             assert!(may_be_missing, "{sid} from {offset} lacks events of room {room} without a reason");
         }
-        // The state omits the joins and leaves of a room where it no longer has any record of the session.
+        // The state also omits a room's member events, without saying so, if it has no record of the session there.
         let has_entered =
             |room| session.entered.contains_key(&room) || session.exited.iter().any(|exit| exit.room == room);
         let has_membership_record =
@@ -428,7 +431,7 @@ impl ModelComparisonRun {
         let since = offset.max(session.first_position);
         let leaves = |room| model.leaves_since(session.user, room, since);
 
-        // Once joins and leaves are kept apart, only a missing message refuses a replay.
+        // Once member events are stored apart from messages, only a missing message refuses a replay.
         let only_messages_matter = model.keeps_member_events_apart() && since >= model.member_events_apart_since;
         let mut required = model.entries_to_replay(session, offset, model.position);
         required.retain(|entry| entry.is_message || !only_messages_matter);
@@ -442,7 +445,7 @@ impl ModelComparisonRun {
         let has_dropped_exit = session.exited.iter().filter(|exit| exit.upto > since).count() > ROOM_EXITS_MAX;
         let is_subscription_forgotten = (may_have_dropped_span || has_dropped_exit) && !required.is_empty();
 
-        // Once the history is trimmed, it is unknown whether a message was sent before an exit or a leave.
+        // If the history is trimmed past the offset, a due message may have preceded an exit or a leave.
         let is_exit_uncertain = session
             .exited
             .iter()
@@ -553,7 +556,6 @@ fn random_histories_agree_with_a_naive_model_whatever_happens_to_the_disk() {
     );
 }
 
-/// Prints a history's seed if that history panics.
 struct FailedSeedReporter {
     seed: u64,
     commands: u64,

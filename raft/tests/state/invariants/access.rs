@@ -9,7 +9,7 @@ use moim_raft::{
 
 use super::*;
 
-/// A user with more conversations is evicted from one.
+/// Beyond this, a user is evicted from its longest idle conversation, preferably one without unread messages.
 const CONVERSATIONS_MAX: usize = 1000;
 
 impl StateTestDriver {
@@ -51,7 +51,7 @@ fn eviction_is_the_same_with_a_warm_cache_and_after_a_restart() {
     let desk = s.open_session("desk", "desk");
     let sessions: Vec<SessionEpoch> =
         (0..CONVERSATIONS_MAX + 6).map(|n| s.open_session(&n.to_string(), &n.to_string())).collect();
-    // The last customer evicts conversation 0, which warms the cache.
+    // The last customer is one too many. That evicts conversation 0, which warms the state's cache.
     let (customers, newcomers) = sessions.split_at(CONVERSATIONS_MAX + 1);
     let rooms: Vec<Room> = customers.iter().map(|by| s.send_direct(by, "desk", "help").unwrap()).collect();
     let room = |nth: usize| rooms[nth].clone();
@@ -61,10 +61,11 @@ fn eviction_is_the_same_with_a_warm_cache_and_after_a_restart() {
     let read_mark = ReadMark { ns: test_ns(), user: test_user("desk"), room: room(50), message: newest(50) };
     let leave_and_join =
         vec![Command::Leave { by: desk.clone(), room: room(80) }, Command::Join { by: desk.clone(), room: room(80) }];
-    // Each row has the conversation that the next newcomer evicts, and the commands that cause this. The first row
-    // makes conversation 1 recent, so that 2 is the idlest. The others leave nothing unread in theirs.
+    // Each row has the conversation that the next newcomer evicts, and the commands that make it the one to go.
     let evictions = [
+        // Conversation 1 becomes recent, so that 2 is the idlest.
         (2, vec![publish(&customers[1], 1)]),
+        // Each of these leaves nothing unread for the desk.
         (50, vec![Command::Read(vec![read_mark])]),
         (60, vec![Command::Delete { by: customers[60].clone(), room: room(60), message: newest(60) }]),
         (70, vec![publish(&desk, 70)]),
@@ -220,7 +221,6 @@ fn room_proves_the_authors_of_its_last_4000_trimmed_messages() {
     let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
     s.join(&ann, "r");
     s.join(&bob, "r");
-    // All messages but the last are trimmed, which is two rows of authors more than are kept.
     let authors_per_row = 32;
     let authors_max = 4000;
     let forgotten = 2 * authors_per_row;
@@ -248,6 +248,7 @@ fn user_events_are_bounded_and_end_with_the_last_session() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let ann = s.open_session("ann", "ann");
     let start = s.state.position();
+    // Each block or unblock is a *user event*, which is kept for the replays of ann's sessions.
     let toggle_block = |n: u32| Command::Block { by: ann.clone(), user: test_user("eve"), remove: n % 2 == 1 };
     let first = s.apply_all((0..1001).map(toggle_block).collect())[0].position;
     assert_eq!(s.missed_notices(&ann, start), Err(ReplayRefusalReason::Trimmed), "only 1000 events are kept");

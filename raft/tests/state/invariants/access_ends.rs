@@ -5,7 +5,6 @@ use moim_raft::{level, state::replay::ReplayNotices};
 
 use super::*;
 
-/// Eve's sessions `away`, which is replayed, and `other`. Ann writes all messages.
 struct Sessions {
     eve_replayed: SessionEpoch,
     eve_other: SessionEpoch,
@@ -65,7 +64,8 @@ impl StateTestDriver {
 
 #[test]
 fn replay_has_nothing_from_after_the_end_of_access() {
-    // With a `presence_limit` of 1, the room stores no leaves, so the state must find the end in Eve's user events.
+    // A room with more members than `presence_limit` stores no leaves. The state must then learn from Eve's own events
+    // when her access ended.
     for (presence_limit, is_end_above_seam) in [(1, false), (1, true), (1000, false), (1000, true)] {
         for (nth, Stay { begin, end }) in STAYS.into_iter().enumerate() {
             let mut s = StateTestDriver::at_newest_level(|limits| limits.presence_limit = presence_limit);
@@ -144,6 +144,7 @@ fn replay_has_nothing_of_a_new_room_with_the_name_of_a_deleted_one() {
     }
 }
 
+/// `Rejoin` is a join by a session whose rights do not cover the room.
 #[test]
 fn rejoin_repeats_a_membership_but_does_not_undo_a_removal() {
     let mut s = StateTestDriver::new();

@@ -24,7 +24,7 @@ impl StateTestDriver {
         by
     }
 
-    /// No `rooms` means every socket. A socket is also in the room named after its sid.
+    /// Empty `rooms` means every socket. A socket is also in the room named after its sid.
     fn store_broadcast(&mut self, rooms: &[&str], except: &[&str], json: &str) -> Position {
         let broadcast = Broadcast {
             rooms: to_strings(rooms),

@@ -1,4 +1,5 @@
-//! Tests of the state that serves the backend: the webhook's outbox, rewritten messages, room data and push queries.
+//! Tests of the state that serves the backend: the webhook's outbox, rewritten messages, room data, push queries and an
+//! operator's edits. The outbox has a *gap* while the backend has not acked the loss of an event.
 
 use moim_raft::{
     command::{ClusterEventKind, EventId, MessageEdit, WebhookSubscription},
@@ -29,8 +30,8 @@ fn publish_and_get_event_ids(s: &mut StateTestDriver, by: &SessionEpoch, count: 
     (0..count).map(|_| EventId { position: s.publish(by, "lobby", "1").position, index: 0 }).collect()
 }
 
-/// A compaction purges deleted data from the files, but not its copies in the outbox. So once those events are acked,
-/// another compaction is due.
+/// A compaction purges deleted data from the files, but not from the outbox. So the ack of those events makes another
+/// compaction due.
 #[test]
 fn the_outbox_keeps_deleted_messages_until_their_ack_and_then_asks_for_a_compaction() {
     let (mut s, alice) = lobby_with_alice(|limits| limits.history_size = 2);
@@ -161,7 +162,6 @@ fn each_unread_message_is_found_by_exactly_one_of_the_push_queries() {
     s.apply(Command::Close(epoch_at_generation(&bob, 2)));
     let while_offline = s.publish(&alice, "lobby", "1").position;
 
-    // The first query finds the users who were offline when a message was sent.
     let offline_recipients = |s: &StateTestDriver, message| {
         let limit = 9;
         let (users, _cursor) = s.state.offline_recipients((&ns, &room), message, None, limit);
@@ -172,7 +172,6 @@ fn each_unread_message_is_found_by_exactly_one_of_the_push_queries() {
     }
     assert_eq!(offline_recipients(&s, while_offline), std::slice::from_ref(&user));
 
-    // The second one finds the messages that were unread when bob went offline.
     let (_, event) = s.state.outbox_events().next().unwrap();
     let ClusterEventKind::Offline { since, .. } = event.kind else { panic!("{event:?}") };
     let missed = s.state.messages_above_read_mark((&ns, &room), &user, (since, event.position));

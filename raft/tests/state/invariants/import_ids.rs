@@ -57,7 +57,7 @@ fn backfill(ids: Vec<(Position, ImportId)>, is_last: bool) -> Command {
     Command::BackfillImportIds(Box::new(ImportIdBackfill { ns: test_ns(), room: test_room("r"), ids, is_last }))
 }
 
-/// Messages that were imported before moim recorded ids. `None` if the room needs no backfill of those ids.
+/// A *backfill* records the ids of messages that were imported before moim kept ids. `None` if the room needs none.
 fn positions_to_backfill(driver: &StateTestDriver) -> Option<Vec<Position>> {
     let ns = test_ns();
     let room = test_room("r");
@@ -127,7 +127,7 @@ fn backfill_records_the_ids_of_imported_messages_only() {
     let bob = driver.open_session("b", "bob");
     driver.join(&bob, "r");
     driver.publish(&bob, "r", "live");
-    // Both kinds of id come from a message's fields. A `Candidate` matches only if the time does too.
+    // One id for each message, including the live one. A `Candidate` matches only if the time does too, as here.
     let [one, two, three, four] = ["1", "2", "3", "4"].map(SourceId::new);
     let ids = [ImportId::InFields(one), ImportId::InFields(two), ImportId::Candidate(three), ImportId::InFields(four)];
     for is_last in [false, true] {

@@ -113,7 +113,8 @@ fn replay_keeps_the_readers_reaction_despite_another_after_the_seam() {
 
 const EMOJIS_PER_MESSAGE_MAX: usize = 20;
 
-/// A message may hold 64 KiB of the names of those who reacted, and a room the names of 16 such messages.
+/// A message may hold 64 KiB of the names of those who reacted, and a room the names of 16 such messages. Beyond that,
+/// the oldest message keeps only its counts.
 #[test]
 fn reactions_are_bounded_for_a_message_and_for_a_room() {
     let too_many = Reply::Refused(Refusal::TooManyReactions);

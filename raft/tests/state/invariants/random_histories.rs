@@ -18,6 +18,7 @@ const STEPS_PER_CHECK: usize = 15;
 struct RandomHistoryRun {
     driver: StateTestDriver,
     rng: ModelTestRng,
+    /// One for each of `USER_NAMES`.
     sessions: Vec<SessionEpoch>,
     /// Ids of all messages, including those that are gone.
     message_ids: Vec<(Room, Position)>,
@@ -138,8 +139,8 @@ impl RandomHistoryRun {
         assert_eq!(untrimmed, expected, "{room}");
     }
 
-    /// The messages of `r` that ann's client holds if it had `before` at `offset` and then applies a replay. `None` if
-    /// it must fetch them again. A message has the form `text [reactions]`.
+    /// Applies ann's replay from `offset` to `before`, the messages of room `r` that her client had then. Returns
+    /// `None` if a replay cannot bring the client up to date. A message has the form `text [reactions]`.
     fn messages_after_replay(
         &self,
         anns_epoch: &SessionEpoch,

@@ -1,4 +1,5 @@
 //! Tests of importing an export: records keep their positions, histories are never merged, and counts stay correct.
+//! An export is imported in one or more *parts*.
 
 use moim_raft::command::{
     ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, RecordImport,

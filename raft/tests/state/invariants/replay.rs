@@ -1,6 +1,6 @@
 //! Tests of replays: the entries that a client missed, or the refusal if some are gone. `r:+me` is a join in room `r`,
-//! `r:-me` a leave, and `r:1` a message. A *span* runs from a join to its leave; a room's *floor* is its last trimmed
-//! entry.
+//! `r:-me` a leave, and `r:1` a message. `replay_session` takes a session's name, such as "m" for the user "me". A
+//! *span* runs from a join to its leave, and a room's *floor* is its last trimmed entry.
 
 use super::*;
 

@@ -138,7 +138,7 @@ fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
     assert_eq!(s.rows_in_tables(&[table::TAKEOVERS]), 0, "its takeovers are deleted with the session");
 }
 
-/// A stock client reconnects 0.5 to 1.5 s after the server disconnects it, plus the time it takes to connect.
+/// Each takeover disconnects the other client, which reconnects after 0.5 to 1.5 s plus the time it takes to connect.
 #[test]
 fn a_session_contested_by_two_clients_stays_with_its_current_client() {
     let takeovers_max = 10;

@@ -1,4 +1,4 @@
-//! Tests of trimming by count, size and age, and of the clock that measures age.
+//! Tests of trimming by count, size and age, and of the clock that measures age. A *sweep* trims idle rooms by age.
 
 use moim_raft::level;
 
@@ -110,7 +110,7 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
 }
 
 impl StateTestDriver {
-    /// Sets the *shift*: the time of day's offset from the state's clock.
+    /// Sets the *shift*: the time of day's offset from the state's clock. `seen` names the last shift that is known.
     fn set_clock_shift(&mut self, ms: i64) {
         self.apply(Command::Shift { seen: self.state.shifts().last().since, ms });
         self.stamp += 1;

@@ -1,4 +1,4 @@
-//! Tests that a worker's operations are applied exactly once and in order.
+//! Tests that a worker's operations, which it numbers in sequence, are applied exactly once and in order.
 
 use moim_raft::command::{Broadcast, SocketChange, WorkerCommand, WorkerId, WorkerOperation, WorkerSession};
 
@@ -88,8 +88,8 @@ fn every_interleaving_of_two_proposing_nodes_stores_each_broadcast_once() {
     }
 }
 
-/// The record of a worker's last sequence number expires after a day, when a new worker with a lower id comes across
-/// it. The worker's `confirmed` number then takes its place.
+/// The record of a worker's last sequence number expires after a day. It is deleted when a new worker with a lower id
+/// writes its first record. The old worker's `confirmed` number then takes its place.
 #[test]
 fn worker_continues_after_its_record_has_expired() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
@@ -140,11 +140,12 @@ fn change_of_a_replaced_connection_is_refused_but_one_from_before_an_upgrade_is_
         let change = SocketChange::Join(vec![room.to_owned()]);
         s.apply_operation(sequence, WorkerOperation::FencedChange { epoch: epoch(generation), change }).reply
     };
-    // `Keep` is an upgrade in place. Like a resume, it starts a new generation, but on the same connection.
     s.apply_operation(1, open_on_node(1));
+    // `Keep` is an upgrade in place. It starts generation 2 on the same connection.
     s.apply(Command::Keep(epoch(1)));
     assert_eq!(join_at_generation(&mut s, 1, "a"), Reply::Done);
 
+    // A resume starts generation 3 on a new connection, and another upgrade starts generation 4.
     let user = sid.as_str();
     assert!(matches!(s.resume_session(&epoch(2), "ada", user), Reply::Seated { generation: 3, .. }));
     s.apply(Command::Keep(epoch(3)));
