@@ -157,7 +157,7 @@ impl ModelComparisonRun {
             }
             26 => {
                 let staleness = if self.rng.below(3) == 0 { 1 } else { 0 };
-                let present = self.model.present.iter();
+                let present = self.model.online_users.iter();
                 ModelCommand::Offline(present.map(|(user, attached)| (*user, attached - staleness)).collect())
             }
             27..30 if self.model.level >= level::MID_EXPIRY => {
@@ -342,7 +342,7 @@ impl ModelComparisonRun {
     fn compare_presence(&self) {
         let Self { model, state, .. } = self;
         for n in 0..USER_COUNT {
-            assert_eq!(state.is_online(&test_ns(), &nth_user(n)), model.present.contains_key(&n), "{n}");
+            assert_eq!(state.is_online(&test_ns(), &nth_user(n)), model.online_users.contains_key(&n), "{n}");
         }
         let away: BTreeSet<User> = state.away_users(&state.lost_sessions()).into_iter().map(|away| away.user).collect();
         assert_eq!(away, (0..USER_COUNT).filter(|n| model.is_user_away(*n)).map(nth_user).collect());

@@ -49,10 +49,9 @@ fn open_state_machine(dir: &Path) -> (StateMachine, ClosedSignal) {
         .expect("the machine opens")
 }
 
-/// Builds the log and the state machine the way a node does.
-struct SuiteStorageBuilder(WalOptions);
+struct PlainStorageBuilder(WalOptions);
 
-impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for SuiteStorageBuilder {
+impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for PlainStorageBuilder {
     async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError<TypeConfig>> {
         let dir = temp_directory::temp_dir();
         let log = open_log(dir.path(), &self.0);
@@ -204,12 +203,12 @@ where
 
 #[test]
 fn openrafts_suite_passes() {
-    run_openraft_suite(SuiteStorageBuilder(WalOptions::default()));
+    run_openraft_suite(PlainStorageBuilder(WalOptions::default()));
 }
 
 #[test]
 fn openrafts_suite_passes_when_each_write_begins_a_log_segment() {
-    run_openraft_suite(SuiteStorageBuilder(WalOptions {
+    run_openraft_suite(PlainStorageBuilder(WalOptions {
         segment_bytes: 1,
         mark_every: Duration::from_millis(1),
         ..WalOptions::default()

@@ -68,8 +68,7 @@ fn expected_checksum() -> String {
     format!("{:?}", state.kv().sum())
 }
 
-/// A directory with checkpoints, two snapshots, and a checkpoint that is newer than both.
-fn directory_with_checkpoints() -> TempDir {
+fn directory_with_checkpoints_and_snapshots() -> TempDir {
     let dir = temp_directory::temp_dir();
     let mut disk = DiskStateFixture::open(dir.path(), Vec::new(), SledTimeouts::default());
     let (batches, _) = sample_batches();
@@ -90,13 +89,8 @@ enum FileDamage {
     Deleted,
     Emptied,
     Halved,
-    /// `at_eighth` is the offset, in eighths of the file's length.
-    BitFlipped {
-        at_eighth: u64,
-    },
-    BlockZeroed {
-        at_eighth: u64,
-    },
+    BitFlipped { offset_in_eighths: u64 },
+    BlockZeroed { offset_in_eighths: u64 },
 }
 
 impl FileDamage {
@@ -104,9 +98,9 @@ impl FileDamage {
         Self::Deleted,
         Self::Emptied,
         Self::Halved,
-        Self::BitFlipped { at_eighth: 3 },
-        Self::BitFlipped { at_eighth: 7 },
-        Self::BlockZeroed { at_eighth: 0 },
+        Self::BitFlipped { offset_in_eighths: 3 },
+        Self::BitFlipped { offset_in_eighths: 7 },
+        Self::BlockZeroed { offset_in_eighths: 0 },
     ];
 
     fn inflict(self, path: &Path) {
@@ -119,15 +113,15 @@ impl FileDamage {
             Self::Deleted => unreachable!("handled above"),
             Self::Emptied => file.set_len(0).unwrap(),
             Self::Halved => file.set_len(length / 2).unwrap(),
-            Self::BitFlipped { at_eighth } => {
-                let at = length * at_eighth / 8;
+            Self::BitFlipped { offset_in_eighths } => {
+                let at = length * offset_in_eighths / 8;
                 let mut byte = [0];
                 if file.read_at(&mut byte, at).unwrap() == 1 {
                     file.write_all_at(&[byte[0] ^ 1], at).unwrap();
                 }
             }
-            Self::BlockZeroed { at_eighth } => {
-                let at = length * at_eighth / 8;
+            Self::BlockZeroed { offset_in_eighths } => {
+                let at = length * offset_in_eighths / 8;
                 file.write_all_at(&vec![0; ZEROED_BLOCK_BYTES.min(length - at) as usize], at).unwrap();
             }
         }
@@ -210,7 +204,7 @@ fn assert_no_leftover_checkpoints(state_dir: &Path) {
 
 #[test]
 fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
-    let intact = directory_with_checkpoints();
+    let intact = directory_with_checkpoints_and_snapshots();
     let expected = expected_checksum();
     let mut cases = 0;
     let mut starts = 0;
@@ -257,7 +251,7 @@ fn slot_with_unrelated_leaf(slot_bytes: usize) -> Vec<u8> {
 /// sled rereads a slot forever if it holds the wrong leaf, which happens when damage has cut off the newest metadata.
 #[test]
 fn a_start_that_hangs_in_its_first_read_ends_and_the_next_one_recovers() {
-    let dir = directory_with_checkpoints();
+    let dir = directory_with_checkpoints_and_snapshots();
     for file in list_files_recursively(&dir.path().join("state/1/slabs")) {
         // sled names each of these files after the size of its slots.
         let slot_bytes: usize = file.file_name().unwrap().to_str().unwrap().parse().unwrap();
@@ -269,9 +263,9 @@ fn a_start_that_hangs_in_its_first_read_ends_and_the_next_one_recovers() {
 
 #[test]
 fn a_missing_checkpoint_is_rebuilt_and_a_damaged_snapshot_is_skipped() {
-    let dir = directory_with_checkpoints();
+    let dir = directory_with_checkpoints_and_snapshots();
     fs::remove_dir_all(dir.path().join("state")).unwrap();
     let newest_snapshot = list_files_recursively(&dir.path().join("snapshots")).pop().unwrap();
-    FileDamage::BitFlipped { at_eighth: 7 }.inflict(&newest_snapshot);
+    FileDamage::BitFlipped { offset_in_eighths: 7 }.inflict(&newest_snapshot);
     assert_eq!(start_until_recovered(dir.path()), Recovery { starts_needed: 1, checksum: expected_checksum() });
 }

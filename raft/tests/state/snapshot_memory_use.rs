@@ -101,6 +101,12 @@ pub fn open_checkpoints(dir: &Path) -> (Checkpoints, LoadedCheckpoint) {
     Checkpoints::open(&dir.join("state"), &snapshots).unwrap()
 }
 
+fn write_checkpoint(checkpoints: &mut Checkpoints, kv: &mut Kv, index: u64) {
+    let point = checkpoint_point(kv, index);
+    checkpoints.checkpoint(kv.freeze(), point);
+    block_on(checkpoints.wait_idle()).unwrap();
+}
+
 /// Returns the log index of the last checkpoint.
 fn fill_state(checkpoints: &mut Checkpoints, kv: &mut Kv) -> u64 {
     let mut seed = 0x9e37_79b9_7f4a_7c15;
@@ -109,16 +115,13 @@ fn fill_state(checkpoints: &mut Checkpoints, kv: &mut Kv) -> u64 {
         kv.put([&[table::HISTORY][..], &n.to_be_bytes()].concat().into(), incompressible_value(&mut seed).into());
         if kv.changed_bytes() as u64 >= CHECKPOINT_BYTES {
             index += 1;
-            let point = checkpoint_point(kv, index);
-            checkpoints.checkpoint(kv.freeze(), point);
-            block_on(checkpoints.wait_idle()).unwrap();
-            checkpoints.discard(kv.pop_frozen_overlay().unwrap());
+            write_checkpoint(checkpoints, kv, index);
+            let written_changes = kv.pop_frozen_overlay().unwrap();
+            checkpoints.discard(written_changes);
         }
     }
     index += 1;
-    let point = checkpoint_point(kv, index);
-    checkpoints.checkpoint(kv.freeze(), point);
-    block_on(checkpoints.wait_idle()).unwrap();
+    write_checkpoint(checkpoints, kv, index);
     index
 }
 
@@ -140,10 +143,11 @@ fn build_snapshot(dir: &Path) {
 fn install_snapshot(dir: &Path) {
     let (checkpoints, _) = open_checkpoints(dir);
     let file = dir.join("received");
-    fs::rename(dir.with_file_name("sender").join("built"), &file).unwrap();
-    let expected = moim_raft::disk::snapshot::SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
+    let built_by_sender = dir.with_file_name("sender").join("built");
+    fs::rename(built_by_sender, &file).unwrap();
+    let last_log_id = moim_raft::disk::snapshot::SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
     let before = reset_peak_memory();
-    let loaded = checkpoints.install(&file, expected).blocking_recv().unwrap().unwrap();
+    let loaded = checkpoints.install(&file, last_log_id).blocking_recv().unwrap().unwrap();
     assert_eq!(loaded.kv.sum().pairs, test_state_size_bytes() / KV_VALUE_BYTES as u64);
     StepMemory::peak_since(before).save(dir);
 }

@@ -146,12 +146,11 @@ fn openapi_license() -> Value {
     json!({ "name": env!("CARGO_PKG_LICENSE"), "identifier": env!("CARGO_PKG_LICENSE") })
 }
 
-fn openapi_responses(route: &Route, routes: &[Route], response_schemas: &mut SchemaGenerator) -> Value {
+fn openapi_responses(route: &Route, all_routes: &[Route], response_schemas: &mut SchemaGenerator) -> Value {
     let response = (route.handler().response)(response_schemas);
     let mut content = openapi_content(&response);
-    if response.schema.is_some()
-        && let Some(example) = parse_manual_examples().find(|example| example.matches_route(route, routes))
-    {
+    let is_json = response.schema.is_some();
+    if is_json && let Some(example) = parse_manual_examples().find(|example| example.matches_route(route, all_routes)) {
         content[response.media_type]["example"] = example.response;
     }
     let mut responses = match route.role {
@@ -174,11 +173,11 @@ fn openapi_responses(route: &Route, routes: &[Route], response_schemas: &mut Sch
 
 fn openapi_operation(
     route: &Route,
-    routes: &[Route],
+    all_routes: &[Route],
     request_schemas: &mut SchemaGenerator,
     response_schemas: &mut SchemaGenerator,
 ) -> Value {
-    let responses = openapi_responses(route, routes, response_schemas);
+    let responses = openapi_responses(route, all_routes, response_schemas);
     let mut operation = json!({
         "operationId": openapi_operation_id(route),
         "summary": route.summary,
@@ -191,8 +190,8 @@ fn openapi_operation(
     if let Some(role) = route.role {
         // The empty entry makes the token optional, because a loopback port may have no tokens.
         operation["security"] = json!([{ "token": [] }, {}]);
-        let token = format!("Requires the `{role}` role if tokens are configured.");
-        operation["description"] = json!(format!("{token} {}", route.requirement.description()));
+        let role_sentence = format!("Requires the `{role}` role if tokens are configured.");
+        operation["description"] = json!(format!("{role_sentence} {}", route.requirement.description()));
     }
     if let Some(body) = (route.handler().body)(request_schemas) {
         let example: Option<Value> = body.example.and_then(|example| serde_json::from_str(example).ok());
@@ -261,13 +260,14 @@ fn parse_manual_examples() -> impl Iterator<Item = ManualResponseExample> {
 }
 
 impl ManualResponseExample {
-    fn matches_route(&self, route: &Route, routes: &[Route]) -> bool {
+    fn matches_route(&self, route: &Route, all_routes: &[Route]) -> bool {
         let parts = self.path.split('/');
         let pattern = route.path.split('/');
         let fits_pattern = parts.clone().count() == pattern.clone().count()
             && parts.zip(pattern).all(|(part, pattern)| part == pattern || pattern.starts_with('{'));
         // A literal route takes precedence over one with parameters.
-        let is_literal_path_of_another = routes.iter().any(|other| other.path == self.path && other.path != route.path);
+        let is_literal_path_of_another =
+            all_routes.iter().any(|other| other.path == self.path && other.path != route.path);
         self.method == route.method.as_str() && fits_pattern && !is_literal_path_of_another
     }
 }

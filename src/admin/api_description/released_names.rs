@@ -68,13 +68,14 @@ pub fn restore_released_names(paths: &mut Map<String, Value>, schemas: &mut Map<
         .collect();
     for (released_name, operation_id) in RELEASED_NAMES {
         let Some((_, reference)) = references.iter().find(|(id, _)| id == operation_id) else { continue };
-        let generated = Value::clone(reference);
-        if let Some(generated_name) = generated.as_str().and_then(|path| path.strip_prefix(REFERENCE_PREFIX))
+        let old_reference = Value::clone(reference);
+        if let Some(generated_name) = old_reference.as_str().and_then(|path| path.strip_prefix(REFERENCE_PREFIX))
             && let Some(schema) = schemas.remove(generated_name)
         {
             schemas.insert(released_name.to_owned(), schema);
         }
-        let uses_of_schema = references.iter_mut().filter(|(_, reference)| **reference == generated);
+        // Several operations may return the same schema.
+        let uses_of_schema = references.iter_mut().filter(|(_, reference)| **reference == old_reference);
         for (_, reference) in uses_of_schema {
             **reference = format!("{REFERENCE_PREFIX}{released_name}").into();
         }
@@ -130,6 +131,6 @@ mod tests {
         let mut document = build_openapi_document(&[route].into_iter().chain(existing).collect::<Vec<_>>());
         assert!(document["paths"].as_object_mut().unwrap().remove("/v1/weather").is_some());
         assert!(document["components"]["schemas"].as_object_mut().unwrap().remove("WeatherResponse").is_some());
-        assert!(document == build_openapi_document(ROUTES));
+        assert!(document == build_openapi_document(ROUTES), "the rest of the document is unchanged");
     }
 }

@@ -32,7 +32,7 @@ fn cached_schema<T: JsonSchema + 'static>() -> Arc<Value> {
 }
 
 fn normalize<'a>(json: &'a str, schema: &Value) -> Cow<'a, str> {
-    let Some(empty_form) = empty_collection(schema) else { return Cow::Borrowed(json) };
+    let Some(empty_form) = empty_form_of(schema) else { return Cow::Borrowed(json) };
     let rewritten = if is_empty_value(json) {
         Some(empty_form.to_owned())
     } else if schema.get("properties").is_some() {
@@ -70,7 +70,7 @@ fn normalize_members(json: &str, schema: &Value) -> Option<String> {
 }
 
 fn normalize_items(json: &str, item_schema: &Value) -> Option<String> {
-    let holds_collections = empty_collection(item_schema).is_some();
+    let holds_collections = empty_form_of(item_schema).is_some();
     if !holds_collections {
         return None;
     }
@@ -80,8 +80,7 @@ fn normalize_items(json: &str, item_schema: &Value) -> Option<String> {
     has_changed.then(|| format!("[{}]", items.join(",")))
 }
 
-/// Returns `{}` or `[]` if the schema describes an object or a list.
-fn empty_collection(schema: &Value) -> Option<&'static str> {
+fn empty_form_of(schema: &Value) -> Option<&'static str> {
     let types = &schema["type"];
     let allows = |name: &str| types == name || types.as_array().is_some_and(|types| types.contains(&name.into()));
     if allows("object") {

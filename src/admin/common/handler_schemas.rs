@@ -81,7 +81,7 @@ pub trait HandlerSchemas<A> {
     fn response(schemas: &mut SchemaGenerator) -> ContentSpec;
 }
 
-macro_rules! impl_handler_types {
+macro_rules! impl_handler_schemas {
     ($($argument:ident),*) => {
         impl<F, Fut, $($argument),*> HandlerSchemas<($($argument,)*)> for F
         where
@@ -101,11 +101,11 @@ macro_rules! impl_handler_types {
     };
 }
 
-impl_handler_types!();
-impl_handler_types!(A1);
-impl_handler_types!(A1, A2);
-impl_handler_types!(A1, A2, A3);
-impl_handler_types!(A1, A2, A3, A4);
+impl_handler_schemas!();
+impl_handler_schemas!(A1);
+impl_handler_schemas!(A1, A2);
+impl_handler_schemas!(A1, A2, A3);
+impl_handler_schemas!(A1, A2, A3, A4);
 
 pub trait HandlerArgument {
     /// Describes the request body, if this argument is extracted from it.

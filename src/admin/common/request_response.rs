@@ -322,19 +322,19 @@ pub fn scan_page<C, R>(
     mut to_row: impl FnMut(&C) -> Option<R>,
 ) -> ListPage<R, C> {
     let mut rows = Vec::new();
-    let mut cursor = None;
+    let mut last_scanned = None;
     for (scanned, candidate) in candidates.enumerate() {
         if scanned == STATE_SCAN_BATCH_ROWS {
-            return (rows, cursor);
+            return (rows, last_scanned);
         }
         if let Some(row) = to_row(&candidate) {
             // A full page ends only here, where one more row proves that there is a next page.
             if rows.len() == limit {
-                return (rows, cursor);
+                return (rows, last_scanned);
             }
             rows.push(row);
         }
-        cursor = Some(candidate);
+        last_scanned = Some(candidate);
     }
     (rows, None)
 }

@@ -51,9 +51,9 @@ struct ClusterEventStream {
     types: Vec<String>,
     /// If false, the response ends after the events that are already known.
     follow: bool,
-    first_chunk: Option<String>,
+    opening_chunk: Option<String>,
     next_health_check: Instant,
-    _permit: OwnedSemaphorePermit,
+    _reader_slot: OwnedSemaphorePermit,
 }
 
 /// `GET /v1/events?type=&after=&follow=`, with the header `Last-Event-ID`
@@ -76,7 +76,7 @@ pub async fn stream_cluster_events(
         Some(id) => Some(id.to_str().unwrap_or_default()),
         None => params.get("after"),
     };
-    let permit = node.event_readers.clone().try_acquire_owned().map_err(|_| {
+    let reader_slot = node.event_readers.clone().try_acquire_owned().map_err(|_| {
         AdminFailure::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "unavailable",
@@ -92,9 +92,9 @@ pub async fn stream_cluster_events(
         cursor: cursor.for_types(&types),
         types,
         follow,
-        first_chunk: Some(format!("{}retry: 1000\nid: {}\n\n", gap_frame_if(missed_events), cursor.after)),
+        opening_chunk: Some(format!("{}retry: 1000\nid: {}\n\n", gap_frame_if(missed_events), cursor.after)),
         next_health_check: Instant::now() + HEALTH_CHECK_INTERVAL,
-        _permit: permit,
+        _reader_slot: reader_slot,
     };
     let body = Body::from_stream(unfold(stream, ClusterEventStream::next_chunk));
     let headers = [
@@ -173,8 +173,9 @@ async fn stream_start_after(node: &Node, scope: EventScope, position: Position) 
         return Ok(StreamStart { cursor: oldest, missed_events: true });
     }
 
-    let is_from_lost_history = node.store.read(|state| state.is_skipped_position(position));
-    Ok(StreamStart { cursor: EventCursor::after(position), missed_events: is_from_lost_history })
+    // This cluster never used a skipped position, so the reader saw it in a history that has been lost.
+    let missed_events = node.store.read(|state| state.is_skipped_position(position));
+    Ok(StreamStart { cursor: EventCursor::after(position), missed_events })
 }
 
 /// Waits until this node has fetched all events that its peers have, so that any reported gap is real.
@@ -188,8 +189,8 @@ async fn wait_for_backfill(node: &Node) -> Result<(), AdminFailure> {
 impl ClusterEventStream {
     /// Waits for the next events and encodes them. Returns `None` to end the stream.
     async fn next_chunk(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
-        if let Some(first_chunk) = self.first_chunk.take() {
-            return Some((Ok(first_chunk.into()), self));
+        if let Some(opening_chunk) = self.opening_chunk.take() {
+            return Some((Ok(opening_chunk.into()), self));
         }
         let began = Instant::now();
         let mut filtered_out = 0;

@@ -114,15 +114,16 @@ impl BacklogFront {
             SkipTarget::Event(id) if self.oldest_event == Some(id) => return Ok(Some(Command::SkipWebhookEvent(id))),
             SkipTarget::Gap(id) | SkipTarget::Event(id) => id,
         };
+        let Some(oldest) = self.oldest_event else { return Ok(None) };
         let gone_up_to = self.pending_gap.unwrap_or(self.last_removed);
-        match self.oldest_event {
-            None => Ok(None),
-            Some(_) if id <= gone_up_to => Ok(None),
-            Some(oldest) if id == oldest => Err(change_refused_error(format!("{id} is an event, not a gap"))),
-            Some(oldest) => Err(change_refused_error(format!(
-                "only the oldest event of the backlog can be skipped. That is {oldest}, not {id}"
-            ))),
+        if id <= gone_up_to {
+            return Ok(None);
         }
+        Err(change_refused_error(if id == oldest {
+            format!("{id} is an event, not a gap")
+        } else {
+            format!("only the oldest event of the backlog can be skipped. That is {oldest}, not {id}")
+        }))
     }
 }
 

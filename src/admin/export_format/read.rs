@@ -190,6 +190,6 @@ fn checked_reaction(ExportedReaction { emoji, count, users }: ExportedReaction) 
 }
 
 fn parse_import_key(key: &str) -> Option<(u64, u64)> {
-    let (first, second) = key.split_once('-')?;
-    u64::from_str_radix(first, 16).ok().zip(u64::from_str_radix(second, 16).ok())
+    let (time, digest) = key.split_once('-')?;
+    u64::from_str_radix(time, 16).ok().zip(u64::from_str_radix(digest, 16).ok())
 }

@@ -73,7 +73,7 @@ fn room_item<W: Write>(out: W, ns: &Namespace, room: &Room, item: &RoomItem) -> 
         }
         // The keys are strings, because many JSON libraries would round such numbers.
         RoomItem::ImportKeys(keys) => {
-            let keys: Vec<String> = keys.iter().map(|(first, second)| format!("{first:x}-{second:x}")).collect();
+            let keys: Vec<String> = keys.iter().map(|(time, digest)| format!("{time:x}-{digest:x}")).collect();
             begin("import_keys")?.field("keys", keys)
         }
     }

@@ -120,9 +120,9 @@ fn add_broken_links(node: &mut NodeStatus, status: &StoreStatus, reports: &BTree
     }
     let Some(report) = node.id.parse().ok().and_then(|id| reports.get(&id)) else { return };
     for (id, Peer { name, addr }) in status.peers.iter().filter(|(id, _)| report.unreachable.contains(id)) {
-        let Some(other) = reports.get(id).filter(|other| other.ready) else { continue };
+        let Some(other_report) = reports.get(id).filter(|other_report| other_report.ready) else { continue };
         let why = format!("it cannot reach {name} at {addr}: check DNS and the firewall between them");
-        let had_time_to_connect = report.uptime.min(other.uptime) >= LINK_GRACE.as_secs();
+        let had_time_to_connect = report.uptime.min(other_report.uptime) >= LINK_GRACE.as_secs();
         if had_time_to_connect {
             node.warnings.get_or_insert_default().push(why.clone());
         }
@@ -334,13 +334,16 @@ pub async fn readyz(
     }
     let why_learner = node.store.status().learner;
     let learner_line = (verbose && !why_learner.is_empty()).then(|| format!("learner: {why_learner}\n"));
-    let body: String = match (reasons.first(), learner_line) {
-        (None, None) => return Ok("ready".into_response()),
-        (None, Some(learner_line)) => return Ok(format!("ready\n{learner_line}").into_response()),
-        (Some(_), learner_line) if verbose => {
-            reasons.iter().map(|reason| format!("{}: {}\n", reason.word, reason.why)).chain(learner_line).collect()
-        }
-        (Some(first), _) => first.word.to_owned(),
+    let Some(first_reason) = reasons.first() else {
+        return Ok(match learner_line {
+            Some(learner_line) => format!("ready\n{learner_line}").into_response(),
+            None => "ready".into_response(),
+        });
+    };
+    let body: String = if verbose {
+        reasons.iter().map(|reason| format!("{}: {}\n", reason.word, reason.why)).chain(learner_line).collect()
+    } else {
+        first_reason.word.to_owned()
     };
     Ok((StatusCode::SERVICE_UNAVAILABLE, body).into_response())
 }

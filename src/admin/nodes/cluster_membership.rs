@@ -67,7 +67,7 @@ struct NodeRows {
 }
 
 async fn list_node_rows(node: &Node) -> NodeRows {
-    let (members, leader) = members_and_leader(node).await;
+    let MemberView { members, leader } = member_view(node).await;
     let has_leader = leader.is_some();
     let draining = node.store.read(|state| state.drain_token()).map(|held| held.node);
     let row = |member: Member| ListedNode {
@@ -96,29 +96,37 @@ fn is_member_up(member: &Member) -> bool {
     u128::from(member.silent_ms) < NODE_UP_TIMEOUT.as_millis()
 }
 
-/// Returns the leader's view of the members and its id, or this node's view if no leader has a quorum.
-async fn members_and_leader(node: &Node) -> (Vec<Member>, Option<NodeId>) {
+struct MemberView {
+    members: Vec<Member>,
+    /// `None` if no leader has a quorum. `members` is then this node's own list, with a meaningless `silent_ms`.
+    leader: Option<NodeId>,
+}
+
+async fn member_view(node: &Node) -> MemberView {
     let from_leader = node.store.members().await;
     let status = node.store.status();
     if let (Ok(members), Some(leader)) = (from_leader, health::recently_seen_leader(&status)) {
-        return (members, Some(leader));
+        return MemberView { members, leader: Some(leader) };
     }
     let local_view = status.peers.into_iter().map(|(id, peer)| {
         let voter = status.voters.contains(&id);
         Member { node: id, peer, voter, lag: None, silent_ms: 0, note: None }
     });
-    (local_view.collect(), None)
+    MemberView { members: local_view.collect(), leader: None }
 }
 
 /// Waits for an election if necessary. This and the membership change that follows fit within the CLI's timeout.
 async fn fetch_members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFailure> {
     let deadline = Instant::now() + READY_WITHOUT_LEADER_TIMEOUT;
     loop {
-        match members_and_leader(node).await {
-            (members, Some(_)) => return Ok(members),
-            _ if Instant::now() >= deadline => return Err(AdminFailure::no_leader()),
-            _ => sleep(LEADER_POLL_INTERVAL).await,
+        let view = member_view(node).await;
+        if view.leader.is_some() {
+            return Ok(view.members);
         }
+        if Instant::now() >= deadline {
+            return Err(AdminFailure::no_leader());
+        }
+        sleep(LEADER_POLL_INTERVAL).await;
     }
 }
 

@@ -27,13 +27,13 @@ pub async fn drain_this_node(
     params: QueryParams,
 ) -> Result<MutationResponse, AdminFailure> {
     let me = node.store.node();
-    request_node_action(&node, me, PeerRequest::Drain { force: params.is_flag_set("force")? }).await
+    perform_node_action(&node, me, PeerRequest::Drain { force: params.is_flag_set("force")? }).await
 }
 
 /// `POST /v1/undrain`
 pub async fn undrain_this_node(State(node): State<Arc<Node>>) -> Result<MutationResponse, AdminFailure> {
     let me = node.store.node();
-    request_node_action(&node, me, PeerRequest::Undrain).await
+    perform_node_action(&node, me, PeerRequest::Undrain).await
 }
 
 /// `POST /v1/nodes/{name}/drain?force=`
@@ -43,7 +43,7 @@ pub async fn drain_node(
     params: QueryParams,
 ) -> Result<MutationResponse, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
-    request_node_action(&node, id, PeerRequest::Drain { force: params.is_flag_set("force")? }).await
+    perform_node_action(&node, id, PeerRequest::Drain { force: params.is_flag_set("force")? }).await
 }
 
 /// `POST /v1/nodes/{name}/undrain`
@@ -52,7 +52,7 @@ pub async fn undrain_node(
     PathNameExtractor(name): PathNameExtractor,
 ) -> Result<MutationResponse, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
-    request_node_action(&node, id, PeerRequest::Undrain).await
+    perform_node_action(&node, id, PeerRequest::Undrain).await
 }
 
 /// `POST /v1/nodes/{name}/upgrade`: responds just before the process is replaced. `/v1/cluster` shows the result.
@@ -61,7 +61,7 @@ pub async fn upgrade_node(
     PathNameExtractor(name): PathNameExtractor,
 ) -> Result<MutationResponse<NodeUpgradeResponse>, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
-    request_node_action(&node, id, PeerRequest::Upgrade).await?;
+    perform_node_action(&node, id, PeerRequest::Upgrade).await?;
     Ok(MutationResponse::new(NodeUpgradeResponse { admin: node.upgrade.next_admin_address() }))
 }
 
@@ -72,11 +72,11 @@ pub async fn check_node_settings(
     JsonBody(PreflightRequest { in_place }): JsonBody<PreflightRequest>,
 ) -> Result<MutationResponse<PreflightResponse>, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
-    let plan = match send_node_action(&node, id, PeerRequest::Plan { in_place }).await? {
+    let plan = match send_peer_request(&node, id, PeerRequest::Plan { in_place }).await? {
         PeerResponse::Plan(plan) => plan.parse(),
         // A version without plans can only check its settings. An even older one ignores that too, which is no error.
         _ => {
-            send_node_action(&node, id, PeerRequest::Check).await?;
+            send_peer_request(&node, id, PeerRequest::Check).await?;
             None
         }
     };
@@ -131,7 +131,7 @@ pub async fn transfer_leadership(
 ) -> Result<MutationResponse, AdminFailure> {
     let to = body.node.map(|name| node_id_by_name(&node, &name)).transpose()?;
     let leader = health::recently_seen_leader(&node.store.status()).ok_or_else(AdminFailure::no_leader)?;
-    request_node_action(&node, leader, PeerRequest::HandOver { to }).await
+    perform_node_action(&node, leader, PeerRequest::HandOver { to }).await
 }
 
 fn node_id_by_name(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
@@ -140,8 +140,8 @@ fn node_id_by_name(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
     id.ok_or_else(|| AdminFailure::not_found(format!("there is no node {name:?} in this cluster")))
 }
 
-/// Like [`send_node_action`], but any response other than `Done` means that the node's version lacks the action.
-async fn request_node_action(
+/// Expects the response `Done`. Any other successful response means that the node's version lacks the action.
+async fn perform_node_action(
     node: &Arc<Node>,
     id: NodeId,
     request: PeerRequest,
@@ -152,14 +152,13 @@ async fn request_node_action(
             "that node does not support this request; it may be running another version",
         ),
     };
-    match send_node_action(node, id, request).await? {
+    match send_peer_request(node, id, request).await? {
         PeerResponse::Done => Ok(MutationResponse::new(EmptyResponseData {})),
         _ => Err(unsupported),
     }
 }
 
-/// Sends a request to a node, and turns a refusal or a missing response into an error.
-async fn send_node_action(node: &Arc<Node>, id: NodeId, request: PeerRequest) -> Result<PeerResponse, AdminFailure> {
+async fn send_peer_request(node: &Arc<Node>, id: NodeId, request: PeerRequest) -> Result<PeerResponse, AdminFailure> {
     let timeout = peer_requests::node_action_timeout(&request);
     match peer_requests::send_request_to_node(node, id, request, timeout).await {
         Some(PeerResponse::Refused(why)) => Err(change_refused_error(why)),

@@ -60,7 +60,8 @@ pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     // A cluster of one or two voters cannot keep a majority without this node, so there all the others must be ready.
     let needed = majority(status.voters.len()).min(other_voters().count());
     if other_voters().filter(is_ready).count() < needed {
-        let unready = status.peers.iter().filter(|(id, _)| other_voters().any(|voter| voter == *id) && !is_ready(id));
+        let is_other_voter = |id: &NodeId| other_voters().any(|voter| voter == *id);
+        let unready = status.peers.iter().filter(|(id, _)| is_other_voter(id) && !is_ready(id));
         let names: Vec<&str> = unready.map(|(_, peer)| peer.name.as_str()).collect();
         return PeerResponse::Refused(format!("{} must be ready first", names.join(" and ")));
     }

@@ -23,8 +23,8 @@ pub const MID_WINDOW_MS: u64 = 2000;
 pub const MIDS_PER_USER: usize = 3;
 /// A room with more members is not notified of joins, leaves and presence.
 pub const PRESENCE_MEMBERS_MAX: u64 = 4;
-/// At the level `CLOCK_RESET` only, a stamp this far below the clock sets it back.
-const CLOCK_AHEAD_MAX_MS: u64 = 15_000;
+/// At the level `CLOCK_RESET` only, a batch's timestamp this far below the clock sets the clock back.
+const CLOCK_RESET_THRESHOLD_MS: u64 = 15_000;
 /// Pairs of tables: every key in the first must also be in the second.
 pub const TABLE_DEPENDENCIES: [(u8, u8); 4] = [
     (table::TAKEOVERS, table::SESSIONS),
@@ -34,6 +34,8 @@ pub const TABLE_DEPENDENCIES: [(u8, u8); 4] = [
 ];
 
 const GUEST_COUNT: u64 = 2;
+/// The end of a range that has not ended yet.
+const OPEN_END: u64 = u64::MAX;
 
 pub fn is_guest(user: UserNumber) -> bool {
     user >= USER_COUNT - GUEST_COUNT
@@ -49,7 +51,7 @@ pub struct ModelRange {
 
 impl ModelRange {
     fn is_open(&self) -> bool {
-        self.upto == u64::MAX
+        self.upto == OPEN_END
     }
 
     fn contains(&self, entry: &ModelRoomEntry) -> bool {
@@ -66,7 +68,7 @@ pub struct ModelLeave {
 /// From the clock time `since` on, the time of day is `ms` ahead of the clock.
 pub struct ModelShift {
     pub since: u64,
-    ms: i64,
+    time_of_day_ahead_ms: i64,
 }
 
 #[derive(Clone)]
@@ -133,7 +135,7 @@ impl ModelKeptPositions {
 #[derive(Clone, Default)]
 struct ModelRoomEntryLists {
     history: ModelKeptPositions,
-    events: ModelKeptPositions,
+    member_events: ModelKeptPositions,
 }
 
 pub struct ModelSentMid {
@@ -153,7 +155,7 @@ pub struct NaiveModel {
     pub sessions: BTreeMap<SessionNumber, ModelSession>,
     pub members: BTreeSet<(RoomNumber, UserNumber)>,
     /// Online users, each with the position of its last session attach.
-    pub present: BTreeMap<UserNumber, u64>,
+    pub online_users: BTreeMap<UserNumber, u64>,
     pub log: Vec<ModelRoomEntry>,
     lists: BTreeMap<RoomNumber, ModelRoomEntryLists>,
     pub member_events_apart_since: u64,
@@ -166,17 +168,18 @@ pub struct NaiveModel {
 
 impl NaiveModel {
     fn append_entry(&mut self, room: u64, summary: String, is_message: bool) {
-        let members = self.members.iter().filter(|(r, _)| *r == room).map(|(_, user)| *user).collect();
+        let members = self.members_of(room).collect();
         let position = self.position;
-        let is_apart = !is_message && self.keeps_member_events_apart();
+        let is_kept_apart = !is_message && self.keeps_member_events_apart();
         let lists = self.lists.entry(room).or_default();
-        let list = if is_apart { &mut lists.events } else { &mut lists.history };
+        let list = if is_kept_apart { &mut lists.member_events } else { &mut lists.history };
         list.push(position);
         self.log.push(ModelRoomEntry { position, room, summary, is_message, members });
     }
 
     fn append_member_event(&mut self, room: u64, summary: String) {
-        let is_too_large = self.keeps_member_events_apart() && self.member_count(room) > PRESENCE_MEMBERS_MAX;
+        let is_too_large =
+            self.keeps_member_events_apart() && self.members_of(room).count() as u64 > PRESENCE_MEMBERS_MAX;
         if !is_too_large {
             let is_message = false;
             self.append_entry(room, summary, is_message);
@@ -190,9 +193,9 @@ impl NaiveModel {
             let event_positions: BTreeSet<u64> =
                 self.log.iter().filter(|entry| !entry.is_message).map(|entry| entry.position).collect();
             let is_event = |position: &u64| event_positions.contains(position);
-            for ModelRoomEntryLists { history, events } in self.lists.values_mut() {
-                events.kept = history.kept.iter().copied().filter(is_event).collect();
-                events.floor = history.floor;
+            for ModelRoomEntryLists { history, member_events } in self.lists.values_mut() {
+                member_events.kept = history.kept.iter().copied().filter(is_event).collect();
+                member_events.floor = history.floor;
                 history.kept.retain(|position| !is_event(position));
             }
         }
@@ -204,16 +207,16 @@ impl NaiveModel {
     }
 
     pub fn advance_clock(&mut self, stamp: u64) {
-        let was_ahead = self.level == level::CLOCK_RESET && stamp > 0 && stamp + CLOCK_AHEAD_MAX_MS < self.clock;
-        self.clock = if was_ahead { stamp } else { self.clock.max(stamp) };
+        let is_reset = self.level == level::CLOCK_RESET && stamp > 0 && stamp + CLOCK_RESET_THRESHOLD_MS < self.clock;
+        self.clock = if is_reset { stamp } else { self.clock.max(stamp) };
     }
 
     fn time_of_day(&self) -> u64 {
-        self.clock.saturating_add_signed(self.shifts.last().map_or(0, |shift| shift.ms))
+        self.clock.saturating_add_signed(self.shifts.last().map_or(0, |shift| shift.time_of_day_ahead_ms))
     }
 
-    fn member_count(&self, room: u64) -> u64 {
-        self.members.iter().filter(|(r, _)| *r == room).count() as u64
+    fn members_of(&self, room: RoomNumber) -> impl Iterator<Item = UserNumber> {
+        self.members.iter().filter(move |(joined_room, _)| *joined_room == room).map(|(_, user)| *user)
     }
 
     /// Returns `None` if the session is gone or has another generation.
@@ -238,20 +241,23 @@ impl NaiveModel {
 
     pub fn is_mid_expired(&self, mid: &ModelSentMid) -> bool {
         // The `mid` may have been stored under any shift that was in effect within the window, so the lowest counts.
-        let mut lowest_ms: i64 = 0;
-        for shift in &self.shifts {
-            let began_before_window = shift.since + MID_WINDOW_MS < self.clock;
-            lowest_ms = if began_before_window { shift.ms } else { lowest_ms.min(shift.ms) };
-        }
-        mid.at + MID_WINDOW_MS < self.clock.saturating_add_signed(lowest_ms)
+        mid.at + MID_WINDOW_MS < self.clock.saturating_add_signed(self.lowest_shift_in_mid_window())
     }
 
-    /// Forgets a user's `mid`s in arrival order, while the oldest has expired or there are more than `most`. If the
-    /// clock was set back, expired ones can follow younger ones.
-    pub fn forget_old_mids(&mut self, user: u64, most: usize) {
+    fn lowest_shift_in_mid_window(&self) -> i64 {
+        let began_before_window = |shift: &&ModelShift| shift.since + MID_WINDOW_MS < self.clock;
+        let at_window_start = self.shifts.iter().rfind(began_before_window);
+        let later_shifts = self.shifts.iter().rev().take_while(|shift| !began_before_window(shift));
+        let ms_at_window_start = at_window_start.map_or(0, |shift| shift.time_of_day_ahead_ms);
+        later_shifts.map(|shift| shift.time_of_day_ahead_ms).fold(ms_at_window_start, i64::min)
+    }
+
+    /// Forgets a user's `mid`s in arrival order, while the oldest has expired or there are more than `max_count`. If
+    /// the clock was set back, an expired `mid` can thus remain behind an unexpired one.
+    pub fn forget_old_mids(&mut self, user: u64, max_count: usize) {
         while let Some(oldest) = self.mids.iter().position(|mid| mid.user == user) {
             let count = self.mids.iter().filter(|mid| mid.user == user).count();
-            if count <= most && !self.is_mid_expired(&self.mids[oldest]) {
+            if count <= max_count && !self.is_mid_expired(&self.mids[oldest]) {
                 break;
             }
             self.mids.remove(oldest);
@@ -283,7 +289,7 @@ impl NaiveModel {
         true
     }
 
-    pub fn leave(&mut self, room: u64, user: u64) {
+    fn end_membership(&mut self, room: u64, user: u64) {
         self.append_member_event(room, format!("-{user}"));
         self.members.remove(&(room, user));
         self.leaves.push(ModelLeave { user, room, position: self.position });
@@ -299,11 +305,11 @@ impl NaiveModel {
         if self.sessions.values().any(|session| session.user == user) {
             return;
         }
-        self.present.remove(&user);
+        self.online_users.remove(&user);
         if is_guest(user) {
             for room in (0..ROOM_COUNT).filter(|room| self.members.contains(&(*room, user))).collect::<Vec<_>>() {
                 self.position += 1;
-                self.leave(room, user);
+                self.end_membership(room, user);
             }
         }
     }
@@ -313,7 +319,7 @@ impl NaiveModel {
     }
 
     pub fn is_user_away(&self, user: u64) -> bool {
-        self.present.contains_key(&user)
+        self.online_users.contains_key(&user)
             && !self.sessions.values().any(|session| session.user == user && self.is_attached(session))
     }
 
@@ -329,7 +335,8 @@ impl NaiveModel {
 
     fn is_entry_kept(&self, room: u64, position: u64) -> bool {
         let lists = self.lists.get(&room);
-        lists.is_some_and(|lists| lists.history.kept.contains(&position) || lists.events.kept.contains(&position))
+        lists
+            .is_some_and(|lists| lists.history.kept.contains(&position) || lists.member_events.kept.contains(&position))
     }
 
     pub fn history_floor(&self, room: u64) -> u64 {
@@ -337,19 +344,20 @@ impl NaiveModel {
     }
 
     pub fn member_events_floor(&self, room: u64) -> u64 {
-        self.lists.get(&room).map_or(0, |lists| lists.events.floor)
+        self.lists.get(&room).map_or(0, |lists| lists.member_events.floor)
     }
 
     /// Number of rows that the state must have in each table, by the table's byte.
     pub fn row_counts(&self) -> [(u8, usize); 18] {
         let sessions = || self.sessions.values();
         let is_kept = |leave: &&ModelLeave| self.is_entry_kept(leave.room, leave.position);
-        let is_gone = |leave: &&ModelLeave| !self.members.contains(&(leave.room, leave.user));
+        let has_not_rejoined = |leave: &&ModelLeave| !self.members.contains(&(leave.room, leave.user));
         let former_members: BTreeSet<_> =
-            self.leaves.iter().filter(is_kept).filter(is_gone).map(|leave| (leave.user, leave.room)).collect();
-        let entered = sessions().flat_map(|session| session.entered.keys());
-        let members = self.members.iter().map(|(room, _)| room);
-        let rooms: BTreeSet<_> = self.log.iter().map(|entry| &entry.room).chain(entered).chain(members).collect();
+            self.leaves.iter().filter(is_kept).filter(has_not_rejoined).map(|leave| (leave.user, leave.room)).collect();
+        let entered_rooms = sessions().flat_map(|session| session.entered.keys());
+        let joined_rooms = self.members.iter().map(|(room, _)| room);
+        let rooms: BTreeSet<_> =
+            self.log.iter().map(|entry| &entry.room).chain(entered_rooms).chain(joined_rooms).collect();
         [
             (table::NODES, NODE_COUNT as usize),
             (table::SESSIONS, self.sessions.len()),
@@ -371,19 +379,21 @@ impl NaiveModel {
             (table::MIDS, self.mids.len()),
             (table::MID_ORDER, self.mids.len()),
             (table::MID_SUMMARIES, self.mids.iter().map(|mid| mid.user).collect::<BTreeSet<_>>().len()),
-            (table::PRESENCE, self.present.len()),
+            (table::PRESENCE, self.online_users.len()),
         ]
     }
 
     pub fn entries_to_replay(&self, session: &ModelSession, offset: u64, seam: u64) -> Vec<&ModelRoomEntry> {
         let offset = offset.max(session.first_position);
-        let is_due = |entry: &&ModelRoomEntry| {
-            let is_silenced = session.silences.iter().any(|silence| silence.contains(entry));
-            (entry.members.contains(&session.user) && !is_silenced)
-                || session.entered.get(&entry.room).is_some_and(|entered| *entered < entry.position)
-                || session.exited.iter().any(|exit| exit.contains(entry))
+        let is_for_session = |entry: &&ModelRoomEntry| {
+            let was_member = entry.members.contains(&session.user);
+            let was_silenced = session.silences.iter().any(|silence| silence.contains(entry));
+            let is_in_current_visit = session.entered.get(&entry.room).is_some_and(|entered| *entered < entry.position);
+            let is_in_past_visit = session.exited.iter().any(|visit| visit.contains(entry));
+            (was_member && !was_silenced) || is_in_current_visit || is_in_past_visit
         };
-        self.log.iter().filter(|entry| entry.position > offset && entry.position <= seam).filter(is_due).collect()
+        let missed = self.log.iter().filter(|entry| entry.position > offset && entry.position <= seam);
+        missed.filter(is_for_session).collect()
     }
 
     /// Applies a command to the model. Returns false if it is refused.
@@ -405,7 +415,7 @@ impl NaiveModel {
                     takeover_times: Vec::new(),
                 };
                 self.sessions.insert(sid, session);
-                self.present.insert(user, position);
+                self.online_users.insert(user, position);
             }
             ModelCommand::Resume(by) => {
                 let is_takeover = self.session_mut(&by).cloned().is_some_and(|session| self.is_attached(&session));
@@ -416,7 +426,7 @@ impl NaiveModel {
                 *session =
                     ModelSession { generation: by.generation + 1, node, incarnation, lost: false, ..session.clone() };
                 let user = session.user;
-                self.present.insert(user, position);
+                self.online_users.insert(user, position);
             }
             ModelCommand::Lost(epochs) => {
                 for by in epochs {
@@ -456,7 +466,7 @@ impl NaiveModel {
                     // A non-member's leave is refused, unless it has worked as an exit.
                     return exited;
                 }
-                self.leave(room, user);
+                self.end_membership(room, user);
             }
             ModelCommand::Enter(by, room) => {
                 let Some(session) = self.session_mut(&by) else { return false };
@@ -470,7 +480,7 @@ impl NaiveModel {
                 let exited = session.exit_if_entered(room, position);
                 let falls_silent = can_silence && !session.is_room_silenced(room);
                 if falls_silent {
-                    session.silences.push(ModelRange { room, after: position, upto: u64::MAX });
+                    session.silences.push(ModelRange { room, after: position, upto: OPEN_END });
                 }
                 return exited || falls_silent;
             }
@@ -484,15 +494,16 @@ impl NaiveModel {
             }
             ModelCommand::Level(level) => self.set_level(level),
             ModelCommand::Shift { seen, ms } => {
-                if self.shifts.last().map_or(0, |shift| shift.since) == seen {
-                    self.shifts.push(ModelShift { since: self.clock, ms });
+                let is_leader_up_to_date = self.shifts.last().map_or(0, |shift| shift.since) == seen;
+                if is_leader_up_to_date {
+                    self.shifts.push(ModelShift { since: self.clock, time_of_day_ahead_ms: ms });
                 }
             }
             ModelCommand::Down(node) => _ = self.live_incarnations.remove(&node),
             ModelCommand::Offline(users) => {
-                for (user, attached) in users {
-                    if self.is_user_away(user) && self.present[&user] == attached {
-                        self.present.remove(&user);
+                for (user, last_attach) in users {
+                    if self.is_user_away(user) && self.online_users[&user] == last_attach {
+                        self.online_users.remove(&user);
                     }
                 }
             }

@@ -23,12 +23,12 @@ pub struct SnapshotScriptRunner {
     memory: State,
     disk: DiskStateFixture,
     sequence: u64,
-    newest: Option<PathBuf>,
+    newest_snapshot: Option<PathBuf>,
 }
 
 impl Default for SnapshotScriptRunner {
     fn default() -> Self {
-        Self { memory: State::default(), disk: DiskStateFixture::new(), sequence: 0, newest: None }
+        Self { memory: State::default(), disk: DiskStateFixture::new(), sequence: 0, newest_snapshot: None }
     }
 }
 
@@ -67,7 +67,7 @@ impl SnapshotScriptRunner {
     }
 
     fn newest_snapshot(&self) -> ScriptResult<&Path> {
-        Ok(self.newest.as_deref().ok_or("there is no snapshot yet")?)
+        Ok(self.newest_snapshot.as_deref().ok_or("there is no snapshot yet")?)
     }
 }
 
@@ -112,7 +112,8 @@ fn error_after_damage(path: &Path, damage: impl FnOnce(&mut Vec<u8>)) -> ScriptR
 
 fn describe_snapshot_name(path: &Path) -> String {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-    let numbers: Vec<&str> = stem.split('-').skip(1).map(|number| number.trim_start_matches('0')).collect();
+    let after_prefix = stem.split('-').skip(1);
+    let numbers: Vec<&str> = after_prefix.map(|number| number.trim_start_matches('0')).collect();
     let [index, term, ..] = numbers[..] else { panic!("{stem} lacks an index or a term") };
     format!("snapshot of index {index} in term {term}")
 }
@@ -129,7 +130,7 @@ impl Runner for SnapshotScriptRunner {
             "snapshot" => {
                 let path = self.disk.write_snapshot();
                 let name = describe_snapshot_name(&path);
-                self.newest = Some(path);
+                self.newest_snapshot = Some(path);
                 name
             }
             "files" => {

@@ -52,6 +52,11 @@ impl Default for StateScriptRunner {
 
 type ScriptResult<T> = std::result::Result<T, Box<dyn Error>>;
 
+struct ParsedCommand {
+    command: Command,
+    default_proposer: u64,
+}
+
 struct ScriptArguments<'a>(ArgumentConsumer<'a>);
 
 impl ScriptArguments<'_> {
@@ -79,7 +84,7 @@ impl ScriptArguments<'_> {
         parse_user(&self.next("a user")?)
     }
 
-    fn flag(&mut self, name: &str) -> bool {
+    fn has_flag(&mut self, name: &str) -> bool {
         self.0.rest_pos().iter().any(|word| word.value == name)
     }
 
@@ -124,20 +129,22 @@ impl StateScriptRunner {
         Ok(epochs)
     }
 
-    /// Parses a command, and returns its default proposer with it. `None` if `name` is a query.
-    fn parse_command(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<Option<(u64, Command)>> {
+    /// Returns `None` if `name` is a query.
+    fn parse_command(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<Option<ParsedCommand>> {
         if name == "drain" {
             let draining_node = args.next_node_id()?;
-            return Ok(Some((draining_node, Command::TakeDrain { force: args.flag("force") })));
+            let command = Command::TakeDrain { force: args.has_flag("force") };
+            return Ok(Some(ParsedCommand { command, default_proposer: draining_node }));
         }
-        if let Some(proposal) = self.parse_session_command(name, args)? {
-            return Ok(Some(proposal));
+        if let Some(parsed) = self.parse_session_command(name, args)? {
+            return Ok(Some(parsed));
         }
-        Ok(self.parse_default_node_command(name, args)?.map(|command| (DEFAULT_NODE, command)))
+        let command = self.parse_default_node_command(name, args)?;
+        Ok(command.map(|command| ParsedCommand { command, default_proposer: DEFAULT_NODE }))
     }
 
-    /// Parses the commands whose default proposer is the node that holds the session in their first argument.
-    fn parse_session_command(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<Option<(u64, Command)>> {
+    /// Parses the commands whose first argument is the session that sends them.
+    fn parse_session_command(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<Option<ParsedCommand>> {
         let parse_rest: fn(SessionEpoch, &mut ScriptArguments) -> ScriptResult<Command> = match name {
             "keep" => |by, _| Ok(Command::Keep(by)),
             "close" => |by, _| Ok(Command::Close(by)),
@@ -151,8 +158,16 @@ impl StateScriptRunner {
             _ => return Ok(None),
         };
         let by = self.parse_epoch(args)?;
-        let node = self.state.session(&by.sid).map_or(DEFAULT_NODE, |session| session.node);
-        Ok(Some((node, parse_rest(by, args)?)))
+        let node_of_session = self.state.session(&by.sid).map_or(DEFAULT_NODE, |session| session.node);
+        Ok(Some(ParsedCommand { command: parse_rest(by, args)?, default_proposer: node_of_session }))
+    }
+
+    fn run_command_or_query(&mut self, name: &str, args: &mut ScriptArguments) -> ScriptResult<String> {
+        let chosen_proposer = args.named_value("from").map(|node| node.trim_start_matches('n').parse()).transpose()?;
+        let Some(ParsedCommand { command, default_proposer }) = self.parse_command(name, args)? else {
+            return self.run_query(name, args);
+        };
+        self.propose(name, chosen_proposer.unwrap_or(default_proposer), command)
     }
 
     fn parse_default_node_command(&self, name: &str, args: &mut ScriptArguments) -> ScriptResult<Option<Command>> {
@@ -167,7 +182,7 @@ impl StateScriptRunner {
             "open" => {
                 let session_name = args.next("a session")?;
                 let user = args.next_user()?;
-                let guest = args.flag("guest");
+                let guest = args.has_flag("guest");
                 Command::Open {
                     sid: parse_sid(&session_name)?,
                     ns: test_ns(),
@@ -176,21 +191,7 @@ impl StateScriptRunner {
                     pid: test_pid(&session_name),
                 }
             }
-            "resume" => {
-                let read = self.parse_epoch(args)?;
-                let owner = self.state.session(&read.sid).map(|session| session.user);
-                let user = match args.named_value("user") {
-                    Some(name) => parse_user(&name)?,
-                    None => owner.ok_or("whose?")?,
-                };
-                let session_name = output_format::sid_as_text(&read.sid).to_owned();
-                let pid = test_pid(&args.named_value("pid").unwrap_or(session_name));
-                let ns = match args.named_value("ns") {
-                    Some(name) => Namespace::new(name).ok_or("not a namespace")?,
-                    None => test_ns(),
-                };
-                Command::Resume { read, ns, user, pid }
-            }
+            "resume" => self.parse_resume(args)?,
             "lose" => Command::Lost(self.parse_epochs(args)?),
             "unproxy" => Command::ProxyDrained(self.parse_epochs(args)?),
             "return" => Command::Returned { ns: test_ns(), user: args.next_user()? },
@@ -235,7 +236,7 @@ impl StateScriptRunner {
                     None => Command::EndDrain { node },
                 }
             }
-            "offline" if args.flag("late") => Command::Offline(self.last_away_list.clone()),
+            "offline" if args.has_flag("late") => Command::Offline(self.last_away_list.clone()),
             "offline" => Command::Offline(self.state.away_users(&self.state.lost_sessions())),
             "forget" => {
                 let (users, _cursor) = self.state.users_with_old_mids(None, SCAN_LIMIT);
@@ -247,6 +248,22 @@ impl StateScriptRunner {
             }
             _ => return self.parse_chat_command(name, args),
         }))
+    }
+
+    fn parse_resume(&self, args: &mut ScriptArguments) -> ScriptResult<Command> {
+        let epoch = self.parse_epoch(args)?;
+        let user_of_session = self.state.session(&epoch.sid).map(|session| session.user);
+        let user = match args.named_value("user") {
+            Some(name) => parse_user(&name)?,
+            None => user_of_session.ok_or("whose?")?,
+        };
+        let session_name = output_format::sid_as_text(&epoch.sid).to_owned();
+        let pid = test_pid(&args.named_value("pid").unwrap_or(session_name));
+        let ns = match args.named_value("ns") {
+            Some(name) => Namespace::new(name).ok_or("not a namespace")?,
+            None => test_ns(),
+        };
+        Ok(Command::Resume { read: epoch, ns, user, pid })
     }
 
     fn propose(&mut self, name: &str, node: u64, command: Command) -> ScriptResult<String> {
@@ -444,16 +461,7 @@ impl Runner for StateScriptRunner {
                 }
                 Ok(self.apply("again", batch))
             }
-            name => {
-                let chosen_node =
-                    args.named_value("from").map(|node| node.trim_start_matches('n').parse()).transpose()?;
-                match self.parse_command(name, &mut args)? {
-                    Some((default_proposer, command)) => {
-                        self.propose(name, chosen_node.unwrap_or(default_proposer), command)
-                    }
-                    None => self.run_query(name, &mut args),
-                }
-            }
+            name => self.run_command_or_query(name, &mut args),
         }
     }
 }

@@ -29,7 +29,7 @@ impl StateScriptRunner {
                 let by = self.parse_epoch(args)?;
                 let room = args.next_room()?;
                 let message = args.next_position()?;
-                Command::React { by, room, message, emoji: args.next("an emoji")?, remove: args.flag("remove") }
+                Command::React { by, room, message, emoji: args.next("an emoji")?, remove: args.has_flag("remove") }
             }
             "read" => Command::Read(vec![ReadMark {
                 ns: test_ns(),
@@ -47,7 +47,7 @@ impl StateScriptRunner {
                 Command::Direct { by, message: Box::new(message) }
             }
             "block" => {
-                Command::Block { by: self.parse_epoch(args)?, user: args.next_user()?, remove: args.flag("remove") }
+                Command::Block { by: self.parse_epoch(args)?, user: args.next_user()?, remove: args.has_flag("remove") }
             }
             "describe" => Command::Describe { by: self.parse_epoch(args)?, info: Some(args.next("an info")?) },
             "rejoin" => Command::Rejoin { by: self.parse_epoch(args)?, room: args.next_room()? },
