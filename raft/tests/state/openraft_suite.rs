@@ -60,7 +60,7 @@ impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for PlainStorageBuilde
     }
 }
 
-/// Readers share the log, so they reopen it too.
+/// A log reader is a clone of this, so its reads reopen the shared log too.
 #[derive(Clone)]
 struct ReopenEachStepLog {
     dir: PathBuf,
@@ -70,7 +70,7 @@ struct ReopenEachStepLog {
 impl ReopenEachStepLog {
     async fn reopen(&self) -> MappedMutexGuard<'_, Log> {
         let mut log = self.log.lock().await;
-        // The last handle to be dropped closes the log.
+        // Dropping the log closes it, which must happen before it is opened again.
         drop(log.take());
         MutexGuard::map(log, |log| log.insert(open_log(&self.dir, &WalOptions::default())))
     }

@@ -45,7 +45,7 @@ fn join_room_command(user: u8, room: u8) -> Command {
     Command::Join { by, room: Room::new(format!("room {room}")).unwrap() }
 }
 
-/// Batches that write a few thousand pairs, and the resulting state.
+/// Batches that write a few thousand key-value pairs, and the resulting state.
 fn sample_batches() -> (Vec<(Batch, BatchOutcome)>, State) {
     let mut commands_by_batch =
         vec![vec![Command::Started(NodeInfo::default())], vec![Command::SetLimits(Limits::default())]];
@@ -72,6 +72,7 @@ fn directory_with_checkpoints_and_snapshots() -> TempDir {
     let dir = temp_directory::temp_dir();
     let mut disk = DiskStateFixture::open(dir.path(), Vec::new(), SledTimeouts::default());
     let (batches, _) = sample_batches();
+    // The last batch comes later, so the newest checkpoint is newer than both snapshots.
     let snapshot_after_batches = [5, 7];
     for (nth, (batch, outcome)) in batches.iter().enumerate() {
         disk.apply(batch, outcome);
@@ -228,7 +229,7 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
     assert!(starts > cases, "some damage must be found by reading rather than on opening, which costs a second start");
 }
 
-/// A sled slot with a valid checksum and an empty leaf, whose low key matches no other leaf.
+/// Forges a *slot*, where sled stores one leaf of its tree. The checksum is valid, but the leaf's low key is wrong.
 fn slot_with_unrelated_leaf(slot_bytes: usize) -> Vec<u8> {
     let low_key = [0xff];
     let low_key_length = 1u64.to_le_bytes();

@@ -1,7 +1,7 @@
 //! Tests that building or installing a large snapshot takes only a fraction of its size in memory.
 //!
-//! Each step runs in a dedicated child process. Only the growth counts, because the memory that sled used beforehand is
-//! not due to the snapshot.
+//! Each of these two steps runs in its own child process. Only the growth of memory counts, because what sled used
+//! beforehand is not due to the snapshot.
 
 use std::{
     fs,

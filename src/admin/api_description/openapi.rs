@@ -27,7 +27,6 @@ use crate::{
 /// The admin API manual. Its examples are tested against a running node.
 const ADMIN_MANUAL: &str = include_str!("../../docs/reference/admin.md");
 
-/// An error response shared by several routes.
 struct OpenApiCommonError {
     status: &'static str,
     codes: &'static [&'static str],
@@ -112,7 +111,7 @@ fn schema_settings(contract: Contract) -> SchemaSettings {
 }
 
 pub fn build_openapi_document(routes: &[Route]) -> Value {
-    // A field may be optional in a request and always present in a response, so the two share no schemas.
+    // A field may be optional in a request but always present in a response, so each side has its own schemas.
     let mut request_schemas =
         schema_settings(Contract::Deserialize).with(|settings| settings.inline_subschemas = true).into_generator();
     let mut response_schemas = schema_settings(Contract::Serialize).into_generator();
@@ -197,7 +196,7 @@ fn openapi_operation(
         let example: Option<Value> = body.example.and_then(|example| serde_json::from_str(example).ok());
         let mut content = openapi_content(&body);
         content[body.media_type]["example"] = json!(example);
-        // A missing body counts as an empty object, so a body is required only if one of its members is.
+        // A missing body counts as `{}`, so a body is required only if it has a required member, or a choice of them.
         let is_required = body
             .schema
             .as_ref()

@@ -156,7 +156,6 @@ impl<T: JsonSchema + Serialize> HandlerResponse for Json<T> {
     }
 }
 
-/// A raw `Response` is documented as plain text.
 impl HandlerResponse for Response {
     fn content(_: &mut SchemaGenerator) -> ContentSpec {
         ContentSpec::text("text/plain")

@@ -1,4 +1,4 @@
-//! Request extractors, response formats and pagination, shared by all routes.
+//! Request extractors, response formats, namespace checks and pagination, shared by all routes.
 //!
 //! A read response includes its consistency level and a log index, captured together with the data. The data is at
 //! least as new as that index. Every error is `{ error: { code, message } }`.
@@ -34,7 +34,7 @@ pub struct AdminFailure {
     /// Stable error code that programs can test.
     pub code: &'static str,
     pub message: String,
-    /// True for a 503 that had no effect and never will, so the request can safely be sent to another node.
+    /// True if the request had no effect and never will, so it can safely be sent to another node. Only for a 503.
     pub is_unexecuted: bool,
 }
 
@@ -127,7 +127,7 @@ impl QueryParams {
         self.get(key).map(|text| parse(text).ok_or_else(|| AdminFailure::bad_request(error_message(text)))).transpose()
     }
 
-    /// Defaults to `/`.
+    /// The `ns` parameter, or `/` by default. The namespace need not exist.
     pub fn ns(&self) -> Result<Namespace, AdminFailure> {
         Ok(self.parse_name("ns", |text| Namespace::new(text))?.unwrap_or_else(main_namespace))
     }
@@ -213,8 +213,8 @@ pub async fn await_fresh_state(node: &Node) -> Result<(), AdminFailure> {
     node.store.linearizable().await.map_err(|e| AdminFailure::not_executed(e.why()))
 }
 
-/// Refuses a namespace that workers serve or nobody does, because a write or event would reach no chat client. Reads
-/// and deletions skip this check, because a worker namespace may still contain chat data.
+/// Refuses a namespace that is served by workers or not at all, because a write or event would reach no chat client.
+/// Reads and deletions skip this check, because a worker namespace may still contain chat data.
 pub fn require_chat_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
     if node.workers.serves(ns.as_str()) {
         return Err(AdminFailure::bad_request(format!(
@@ -291,7 +291,7 @@ impl AdminReadRequest {
         AdminReadResponse { applied, consistency: self.consistency, data }
     }
 
-    /// Unlike [`QueryParams::ns`], fails if the node does not serve the namespace.
+    /// The same as [`QueryParams::served_namespace`].
     pub fn ns(&self) -> Result<Namespace, AdminFailure> {
         self.params.served_namespace(&self.node)
     }
@@ -328,7 +328,7 @@ pub fn scan_page<C, R>(
             return (rows, last_scanned);
         }
         if let Some(row) = to_row(&candidate) {
-            // A full page ends only here, where one more row proves that there is a next page.
+            // A full page is returned only once another row is found, so that the last page has no cursor.
             if rows.len() == limit {
                 return (rows, last_scanned);
             }

@@ -2,6 +2,8 @@
 //!
 //! An event's id is the log position of its command, so `Last-Event-ID` works on every node. If a command has several
 //! events, only the last one carries the id, so a reader that is cut off partway receives them all again.
+//!
+//! A node that lacks recent events *backfills* them from its peers; see `moim_raft::events`.
 
 use std::{convert::Infallible, fmt::Write, sync::Arc, time::Duration};
 
@@ -30,9 +32,9 @@ use crate::{
 };
 
 const EVENT_ENCODE_BATCH: usize = 256;
-/// An idle stream sends its current cursor this often, which also keeps the connection open.
+/// An idle stream sends its cursor, as an id without an event, this often. That also keeps the connection open.
 const SSE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The cursor is also sent after this many filtered-out events, because a stale one would cause a gap on reconnect.
+/// The cursor is also sent after this many filtered-out events, or the reader's old id would cause a gap on reconnect.
 const FILTERED_EVENTS_MAX: usize = 100;
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -154,8 +156,8 @@ fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> 
 async fn stream_start_after(node: &Node, scope: EventScope, position: Position) -> Result<StreamStart, AdminFailure> {
     let events = node.store.events();
 
-    // This node may merely lag behind the reader's previous node, so it catches up first. A position that is still
-    // ahead must come from another cluster, and the reader gets only new events.
+    // If the reader is ahead, this node may merely be lagging, so it catches up first. A position that is still ahead
+    // must come from another cluster, and the reader gets only new events.
     let is_ahead = || position > node.store.read(|state| state.position());
     if is_ahead() {
         let has_caught_up = node.store.linearizable().await.is_ok();
@@ -164,7 +166,7 @@ async fn stream_start_after(node: &Node, scope: EventScope, position: Position) 
         }
     }
 
-    // A backfill may still bring older events, so look for the oldest one again afterwards.
+    // A backfill may still bring the events that the reader needs.
     if position < events.cursor_at_start(scope).after {
         wait_for_backfill(node).await?;
     }
@@ -218,6 +220,7 @@ impl ClusterEventStream {
             if !self.follow {
                 return None;
             }
+            // The tokens or the health may change without an event, so wake up to check them too.
             tokio::select! {
                 _ = self.new_events.changed() => {}
                 () = self.node.operators.changed() => {}

@@ -106,7 +106,7 @@ struct BacklogFront {
 }
 
 impl BacklogFront {
-    /// Returns `None` if there is nothing to skip, because the target is already gone or the backlog has no events.
+    /// Returns `None` if the target is already gone or the backlog has no events.
     fn skip_command(&self, target: SkipTarget) -> Result<Option<Command>, AdminFailure> {
         let id = match target {
             // Acknowledging the gap on the backend's behalf means that it is never sent.

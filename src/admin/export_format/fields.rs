@@ -46,12 +46,12 @@ impl<'a> Fields<'a> {
         Ok(self.value::<Option<_>>(field)?.unwrap_or_default())
     }
 
-    /// Reads any JSON that clients can decode.
+    /// Reads a field as raw JSON, which must be shallow enough for clients to decode.
     pub fn json(&mut self, field: &str, bytes_max: usize) -> Result<Option<String>, String> {
         self.take(field).map(|json| checked_json(field, json, bytes_max)).transpose()
     }
 
-    /// Reads the members of an object, without its braces. A missing object has none.
+    /// Reads an object's members, without the braces. A missing object has none.
     pub fn members(&mut self, field: &str, bytes_max: usize) -> Result<String, String> {
         let json = self.take(field).unwrap_or("{}");
         let members = json.strip_prefix('{').and_then(|json| json.strip_suffix('}'));

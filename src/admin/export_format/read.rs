@@ -25,7 +25,7 @@ use crate::{
 /// Maximum count of a reaction or of imported messages, low enough that sums cannot overflow.
 const COUNT_MAX: u64 = 1 << 40;
 
-/// True if `json` is an export header. A line with a `text` field is a message from another chat, whatever its type.
+/// A line with a `text` field is never a header: it is a message from another chat system, whatever its type.
 pub fn is_header(json: &str) -> bool {
     let kind = format!("\"{HEADER_TYPE}\"");
     RawJsonObject::read(json).is_some_and(|line| line.get("type") == Some(&kind) && line.get("text").is_none())
@@ -154,7 +154,7 @@ fn read_room(room: &Room, line: &mut Fields) -> Result<ExportedRoom, String> {
             .push((line.parse_position("imported_ranges", after)?, line.parse_position("imported_ranges", upto)?));
     }
     Ok(ExportedRoom {
-        // The import computes it.
+        // The import computes the digest.
         digest: 0,
         imported_ranges,
         imported: line.value::<Option<u64>>("imported")?.unwrap_or_default().min(COUNT_MAX),
@@ -172,7 +172,7 @@ fn read_message(line: &mut Fields) -> Result<ExportedMessage, String> {
         at: line.value("at")?,
         user: line.author("user")?,
         text: line.json("text", TEXT_BYTES_MAX)?.ok_or_else(|| missing("text"))?,
-        // Reserved field names pass, because earlier versions stored them and recipients never see them.
+        // Reserved field names are accepted, because earlier versions stored them and recipients never see them.
         fields: line.members("fields", TEXT_BYTES_MAX)?,
         mid: checked_mid(line.value("mid")?).map_err(|refusal| refusal.message)?,
         edited: line.value("edited")?,

@@ -71,7 +71,7 @@ fn room_item<W: Write>(out: W, ns: &Namespace, room: &Room, item: &RoomItem) -> 
         RoomItem::Member { user, joined, at } => {
             begin("member")?.field("user", user)?.id("joined", *joined)?.optional("at", *at)
         }
-        // The keys are strings, because many JSON libraries would round such numbers.
+        // The keys are strings, because many JSON libraries would round 64-bit numbers.
         RoomItem::ImportKeys(keys) => {
             let keys: Vec<String> = keys.iter().map(|(time, digest)| format!("{time:x}-{digest:x}")).collect();
             begin("import_keys")?.field("keys", keys)
@@ -131,12 +131,12 @@ impl<W: Write> Line<W> {
         Ok(self)
     }
 
-    /// Writes stored JSON, if any, on one line. As for clients, values that parsers reject are replaced.
+    /// Writes stored JSON, if any, on one line. [`readable_json`] replaces the values that common parsers reject.
     fn json(mut self, name: &str, json: Option<&str>) -> io::Result<Self> {
         let Some(stored) = json else { return Ok(self) };
         let readable = readable_json(stored);
         let json = readable.as_deref().map_or(stored, RawValue::get);
-        // Two searches for a single character use `memchr`, whereas one for an array decodes every character.
+        // Searching twice for one character uses `memchr`, which is faster than searching once for either character.
         if json.contains('\n') || json.contains('\r') {
             write!(self.0, ",\"{name}\":{}", minify_json(json))?;
         } else {

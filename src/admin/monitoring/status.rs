@@ -41,7 +41,7 @@ use crate::{
     },
 };
 
-/// This many starts within [`CRASH_LOOP_WINDOW_MS`] trigger a warning. Two upgrades cause fewer.
+/// This many starts within [`CRASH_LOOP_WINDOW_MS`] trigger a warning. Two upgrades in a row stay below it.
 const CRASH_LOOP_STARTS_MIN: usize = 4;
 const CRASH_LOOP_WINDOW_MS: u64 = 10 * 60 * 1000;
 const LISTED_STARTS_MAX: usize = 10;
@@ -100,8 +100,8 @@ pub async fn cluster_status(
     })
 }
 
-/// Adds the stall that a node reports in node-to-node probes, which may arrive when its full report does not. A full
-/// report already explains the stall, so a warning is added only in its absence.
+/// Adds the stall that a node has announced in node-to-node probes, which may arrive even if its report does not. A
+/// report has its own warning about the stall, so one is added here only if the report is missing.
 fn add_stall(node: &mut NodeStatus, store: &Store) {
     let Some(stall) = node.id.parse().ok().and_then(|id| store.stall_of(id)) else { return };
     let has_full_report = node.warnings.is_some();
@@ -136,7 +136,7 @@ fn add_starts(node: &mut NodeStatus, store: &Store, now: u64) {
     node.starts = times.into_iter().map(|at| NodeStart { at, ago: now.saturating_sub(at) }).collect();
 }
 
-/// Warns about a node in a crash loop, where each single start may look healthy.
+/// In a crash loop, each single start may look healthy.
 fn warn_of_crash_loops(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
     let Ok(id) = node.id.parse::<NodeId>() else { return };
     let count = starts.get(&id).copied().unwrap_or_default();
@@ -307,8 +307,8 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
-/// Counts the voters that respond to this node and have not been declared down. The declaration alone is not enough,
-/// because it needs a quorum.
+/// Counts the voters that respond to this node and have not been declared down. Both are checked, because without a
+/// quorum no voter can be declared down.
 fn count_live_voters(store: &Store, status: &StoreStatus) -> usize {
     let responding = status.voters.iter().filter(|id| **id == status.node || store.responds(**id));
     let is_live = |id: NodeId| store.read(|state| state.node(id)).is_some_and(|node| node.live);

@@ -115,7 +115,7 @@ async fn member_view(node: &Node) -> MemberView {
     MemberView { members: local_view.collect(), leader: None }
 }
 
-/// Waits for an election if necessary. This and the membership change that follows fit within the CLI's timeout.
+/// Waits for an election if necessary. The wait leaves time for a membership change within the CLI's timeout.
 async fn fetch_members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFailure> {
     let deadline = Instant::now() + READY_WITHOUT_LEADER_TIMEOUT;
     loop {
@@ -194,7 +194,7 @@ pub async fn promote_node(
     Ok(MutationResponse::new(NodeChangeResponse::of(learner, Some("voter"))).with_audit_detail(detail))
 }
 
-/// Finds the learner `new`, and the change that gives it a vote: that of `old`, if given. Both are names or ids.
+/// Finds the learner `new` and the change that promotes it, in place of the voter `old` if given. Each is a name or id.
 fn plan_promotion<'a>(
     members: &'a [Member],
     new: &str,
@@ -228,7 +228,7 @@ pub async fn remove_node(
     Ok(MutationResponse::new(NodeChangeResponse::of(member, None)))
 }
 
-/// Lists the learners that the cluster has forgotten for their long silence. They could return, so they can be removed.
+/// Lists the learners that the cluster forgot after a long silence. They may return, unless an operator removes them.
 fn forgotten_members(node: &Node) -> Vec<Member> {
     let as_member = |forgotten: state::Node| {
         let peer = Peer { name: forgotten.info.name, addr: forgotten.info.peer };

@@ -74,7 +74,7 @@ pub async fn check_node_settings(
     let id = node_id_by_name(&node, &name)?;
     let plan = match send_peer_request(&node, id, PeerRequest::Plan { in_place }).await? {
         PeerResponse::Plan(plan) => plan.parse(),
-        // A version without plans can only check its settings. An even older one ignores that too, which is no error.
+        // An older version makes no plans, so ask it only to check its settings. If it lacks that too, it passes.
         _ => {
             send_peer_request(&node, id, PeerRequest::Check).await?;
             None

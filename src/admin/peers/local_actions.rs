@@ -72,7 +72,7 @@ pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     }
 }
 
-/// Runs this node's preflight.
+/// Runs this node's *preflight*, which checks its next start.
 pub async fn plan_own_deploy(node: &Node, in_place: bool) -> PeerResponse {
     match upgrade::plan_deploy(node, in_place).await {
         Ok(plan) => PeerResponse::Plan(JsonText::of(&plan)),
@@ -80,8 +80,8 @@ pub async fn plan_own_deploy(node: &Node, in_place: bool) -> PeerResponse {
     }
 }
 
-/// Cancels this node's drain or, if it is not draining, overrides its withdrawal from service. Ending a routine
-/// drain must not override a withdrawal too.
+/// Cancels this node's drain. Only if the node is not draining does this override its withdrawal from service, so that
+/// an operator who ends a routine drain does not also end a withdrawal.
 pub async fn undrain_self(node: &Arc<Node>) -> PeerResponse {
     if !node.health.is_draining() {
         node.override_withdrawal();

@@ -2,6 +2,8 @@
 //!
 //! A user *joins* and *leaves* a room with all its sessions. A single session *enters* and *exits* it, and an exit
 //! while its user is a member *silences* the room for that session.
+//!
+//! `moim_raft::state::clock_shifts` explains the *clock*, the *time of day* and the *shifts* between them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -65,7 +67,6 @@ pub struct ModelLeave {
     position: u64,
 }
 
-/// From the clock time `since` on, the time of day is `ms` ahead of the clock.
 pub struct ModelShift {
     pub since: u64,
     time_of_day_ahead_ms: i64,
@@ -78,13 +79,11 @@ pub struct ModelSession {
     /// Each entered room, with the position of the `Enter`.
     pub entered: BTreeMap<RoomNumber, u64>,
     pub exited: Vec<ModelRange>,
-    /// Silences that have not ended run up to `u64::MAX`.
     pub silences: Vec<ModelRange>,
     pub node: u64,
     pub incarnation: u64,
     pub lost: bool,
     pub first_position: u64,
-    /// When it was taken over while attached.
     pub takeover_times: Vec<u64>,
 }
 
@@ -131,7 +130,7 @@ impl ModelKeptPositions {
     }
 }
 
-/// Joins and leaves are in `events` from the level `MEMBER_EVENTS` on, and in `history` below it.
+/// Joins and leaves are in `member_events` from the level `MEMBER_EVENTS` on, and in `history` below it.
 #[derive(Clone, Default)]
 struct ModelRoomEntryLists {
     history: ModelKeptPositions,
@@ -162,7 +161,7 @@ pub struct NaiveModel {
     pub leaves: Vec<ModelLeave>,
     /// Remembered `mid`s, in arrival order.
     pub mids: Vec<ModelSentMid>,
-    /// Number of `mid`s that the leader found too old and forgot.
+    /// Number of `mid`s that `ForgetMids` has removed.
     pub forgotten_mids: usize,
 }
 
@@ -219,7 +218,6 @@ impl NaiveModel {
         self.members.iter().filter(move |(joined_room, _)| *joined_room == room).map(|(_, user)| *user)
     }
 
-    /// Returns `None` if the session is gone or has another generation.
     pub fn session_mut(&mut self, by: &ModelEpoch) -> Option<&mut ModelSession> {
         self.sessions.get_mut(&by.sid).filter(|session| session.generation == by.generation)
     }
@@ -275,7 +273,7 @@ impl NaiveModel {
         let Some(session) = self.session_mut(&by).cloned() else { return false };
         let sent = self.mids.iter().find(|sent| sent.user == session.user && Some(sent.mid) == mid);
         if let Some(sent) = sent.filter(|sent| !self.is_mid_expired(sent)) {
-            // All texts are equal, so only another room makes this a different message, which may not reuse the `mid`.
+            // A `mid` may be reused only for the same message. The model's messages differ only in their room.
             return sent.room == room;
         }
         if !self.session_rooms(&session).contains(&room) {
@@ -299,7 +297,7 @@ impl NaiveModel {
         self.leaves.iter().filter(|leave| leave.user == user && leave.room == room && leave.position > since).count()
     }
 
-    /// A guest's last session ends its memberships, and each of those leaves takes a position.
+    /// The end of a guest's last session also ends the guest's memberships, each at a position of its own.
     pub fn end_session(&mut self, sid: u64) {
         let user = self.sessions.remove(&sid).unwrap().user;
         if self.sessions.values().any(|session| session.user == user) {

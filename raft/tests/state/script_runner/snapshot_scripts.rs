@@ -71,7 +71,7 @@ impl SnapshotScriptRunner {
     }
 }
 
-/// Describes a snapshot file's parts, and the pairs in them. Each part is `[length][envelope head][body]`.
+/// Describes a snapshot file's parts, each `[length][envelope head][body]`, and then its key-value pairs.
 fn describe_snapshot_parts(path: &Path) -> ScriptResult<String> {
     let mut lines = Vec::new();
     let bytes = fs::read(path)?;
@@ -97,7 +97,7 @@ fn describe_snapshot_parts(path: &Path) -> ScriptResult<String> {
     Ok(lines.join("\n"))
 }
 
-/// Damages a copy of the snapshot, so that the file itself stays usable, and returns the error from reading the copy.
+/// Returns the error from reading a damaged copy of the snapshot.
 fn error_after_damage(path: &Path, damage: impl FnOnce(&mut Vec<u8>)) -> ScriptResult<String> {
     let mut bytes = fs::read(path)?;
     damage(&mut bytes);

@@ -4,7 +4,10 @@
 //! output shows its position and reply, its effects (`»`), and the keys that were added (`+`), changed (`~`) and
 //! deleted (`-`).
 //!
-//! `away` lists the online users without a transport. `offline late` proposes `Offline` for that list, stale or not.
+//! Other lines steer the runner:
+//! - `start` starts a node's next incarnation. `wait` and `back` move the time.
+//! - `again` applies the last batch again, with its sequence number raised by `ahead=`.
+//! - `away` lists the online users without a transport. `offline late` proposes `Offline` for that list, stale or not.
 
 mod chat;
 
@@ -112,7 +115,7 @@ fn test_pid(name: &str) -> [u8; 32] {
 }
 
 impl StateScriptRunner {
-    /// Parses a session, at its current generation or at the one given by `generation=`.
+    /// Parses a session's name. The generation is its current one, unless `generation=` is given.
     fn parse_epoch(&self, args: &mut ScriptArguments) -> ScriptResult<SessionEpoch> {
         let sid = args.next_sid()?;
         let first_generation = 1;
