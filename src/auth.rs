@@ -168,11 +168,12 @@ impl Authenticator {
         if next.auth != Some(Auth::Jwt) {
             return Ok(());
         }
-        let is_in_use = |file: &Path| self.keyring().is_some_and(|keys| keys.keeps_keys_of_lost_file(file));
+        let has_keys_only_in_memory =
+            |file: &Path| self.keyring().is_some_and(|keys| keys.keeps_keys_of_lost_file(file));
         let is_needed = |name: &&String| {
             let is_file = !name.contains("://");
             let is_new = !current.jwt.keys.contains(name);
-            is_file && (is_new || is_in_use(name.as_ref()))
+            is_file && (is_new || has_keys_only_in_memory(name.as_ref()))
         };
         let missing = next.jwt.keys.iter().filter(is_needed).map(Path::new).find(|file| !file.exists());
         match missing {
@@ -264,15 +265,16 @@ impl TokenVerifier {
     /// page's requests, letting other pages act as the user.
     pub fn bearer<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
         let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-        let is_trusted_origin = || {
-            // If origins are listed, requests from other origins were refused earlier.
-            if !self.allows_any_origin {
-                return true;
-            }
-            let same_origin_only = AllowedOrigins::Listed(Vec::new());
-            same_origin_only.check(headers, SameOriginCheckContext::default()) != OriginVerdict::Refused
-        };
-        (scheme.eq_ignore_ascii_case("bearer") && is_trusted_origin()).then(|| token.trim())
+        (scheme.eq_ignore_ascii_case("bearer") && self.is_trusted_origin(headers)).then(|| token.trim())
+    }
+
+    fn is_trusted_origin(&self, headers: &HeaderMap) -> bool {
+        // If origins are listed, requests from other origins were refused earlier.
+        if !self.allows_any_origin {
+            return true;
+        }
+        let same_origin_only = AllowedOrigins::Listed(Vec::new());
+        same_origin_only.check(headers, SameOriginCheckContext::default()) != OriginVerdict::Refused
     }
 
     /// Returns the identity in a client's token, or `None` for a guest, who has no token. A client with an invalid

@@ -96,10 +96,10 @@ impl Claims<'_> {
             let rest = other.strip_suffix(name).and_then(|rest| rest.strip_suffix('/'));
             rest.is_some_and(|rest| rest.contains("://"))
         };
-        let mut url_names = self.0.members().map(|(other, _)| other).filter(|other| is_url_form(other));
         if let Some(claim) = self.get_nullable(name)? {
             return Ok(Some(claim));
         }
+        let mut url_names = self.0.members().map(|(other, _)| other).filter(|other| is_url_form(other));
         let Some(url_name) = url_names.next() else { return Ok(None) };
         let is_ambiguous = url_names.next().is_some();
         if is_ambiguous { Err(TokenRefusal::Malformed) } else { self.get_nullable(url_name) }
@@ -176,12 +176,11 @@ impl ClaimRules {
         if audience.is_none() && (is_key_published || is_audience_configured) {
             audience = claims.get("client_id")?.or(claims.get("azp")?);
         }
-        match audience {
-            Some(_) if !is_audience_configured => Err(TokenRefusal::NoAudience),
-            None if !is_audience_configured => Ok(()),
-            Some(audience) if self.accepts_audience(&audience) => Ok(()),
-            _ => Err(TokenRefusal::Audience),
+        if !is_audience_configured {
+            return if audience.is_none() { Ok(()) } else { Err(TokenRefusal::NoAudience) };
         }
+        let is_accepted = audience.is_some_and(|audience| self.accepts_audience(&audience));
+        if is_accepted { Ok(()) } else { Err(TokenRefusal::Audience) }
     }
 
     fn read_rights(&self, claims: &Claims<'_>) -> Result<Arc<Rights>, TokenRefusal> {

@@ -58,7 +58,7 @@ const OUTAGE_ADDRESSES_MIN: usize = 2;
 /// Client for the application's backend, configured by the `hook.*` settings.
 pub struct AuthHookClient {
     pub(crate) endpoint: Endpoint,
-    headers: Vec<HeaderName>,
+    forwarded_headers: Vec<HeaderName>,
     cache_ttl: Duration,
     url_fingerprint: String,
     /// True once the backend has admitted a client of this process.
@@ -69,9 +69,15 @@ pub struct AuthHookClient {
     outage: Mutex<AuthHookOutage>,
     /// All failures, for the node's status. `outage` tracks only those that justify using a cached response.
     pub(crate) failures: FailureStreak,
-    /// The last request and its client's address, kept until the backend gives its first valid response.
-    failed_request: Mutex<Option<(Value, IpAddr)>>,
+    /// The last request, kept for retries until the backend gives its first valid response.
+    failed_request: Mutex<Option<FailedRequest>>,
     log_throttle: LogThrottle,
+}
+
+#[derive(Clone)]
+struct FailedRequest {
+    body: Value,
+    address: IpAddr,
 }
 
 /// Requests that have failed since the backend last responded to anyone.
@@ -91,7 +97,7 @@ impl AuthHookOutage {
         }
     }
 
-    fn end(&mut self) {
+    fn record_response(&mut self) {
         *self = Self { last_response: Some(Instant::now()), ..Self::default() };
     }
 }
@@ -201,10 +207,10 @@ impl AuthHookClient {
     /// # Errors
     /// If the settings are unusable.
     pub fn open(config: &Config, rights: Arc<Rights>) -> Result<Self, String> {
-        let (_, headers) = backend_urls::parse_hook_settings(config)?;
+        let (_, forwarded_headers) = backend_urls::parse_hook_settings(config)?;
         Ok(Self {
             endpoint: Endpoint::open("hook.url", &config.hook.url, config.hook.timeout, HOOK_CONCURRENCY_MAX)?,
-            headers,
+            forwarded_headers,
             cache_ttl: config.hook.keep,
             url_fingerprint: fingerprint(&config.hook.url),
             has_admitted: AtomicBool::new(false),
@@ -239,7 +245,8 @@ impl AuthHookClient {
             && let Ok(identity) = self.identity_from_response(&cached.response, now)
         {
             let admission = AuthHookAdmission { identity, note: None };
-            if cached.request_hash == request_hash && (self.is_current(&cached, now) || self.is_backend_down()) {
+            let is_same_request = cached.request_hash == request_hash;
+            if is_same_request && (self.is_fresh(&cached, now) || self.is_backend_down()) {
                 return Ok(admission);
             }
             fallback = Some(admission);
@@ -271,7 +278,7 @@ impl AuthHookClient {
         }
     }
 
-    fn is_current(&self, cached: &CachedAuthHookResponse, now: Duration) -> bool {
+    fn is_fresh(&self, cached: &CachedAuthHookResponse, now: Duration) -> bool {
         let is_within_ttl = now < Duration::from_secs(cached.received_at).saturating_add(self.cache_ttl);
         // Responses from a previous `hook.url` could hide that the new one refuses everyone, so they count only once
         // the new one has admitted a client.
@@ -314,14 +321,15 @@ impl AuthHookClient {
             Err(why) => Err(AuthHookFailure::Unreachable(why.to_string())),
         };
         self.record_result(&result, address, is_connect_failure);
-        *self.failed_request.lock() = (!self.failures.has_responded()).then_some((body, address));
+        let has_never_worked = !self.failures.has_responded();
+        *self.failed_request.lock() = has_never_worked.then_some(FailedRequest { body, address });
         result
     }
 
     /// Retries the last request if the backend has never worked. The result is recorded, but admits nobody.
     pub(crate) async fn retry_failed_request(&self, now: Duration) {
         let failed = self.failed_request.lock().clone();
-        if let Some((body, address)) = failed {
+        if let Some(FailedRequest { body, address }) = failed {
             _ = self.request_and_record(body, address, now).await;
         }
     }
@@ -359,7 +367,7 @@ impl AuthHookClient {
     /// Builds the request body without the client's address. The address may change on a reconnect, so it must not be
     /// part of the hash that identifies the request.
     fn request_body(&self, request: &AuthHookRequest<'_>) -> Value {
-        let headers = self.headers.iter().filter_map(|name| {
+        let headers = self.forwarded_headers.iter().filter_map(|name| {
             let values = request.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
             let separator = if name == header::COOKIE { "; " } else { ", " };
             let joined = values.collect::<Vec<_>>().join(separator);
@@ -404,12 +412,12 @@ impl AuthHookClient {
         let mut outage = self.outage.lock();
         let why = match result {
             Ok(_) => {
-                outage.end();
+                outage.record_response();
                 self.failures.record_response();
                 return;
             }
             Err(AuthHookFailure::Inconclusive(why)) => {
-                outage.end();
+                outage.record_response();
                 why
             }
             Err(AuthHookFailure::Unreachable(why) | AuthHookFailure::ServerError(why)) => {

@@ -64,10 +64,12 @@ pub fn parse_jwk_keys(text: &str) -> Result<KeySet, String> {
         }
         json => vec![json],
     };
-    collect_key_set((1..).zip(keys).map(|(number, key)| {
+    let entries = (1..).zip(keys).map(|(number, key)| {
         let name = key["kid"].as_str().map_or_else(|| format!("number {number}"), truncate_and_quote);
-        (name, serde_json::from_value(key).map_err(damaged).and_then(|jwk: Jwk| key_from_jwk(&jwk)))
-    }))
+        let parsed = serde_json::from_value(key).map_err(damaged).and_then(|jwk: Jwk| key_from_jwk(&jwk));
+        (name, parsed)
+    });
+    collect_key_set(entries)
 }
 
 /// Collects a set's entries, each paired with its name for warnings. Fails only if no entry has a usable key.

@@ -92,7 +92,8 @@ pub(super) fn parse_pem(text: &str) -> Result<Vec<TokenKey>, String> {
 
 fn parse_pem_block(block: &Pem) -> Result<TokenKey, String> {
     let der = block.contents();
-    if block.headers().get("Proc-Type").is_some() {
+    let has_encryption_header = block.headers().get("Proc-Type").is_some();
+    if has_encryption_header {
         return Err(ENCRYPTED_KEY_ERROR.to_owned());
     }
     match block.tag() {

@@ -40,8 +40,7 @@ use crate::{
 const KEY_FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Consecutive polls that must find a file deleted before its keys are revoked. Some tools delete a file to rewrite it.
 pub(super) const DELETION_DEBOUNCE_POLLS: u32 = 4;
-/// How often to check whether the URLs are due for a fetch.
-const KEY_URL_POLL_INTERVAL: Duration = Duration::from_secs(10);
+const KEY_URL_DUE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the URLs are fetched, unless a token names an unknown key.
 const KEY_URL_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay before the next fetch after a URL failed. A URL that has no keys yet is fetched on every poll.
@@ -55,10 +54,10 @@ const KEY_RESPONSE_BYTES_MAX: usize = 256 << 10;
 pub struct Keyring {
     /// The files, then the URLs.
     sources: RwLock<Vec<KeySource>>,
-    /// The key files as they were at startup.
-    watcher: FileWatcher,
+    /// The key files as they were at startup. Polling updates a clone of this watcher.
+    files_at_startup: FileWatcher,
     /// The URLs, each with its index in `sources`.
-    endpoints: Vec<(usize, JwksEndpoint)>,
+    urls: Vec<(usize, JwksEndpoint)>,
     /// Locked for the duration of a fetch.
     last_fetch: Mutex<LastKeyFetch>,
     /// A latch, set by cancelling it after the first poll of the files.
@@ -79,7 +78,7 @@ pub struct MissingKeys {
 struct LastKeyFetch {
     begun: Option<Instant>,
     /// When a token last triggered a fetch.
-    caused_by_token: Option<Instant>,
+    token_triggered_at: Option<Instant>,
     has_failed: bool,
 }
 
@@ -90,6 +89,7 @@ enum FetchTrigger {
 }
 
 /// A file or URL, with the last usable keys that it held.
+#[derive(Default)]
 struct KeySource {
     name: String,
     keys: Vec<TokenKey>,
@@ -122,11 +122,11 @@ impl Keyring {
     /// error only if there is no other source.
     pub fn open(names: &[String], plain_http: bool) -> Result<Self, String> {
         let mut sources = Vec::new();
-        let mut endpoints = Vec::new();
+        let mut urls = Vec::new();
         // Files come first, so that a key found in both a file and a URL counts as the file's.
-        let (uris, paths): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
+        let (url_names, paths): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
         let watcher = FileWatcher::open(paths.iter().map(PathBuf::from).collect(), KEY_FILE_POLL_INTERVAL);
-        let has_undeleted_source = !uris.is_empty() || (0..paths.len()).any(|index| !watcher.is_deleted(index));
+        let has_undeleted_source = !url_names.is_empty() || (0..paths.len()).any(|index| !watcher.is_deleted(index));
 
         for (index, content) in watcher.contents().iter().enumerate() {
             let name = redacted_path(&watcher.files()[index]);
@@ -152,21 +152,14 @@ impl Keyring {
             });
         }
 
-        for name in uris {
+        for name in url_names {
             let endpoint = JwksEndpoint::new(name, plain_http)
                 .map_err(|why| format!("jwt.keys: {}: {why}", strip_url_query(name)))?;
-            endpoints.push((sources.len(), endpoint));
-            sources.push(KeySource {
-                name: name.clone(),
-                keys: Vec::new(),
-                key_warnings: Vec::new(),
-                last_read: None,
-                failure: None,
-                deleted_polls: 0,
-            });
+            urls.push((sources.len(), endpoint));
+            sources.push(KeySource { name: name.clone(), ..KeySource::default() });
         }
 
-        let keyring = Self { sources: RwLock::new(sources), watcher, endpoints, ..Self::default() };
+        let keyring = Self { sources: RwLock::new(sources), files_at_startup: watcher, urls, ..Self::default() };
         keyring.file_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         Ok(keyring)
     }
@@ -184,7 +177,7 @@ impl Keyring {
         match self.verify_with_known_keys(token) {
             Err(why) if may_need_new_key(&why) && self.has_urls() => {
                 // Boxed, because otherwise every task would reserve memory for this future.
-                let are_keys_current = Box::pin(self.fetch_endpoints(Instant::now(), FetchTrigger::Token)).await;
+                let are_keys_current = Box::pin(self.fetch_urls(Instant::now(), FetchTrigger::Token)).await;
                 match self.verify_with_known_keys(token) {
                     // A URL that failed may have the key, so the client must retry.
                     Err(why) if may_need_new_key(&why) && !are_keys_current => Err(TokenRefusal::NoKeys),
@@ -196,7 +189,7 @@ impl Keyring {
     }
 
     fn was_any_file_missing_at_startup(&self) -> bool {
-        (0..self.file_count()).any(|index| self.watcher.is_deleted(index))
+        (0..self.file_count()).any(|index| self.files_at_startup.is_deleted(index))
     }
 
     fn verify_with_known_keys(&self, token: &str) -> Result<SignatureCheckedClaims, TokenRefusal> {
@@ -242,7 +235,7 @@ impl Keyring {
     }
 
     pub fn has_urls(&self) -> bool {
-        !self.endpoints.is_empty()
+        !self.urls.is_empty()
     }
 
     /// Returns a warning for each missing or broken file, and for each unusable key in a file.
@@ -281,60 +274,62 @@ impl Keyring {
 
     /// Reloads the files and refreshes the keys from URLs. Never returns.
     pub async fn watch_key_sources(&self) {
-        let reload_files = self.watcher.clone().report_each_poll(|watcher| self.reload_key_files(watcher));
-        tokio::join!(reload_files, self.refresh_endpoints());
+        let reload_files = self.files_at_startup.clone().report_each_poll(|watcher| self.reload_key_files(watcher));
+        tokio::join!(reload_files, self.fetch_urls_periodically());
     }
 
-    async fn refresh_endpoints(&self) {
+    async fn fetch_urls_periodically(&self) {
         if !self.has_urls() {
             return;
         }
         loop {
             let LastKeyFetch { begun, has_failed, .. } = *self.last_fetch.lock().await;
             let interval = if has_failed { KEY_FETCH_RETRY_DELAY } else { KEY_URL_REFRESH_INTERVAL };
-            if begun.is_none_or(|begun| begun.elapsed() >= interval) || self.missing_keys().is_some() {
-                self.fetch_endpoints(Instant::now(), FetchTrigger::Schedule).await;
+            let is_due = begun.is_none_or(|begun| begun.elapsed() >= interval);
+            if is_due || self.missing_keys().is_some() {
+                self.fetch_urls(Instant::now(), FetchTrigger::Schedule).await;
             }
-            sleep(KEY_URL_POLL_INTERVAL).await;
+            sleep(KEY_URL_DUE_CHECK_INTERVAL).await;
         }
     }
 
     /// Applies one poll of the files: reloads changed ones, and revokes the keys of deleted ones.
     pub(super) fn reload_key_files(&self, watcher: &FileWatcher) {
-        let before = self.file_fingerprints();
+        let keys_before = self.file_fingerprints();
         for (index, content) in watcher.contents().iter().enumerate() {
             self.update_source(index, content.clone());
         }
         let has_usable_source = self.sources().iter().any(KeySource::is_usable);
         for (index, source) in self.sources.write()[..self.file_count()].iter_mut().enumerate() {
-            source.debounce_deletion(watcher.is_deleted(index) && has_usable_source);
+            let counts_as_deleted = watcher.is_deleted(index) && has_usable_source;
+            source.debounce_deletion(counts_as_deleted);
         }
         *self.fingerprint.write() = OnceLock::new();
         self.first_poll_done.cancel();
-        let after = self.file_fingerprints();
-        if before.iter().any(|key| !after.contains(key)) {
+        let keys_after = self.file_fingerprints();
+        if keys_before.iter().any(|key| !keys_after.contains(key)) {
             self.key_removed.notify_one();
         }
     }
 
     /// Fetches the URLs, unless another task has started a fetch since `requested_at`. Returns true if all of them
     /// returned keys.
-    async fn fetch_endpoints(&self, requested_at: Instant, trigger: FetchTrigger) -> bool {
+    async fn fetch_urls(&self, requested_at: Instant, trigger: FetchTrigger) -> bool {
         let mut last = self.last_fetch.lock().await;
         if last.begun.is_some_and(|begun| begun >= requested_at) {
             return !last.has_failed;
         }
         if trigger == FetchTrigger::Token {
             // The lock is held during this wait, so all tokens that arrive meanwhile share the fetch below.
-            if let Some(previous) = last.caused_by_token {
+            if let Some(previous) = last.token_triggered_at {
                 sleep_until(previous + KEY_FETCH_INTERVAL_MIN).await;
             }
-            last.caused_by_token = Some(Instant::now());
+            last.token_triggered_at = Some(Instant::now());
         }
 
         last.begun = Some(Instant::now());
         last.has_failed = false;
-        for (index, endpoint) in &self.endpoints {
+        for (index, endpoint) in &self.urls {
             let is_usable = self.update_source(*index, endpoint.fetch().await);
             if !is_usable {
                 last.has_failed = true;
@@ -349,7 +344,7 @@ impl Keyring {
     }
 
     fn file_count(&self) -> usize {
-        self.watcher.files().len()
+        self.files_at_startup.files().len()
     }
 
     fn sources(&self) -> RwLockReadGuard<'_, Vec<KeySource>> {
@@ -405,8 +400,8 @@ impl KeySource {
     }
 
     /// Records one poll of a file, and revokes its keys once it has stayed deleted.
-    fn debounce_deletion(&mut self, is_deleted: bool) {
-        self.deleted_polls = if is_deleted { self.deleted_polls.saturating_add(1) } else { 0 };
+    fn debounce_deletion(&mut self, counts_as_deleted: bool) {
+        self.deleted_polls = if counts_as_deleted { self.deleted_polls.saturating_add(1) } else { 0 };
         if self.deleted_polls >= DELETION_DEBOUNCE_POLLS && !self.keys.is_empty() {
             tracing::warn!(
                 "jwt.keys: {} was deleted, so its keys are no longer accepted. Remove it from the setting",

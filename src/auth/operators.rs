@@ -225,8 +225,8 @@ mod tests {
         assert_eq!(parse_operators(&text), Ok(vec![ada.clone(), probe.clone()]));
         let operators = Operators { operators: RwLock::new(vec![ada.clone(), probe.clone()]), ..Operators::default() };
         assert_eq!((operators.find("one"), operators.find("two")), (Some(ada.clone()), Some(probe)));
-        let hash = ada.to_string().rsplit(' ').next().map(str::to_owned).unwrap_or_default();
-        for wrong in ["", "One", "one ", "on", &hash, hash.trim_start_matches(TOKEN_HASH_PREFIX)] {
+        let listed_hash = ada.to_string().rsplit(' ').next().map(str::to_owned).unwrap_or_default();
+        for wrong in ["", "One", "one ", "on", &listed_hash, listed_hash.trim_start_matches(TOKEN_HASH_PREFIX)] {
             assert_eq!(operators.find(wrong), None, "{wrong}");
         }
     }
@@ -261,6 +261,10 @@ mod tests {
             assert!(error.starts_with("line 2: ") && error.contains(why), "{error}");
             assert!(!error.contains(&secret[1..]), "{error}");
         }
+    }
+
+    #[test]
+    fn file_without_operators_is_refused() {
         for nobody in ["", "\n# ada\n"] {
             assert!(parse_operators(nobody).unwrap_err().contains("moim token admin"));
         }

@@ -125,10 +125,11 @@ impl NodeStatusReport {
     /// Converts this report into the view that `this_node` compares itself with.
     pub fn as_other_node(&self, id: NodeId, this_node: &Node) -> OtherNode {
         let own_service = this_node.service_status();
-        // The release that sends `restrictions` fingerprints its rules as we do, so the two can be compared. Otherwise
-        // we only know whether any node has broadcast different settings.
+        // The release that sends `restrictions` fingerprints its rules as this one does, so they can be compared. For
+        // any other release, we only know whether some node has broadcast different settings.
+        let has_comparable_rules = self.restrictions.is_some();
         let has_other_settings = match &self.service {
-            Some(service) if self.restrictions.is_some() => service.rules != own_service.rules,
+            Some(service) if has_comparable_rules => service.rules != own_service.rules,
             _ => own_service.differs_from_peers == Some(true),
         };
         OtherNode {
@@ -148,14 +149,22 @@ impl NodeStatusReport {
         let vitals = NodeVitals::of(node).await;
         let status = node.store.status();
         let unready_reasons = node.health.not_ready_causes();
+
         let is_stall_among_reasons = unready_reasons.iter().any(|reason| reason.cause == Cause::Stalled);
+        let is_explained_elsewhere = |stall| is_stall_among_reasons || node.is_caused_by_name_resolution(stall);
         let stall = node.store.progress().stall;
-        let stall_warning = stall.filter(|stall| !is_stall_among_reasons && !node.is_caused_by_name_resolution(stall));
+        let stall_warning = match &stall {
+            Some(stall) if !is_explained_elsewhere(stall) => Some(stall.to_string()),
+            _ => None,
+        };
+
         let ready = unready_reasons.is_empty();
         let withdrawal = node.health.withdrawal();
-        let service = ServiceStatus { withdrawn: ready && withdrawal.is_some(), ..node.service_status() };
+        let is_unready_only_by_withdrawal = ready && withdrawal.is_some();
+        let service = ServiceStatus { withdrawn: is_unready_only_by_withdrawal, ..node.service_status() };
         let withdrawal_reason = withdrawal.map(|reason| reason.why);
         let why = unready_reasons.into_iter().map(|reason| reason.why).chain(withdrawal_reason).collect();
+
         let is_unreachable = |id: &NodeId| *id != status.node && !node.store.responds(*id);
         Self {
             committed: status.committed,
@@ -168,7 +177,7 @@ impl NodeStatusReport {
             draining: node.health.is_draining(),
             ready,
             why,
-            warnings: stall_warning.iter().map(ToString::to_string).chain(node_warnings(node, &status)).collect(),
+            warnings: stall_warning.into_iter().chain(node_warnings(node, &status)).collect(),
             note: status.learner,
             vitals: Some(vitals),
             upgraded: node.upgrade.client_impact(),
@@ -219,7 +228,9 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
 /// directory.
 fn missing_join_warning(join: &[String], status: &StoreStatus) -> Option<String> {
     let is_own_address = |addr: &String| status.peers.iter().any(|(id, peer)| *id == status.node && peer.addr == *addr);
-    if status.peers.len() <= 1 || !join.iter().all(is_own_address) {
+    let is_alone = status.peers.len() <= 1;
+    let names_other_node = !join.iter().all(is_own_address);
+    if is_alone || names_other_node {
         return None;
     }
     let addresses: Vec<&str> = status.peers.iter().map(|(_, peer)| peer.addr.as_str()).collect();

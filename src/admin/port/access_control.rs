@@ -26,8 +26,8 @@ use crate::{
 
 /// Middleware that checks every request before its handler runs, even if the path matches no route.
 pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
-    let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
-    let required_role = routes::required_role(request.method(), path);
+    let route_path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    let required_role = routes::required_role(request.method(), route_path);
     let dashboard_origin = dashboard_page_and_cors::cluster_page_origin(&node, request.headers());
     let caller = match identify_admin_caller(&node, &request, dashboard_origin.is_some()) {
         Ok(caller) => caller,
@@ -50,11 +50,7 @@ pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request:
             next.run(request).await
         }
         Err(refused) => {
-            node.sessions.metrics.count_refused_admin_request(match caller {
-                AdminCaller::Unauthenticated if bearer_token(request.headers()).is_none() => "no_token",
-                AdminCaller::Unauthenticated => "unknown_token",
-                AdminCaller::Local | AdminCaller::Operator(_) => "role",
-            });
+            node.sessions.metrics.count_refused_admin_request(refusal_label(&caller, request.headers()));
             refused.into_response()
         }
     };
@@ -68,11 +64,19 @@ pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request:
     response
 }
 
-/// `is_dashboard` is true if the request comes from this cluster's dashboard page.
+fn refusal_label(caller: &AdminCaller, headers: &HeaderMap) -> &'static str {
+    match caller {
+        AdminCaller::Unauthenticated if bearer_token(headers).is_none() => "no_token",
+        AdminCaller::Unauthenticated => "unknown_token",
+        AdminCaller::Local | AdminCaller::Operator(_) => "role",
+    }
+}
+
+/// Fails only if the loopback guard refuses the request. A missing or unknown token is left to the role check.
 fn identify_admin_caller(node: &Node, request: &Request, is_dashboard: bool) -> Result<AdminCaller, &'static str> {
     if !node.operators.is_token_required() {
-        return loopback_guard::refuse_cross_site_request(request.uri(), request.headers(), is_dashboard)
-            .map(|()| AdminCaller::Local);
+        loopback_guard::refuse_cross_site_request(request.uri(), request.headers(), is_dashboard)?;
+        return Ok(AdminCaller::Local);
     }
     let operator = bearer_token(request.headers()).and_then(|token| node.operators.find(token));
     Ok(operator.map_or(AdminCaller::Unauthenticated, AdminCaller::Operator))

@@ -15,7 +15,8 @@ pub fn refuse_cross_site_request(uri: &Uri, headers: &HeaderMap, is_dashboard: b
     if hosts.is_empty() || !hosts.iter().all(|host| is_loopback_host(host)) {
         return Err("without a token the admin port needs a loopback name as Host: 127.0.0.1, [::1] or localhost");
     }
-    if is_dashboard && values(header::ORIGIN).all(|origin| origin_authority(origin).is_some_and(is_loopback_host)) {
+    let is_loopback_origin = |origin: &str| origin_authority(origin).is_some_and(is_loopback_host);
+    if is_dashboard && values(header::ORIGIN).all(is_loopback_origin) {
         return Ok(());
     }
     if !values(header::ORIGIN).all(|origin| is_same_origin(origin, &hosts)) {
@@ -59,15 +60,15 @@ mod tests {
 
     fn passes_loopback_guard(uri: &str, headers: &[(&'static str, &str)]) -> bool {
         let is_dashboard = false;
-        passes_guard(uri, headers, is_dashboard)
+        refuse_cross_site_request(&uri.parse().expect("a URI"), &header_map(headers), is_dashboard).is_ok()
     }
 
-    fn passes_guard(uri: &str, headers: &[(&'static str, &str)], is_dashboard: bool) -> bool {
+    fn header_map(headers: &[(&'static str, &str)]) -> HeaderMap {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.append(header::HeaderName::from_static(name), header::HeaderValue::from_str(value).expect("a header"));
         }
-        refuse_cross_site_request(&uri.parse().expect("a URI"), &map, is_dashboard).is_ok()
+        map
     }
 
     #[test]
@@ -109,15 +110,19 @@ mod tests {
     }
 
     #[test]
-    fn cross_origin_request_is_refused() {
-        let host = ("host", "127.0.0.1:3100");
-        for (good, origin) in [
+    fn same_origin_request_is_admitted() {
+        for (host, origin) in [
             ("127.0.0.1:3100", "http://127.0.0.1:3100"),
             ("localhost", "https://LOCALHOST"),
             ("[::1]:8080", "http://[::1]:8080"),
         ] {
-            assert!(passes_loopback_guard("/", &[("host", good), ("origin", origin)]), "{origin}");
+            assert!(passes_loopback_guard("/", &[("host", host), ("origin", origin)]), "{origin}");
         }
+    }
+
+    #[test]
+    fn cross_origin_request_is_refused() {
+        let host = ("host", "127.0.0.1:3100");
         let bad = [
             "null",
             "",
@@ -134,6 +139,11 @@ mod tests {
         for bad in bad {
             assert!(!passes_loopback_guard("/", &[host, ("origin", bad)]), "{bad}");
         }
+    }
+
+    #[test]
+    fn sec_fetch_site_refuses_only_cross_site_requests() {
+        let host = ("host", "127.0.0.1:3100");
         for (site, good) in [("same-origin", true), ("same-site", true), ("none", true), ("cross-site", false)] {
             assert_eq!(passes_loopback_guard("/", &[host, ("sec-fetch-site", site)]), good, "{site}");
         }
@@ -141,12 +151,13 @@ mod tests {
 
     #[test]
     fn dashboard_of_this_cluster_is_admitted_only_from_loopback() {
-        let page = |host, origin| {
+        let admits = |host, origin| {
+            let headers = header_map(&[("host", host), ("origin", origin), ("sec-fetch-site", "cross-site")]);
             let is_dashboard = true;
-            passes_guard("/", &[("host", host), ("origin", origin), ("sec-fetch-site", "cross-site")], is_dashboard)
+            refuse_cross_site_request(&Uri::from_static("/"), &headers, is_dashboard).is_ok()
         };
-        assert!(page("127.0.0.1:3100", "http://127.0.0.2:3100"));
-        assert!(!page("127.0.0.1:3100", "http://node1.example:3100"), "that name could resolve to anything");
-        assert!(!page("node1.example:3100", "http://127.0.0.1:3100"), "the Host is still checked");
+        assert!(admits("127.0.0.1:3100", "http://127.0.0.2:3100"));
+        assert!(!admits("127.0.0.1:3100", "http://node1.example:3100"), "that name could resolve to anything");
+        assert!(!admits("node1.example:3100", "http://127.0.0.1:3100"), "the Host is still checked");
     }
 }

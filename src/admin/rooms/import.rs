@@ -58,10 +58,10 @@ pub async fn import_messages(
         return Ok(MutationResponse::new(ImportCounts::default()).with_audit_detail("dry run"));
     }
 
-    // Rooms that an older version imported need their ids first. If that is unfinished, the caller must resend.
-    let resume = backfill_ids(&node, &checked_rooms, resume).await?;
-    if resume.is_some() {
-        return Ok(MutationResponse::new(ImportCounts { resume, ..ImportCounts::default() }));
+    // Rooms that an older version imported get their ids first. If that is unfinished, the caller repeats the request
+    // with the `resume` cursor.
+    if let Some(cursor) = backfill_ids(&node, &checked_rooms, resume).await? {
+        return Ok(MutationResponse::new(ImportCounts { resume: Some(cursor), ..ImportCounts::default() }));
     }
 
     let command = import_command(&node, checked_rooms);
@@ -128,12 +128,12 @@ pub(super) async fn wait_for_raised_limits(Node { config, explicit_defaults, sto
     let has_lower_limit =
         || store.read(|state| configured.iter().any(|(limit, value)| state.limits().get(*limit) < *value));
     let is_voter = || store.status().voters.contains(&store.node());
-    let raised = async {
+    let limits_raised = async {
         while has_lower_limit() && is_voter() {
             sleep(LIMITS_POLL_INTERVAL).await;
         }
     };
-    _ = timeout(RAISED_LIMITS_TIMEOUT, raised).await;
+    _ = timeout(RAISED_LIMITS_TIMEOUT, limits_raised).await;
 }
 
 fn checked_room(node: &Node, import: &ImportRoom, explicit_ids: bool) -> Result<RoomImportWithIds, AdminFailure> {
@@ -151,17 +151,21 @@ fn checked_room(node: &Node, import: &ImportRoom, explicit_ids: bool) -> Result<
         |(index, message)| checked_message(node, &ns, message).map_err(|failure| with_location(failure, import, index));
     let messages: Vec<_> = import.messages.iter().enumerate().map(check).collect::<Result<_, _>>()?;
 
-    let id_of = |(sent, checked): (&ImportMessage, &ImportedMessage)| match given_id(sent) {
+    let sent_and_checked = import.messages.iter().zip(&messages);
+    let ids = sent_and_checked.map(|(sent, checked)| import_id(sent, &checked.fields, explicit_ids)).collect();
+    Ok(RoomImportWithIds { import: RoomImport { ns, room, total: import.total.unwrap_or_default(), messages }, ids })
+}
+
+fn import_id(message: &ImportMessage, fields: &str, explicit_ids: bool) -> Option<ImportId> {
+    match given_id(message) {
         Some(id) => {
             let id = SourceId::new(&id);
-            Some(ImportId::Given { id, repeat: sent.repeat, alias: alias_in_fields(&checked.fields, id) })
+            Some(ImportId::Given { id, repeat: message.repeat, alias: alias_in_fields(fields, id) })
         }
-        // With `explicit_ids`, no field counts as the id, but one may still match the id of a later import.
-        None if explicit_ids => candidate_in_fields(&checked.fields),
-        None => id_or_candidate_in_fields(&checked.fields),
-    };
-    let ids = import.messages.iter().zip(&messages).map(id_of).collect();
-    Ok(RoomImportWithIds { import: RoomImport { ns, room, total: import.total.unwrap_or_default(), messages }, ids })
+        // With `explicit_ids`, no field counts as the id, but a field may still match an id in a later import.
+        None if explicit_ids => candidate_in_fields(fields),
+        None => id_or_candidate_in_fields(fields),
+    }
 }
 
 fn checked_message(node: &Node, ns: &Namespace, message: &ImportMessage) -> Result<ImportedMessage, AdminFailure> {

@@ -131,8 +131,8 @@ pub async fn list_messages(
         Some((entries.collect::<Vec<_>>(), more))
     })?;
     Ok(entries.map(|(entries, more)| {
-        let end = if after.is_some() { entries.last() } else { entries.first() };
-        let next = if more { end.map(|end| end.entry.position.to_string()) } else { None };
+        let last_in_direction = if after.is_some() { entries.last() } else { entries.first() };
+        let next = if more { last_in_direction.map(|last| last.entry.position.to_string()) } else { None };
         HistoryResponse { messages: entries.into_iter().map(HistoryEntry::from).collect(), more, next }
     }))
 }
@@ -222,9 +222,10 @@ pub async fn delete_message(
     if node.store.read(|state| state.message(&ns, &room, id)).is_some() {
         let command = Command::DeleteEntries { ns: ns.clone(), room: room.clone(), entries: vec![id] };
         match propose_and_await_play(&node, command).await {
-            // The message may have been trimmed from the history in the meantime.
+            Ok(_) => return Ok(MutationResponse::new(EmptyResponseData {})),
+            // The message may have been trimmed from the history in the meantime, which is handled below.
             Err(failure) if failure.status == http::StatusCode::NOT_FOUND => {}
-            outcome => return outcome.map(|_| MutationResponse::new(EmptyResponseData {})),
+            Err(failure) => return Err(failure),
         }
     }
     // Clients may still show a message that was trimmed from the history, so its deletion is announced too.

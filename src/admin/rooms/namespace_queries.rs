@@ -57,8 +57,8 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
     let mut after = read.params.parse_name("after", |text| Namespace::new(text))?;
     let store = &read.node.store;
 
-    let lost_sessions = read.read_state(State::lost_sessions);
-    let detached_counts = count_sessions_by_namespace(store, &lost_sessions.data).await;
+    let detached_sessions = read.read_state(State::lost_sessions);
+    let detached_counts = count_sessions_by_namespace(store, &detached_sessions.data).await;
     let mut routers = read.node.workers.is_enabled().then(|| Routers::all(&read.node));
     let mut worker_counts = match &mut routers {
         Some(routers) => count_worker_namespaces(routers, after.as_ref(), limit).await,
@@ -90,7 +90,7 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
         yield_now().await;
     }
     let unreachable = routers.as_ref().map(Routers::unreachable);
-    Ok(lost_sessions.map(|_| NamespaceList { namespaces, next, unreachable }))
+    Ok(read.response_at_index(detached_sessions.applied, NamespaceList { namespaces, next, unreachable }))
 }
 
 async fn count_sessions_by_namespace(store: &Store, sessions: &[SessionEpoch]) -> HashMap<Namespace, usize> {

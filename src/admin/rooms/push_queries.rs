@@ -26,7 +26,8 @@ use crate::{
 const SCANNED_MEMBERS_PER_PAGE_MAX: usize = 50_000;
 /// A page of unread messages ends early at this size, or after this many of the user's own messages.
 const UNREAD_PAGE_BYTES_MAX: usize = 8 << 20;
-const OWN_MESSAGES_MAX: usize = 10_000;
+/// A page of unread messages ends early after skipping this many, mostly because the user wrote them.
+const SKIPPED_MESSAGES_MAX: usize = 10_000;
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "OfflineMembers")]
@@ -47,20 +48,20 @@ pub async fn list_offline_recipients(
     let room = parse_canonical_room(&read.node, &ns, &name)?;
     let mut users = Vec::new();
     let mut next = read.params.parse_name("after", |text| User::new(text))?;
-    let sender = read.read_or_not_found("message", |state| Some(state.message(&ns, &room, id)?.user))?;
+    let sender_read = read.read_or_not_found("message", |state| Some(state.message(&ns, &room, id)?.user))?;
+    let sender = &sender_read.data;
+    let store = &read.node.store;
     for _ in 0..SCANNED_MEMBERS_PER_PAGE_MAX / STATE_SCAN_BATCH_ROWS {
-        let (offline, cursor) = read
-            .node
-            .store
-            .read(|state| state.offline_recipients((&ns, &room), id, next.as_ref(), STATE_SCAN_BATCH_ROWS));
+        let (offline, cursor) =
+            store.read(|state| state.offline_recipients((&ns, &room), id, next.as_ref(), STATE_SCAN_BATCH_ROWS));
         next = cursor;
-        users.extend(offline.into_iter().filter(|user| *user != sender.data));
+        users.extend(offline.into_iter().filter(|user| user != sender));
         if next.is_none() {
             break;
         }
         yield_now().await;
     }
-    Ok(sender.map(|_| OfflineRecipients { users, next }))
+    Ok(read.response_at_index(sender_read.applied, OfflineRecipients { users, next }))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -103,15 +104,15 @@ pub async fn list_unread_messages(
     // Each room has one candidate. Repeatedly take the oldest, and refill from its room.
     let mut messages = Vec::new();
     let mut bytes = 0;
-    let mut own_messages = 0;
-    while messages.len() < limit && bytes < UNREAD_PAGE_BYTES_MAX && own_messages < OWN_MESSAGES_MAX {
+    let mut skipped = 0;
+    while messages.len() < limit && bytes < UNREAD_PAGE_BYTES_MAX && skipped < SKIPPED_MESSAGES_MAX {
         let Some((id, room)) = candidates.pop_first() else { break };
         match store.read(|state| encode_message_of_other_user(state, &ns, room, id, &user)) {
             Some(message) => {
                 bytes += message.get().len();
                 messages.push(message);
             }
-            None => own_messages += 1,
+            None => skipped += 1,
         }
         after = id;
         candidates.extend(next_unread_in(room, after));

@@ -59,7 +59,7 @@ pub async fn import_records(
 
     if let Some(needs) = &request.check {
         await_fresh_state(&node).await?;
-        check_needs(&node, needs)?;
+        check_limits_fit(&node, needs)?;
         let existing = existing_rooms(&node, &import.records, request.all_existing);
         let response = dry_run_response(&node, &header, existing);
         return Ok(MutationResponse::new(response).with_audit_detail("dry run"));
@@ -120,12 +120,13 @@ async fn commit(
     Ok(result)
 }
 
-fn existing_rooms(node: &Node, records: &[ExportRecord], includes_any_of_same_name: bool) -> Vec<ExistingRoom> {
+/// Lists the rooms that conflict with the records. With `all_existing`, also lists every room of the same name.
+fn existing_rooms(node: &Node, records: &[ExportRecord], all_existing: bool) -> Vec<ExistingRoom> {
     let mut existing = BTreeSet::new();
     for record in records {
         let ExportRecord::Room { ns, room, about } = record else { continue };
         node.store.read(|state| {
-            let same_name = (includes_any_of_same_name && state.room(ns, room).is_some()).then(|| room.clone());
+            let same_name = (all_existing && state.room(ns, room).is_some()).then(|| room.clone());
             for room in state.conflicting_room(ns, room, about).into_iter().chain(same_name) {
                 let users = state.conversation(ns, &room).map_or(Vec::new(), |conversation| conversation.users);
                 existing.insert(ExistingRoom { ns: ns.clone(), room, users });
@@ -156,7 +157,7 @@ fn checked_record(node: &Node, header: &ExportHeader, line: &NumberedRecord) -> 
     Ok(record)
 }
 
-fn check_needs(node: &Node, needs: &ImportNeeds) -> Result<(), AdminFailure> {
+fn check_limits_fit(node: &Node, needs: &ImportNeeds) -> Result<(), AdminFailure> {
     let now = node.store.time();
     let raises = node.store.read(|state| required_raises(needs, state.limits(), node.config.limits.text, now));
     if raises.is_empty() {
@@ -182,7 +183,8 @@ fn required_raises(needs: &ImportNeeds, limits: &Limits, text_bytes_max: usize, 
         raises.push(raise("history.bytes", Limit::HistoryBytes, limits.history_bytes, round_up(needs.room_bytes, MIB)));
     }
     if text_bytes_max < needs.message_bytes {
-        raises.push(raise("limits.text", Limit::HistoryBytes, text_bytes_max as u64, needs.message_bytes as u64));
+        let any_limit_in_bytes = Limit::HistoryBytes;
+        raises.push(raise("limits.text", any_limit_in_bytes, text_bytes_max as u64, needs.message_bytes as u64));
     }
     if limits.rooms_per_user < needs.rooms_per_user {
         raises.push(raise("limits.rooms-per-user", Limit::RoomsPerUser, limits.rooms_per_user, needs.rooms_per_user));

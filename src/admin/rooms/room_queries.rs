@@ -15,7 +15,7 @@ use tokio::task::yield_now;
 use crate::{
     admin::{
         common::request_response::{
-            AdminReadRequest, AdminReadResult, PathNameExtractor, STATE_SCAN_BATCH_ROWS, scan_page,
+            AdminReadRequest, AdminReadResponse, AdminReadResult, PathNameExtractor, STATE_SCAN_BATCH_ROWS, scan_page,
         },
         peers::worker_sockets::Routers,
     },
@@ -76,7 +76,7 @@ struct RoomSummary {
 }
 
 impl RoomSummary {
-    fn of_workers(room: &str) -> Self {
+    fn of_live_room(room: &str) -> Self {
         Self { room: room.to_owned(), ..Self::default() }
     }
 
@@ -97,7 +97,7 @@ impl RoomSummary {
 /// fewer.
 #[derive(Default)]
 struct MemberSessionCounter {
-    cache: SessionCounts,
+    sessions_per_user: SessionCounts,
     /// Counted lazily, for the first large room.
     users_with_session: Option<usize>,
 }
@@ -109,11 +109,12 @@ impl MemberSessionCounter {
                 count_in_batches(store, |state, after| state.count_users(ns, after, STATE_SCAN_BATCH_ROWS, |_sids| {}));
             self.users_with_session = Some(users.await);
         }
+        let are_users_fewer = self.users_with_session.is_some_and(|users| users < members);
         let sids = count_in_batches(store, |state, after| {
-            if self.users_with_session.is_some_and(|users| users < members) {
+            if are_users_fewer {
                 state.count_members_sids_by_session(ns, room, after, STATE_SCAN_BATCH_ROWS)
             } else {
-                state.count_members_sids(ns, room, after, STATE_SCAN_BATCH_ROWS, &mut self.cache)
+                state.count_members_sids(ns, room, after, STATE_SCAN_BATCH_ROWS, &mut self.sessions_per_user)
             }
         });
         sids.await
@@ -146,16 +147,31 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
     let ns = read.ns()?;
     let limit = read.params.page_limit()?;
     let prefix = read.params.get("prefix").unwrap_or_default();
-    let routers = Routers::of_namespace(&read.node, &ns);
-
-    // The cursor may be a worker room's name that is invalid as a chat room's. The scan of stored rooms then starts
-    // early, at the valid part of that name, and the surplus rows are dropped below.
-    let scan_after = match routers {
-        Some(_) => read.params.get("after").and_then(longest_room_prefix),
-        None => read.params.parse_name("after", |text| Room::new(text))?,
+    let Some(mut routers) = Routers::of_namespace(&read.node, &ns) else {
+        let after = read.params.parse_name("after", |text| Room::new(text))?;
+        return Ok(list_stored_rooms(&read, &ns, prefix, after, limit).await);
     };
-    let page = read.read_page(scan_after, limit, |state, after, limit| {
-        let (rooms, next) = scan_page(state.rooms_after(&ns, prefix, after), limit, |row| Some(row.clone()));
+
+    // The cursor may be the name of a live room, which need not be a valid `Room`. So the scan of stored rooms starts
+    // earlier, at the valid part of that name, and the rows up to the cursor are dropped.
+    let after = read.params.get("after");
+    let mut stored = list_stored_rooms(&read, &ns, prefix, after.and_then(longest_valid_prefix), limit).await;
+    stored.data.rooms.retain(|row| after.is_none_or(|after| row.summary.room.as_str() > after));
+
+    let request = OperatorRequest::Rooms { ns, prefix: prefix.to_owned(), after: after.map(str::to_owned), limit };
+    let live = routers.counts::<String>(&request, limit).await;
+    Ok(stored.map(|stored| merge_with_live_rooms(stored, live, limit, routers.unreachable())))
+}
+
+async fn list_stored_rooms(
+    read: &AdminReadRequest,
+    ns: &Namespace,
+    prefix: &str,
+    after: Option<Room>,
+    limit: usize,
+) -> AdminReadResponse<RoomList> {
+    let page = read.read_page(after, limit, |state, after, limit| {
+        let (rooms, next) = scan_page(state.rooms_after(ns, prefix, after), limit, |row| Some(row.clone()));
         (rooms, next.map(|(room, _)| room))
     });
     let page = page.await;
@@ -163,17 +179,11 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
     let mut rooms = Vec::new();
     let mut counter = MemberSessionCounter::default();
     for (room, record) in records {
-        rooms.push(RoomRow::of(&read.node.store, &ns, room.clone(), record, &mut counter).await);
+        rooms.push(RoomRow::of(&read.node.store, ns, room.clone(), record, &mut counter).await);
         yield_now().await;
     }
-    let mut stored = RoomList { rooms, next: last_room.as_ref().map(Room::to_string), unreachable: None };
-    let Some(mut routers) = routers else { return Ok(page.map(|_| stored)) };
-
-    let after = read.params.get("after");
-    stored.rooms.retain(|row| after.is_none_or(|after| row.summary.room.as_str() > after));
-    let request = OperatorRequest::Rooms { ns, prefix: prefix.to_owned(), after: after.map(str::to_owned), limit };
-    let live = routers.counts::<String>(&request, limit).await;
-    Ok(page.map(|_| merge_with_live_rooms(stored, live, limit, routers.unreachable())))
+    let next = last_room.as_ref().map(Room::to_string);
+    read.response_at_index(page.applied, RoomList { rooms, next, unreachable: None })
 }
 
 /// Merges two pages by name. A room that is in both keeps its stored summary, but takes the live count of sockets.
@@ -185,13 +195,12 @@ fn merge_with_live_rooms(
 ) -> RoomList {
     let stored_rows = stored.rooms.into_iter().map(|row| (row.summary.room.clone(), row)).collect();
     let stored = Page { rows: stored_rows, next: stored.next, total: 0 };
-    let live = live.map(|room, sids| RoomRow { summary: RoomSummary::of_workers(room), sids });
+    let live = live.map(|room, sids| RoomRow { summary: RoomSummary::of_live_room(room), sids });
     let Page { rows, next, .. } = Page::merge(vec![stored, live], limit, |stored, live| stored.sids = live.sids);
     RoomList { rooms: rows.into_iter().map(|(_, row)| row).collect(), next, unreachable: Some(unreachable) }
 }
 
-/// Returns the longest prefix of a worker room's name that is also a valid chat room name.
-fn longest_room_prefix(name: &str) -> Option<Room> {
+fn longest_valid_prefix(name: &str) -> Option<Room> {
     let ends = name.char_indices().map(|(index, char)| index + char.len_utf8());
     ends.map_while(|end| Room::new(&name[..end])).last()
 }
@@ -282,7 +291,7 @@ pub async fn get_room(
     let mut response = match stored {
         Ok(response) => response,
         Err(_) if may_have_sockets => read.read_state(|_| RoomDetailsResponse {
-            summary: RoomSummary::of_workers(&name),
+            summary: RoomSummary::of_live_room(&name),
             ns,
             users: Vec::new(),
             sids: Vec::new(),
@@ -320,8 +329,8 @@ async fn read_stored_room(
     let response = read.read_or_not_found("room", |state| {
         let room = state.canonical_room(ns, Room::new(name)?);
         let record = state.room(ns, &room)?;
-        // Only the first page lists the sessions that entered individually.
-        let entered = if after.is_none() { state.sids_entered(ns, &room, None, limit) } else { Vec::new() };
+        let is_first_page = after.is_none();
+        let entered = if is_first_page { state.sids_entered(ns, &room, None, limit) } else { Vec::new() };
         Some((room, record, entered))
     })?;
     let (room, record, entered) = &response.data;
@@ -337,12 +346,7 @@ async fn read_stored_room(
     let members = read.read_page(after, limit, |state, after, limit| {
         // The one extra member tells `scan_page` whether more follow.
         let members = state.members(ns, room, after, limit.min(STATE_SCAN_BATCH_ROWS) + 1).into_iter();
-        scan_page(members, limit, |user| {
-            let mut sessions = state.sessions_of(ns, user);
-            sessions.retain(|session| !state.is_room_silenced(ns, room, &session.sid));
-            let sessions: Vec<_> = sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
-            Some((MemberPresence { online: state.is_online(ns, user), user: user.clone() }, sessions))
-        })
+        scan_page(members, limit, |user| Some(member_with_sessions(state, ns, room, user)))
     });
     let (members, next) = members.await.data;
     let (users, sessions): (Vec<_>, Vec<_>) = members.into_iter().unzip();
@@ -360,4 +364,16 @@ async fn read_stored_room(
         sockets: None,
         unreachable: None,
     }))
+}
+
+fn member_with_sessions(
+    state: &State,
+    ns: &Namespace,
+    room: &Room,
+    user: &User,
+) -> (MemberPresence, Vec<SessionLocation>) {
+    let mut sessions = state.sessions_of(ns, user);
+    sessions.retain(|session| !state.is_room_silenced(ns, room, &session.sid));
+    let locations = sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
+    (MemberPresence { online: state.is_online(ns, user), user: user.clone() }, locations)
 }

@@ -30,7 +30,10 @@ use moim_raft::{
 };
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Serialize, Serializer};
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::timeout,
+};
 
 use self::worker_maps::{LocationsSerializer, SocketLocation, UnreachableSerializer, WorkerMaps};
 use crate::admin::{
@@ -73,22 +76,15 @@ pub async fn dump_state(read: AdminReadRequest) -> Result<StateDumpResponse, Adm
         if workers.is_some() || !state.is_namespace_small(&ns, DUMP_SINGLE_READ_ROWS_MAX) {
             return None;
         }
-        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked { state, batch_size: usize::MAX }, applied);
+        let source = DumpRowSource::Locked { state, batch_size: usize::MAX };
+        let reader = NamespaceDumpReader::new(&ns, source, applied);
         Some(Json(read.response_at_index(applied, reader.serializable_dump())).into_response())
     });
     if let Some(response) = small_dump {
         return Ok(StateDumpResponse(response));
     }
 
-    let permit = match workers {
-        Some(_) => timeout(WORKER_DUMP_PERMIT_TIMEOUT, STATE_DUMP_PERMITS.acquire()).await.ok().and_then(Result::ok),
-        None => STATE_DUMP_PERMITS.try_acquire().ok(),
-    };
-    let permit = permit.ok_or_else(|| {
-        AdminFailure::service_unavailable(
-            "this node is sending the whole state to others; retry later, or use another node",
-        )
-    })?;
+    let permit = acquire_dump_permit(workers.is_some()).await?;
     let body = streaming_body::body_from_writer("the state", move |out| {
         let _permit = permit;
         let store = &read.node.store;
@@ -100,6 +96,19 @@ pub async fn dump_state(read: AdminReadRequest) -> Result<StateDumpResponse, Adm
         Ok(())
     });
     Ok(StateDumpResponse(([(CONTENT_TYPE, "application/json")], body).into_response()))
+}
+
+async fn acquire_dump_permit(is_worker_namespace: bool) -> Result<SemaphorePermit<'static>, AdminFailure> {
+    let permit = if is_worker_namespace {
+        timeout(WORKER_DUMP_PERMIT_TIMEOUT, STATE_DUMP_PERMITS.acquire()).await.ok().and_then(Result::ok)
+    } else {
+        STATE_DUMP_PERMITS.try_acquire().ok()
+    };
+    permit.ok_or_else(|| {
+        AdminFailure::service_unavailable(
+            "this node is sending the whole state to others; retry later, or use another node",
+        )
+    })
 }
 
 /// Socket.IO's two maps and the room members for one namespace. They are read lazily, during serialization.
@@ -255,8 +264,9 @@ impl<'a> NamespaceDumpReader<'a> {
                 }
             }
         };
-        let first = read_batch(None);
-        let batches = successors(Some(first), move |(_, after)| after.as_ref().map(|after| read_batch(Some(after))));
+        let first_batch = read_batch(None);
+        let batches =
+            successors(Some(first_batch), move |(_, cursor)| cursor.as_ref().map(|after| read_batch(Some(after))));
         batches.flat_map(|(rows, _)| rows)
     }
 

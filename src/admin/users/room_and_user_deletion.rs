@@ -8,7 +8,7 @@ use axum::extract::State;
 use futures_util::future::join_all;
 use http::StatusCode;
 use moim_raft::{
-    command::{Command, Position, Reply},
+    command::{Command, Position, Reply, User},
     state::{RoomName, State as Replicated, UserEntryScanCursor},
 };
 use schemars::JsonSchema;
@@ -81,29 +81,44 @@ pub async fn delete_user(
         .read(|state| state.namespaces_of_user(&user).iter().map(|ns| state.rooms_of_user(ns, &user).len()).sum());
     repeat_command_until_done(&node, Command::DeleteUser { user: user.clone() }).await?;
 
-    // The user's sessions have now ended on this node, so nothing can be added unless the user connects again.
-    let mut messages = 0;
-    let entry_deletion = scan_rooms_and_delete(
-        &node,
-        |state, after| {
-            let (batch, next) = state.scan_user_entries(&user, after, DELETION_SCAN_ENTRIES);
-            messages += batch.iter().filter(|(_, entry)| entry.what.message().is_some()).count();
-            (batch.into_iter().map(|(room, entry)| (room, entry.position)).collect(), next)
-        },
-        |(ns, room), entries| Command::DeleteEntries { ns, room, entries },
-    );
-    let entries = entry_deletion.await?;
-    let reaction_deletion = scan_rooms_and_delete(
-        &node,
-        |state, after| state.scan_user_reactions(&user, after, DELETION_SCAN_ENTRIES),
-        |(ns, room), messages| Command::DeleteReactions { ns, room, messages, user: user.clone() },
-    );
-    let reactions = reaction_deletion.await?;
+    // The user's sessions have ended on this node, so the user can add no entries without connecting again.
+    let DeletedEntries { entries, messages } = delete_entries_of(&node, &user).await?;
+    let reactions = delete_reactions_of(&node, &user).await?;
 
     if sessions + rooms + entries + reactions == 0 {
         return Err(AdminFailure::not_found("nothing is stored for this user"));
     }
     Ok(MutationResponse::new(DeleteUserResponse { sessions, rooms, messages, note: DELETED_TEXT_COPIES_NOTE }))
+}
+
+struct DeletedEntries {
+    /// Messages, joins and leaves.
+    entries: usize,
+    messages: usize,
+}
+
+async fn delete_entries_of(node: &Node, user: &User) -> Result<DeletedEntries, AdminFailure> {
+    let mut messages = 0;
+    let deletion = scan_rooms_and_delete(
+        node,
+        |state, after| {
+            let (batch, next) = state.scan_user_entries(user, after, DELETION_SCAN_ENTRIES);
+            messages += batch.iter().filter(|(_, entry)| entry.what.message().is_some()).count();
+            (batch.into_iter().map(|(room, entry)| (room, entry.position)).collect(), next)
+        },
+        |(ns, room), entries| Command::DeleteEntries { ns, room, entries },
+    );
+    let entries = deletion.await?;
+    Ok(DeletedEntries { entries, messages })
+}
+
+async fn delete_reactions_of(node: &Node, user: &User) -> Result<usize, AdminFailure> {
+    scan_rooms_and_delete(
+        node,
+        |state, after| state.scan_user_reactions(user, after, DELETION_SCAN_ENTRIES),
+        |(ns, room), messages| Command::DeleteReactions { ns, room, messages, user: user.clone() },
+    )
+    .await
 }
 
 async fn repeat_command_until_done(node: &Node, command: Command) -> Result<(), AdminFailure> {

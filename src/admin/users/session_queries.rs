@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use moim_raft::{
+    NodeId,
     command::{Namespace, Room, Sid, Stamp, User},
     state::{Session, State},
 };
@@ -73,10 +74,7 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
         read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.canonical_user_in(&ns, user));
     let after = read.params.parse_value("after", "a session id", Sid::parse)?;
     let node_name = read.params.get("node");
-    // A stopped learner may have the same name as the node that replaced it, so a live node is preferred.
-    let members = moim_raft::internal::member_nodes(&read.node.store);
-    let named_members = members.iter().filter(|member| Some(member.info.name.as_str()) == node_name);
-    let node_id = named_members.max_by_key(|member| member.live).map(|member| member.id);
+    let node_id = node_name.and_then(|name| find_node_id(&read.node, name));
 
     let stored = read.read_page(after.clone(), limit, |state, after, limit| {
         let matching_row = |session: &Session| {
@@ -103,6 +101,13 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
     let with_rooms = false;
     let sockets = routers.sockets(filter, with_rooms, after.as_ref().map(Sid::to_string), limit).await;
     Ok(stored.map(|stored| merge_with_sockets(stored, sockets, limit, routers.unreachable())))
+}
+
+/// Prefers a live node, because a stopped learner may have the same name as the node that replaced it.
+fn find_node_id(node: &Node, name: &str) -> Option<NodeId> {
+    let members = moim_raft::internal::member_nodes(&node.store);
+    let named_members = members.iter().filter(|member| member.info.name == name);
+    named_members.max_by_key(|member| member.live).map(|member| member.id)
 }
 
 /// Merges two pages by sid. The stored sessions add the clients that are away, or whose node did not respond.

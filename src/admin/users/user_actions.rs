@@ -128,10 +128,12 @@ pub async fn ban_user(
     propose_removal(&node, Command::Ban { user: user.clone(), for_ms, reason: body.reason }).await?;
 
     let until = node.store.read(|state| state.active_ban(&user)?.until);
-    let warning = match node.config.auth {
-        _ if !is_known => Some("this name has no session and no room. Check its spelling with GET /v1/users"),
-        Some(Auth::Open) => Some("auth is open, so this user can come back under another name"),
-        _ => None,
+    let warning = if !is_known {
+        Some("this name has no session and no room. Check its spelling with GET /v1/users")
+    } else if node.config.auth == Some(Auth::Open) {
+        Some("auth is open, so this user can come back under another name")
+    } else {
+        None
     };
     let response = BanResponse { sessions, until, warning };
     let detail = format!("for: {}", body.duration.as_deref().unwrap_or("ever"));

@@ -45,7 +45,8 @@ const ENTERING_USER: u64 = 3;
 fn populated_state() -> State {
     let mut commands = vec![Command::Started(NodeInfo::default())];
     for nth in 0..USER_COUNT {
-        commands.extend(open_session_and_join(nth, if nth % 5 == 0 { "few" } else { "many" }));
+        let room = if nth % 5 == 0 { "few" } else { "many" };
+        commands.extend(open_session_and_join(nth, room));
     }
     commands.push(Command::Enter {
         by: SessionEpoch { sid: nth_sid(ENTERING_USER), generation: 1 },
@@ -84,8 +85,8 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
     for batch_size in [1, 7, 100] {
         let (batched, reads) = dump_and_count_reads(&state, batch_size);
         assert_eq!(batched, unbatched, "{batch_size} at a time");
-        // Each user is scanned for `sids`, `rooms` and `members`.
-        assert!(reads >= 3 * USER_COUNT as usize / batch_size, "{reads} reads of {batch_size} names");
+        let scans_per_user = ["sids", "rooms", "members"].len();
+        assert!(reads >= scans_per_user * USER_COUNT as usize / batch_size, "{reads} reads of {batch_size} names");
     }
 }
 
