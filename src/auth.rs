@@ -63,7 +63,7 @@ pub struct Authenticator {
     pub mode: AuthMode,
     /// Default rights, used for clients without a token and for each right that a token does not claim.
     pub rights: Arc<Rights>,
-    /// Name of the claim or field that other users may see. `None` if nothing is published about users.
+    /// Name of the token claim or hook response field that other users may see, if any.
     pub info: Option<String>,
     /// How long an identity stays valid after it expires, to allow for clock skew.
     leeway: Duration,
@@ -79,7 +79,6 @@ pub enum AuthMode {
     Hook(Box<AuthHookClient>),
 }
 
-/// Keys and rules that decide which tokens admit a client.
 #[doc(hidden)]
 pub struct TokenVerifier {
     keys: Keyring,
@@ -92,7 +91,6 @@ pub struct TokenVerifier {
     refusal_log: LogThrottle,
 }
 
-/// How keys were removed from `jwt.keys`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum KeyRemoval {
     /// A key was removed from its file, or the file was deleted.
@@ -139,8 +137,8 @@ impl Authenticator {
 
     /// True if a client must reconnect because its token may have been signed with a key since removed from `jwt.keys`.
     ///
-    /// `key` is `None` if it came from a URL, or if the client was inherited from a version that does not record it. In
-    /// that case `removal` decides. `expires` is `None` only for a client without a token.
+    /// `key` is `None` if it came from a URL, or if an upgrade inherited the client from a version that does not record
+    /// keys. `expires` is `None` only for a client without a token.
     pub(crate) fn may_have_lost_key(
         &self,
         key: Option<ShortKeyFingerprint>,
@@ -152,15 +150,15 @@ impl Authenticator {
         }
         let has_token = expires.is_some();
         match removal {
-            // Only without URLs is an unrecorded key certain to come from a file.
+            // If there are URLs, the key may have come from one of them, and would then be unaffected.
             Some(KeyRemoval::FromFile) => has_token && self.keyring().is_some_and(|keys| !keys.has_urls()),
             Some(KeyRemoval::WithUrl) => has_token,
             None => false,
         }
     }
 
-    /// Checks that a process with the `next` settings would find its key files. It would not fail at startup, because a
-    /// missing file looks like a key rotation.
+    /// Checks that a process with the `next` settings would find its key files. That process would start even without
+    /// them, because a missing file looks like a key rotation.
     ///
     /// # Errors
     /// Names a missing file that is new in `next`, or whose keys are still in use.
@@ -187,9 +185,6 @@ impl Authenticator {
 
     /// Checks that a process with the `next` settings could fetch keys from its URLs. Skips URLs that have never given
     /// this process any keys, because nothing would be lost.
-    ///
-    /// # Errors
-    /// Names a URL that fails.
     pub(crate) async fn check_next_key_urls(&self, next: &Config) -> Result<(), String> {
         if next.auth != Some(Auth::Jwt) {
             return Ok(());
@@ -200,7 +195,6 @@ impl Authenticator {
         try_join_all(checks).await.map(drop)
     }
 
-    /// Waits until a key is removed from its file.
     pub async fn wait_for_key_removal(&self) {
         match self.keyring() {
             Some(keys) => keys.wait_for_key_removal().await,
@@ -208,7 +202,6 @@ impl Authenticator {
         }
     }
 
-    /// Returns a warning for each missing or broken file in `jwt.keys`.
     pub fn key_file_warnings(&self) -> Vec<String> {
         self.keyring().map(Keyring::file_warnings).unwrap_or_default()
     }
@@ -260,9 +253,8 @@ impl TokenVerifier {
         self.keys.missing_keys()
     }
 
-    /// Returns the token in the `Authorization` header of a client's first request. It is ignored if the request comes
-    /// from a page whose origin is neither the server's nor a listed one, because a proxy may add the header to every
-    /// page's requests, letting other pages act as the user.
+    /// Returns the token in the `Authorization` header of a client's first request, if its origin is trusted. A proxy
+    /// may add the header to the requests of every page, which would let a foreign page act as the user.
     pub fn bearer<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
         let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         (scheme.eq_ignore_ascii_case("bearer") && self.is_trusted_origin(headers)).then(|| token.trim())

@@ -32,7 +32,8 @@ const DELETE: Method = Method::DELETE;
 /// Every route of the admin port. The OpenAPI document takes the types from the handler and an example response from
 /// `src/docs/reference/admin.md`, so a new route needs an example there.
 ///
-/// The `&[…]` lists the allowed query keys. `needs` overrides the default `Requirement`.
+/// A row gives the required role, the path, the allowed query keys, a summary and the handler. `needs` overrides the
+/// default `Requirement`, the condition that a node must meet to serve the route.
 #[rustfmt::skip]
 pub static ROUTES: &[Route] = &[
     monitoring_route("/", None, "The web dashboard.", || get_route_with_schemas(dashboard_page_and_cors::serve_dashboard)),

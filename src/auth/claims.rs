@@ -69,7 +69,7 @@ pub struct Identity {
 /// A token whose signature is valid, although its claims may not be.
 pub(crate) struct SignedToken {
     pub user: User,
-    /// The token's issuer and audience.
+    /// The token's issuer and audience claims, joined by commas.
     pub kind: String,
 }
 
@@ -112,7 +112,7 @@ impl Claims<'_> {
 }
 
 impl ClaimRules {
-    /// Validates the claims of a token whose signature was checked. `now` is the time since the Unix epoch.
+    /// Like [`ClaimRules::check_signed`], for bare claims whose key is not published.
     pub fn check(&self, claims: &[u8], now: Duration) -> Result<Identity, TokenRefusal> {
         self.check_signed(&SignatureCheckedClaims { json: claims.to_vec(), is_key_published: false, key: None }, now)
     }
@@ -131,7 +131,7 @@ impl ClaimRules {
         })
     }
 
-    /// Like [`ClaimRules::check`], for claims whose key has a known source.
+    /// Validates the claims of a token whose signature was checked. `now` is the time since the Unix epoch.
     pub fn check_signed(&self, signed: &SignatureCheckedClaims, now: Duration) -> Result<Identity, TokenRefusal> {
         let SignatureCheckedClaims { json, is_key_published, key } = signed;
         let claims = std::str::from_utf8(json).ok().and_then(RawJsonObject::read);
@@ -146,6 +146,7 @@ impl ClaimRules {
         Ok(Identity { user, expires: Some(expires), rights, key: *key, info })
     }
 
+    /// Returns when the token expires.
     fn check_validity_period(&self, claims: &Claims<'_>, now: Duration) -> Result<Duration, TokenRefusal> {
         let exp = claims.get("exp")?.ok_or(TokenRefusal::Claim("exp is missing"))?;
         let expires = parse_claim_timestamp(&exp).ok_or(TokenRefusal::Claim("exp is no number of seconds"))?;
@@ -208,6 +209,7 @@ impl ClaimRules {
         ))
     }
 
+    /// Reads the user and the kind of token without validating them, so that a refusal can name them.
     pub(super) fn describe(&self, signed: &SignatureCheckedClaims) -> Option<SignedToken> {
         let claims = Claims(RawJsonObject::read(std::str::from_utf8(&signed.json).ok()?)?);
         let user_in = |name| {

@@ -5,7 +5,7 @@
 //!   only if it comes from the application: a firewall in front of it responds with HTML or plain text.
 //! - The response is cached in the client's session, as its *note*, and expires with it. A client that sends the same
 //!   data within `hook.keep` is admitted without a new request. After that, or with other data, the cached response
-//!   admits it only if the backend is down (`AuthHookFailure`). A response is never used after its `expires`.
+//!   admits it only if the backend is down (`justifies_fallback`). A response is never used after its `expires`.
 //! - A single failed request says nothing about other clients, because someone may have provoked it.
 //! - Requests to the backend have a concurrency limit and a timeout. No client address can take all slots.
 
@@ -55,7 +55,6 @@ const HOOK_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Client addresses that must be affected for an outage, because a single client may have caused its own failure.
 const OUTAGE_ADDRESSES_MIN: usize = 2;
 
-/// Client for the application's backend, configured by the `hook.*` settings.
 pub struct AuthHookClient {
     pub(crate) endpoint: Endpoint,
     forwarded_headers: Vec<HeaderName>,
@@ -83,6 +82,7 @@ struct FailedRequest {
 /// Requests that have failed since the backend last responded to anyone.
 #[derive(Debug, Default)]
 struct AuthHookOutage {
+    /// The distinct client addresses of those requests, up to [`OUTAGE_ADDRESSES_MIN`].
     addresses: Vec<IpAddr>,
     last_failure: Option<Instant>,
     last_response: Option<Instant>,
@@ -119,7 +119,6 @@ enum AuthHookFailure {
     Inconclusive(String),
 }
 
-/// A request to the backend about a client.
 pub struct AuthHookRequest<'a> {
     pub namespace: &'a str,
     /// The client's `auth` as a JSON object, without the members that only moim needs.
@@ -129,7 +128,6 @@ pub struct AuthHookRequest<'a> {
     pub headers: &'a HeaderMap,
 }
 
-/// A client that the backend has admitted.
 pub struct AuthHookAdmission {
     pub identity: Identity,
     /// The response to cache as the session's note. `None` if the session already has it.
@@ -178,7 +176,7 @@ struct AuthHookResponse {
     expires: Option<Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     moim_readonly: Option<Value>,
-    /// JSON of the field that `user-info` names. It is stored under a name that no backend uses.
+    /// JSON of the field that the `user-info` setting names. It is stored under a name that no backend uses.
     #[serde(default, rename = "moim:info", skip_serializing_if = "Option::is_none")]
     info: Option<String>,
 }
@@ -280,8 +278,8 @@ impl AuthHookClient {
 
     fn is_fresh(&self, cached: &CachedAuthHookResponse, now: Duration) -> bool {
         let is_within_ttl = now < Duration::from_secs(cached.received_at).saturating_add(self.cache_ttl);
-        // Responses from a previous `hook.url` could hide that the new one refuses everyone, so they count only once
-        // the new one has admitted a client.
+        // After a change of `hook.url`, cached responses could hide that the new backend refuses everyone. Those from
+        // the old URL therefore count only once the new backend has admitted a client.
         let is_same_url = cached.url_fingerprint.as_ref().is_none_or(|url| *url == self.url_fingerprint);
         is_within_ttl && (is_same_url || self.has_admitted.load(Relaxed))
     }
@@ -396,14 +394,12 @@ impl AuthHookClient {
         Ok(Identity { user, expires, rights, key: None, info: response.info.clone() })
     }
 
-    /// True if requests for at least two client addresses failed recently, and the backend has not responded since.
     fn is_backend_down(&self) -> bool {
         let outage = self.outage.lock();
         outage.addresses.len() >= OUTAGE_ADDRESSES_MIN
             && outage.last_failure.is_some_and(|last| last.elapsed() < HOOK_OUTAGE_WINDOW)
     }
 
-    /// True if another client received a response since `begun`, which means that the backend is not down.
     fn has_responded_since(&self, begun: Instant) -> bool {
         self.outage.lock().last_response.is_some_and(|at| at >= begun)
     }
@@ -416,6 +412,7 @@ impl AuthHookClient {
                 self.failures.record_response();
                 return;
             }
+            // An unusable response still shows that the backend is up.
             Err(AuthHookFailure::Inconclusive(why)) => {
                 outage.record_response();
                 why

@@ -116,7 +116,7 @@ pub fn canonical_jwt_algorithm(algorithm: &str) -> &str {
     if algorithm == "Ed25519" { "EdDSA" } else { algorithm }
 }
 
-/// Converts a JWK to a key. Returns `None` if the JWK is not for signatures.
+/// Returns `None` if the JWK is not for signatures.
 fn key_from_jwk(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
     let field = |name: &str, value: &Option<String>| {
         // People paste secrets in the standard base64 alphabet, which differs in its last two characters.

@@ -54,7 +54,6 @@ impl From<Vec<TokenKey>> for KeySet {
     }
 }
 
-/// Like [`parse_key_file`], but also returns the warnings.
 pub(crate) fn parse_key_set(content: &[u8]) -> Result<KeySet, String> {
     let pem_text = user_file::pem(content)?;
     match user_file::text(content) {

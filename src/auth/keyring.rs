@@ -43,7 +43,7 @@ pub(super) const DELETION_DEBOUNCE_POLLS: u32 = 4;
 const KEY_URL_DUE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the URLs are fetched, unless a token names an unknown key.
 const KEY_URL_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
-/// Delay before the next fetch after a URL failed. A URL that has no keys yet is fetched on every poll.
+/// Delay before the next fetch after a URL failed. It does not apply while some URL has no keys yet.
 const KEY_FETCH_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Minimum interval between fetches that tokens trigger, whatever keys they name.
 const KEY_FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -62,7 +62,6 @@ pub struct Keyring {
     last_fetch: Mutex<LastKeyFetch>,
     /// A latch, set by cancelling it after the first poll of the files.
     first_poll_done: CancellationToken,
-    /// Notified when a key is removed from its file.
     key_removed: Notify,
     /// Caches [`Keyring::fingerprint`] until the next poll of the files.
     fingerprint: RwLock<OnceLock<String>>,
@@ -165,7 +164,6 @@ impl Keyring {
     }
 
     /// Returns the claims of a token signed by one of the keys. If no key matches, refetches the URLs and tries again.
-    /// This includes a wrong signature, because a new key may have no `kid`.
     pub async fn verify_token(&self, token: &str) -> Result<SignatureCheckedClaims, TokenRefusal> {
         // A refusal is permanent, so wait for the first poll: a file may have been missing only briefly at startup.
         if !self.first_poll_done.is_cancelled()
@@ -361,6 +359,7 @@ pub async fn check_key_url(url: &str, plain_http: bool) -> Result<(), String> {
     keys.await.map(drop).map_err(|why| format!("jwt.keys: {}: {why}", url_origin(url)))
 }
 
+/// A wrong signature counts too, because a new key may have no `kid` that would mark it as unknown.
 fn may_need_new_key(why: &TokenRefusal) -> bool {
     matches!(why, TokenRefusal::UnknownKey | TokenRefusal::Algorithm | TokenRefusal::Signature)
 }

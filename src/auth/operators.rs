@@ -39,7 +39,6 @@ pub enum Role {
 impl Role {
     pub const ALL: [Self; 6] = [Self::Metrics, Self::Monitor, Self::Read, Self::Backend, Self::Operate, Self::Worker];
 
-    /// True if this role has the rights of `other`.
     pub fn includes(self, other: Self) -> bool {
         let is_implied = match self {
             Self::Operate => true,
@@ -156,7 +155,7 @@ impl Operators {
     pub fn find(&self, token: &str) -> Option<Operator> {
         let hash = Sha256::digest(token).into();
         let operators = self.operators.read();
-        // Compares with every line, so that the time taken does not depend on which one matches.
+        // `fold` compares with every line. `find` would stop early, and its timing would reveal which line matches.
         operators
             .iter()
             .filter(|operator| operator.matches_token_hash(&hash))
@@ -183,7 +182,7 @@ impl Operators {
         self.watcher.clone().run(reload, |error| tracing::warn!("{error}")).await;
     }
 
-    /// Replaces the operators with those in the file's new text. An invalid text changes nothing.
+    /// An invalid text changes nothing.
     fn reload(&self, text: &str) -> Result<(), String> {
         let parsed = parse_operators(text)?;
         let mut operators = self.operators.write();

@@ -37,7 +37,7 @@ pub struct NodeStatusReport {
     /// Uptime in seconds.
     pub uptime: u64,
     pub draining: bool,
-    /// Also true for a node that has withdrawn from serving clients, because its vote still counts for another's drain.
+    /// Stays true while the node has withdrawn, because its vote still counts when another node wants to drain.
     pub ready: bool,
     /// Why the node is not ready, or has withdrawn.
     pub why: Vec<String>,
@@ -70,7 +70,7 @@ pub struct NodeStatusReport {
     /// `None` if the node's version does not report it.
     #[serde(default)]
     baseline: Option<Baseline>,
-    /// Only its presence matters: it marks a report from the last release without `baseline`.
+    /// Only the last release without `baseline` sends this field. Its presence identifies that release.
     #[serde(default, skip_serializing)]
     restrictions: Option<IgnoredAny>,
     /// The voters that did not respond to this node's last probe.
@@ -117,12 +117,11 @@ impl NodeVitals {
 }
 
 impl NodeStatusReport {
-    /// Readiness as operators see it.
     pub fn is_ready_for_clients(&self) -> bool {
         self.ready && !self.service.as_ref().is_some_and(|service| service.withdrawn)
     }
 
-    /// Converts this report into the view that `this_node` compares itself with.
+    /// Converts the report of node `id` into the facts against which `this_node` judges its own service.
     pub fn as_other_node(&self, id: NodeId, this_node: &Node) -> OtherNode {
         let own_service = this_node.service_status();
         // The release that sends `restrictions` fingerprints its rules as this one does, so they can be compared. For
@@ -198,7 +197,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     let compaction = compaction_failure(node).map(|why| format!("a compaction failed and will be retried: {why}"));
     let store_warnings = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
     let limits = if status.started { limits_warning(node) } else { None };
-    // Once the node has withdrawn, the report's `why` explains that instead.
+    // Once the node has withdrawn, the verdict is reported in `why` instead.
     let verdict = match node.service.verdict() {
         Some(problem) if node.health.withdrawal().is_none() => Some(problem.why),
         _ => None,
@@ -224,8 +223,6 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .collect()
 }
 
-/// Warns if a member's `join` names no other node, because it could not find its cluster after losing its data
-/// directory.
 fn missing_join_warning(join: &[String], status: &StoreStatus) -> Option<String> {
     let is_own_address = |addr: &String| status.peers.iter().any(|(id, peer)| *id == status.node && peer.addr == *addr);
     let is_alone = status.peers.len() <= 1;

@@ -33,6 +33,7 @@ pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request:
         Ok(caller) => caller,
         Err(why) => return AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", why).into_response(),
     };
+    // A browser sends no token with a CORS preflight, so the role check must come after it.
     if let Some(origin) = &dashboard_origin
         && dashboard_page_and_cors::is_preflight(request.method(), request.headers())
     {

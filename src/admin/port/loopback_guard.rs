@@ -37,7 +37,6 @@ fn origin_authority(origin: &str) -> Option<&str> {
     origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"))
 }
 
-/// True for `host` or `host:port` if the host is `localhost` or a loopback address.
 fn is_loopback_host(authority: &str) -> bool {
     let is_port = |port: &str| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
     let host = match authority.rsplit_once(':') {

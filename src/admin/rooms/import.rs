@@ -1,4 +1,6 @@
 //! `POST /v1/import`: validates a batch of messages from another system, and writes it to the log as one command.
+//!
+//! A message may carry its id from that system, by which a later import recognizes it (see [`ImportId`]).
 
 use std::{sync::Arc, time::Duration};
 
@@ -82,7 +84,7 @@ fn message_locations(rooms: &[ImportRoom]) -> impl Iterator<Item = (&ImportRoom,
 }
 
 fn import_command(node: &Node, rooms: Vec<RoomImportWithIds>) -> Command {
-    // Given ids always use the newer command, so that a cluster with older nodes refuses them rather than ignore them.
+    // If the caller gave ids, a cluster with older nodes must refuse the import rather than drop the ids.
     if node.store.cluster_supports(level::IMPORT_IDS) || rooms.iter().any(has_given_ids) {
         Command::ImportWithIds(rooms)
     } else {
@@ -122,7 +124,8 @@ pub(super) async fn propose_bulk_write(node: &Node, command: Command) -> Result<
     Ok(propose_and_await_play(node, command).await?.reply)
 }
 
-/// Waits until the cluster's limits are at least this voter's, because operators raise them just before an import.
+/// Waits until the cluster's limits reach those configured on this voter. Operators often raise them just before an
+/// import.
 pub(super) async fn wait_for_raised_limits(Node { config, explicit_defaults, store, .. }: &Node) {
     let configured = config.explicit_limits(explicit_defaults);
     let has_lower_limit =

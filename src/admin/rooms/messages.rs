@@ -1,4 +1,4 @@
-//! Routes that read, post and delete a room's messages.
+//! Routes that read, post and delete a room's messages, and remove their reactions.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -71,7 +71,6 @@ pub struct HistoryEntry {
     reactions: Option<BTreeMap<String, u64>>,
 }
 
-/// An entry and its reactions, from one read of the state.
 struct EntryWithReactions {
     entry: RoomEntry,
     reactions: Reactions,

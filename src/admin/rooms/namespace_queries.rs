@@ -1,4 +1,5 @@
-//! `GET /v1/namespaces`: lists the chat and worker namespaces with their counts.
+//! Lists the namespaces with their counts. *Stored* counts come from the replicated state, and worker counts from the
+//! nodes' routers. A *detached* session is waiting for its client to return.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -65,6 +66,7 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
         None => BTreeMap::new(),
     };
 
+    // Merge the stored namespaces and those of the workers by name.
     let mut namespaces = Vec::new();
     let mut next = None;
     loop {
@@ -124,8 +126,8 @@ async fn count_worker_namespaces(
     limit: usize,
 ) -> BTreeMap<Namespace, WorkerCounts> {
     let mut counts = BTreeMap::<Namespace, WorkerCounts>::new();
-    // The census has a row `(ns, None)` for each namespace, followed by a row `(ns, Some(room))` for each of its rooms.
-    // It therefore starts with the rooms of `previous_ns`, which are skipped below.
+    // The routers return a row `(ns, None)` for each namespace, followed by a row `(ns, Some(room))` for each of its
+    // rooms. The first rows are therefore the rooms of `previous_ns`, which are skipped below.
     let mut after = previous_ns.map(|ns| (ns.to_string(), None));
     loop {
         let page = routers.counts(&OperatorRequest::Census { after, limit: BULK_PAGE_ROWS }, BULK_PAGE_ROWS).await;

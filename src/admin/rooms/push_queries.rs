@@ -24,7 +24,6 @@ use crate::{
 };
 
 const SCANNED_MEMBERS_PER_PAGE_MAX: usize = 50_000;
-/// A page of unread messages ends early at this size, or after this many of the user's own messages.
 const UNREAD_PAGE_BYTES_MAX: usize = 8 << 20;
 /// A page of unread messages ends early after skipping this many, mostly because the user wrote them.
 const SKIPPED_MESSAGES_MAX: usize = 10_000;
@@ -101,7 +100,7 @@ pub async fn list_unread_messages(
         yield_now().await;
     }
 
-    // Each room has one candidate. Repeatedly take the oldest, and refill from its room.
+    // Each room's candidate is its oldest remaining message. Repeatedly take the oldest, and refill from its room.
     let mut messages = Vec::new();
     let mut bytes = 0;
     let mut skipped = 0;

@@ -84,7 +84,7 @@ fn dry_run_response(node: &Node, header: &ExportHeader, existing: Vec<ExistingRo
     })
 }
 
-/// Writes the import to the log. `lines` are the source lines of its records, for error messages.
+/// `lines` are the source lines of the import's records, for error messages.
 async fn commit(
     node: &Node,
     header: &ExportHeader,

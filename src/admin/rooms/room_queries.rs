@@ -1,5 +1,8 @@
 //! Queries for rooms and their users. In a namespace that workers serve, the *live* rooms that each node's router
 //! reports are merged with any *stored* ones that remain from the chat.
+//!
+//! A room's messages reach its members' sessions, except those that have *silenced* it, and any session that has
+//! *entered* it individually.
 
 use moim_raft::{
     NodeId, Store,
@@ -129,7 +132,6 @@ impl RoomRow {
         record: &RoomRecord,
         counter: &mut MemberSessionCounter,
     ) -> Self {
-        // A room reaches its members' sessions and those that entered it individually, except those that silenced it.
         let member_sids = counter.count(store, ns, &room, record.members as usize).await;
         let entered =
             count_in_batches(store, |state, after| state.count_entered_sids(ns, &room, after, STATE_SCAN_BATCH_ROWS));

@@ -1,5 +1,5 @@
-//! `/v1/state`: dumps a namespace's sessions, rooms and members, and serves the state hash, which is equal on all
-//! nodes.
+//! `/v1/state` dumps a namespace's sessions, rooms and members. `/v1/state/hash` serves the hash of the state, which is
+//! equal on all nodes.
 //!
 //! A small namespace is read in one go. A larger one is read in batches while the response is streamed, so applying
 //! commands waits for at most one batch, and at most one room's sessions are in memory. A worker namespace is always
@@ -48,7 +48,8 @@ use crate::admin::{
 /// A namespace with at most this many users, rooms and memberships is read in one go.
 const DUMP_SINGLE_READ_ROWS_MAX: usize = 1000;
 const DUMP_READ_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// How long a worker namespace's dump waits for a permit. It does not fail at once, because even small ones need one.
+/// A worker namespace's dump waits this long for a permit instead of failing at once, because even a small dump of
+/// such a namespace needs a permit.
 const WORKER_DUMP_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits the number of concurrent large dumps. Each may hold a large room's sessions in memory, 24 bytes per session.
 #[expect(clippy::disallowed_methods, reason = "only operators dump the state")]
@@ -132,7 +133,7 @@ struct NamespaceDump<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Vec<String>>")]
     unreachable: Option<UnreachableSerializer<'a>>,
-    // This and `unreachable` describe the reads of the fields above, so they must be serialized last.
+    // `unreachable` and `until` are known only after the fields above were read, so they must be serialized last.
     /// Log index of the last read, if the state changed during the dump.
     #[serde(skip_serializing_if = "LastReadIndex::is_unchanged")]
     #[schemars(with = "u64")]
@@ -203,8 +204,7 @@ impl LastReadIndex<'_> {
 enum DumpRowSource<'a> {
     /// The state, locked for the whole dump.
     Locked { state: &'a State, batch_size: usize },
-    /// The store, read in batches of [`STATE_SCAN_BATCH_ROWS`] names. Pauses leave half of the time for applying
-    /// commands.
+    /// The store, locked for one batch at a time.
     Shared(&'a Store),
 }
 

@@ -97,6 +97,7 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
     if let Some(name) = node_name {
         routers.retain_node(name);
     }
+    // A worker socket's user is its sid.
     let filter = SocketFilter { ns: Some(ns), room: None, sid: user.as_ref().map(User::to_string) };
     let with_rooms = false;
     let sockets = routers.sockets(filter, with_rooms, after.as_ref().map(Sid::to_string), limit).await;

@@ -1,5 +1,5 @@
-//! Routes that disconnect or ban a user, or change their room memberships. Each change is a command in the log, so it
-//! applies on all nodes and survives a restart.
+//! Routes that disconnect or ban a user, list the bans, or change a user's rooms. Each change is a command in the log.
+//! Those that take access away use [`propose_removal`], which also waits for the other nodes to play them.
 
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ pub async fn disconnect_user(
         && let Some(sid) = Sid::parse(&name)
     {
         sessions = match disconnect_worker_socket(&node, sid, body.reconnect).await {
-            // A chat user's name may happen to look like a sid.
+            // The name may belong to a chat user and only look like a sid, so the failure is ignored.
             Err(_) if node.config.has_chat() => 0,
             disconnected => disconnected?,
         };

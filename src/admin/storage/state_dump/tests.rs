@@ -39,7 +39,7 @@ fn open_session_and_join(nth: u64, room: &str) -> [Command; 2] {
 
 const USER_COUNT: u64 = 250;
 const MEMBERS_OF_FEW: u64 = USER_COUNT / 5;
-/// This user is a member of `many`, and its session also enters `apart`, which has no members.
+/// This user is a member of the room `many`. Its session also enters the room `apart`, which has no members.
 const ENTERING_USER: u64 = 3;
 
 fn populated_state() -> State {
