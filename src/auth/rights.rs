@@ -70,8 +70,8 @@ impl Rights {
     /// # Errors
     /// If the value is neither true nor false.
     pub(super) fn with_read_only_claim(self: Arc<Self>, claim: Option<&Value>) -> Result<Arc<Self>, &'static str> {
-        let text = claim.unwrap_or(&Value::Null).to_string().to_ascii_lowercase();
-        match text.trim_matches('"') {
+        let lowercase_json = claim.unwrap_or(&Value::Null).to_string().to_ascii_lowercase();
+        match lowercase_json.trim_matches('"') {
             "null" | "false" | "0" => Ok(self),
             "true" | "1" => Ok(Arc::new(Self {
                 namespaces: self.namespaces.clone(),
@@ -154,15 +154,15 @@ impl GlobPatterns {
 }
 
 fn glob_matches(pattern: &str, name: &str) -> bool {
-    let Some((begin, rest)) = pattern.split_once('*') else { return pattern == name };
-    let Some(mut name) = name.strip_prefix(begin) else { return false };
-    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let Some((prefix, after_first_star)) = pattern.split_once('*') else { return pattern == name };
+    let (between_stars, suffix) = after_first_star.rsplit_once('*').unwrap_or(("", after_first_star));
+    let Some(mut unmatched) = name.strip_prefix(prefix) else { return false };
     // Match each part at its first occurrence, which leaves as much as possible for the later parts.
-    for part in middle.split('*') {
-        let Some((_, remainder)) = name.split_once(part) else { return false };
-        name = remainder;
+    for part in between_stars.split('*') {
+        let Some((_, after_part)) = unmatched.split_once(part) else { return false };
+        unmatched = after_part;
     }
-    name.ends_with(end)
+    unmatched.ends_with(suffix)
 }
 
 #[cfg(test)]
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn read_only_claim_keeps_reading_and_survives_an_upgrade_record() {
+    fn read_only_claim_keeps_reading_and_survives_serialization() {
         let rights = Arc::new(Rights { rooms: GlobPatterns::new(["team-*"]), ..Rights::default() });
         let claimed = |json: &str| rights.clone().with_read_only_claim(Some(&serde_json::from_str(json).unwrap()));
         for json in ["true", "1", r#""true""#, r#""True""#] {
@@ -208,9 +208,16 @@ mod tests {
         let rooms = GlobPatterns::new(["@support", " @sales", "*@b"]);
         let read = GlobPatterns::new(["@*", "*les"]);
         let rights = Rights { rooms, read, ..Rights::default() };
-        let listed = ["@support", "@sales", "@other", "@b"].map(|room| rights.without_user_patterns(room).listed);
-        assert_eq!(listed, [Right::None, Right::Read, Right::None, Right::Write]);
-        assert_eq!(["support", "other"].map(|user| rights.may_start_direct_chat(user)), [true, false]);
+        for (room, expected, why) in [
+            ("@support", Right::None, "only user patterns match"),
+            ("@sales", Right::Read, "the leading space is normalized away, so only *les is an ordinary pattern"),
+            ("@other", Right::None, "only the user pattern @* matches"),
+            ("@b", Right::Write, "*@b is an ordinary pattern"),
+        ] {
+            assert_eq!(rights.without_user_patterns(room).listed, expected, "{room}: {why}");
+        }
+        assert!(rights.may_start_direct_chat("support"));
+        assert!(!rights.may_start_direct_chat("other"), "@* gives only the right to read");
     }
 
     #[test]

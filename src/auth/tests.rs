@@ -7,6 +7,7 @@ use base64::{
 use moim_raft::user_file::FileWatcher;
 use pem::Pem;
 use ring::{
+    hmac,
     rand::SystemRandom,
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair},
 };
@@ -20,12 +21,16 @@ const NOW: u64 = 1_767_225_600;
 /// The length of the DER that precedes the key's bytes in the SubjectPublicKeyInfo (SPKI) of an Ed25519 key.
 const SPKI_HEADER_BYTES: usize = 12;
 
-/// Generates a P-256 and an Ed25519 private key, as PEM.
-fn generate_key_pairs() -> [String; 2] {
+fn generate_p256_and_ed25519_pems() -> [String; 2] {
     let random = SystemRandom::new();
     let p256 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
     let ed25519 = Ed25519KeyPair::generate_pkcs8(&random).unwrap();
     [p256.as_ref(), ed25519.as_ref()].map(|der| pem::encode(&Pem::new("PRIVATE KEY", der)))
+}
+
+fn generate_ed25519_pem() -> String {
+    let [_, ed25519] = generate_p256_and_ed25519_pems();
+    ed25519
 }
 
 fn keys_from_file_text(file: &str) -> Vec<TokenKey> {
@@ -39,8 +44,8 @@ fn key_file_error(file: impl AsRef<[u8]>) -> String {
 fn public_key_der(ed25519_pair: &str) -> Vec<u8> {
     let der = pem::parse(ed25519_pair).unwrap().into_contents();
     let pair = Ed25519KeyPair::from_pkcs8(&der).unwrap();
-    let head: [u8; SPKI_HEADER_BYTES] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
-    [&head, ring::signature::KeyPair::public_key(&pair).as_ref()].concat()
+    let header: [u8; SPKI_HEADER_BYTES] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
+    [&header, ring::signature::KeyPair::public_key(&pair).as_ref()].concat()
 }
 
 fn public_jwk(pair: &str) -> Value {
@@ -61,13 +66,13 @@ fn certificate_and_token(pair: &str) -> (String, String) {
 }
 
 fn ed25519_public_keys() -> Vec<TokenKey> {
-    let [_, ed25519] = generate_key_pairs();
+    let ed25519 = generate_ed25519_pem();
     keys_from_file_text(&pem::encode(&Pem::new("PUBLIC KEY", public_key_der(&ed25519))))
 }
 
 #[test]
 fn invalid_key_file_is_never_used_as_a_secret() {
-    let [p256, ed25519] = generate_key_pairs();
+    let [p256, ed25519] = generate_p256_and_ed25519_pems();
     let spki = public_key_der(&ed25519);
     let pem = pem::encode(&Pem::new("PUBLIC KEY", spki.clone()));
     let ssh = [&b"\0\0\0\x0bssh-ed25519\0\0\0 "[..], &spki[SPKI_HEADER_BYTES..]].concat();
@@ -104,14 +109,15 @@ fn invalid_key_file_is_never_used_as_a_secret() {
     for (what, file, expected) in cases {
         let why = key_file_error(file);
         assert!(why.contains(expected), "{what}: {why}");
-        let quotes_key_material = why.contains("thirty-two") || why.contains(&STANDARD.encode(&spki)[20..30]);
-        assert!(!quotes_key_material, "{what}: {why}");
+        let quotes_secret = why.contains("thirty-two");
+        let quotes_public_key = why.contains(&STANDARD.encode(&spki)[20..30]);
+        assert!(!quotes_secret && !quotes_public_key, "{what}: {why}");
     }
 }
 
 #[test]
 fn public_text_is_never_used_as_a_secret() {
-    let [_, ed25519] = generate_key_pairs();
+    let ed25519 = generate_ed25519_pem();
     let spki = public_key_der(&ed25519);
     let base64 = STANDARD.encode(&spki);
     let pem = pem::encode(&Pem::new("PUBLIC KEY", spki.clone()));
@@ -168,12 +174,13 @@ fn secret_is_read_from_common_file_formats() {
     ] {
         let keys = keys_from_file_text(&file);
         assert!(token::verify_token_signature(&token, keys.iter()).is_ok(), "{file}");
-        if let [whole_line, _bare_secret] = &keys[..] {
-            let token = token::create(whole_line, &claims).unwrap();
-            let line_key = TokenKey::secret(file.trim().as_bytes()).unwrap();
+        let secret_is_only_part_of_the_line = keys.len() == 2;
+        if secret_is_only_part_of_the_line {
+            let signed_with_first_key = token::create(&keys[0], &claims).unwrap();
+            let whole_line = TokenKey::secret(file.trim().as_bytes()).unwrap();
             assert!(
-                token::verify_token_signature(&token, [&line_key].into_iter()).is_ok(),
-                "some backends sign with the whole line"
+                token::verify_token_signature(&signed_with_first_key, [&whole_line].into_iter()).is_ok(),
+                "the first key is the whole line, because some backends sign with that"
             );
         }
     }
@@ -182,7 +189,7 @@ fn secret_is_read_from_common_file_formats() {
 /// Login services publish unsupported keys alongside those that sign tokens.
 #[test]
 fn unusable_keys_in_a_set_are_skipped() {
-    let [_, pair] = generate_key_pairs();
+    let pair = generate_ed25519_pem();
     let good = public_jwk(&pair);
     let with = |name: &str, value: Value| {
         let mut key = good.clone();
@@ -206,7 +213,7 @@ fn unusable_keys_in_a_set_are_skipped() {
 /// See RFC 9864.
 #[test]
 fn ed25519_is_accepted_as_the_newer_name_of_eddsa() {
-    let [_, pair] = generate_key_pairs();
+    let pair = generate_ed25519_pem();
     let mut jwk = public_jwk(&pair);
     jwk["alg"] = json!("Ed25519");
     let keys = keys_from_file_text(&jwk.to_string());
@@ -220,7 +227,7 @@ fn ed25519_is_accepted_as_the_newer_name_of_eddsa() {
 
 #[test]
 fn key_is_read_from_a_certificate_or_from_pem_on_one_line() {
-    let [_, pair] = generate_key_pairs();
+    let pair = generate_ed25519_pem();
     let (certificate, token) = certificate_and_token(&pair);
     let one_line = |text: &str| text.replace("\r\n", "\n").replace('\n', "\\n");
     for file in [&certificate, &one_line(&certificate), &one_line(&pair), &format!("{certificate}{pair}")] {
@@ -234,7 +241,7 @@ fn key_is_read_from_a_certificate_or_from_pem_on_one_line() {
 
 #[test]
 fn certificates_are_read_from_a_json_object_by_key_id() {
-    let [_, pair] = generate_key_pairs();
+    let pair = generate_ed25519_pem();
     let (certificate, token) = certificate_and_token(&pair);
     let by_id = json!({ "a": certificate }).to_string();
     let keys = keys_from_file_text(&by_id);
@@ -250,7 +257,7 @@ fn certificates_are_read_from_a_json_object_by_key_id() {
 
 #[test]
 fn truncated_certificate_among_others_is_skipped_with_a_warning() {
-    let [_, pair] = generate_key_pairs();
+    let pair = generate_ed25519_pem();
     let (certificate, _) = certificate_and_token(&pair);
     let by_id = json!({ "a": certificate, "cut": certificate[..100] }).to_string();
     let set = key_file::parse_key_set(by_id.as_bytes()).unwrap();
@@ -268,7 +275,7 @@ fn secret_in_a_jwk_may_use_the_standard_base64_alphabet() {
 
 #[test]
 fn certificate_chain_is_refused() {
-    let [_, pair] = generate_key_pairs();
+    let pair = generate_ed25519_pem();
     let (certificate, _) = certificate_and_token(&pair);
     let why = key_file_error(format!("{certificate}{certificate}"));
     assert!(why.contains("several certificates"), "the authority's key would sign tokens: {why}");
@@ -283,13 +290,14 @@ fn error_for_a_discovery_document_points_to_its_jwks_uri() {
 #[test]
 fn each_key_type_verifies_its_own_signatures() {
     let claims = json!({ "sub": "ada" });
-    let [p256, ed25519] = generate_key_pairs();
+    let [p256, ed25519] = generate_p256_and_ed25519_pems();
     let jwk = json!({ "kty": "oct", "kid": "1", "k": URL_SAFE_NO_PAD.encode(TEST_SECRET) }).to_string();
     for (file, algorithm) in [(TEST_SECRET, "HS256"), (&p256, "ES256"), (&ed25519, "EdDSA"), (&jwk, "HS256")] {
         let mut keys = keys_from_file_text(file);
         let token = token::create(&keys[0], &claims).unwrap();
         let had_private_half = keys[0].forget_private();
-        assert_eq!((keys[0].algorithm(), had_private_half), (algorithm, algorithm != "HS256"));
+        assert_eq!(keys[0].algorithm(), algorithm);
+        assert_eq!(had_private_half, algorithm != "HS256", "only a key pair has a private half: {algorithm}");
         let can_still_sign = token::create(&keys[0], &claims).is_some();
         assert_eq!(can_still_sign, !had_private_half, "only a secret signs without a private half: {algorithm}");
         for written in [&token, &format!("Bearer {token}"), &format!(" {token}\n")] {
@@ -306,36 +314,49 @@ fn each_key_type_verifies_its_own_signatures() {
     }
 }
 
+const HMAC_ALGORITHMS: [(&str, hmac::Algorithm); 3] =
+    [("HS256", hmac::HMAC_SHA256), ("HS384", hmac::HMAC_SHA384), ("HS512", hmac::HMAC_SHA512)];
+
+fn token_signed_with_test_secret(name_in_header: &str, algorithm: hmac::Algorithm) -> String {
+    let unsigned = assemble_jwt(&json!({ "alg": name_in_header }), &json!({ "sub": "ada" }), b"");
+    let text = unsigned.trim_end_matches('.');
+    let signature = hmac::sign(&hmac::Key::new(algorithm, TEST_SECRET.as_bytes()), text.as_bytes());
+    format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature))
+}
+
 /// Java's jjwt chooses an algorithm by the length of the secret or key.
 #[test]
-fn key_accepts_each_algorithm_of_its_type() {
-    use ring::hmac::{HMAC_SHA256, HMAC_SHA384, HMAC_SHA512, Key, sign};
-    let claims = json!({ "sub": "ada" });
-    let signed = |name_in_header: &str, algorithm| {
-        let text = assemble_jwt(&json!({ "alg": name_in_header }), &claims, b"");
-        let text = text.trim_end_matches('.');
-        format!(
-            "{text}.{}",
-            URL_SAFE_NO_PAD.encode(sign(&Key::new(algorithm, TEST_SECRET.as_bytes()), text.as_bytes()))
-        )
-    };
+fn secret_accepts_each_hmac_algorithm() {
+    for (name, algorithm) in HMAC_ALGORITHMS {
+        let token = token_signed_with_test_secret(name, algorithm);
+        assert!(token::verify_token_signature(&token, keys_from_file_text(TEST_SECRET).iter()).is_ok(), "{name}");
+    }
+}
+
+#[test]
+fn jwk_with_alg_accepts_and_signs_with_only_that_algorithm() {
     let limited_to = |algorithm: &str| {
         keys_from_file_text(
             &json!({ "kty": "oct", "alg": algorithm, "k": URL_SAFE_NO_PAD.encode(TEST_SECRET) }).to_string(),
         )
     };
-    for (name, algorithm) in [("HS256", HMAC_SHA256), ("HS384", HMAC_SHA384), ("HS512", HMAC_SHA512)] {
-        let token = signed(name, algorithm);
-        assert!(token::verify_token_signature(&token, keys_from_file_text(TEST_SECRET).iter()).is_ok(), "{name}");
+    for (name, algorithm) in HMAC_ALGORITHMS {
+        let token = token_signed_with_test_secret(name, algorithm);
         assert!(token::verify_token_signature(&token, limited_to(name).iter()).is_ok(), "{name}");
 
         let other_keys = limited_to(if name == "HS256" { "HS512" } else { "HS256" });
         assert_eq!(token::verify_token_signature(&token, other_keys.iter()), Err(TokenRefusal::Algorithm));
 
-        let created = token::create(&limited_to(name)[0], &claims).unwrap();
+        let created = token::create(&limited_to(name)[0], &json!({ "sub": "ada" })).unwrap();
         assert!(token::verify_token_signature(&created, limited_to(name).iter()).is_ok(), "{name}");
+    }
+}
 
-        let mislabeled = signed(if name == "HS256" { "HS384" } else { "HS256" }, algorithm);
+#[test]
+fn token_whose_header_names_another_hmac_algorithm_has_a_wrong_signature() {
+    for (name, algorithm) in HMAC_ALGORITHMS {
+        let other_name = if name == "HS256" { "HS384" } else { "HS256" };
+        let mislabeled = token_signed_with_test_secret(other_name, algorithm);
         assert_eq!(
             token::verify_token_signature(&mislabeled, keys_from_file_text(TEST_SECRET).iter()),
             Err(TokenRefusal::Signature),
@@ -346,7 +367,7 @@ fn key_accepts_each_algorithm_of_its_type() {
 
 #[test]
 fn token_signed_with_the_public_key_as_its_secret_is_refused() {
-    let [_, ed25519] = generate_key_pairs();
+    let ed25519 = generate_ed25519_pem();
     let pem = pem::encode(&Pem::new("PUBLIC KEY", public_key_der(&ed25519)));
     let public_keys = keys_from_file_text(&pem);
     let claims = json!({ "sub": "ada", "exp": NOW + 60 });
@@ -499,7 +520,8 @@ fn client_id_or_azp_is_the_audience_if_the_key_is_published() {
         let json = json!({ "sub": "ada", "exp": NOW + 9, "iss": "login", claim: "shop" }).to_string().into_bytes();
         let signed = SignatureCheckedClaims { json, is_key_published: true, key: None };
         let check = |rules: &ClaimRules| rules.check_signed(&signed, Duration::from_secs(NOW)).map(|_| ());
-        assert_eq!([check(&any), check(&strict)], [Err(TokenRefusal::NoAudience), Err(TokenRefusal::Audience)]);
+        assert_eq!(check(&any), Err(TokenRefusal::NoAudience));
+        assert_eq!(check(&strict), Err(TokenRefusal::Audience));
         assert_eq!(check(&claim_rules(&[], &["shop"])), Ok(()));
     }
 }
@@ -520,8 +542,8 @@ fn claimed_rights_override_configured_defaults() {
         rules.check(claims.to_string().as_bytes(), Duration::from_secs(NOW)).map(|identity| (*identity.rights).clone())
     };
     assert_eq!(check("other", json!(["c"])), Ok(configured.clone()));
-    let renamed = check("https://chat.example/rooms", json!(["c"]));
-    assert_eq!(renamed, Ok(Rights { rooms: patterns(&["c"]), ..configured.clone() }));
+    let with_url_prefix = check("https://chat.example/rooms", json!(["c"]));
+    assert_eq!(with_url_prefix, Ok(Rights { rooms: patterns(&["c"]), ..configured.clone() }));
     // Go serializes an empty list as `null`.
     assert_eq!(check("rooms", Value::Null), Ok(Rights { rooms: patterns(&[]), ..configured.clone() }));
     assert_eq!(check("namespaces", json!(["/c"])), Ok(Rights { namespaces: patterns(&["/c"]), ..configured.clone() }));
@@ -614,15 +636,22 @@ impl RotatedKeys {
         Keyring::open(&names.map(|name| self.directory.path().join(name).display().to_string()), plain_http)
     }
 
-    /// Polls the files `polls` times, and returns whether the old and the new key are then valid.
-    async fn poll(&self, ring: &Keyring, polls: u32) -> [bool; 2] {
+    fn token_signed_by(name: &str) -> String {
+        token::create(&TokenKey::secret(name.repeat(16).as_bytes()).unwrap(), &json!({})).unwrap()
+    }
+
+    async fn valid_after_polls(&self, ring: &Keyring, polls: u32) -> Vec<&'static str> {
         for _ in 0..polls {
             let files = Self::NAMES.map(|name| self.directory.path().join(name));
             ring.reload_key_files(&FileWatcher::open(files.into(), Duration::ZERO));
         }
-        let [old, new] = Self::NAMES
-            .map(|name| token::create(&TokenKey::secret(name.repeat(16).as_bytes()).unwrap(), &json!({})).unwrap());
-        [ring.verify_token(&old).await.is_ok(), ring.verify_token(&new).await.is_ok()]
+        let mut valid = Vec::new();
+        for name in Self::NAMES {
+            if ring.verify_token(&Self::token_signed_by(name)).await.is_ok() {
+                valid.push(name);
+            }
+        }
+        valid
     }
 }
 
@@ -633,15 +662,15 @@ async fn key_is_revoked_when_its_file_stays_deleted_and_returns_with_it() {
     // The file returns just in time. The second round shows that its return has reset the count of polls.
     for _ in 0..2 {
         keys.delete("old");
-        assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS - 1).await, [true, true]);
+        assert_eq!(keys.valid_after_polls(&ring, DELETION_DEBOUNCE_POLLS - 1).await, ["old", "new"]);
         assert!(ring.file_warnings().concat().contains("stay in use"));
         keys.write("old");
-        assert_eq!(keys.poll(&ring, 1).await, [true, true]);
+        assert_eq!(keys.valid_after_polls(&ring, 1).await, ["old", "new"]);
     }
 
     keys.delete("old");
-    assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS).await, [false, true]);
-    assert!(futures_util::FutureExt::now_or_never(ring.wait_for_key_removal()).is_some());
+    assert_eq!(keys.valid_after_polls(&ring, DELETION_DEBOUNCE_POLLS).await, ["new"]);
+    assert!(futures_util::FutureExt::now_or_never(ring.wait_for_key_removal()).is_some(), "the removal is announced");
 
     let restarted = keys.open(RotatedKeys::NAMES).unwrap();
     assert_eq!(
@@ -653,7 +682,7 @@ async fn key_is_revoked_when_its_file_stays_deleted_and_returns_with_it() {
 
     keys.write("old");
     for ring in [ring, restarted] {
-        assert_eq!(keys.poll(&ring, 1).await, [true, true]);
+        assert_eq!(keys.valid_after_polls(&ring, 1).await, ["old", "new"]);
         assert_eq!(ring.file_warnings(), Vec::<String>::new());
     }
 }
@@ -664,9 +693,9 @@ async fn token_waits_for_a_file_that_was_missing_at_startup() {
     keys.delete("new");
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
     keys.write("new");
-    let token = token::create(&TokenKey::secret("new".repeat(16).as_bytes()).unwrap(), &json!({})).unwrap();
+    let token = RotatedKeys::token_signed_by("new");
     // `biased` starts the verification before the poll that finds the file.
-    let (verified, _) = tokio::join!(biased; ring.verify_token(&token), keys.poll(&ring, 1));
+    let (verified, _) = tokio::join!(biased; ring.verify_token(&token), keys.valid_after_polls(&ring, 1));
     assert!(verified.is_ok());
 }
 
@@ -675,13 +704,15 @@ async fn no_key_is_revoked_while_no_other_file_is_usable() {
     let keys = RotatedKeys::new();
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
     RotatedKeys::NAMES.into_iter().for_each(|name| keys.delete(name));
-    assert_eq!(keys.poll(&ring, 2 * DELETION_DEBOUNCE_POLLS).await, [true, true]);
+    assert_eq!(keys.valid_after_polls(&ring, 2 * DELETION_DEBOUNCE_POLLS).await, ["old", "new"]);
     let old = keys.directory.path().join("old");
-    assert!(ring.keeps_keys_of_lost_file(&old));
+    assert!(ring.keeps_keys_of_lost_file(&old), "with both files gone, a fault is assumed");
+
     keys.write("new");
-    assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS - 1).await, [true, true], "the other file may follow");
-    assert!(!ring.keeps_keys_of_lost_file(&old), "it is deleted, and its keys are about to be revoked");
-    assert_eq!(keys.poll(&ring, 1).await, [false, true]);
+    let valid = keys.valid_after_polls(&ring, DELETION_DEBOUNCE_POLLS - 1).await;
+    assert_eq!(valid, ["old", "new"], "the count of polls starts only now, because the old file may return too");
+    assert!(!ring.keeps_keys_of_lost_file(&old), "the old file now counts as deleted on purpose");
+    assert_eq!(keys.valid_after_polls(&ring, 1).await, ["new"]);
 }
 
 #[test]

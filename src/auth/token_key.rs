@@ -208,7 +208,7 @@ impl TokenKey {
     }
 
     pub fn short_fingerprint(&self) -> ShortKeyFingerprint {
-        self.fingerprint.iter().take(8).fold(0, |prefix, byte| prefix << 8 | ShortKeyFingerprint::from(*byte))
+        self.fingerprint.iter().take(8).fold(0, |prefix, byte| (prefix << 8) | ShortKeyFingerprint::from(*byte))
     }
 
     /// True if this key made `signature` for `text` with this algorithm.

@@ -102,7 +102,8 @@ fn parse_refusal(status: StatusCode, body: &[u8]) -> Option<BackendRefusal> {
     if !is_refusal {
         return None;
     }
-    let error = json.get("error").filter(|error| error.is_object()).unwrap_or(&json);
+    let nested_error = json.get("error").filter(|error| error.is_object());
+    let error = nested_error.unwrap_or(&json);
     let code = json::name_from_json(&error["code"].to_string()).ok().filter(|code| !code.is_empty());
     Some(BackendRefusal {
         code: code.as_deref().unwrap_or("refused").chars().take(REFUSAL_CODE_CHARS_MAX).collect(),

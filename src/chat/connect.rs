@@ -86,9 +86,9 @@ struct AdmissionOutcomeCell(Arc<Mutex<Option<AdmissionOutcome>>>);
 
 /// What happens to a client after its CONNECT reply.
 enum AdmissionOutcome {
-    Seat(SessionAwaitingSocket),
+    Admitted(SessionAwaitingSocket),
     /// The client is told the reason, and its transport is closed. A stock client then reconnects automatically.
-    Rejected(ChatRefusal),
+    RefusedAfterReply(ChatRefusal),
 }
 
 impl AdmissionOutcome {
@@ -115,7 +115,7 @@ impl Admission for Chat {
                 // The CONNECT succeeds, because a stock client does not retry after a CONNECT_ERROR.
                 self.count_user_limit_refusal(&client.ns, &client.user);
                 connect.set_reply(&Sid::from_random(random_bytes()), None);
-                AdmissionOutcome::Rejected(refusal::TOO_MANY_SESSIONS).store_in(&connect.socket);
+                AdmissionOutcome::RefusedAfterReply(refusal::TOO_MANY_SESSIONS).store_in(&connect.socket);
                 Ok(())
             }
             Err(AttachError::Banned(reason)) => {
@@ -186,7 +186,7 @@ impl Chat {
 
         let writer = self.record_admission(client, &session);
         event_queue::register_socket_handlers(self, socket, transport, seat.clone(), client.rights.clone(), writer);
-        AdmissionOutcome::Seat(session).store_in(socket);
+        AdmissionOutcome::Admitted(session).store_in(socket);
         Ok(())
     }
 
@@ -245,14 +245,14 @@ impl Chat {
     /// the replay.
     async fn give_seat_its_socket(&self, connected: Arc<Socket<PeerAdapter>>) {
         let handlers = SocketHandlers::of(&connected);
-        let keeps_events = handlers.as_ref().is_some_and(|handlers| handlers.of.keeps_events);
-        let is_without_chat = handlers.as_ref().is_some_and(|handlers| handlers.of.without_chat);
+        let stores_broadcasts = handlers.as_ref().is_some_and(|handlers| handlers.of.keeps_events);
+        let is_chat_disabled = handlers.as_ref().is_some_and(|handlers| handlers.of.without_chat);
         let socket = SocketRef::from(connected.clone());
-        let mut connect_phase = handlers.and_then(SocketHandlers::begin_connect_phase);
+        let connect_phase = handlers.and_then(SocketHandlers::begin_connect_phase);
 
         let SessionAwaitingSocket { attached, reply, former } = match AdmissionOutcome::take_from(&socket) {
-            Some(AdmissionOutcome::Seat(session)) => session,
-            Some(AdmissionOutcome::Rejected(refusal)) => return self.reject_and_close(socket, &refusal).await,
+            Some(AdmissionOutcome::Admitted(session)) => session,
+            Some(AdmissionOutcome::RefusedAfterReply(refusal)) => return self.refuse_and_close(socket, &refusal).await,
             None => return,
         };
         let AttachedSeat { seat, transport_loss, replay, last_node, .. } = attached;
@@ -268,8 +268,9 @@ impl Chat {
 
         // The connect handlers normally run before the replay. If broadcasts are stored, they run after it, so that the
         // stored ones precede any that the handlers emit, as in Socket.IO's own server.
-        let phase_after_replay = if keeps_events { connect_phase.take() } else { None };
-        if let Some(phase) = connect_phase
+        let (phase_before_replay, phase_after_replay) =
+            if stores_broadcasts { (None, connect_phase) } else { (connect_phase, None) };
+        if let Some(phase) = phase_before_replay
             && run_connect_handlers(phase, &connected, last_node).await.is_err()
         {
             return self.evict_and_release(&seat);
@@ -279,7 +280,8 @@ impl Chat {
         self.warn_of_user_pattern_rooms(&seat);
         let is_recovered = transport_loss.is_some();
         let ready = self.ready_event(&seat, is_recovered);
-        let sends_ready = !is_without_chat && reply != ConnectReply::Suppressed;
+        let is_inherited = reply == ConnectReply::Suppressed;
+        let sends_ready = !is_chat_disabled && !is_inherited;
         let replayed = replay.len();
         let attach_result = seat.attach_socket(sink, sends_ready.then_some(&ready), replay).await;
         if attach_result == Err(SeatGone) {
@@ -320,7 +322,7 @@ impl Chat {
         self.release_seat(seat);
     }
 
-    async fn reject_and_close(&self, socket: SocketRef, refused: &ChatRefusal) {
+    async fn refuse_and_close(&self, socket: SocketRef, refused: &ChatRefusal) {
         let Some(transport) = service::transport_of_socket(&socket) else { return };
         if let Some(sink) = self.sessions.open_sink(socket) {
             // An error means that the transport is closed, so there is nobody to notify.

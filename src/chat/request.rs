@@ -87,12 +87,13 @@ impl EventWorker {
 
         let canonical_room = |room| chat.canonical_room(&ns, room);
         let payload = EventPayload::new(&name, payload, &chat.settings.relay, &canonical_room);
-        let original_hashes = original.and_then(|json| {
+        let original_retry_hashes = original.and_then(|json| {
             let (_, original_payload) = event_name_and_payload(json);
-            self.mid_hashes(&EventPayload::new(&name, original_payload, &[], &canonical_room))
+            let relayed_events = &[];
+            self.mid_hashes(&EventPayload::new(&name, original_payload, relayed_events, &canonical_room))
         });
         match self.check_event(&payload, is_binary).await {
-            Ok(kind) => self.dispatch_by_kind(kind, &payload, original_hashes, ack).await,
+            Ok(kind) => self.dispatch_by_kind(kind, &payload, original_retry_hashes, ack).await,
             Err(refused) => self.send_ack(&name, ack, Err(refused)).await,
         }
     }
@@ -175,11 +176,11 @@ impl EventWorker {
     }
 
     fn count_budget_refusal(&self) {
-        if let Some(refused) = self.chat.metrics.limit_hits.record(ClientLimit::HistoryPerUser) {
+        if let Some(refusal_count) = self.chat.metrics.limit_hits.record(ClientLimit::HistoryPerUser) {
             let user = self.seat.user.as_str();
             tracing::warn!(
                 user,
-                refused,
+                refused = refusal_count,
                 "a user is storing more than limits.history-per-user allows; requests are refused"
             );
         }

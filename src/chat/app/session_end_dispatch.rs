@@ -200,7 +200,7 @@ impl SessionEndWorker {
     }
 }
 
-async fn call_session_end_handlers(handlers: Vec<OnSessionEnd>, end: EndedSession, _job: JobGuard) -> Sid {
+async fn call_session_end_handlers(handlers: Vec<OnSessionEnd>, end: EndedSession, _pending_work: JobGuard) -> Sid {
     // The panic hook has already reported any panic, and a retry would probably panic again.
     join_all(
         handlers.iter().map(|handler| AssertUnwindSafe(async { handler(end.clone().into()).await }).catch_unwind()),

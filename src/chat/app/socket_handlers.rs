@@ -196,19 +196,18 @@ impl SocketHandlers {
         loop {
             // Created before the check, so that no later change is missed.
             let changed = self.handlers_changed.notified();
-            let has_connect_phase_begun = {
+            let connect_progress = {
                 let RegisteredHandlers { by_name, fallback, connect_progress, .. } = &*self.registered.lock();
                 match (*connect_progress, by_name.get(event)) {
                     (Suspended | Done, Some(handlers)) => return handlers.clone(),
                     (Done, None) => return self.of.events.get(event).unwrap_or(fallback).clone(),
-                    (Suspended, None) | (BeingPolled, _) => true,
-                    (NotStarted, _) => false,
+                    (Suspended, None) | (NotStarted | BeingPolled, _) => *connect_progress,
                 }
             };
             tokio::select! {
                 () = changed => {}
                 // Once the transport is closed, a connect phase that has not begun never will.
-                () = self.transport.closed(), if !has_connect_phase_begun => return Vec::new(),
+                () = self.transport.closed(), if connect_progress == NotStarted => return Vec::new(),
             }
         }
     }

@@ -135,17 +135,17 @@ mod tests {
     fn only_full_and_unused_budgets_are_pruned() {
         let budgets = UserBudgets::with_limits(36_000, 0, LimitHits::default());
         let now = Instant::now();
-        let connected = budgets.of(&user("ada"));
-        assert!(budgets.of(&user("eve")).try_charge_stored(36_000, now));
+        let held_budget = budgets.of(&user("ada"));
+        assert!(budgets.of(&user("eve")).try_charge_stored(36_000, now), "eve spends her whole budget");
 
         for n in 0..5000 {
             budgets.of(&user(n));
             budgets.bind_guest(&user(n), [203, 0, 113, 9].into());
         }
 
-        assert!(budgets.table.lock().len() <= 2 * PRUNE_THRESHOLD);
-        assert!(Arc::ptr_eq(&connected, &budgets.of(&user("ada"))));
-        assert!(!budgets.of(&user("eve")).try_charge_stored(1000, now));
+        assert!(budgets.table.lock().len() <= 2 * PRUNE_THRESHOLD, "the 10,000 unused entries were pruned");
+        assert!(Arc::ptr_eq(&held_budget, &budgets.of(&user("ada"))), "a budget that is in use is kept");
+        assert!(!budgets.of(&user("eve")).try_charge_stored(1000, now), "a spent budget is kept");
     }
 
     #[test]
@@ -156,7 +156,9 @@ mod tests {
                 [(1, one), (2, other)].map(|(n, address)| budgets.bind_guest(&user(n), address.parse().unwrap()));
             Arc::ptr_eq(&budgets.of(&user(1)), &budgets.of(&user(2)))
         };
-        assert!(share_budget("203.0.113.9", "::ffff:203.0.113.9") && share_budget("2001:db8::1", "2001:db8::2"));
-        assert!(!share_budget("203.0.113.9", "203.0.113.8") && !share_budget("10.0.0.1", "10.0.0.1"));
+        assert!(share_budget("203.0.113.9", "::ffff:203.0.113.9"), "one address in both notations");
+        assert!(share_budget("2001:db8::1", "2001:db8::2"), "one IPv6 network");
+        assert!(!share_budget("203.0.113.9", "203.0.113.8"), "different addresses");
+        assert!(!share_budget("10.0.0.1", "10.0.0.1"), "a private address");
     }
 }

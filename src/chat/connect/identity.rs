@@ -126,8 +126,9 @@ impl<'a> ConnectRequest<'a> {
             Some(token) if has_refused_claims => Box::pin(tokens.signed_token(token)).await,
             _ => None,
         };
-        let Some(SignedToken { user, kind }) = signed else { return Err(token_denial(refusal)) };
-        let token_kind = (refusal.cause() != ClientCause::Claim).then(|| Fingerprint::of(&[&kind]));
+        let Some(SignedToken { user, kind: issuer_and_audience }) = signed else { return Err(token_denial(refusal)) };
+        let is_specific_to_this_token = refusal.cause() == ClientCause::Claim;
+        let token_kind = (!is_specific_to_this_token).then(|| Fingerprint::of(&[&issuer_and_audience]));
         let client = RefusedClient { signed_user: Some(user), token_kind, ..Default::default() };
         Err(Denial { client: Box::new(client), ..token_denial(refusal) })
     }

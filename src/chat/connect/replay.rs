@@ -126,12 +126,12 @@ impl Chat {
         let Replay { untold: rooms_omitting_member_events, missed: rooms_omitting_changes, .. } = replay;
         let is_in_room = |room: &&Room| seat.rooms.binary_search(room).is_ok();
         let member_gaps = rooms_omitting_member_events.iter().filter(is_in_room).filter_map(|room| {
-            let (floor, record) = self.store.read(|state| {
+            let (floor, room_record) = self.store.read(|state| {
                 // The count is current, and the client may have lost access to the room since it resumed.
                 self.access_facts_in(state, seat, rights, room)?.check(Action::List).ok()?;
                 Some((state.member_events_floor(&seat.ns, room), state.room(&seat.ns, room)))
             })?;
-            let member_count = record.map_or(0, |record| record.members);
+            let member_count = room_record.map_or(0, |record| record.members);
             Some((floor, server_events::member_count_event(room, member_count)))
         });
         let change_gaps = rooms_omitting_changes.iter().filter(is_in_room).map(|room| {

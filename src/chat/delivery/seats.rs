@@ -216,10 +216,11 @@ impl Seats {
         sids: &[Sid],
     ) -> Vec<Arc<Seat>> {
         let tables = self.tables.lock();
-        let room_seats = rooms.iter().filter_map(|room| tables.by_room.get(&(ns.clone(), room.clone())));
-        let user_sids = users.iter().filter_map(|user| tables.by_user.get(&(ns.clone(), user.clone()))).flatten();
-        let sid_seats = user_sids.chain(sids).filter_map(|sid| Some(&tables.seats.get(sid)?.seat));
-        let matching = room_seats.flat_map(BTreeMap::values).chain(sid_seats).filter(|seat| seat.ns == *ns);
+        let room_indexes = rooms.iter().filter_map(|room| tables.by_room.get(&(ns.clone(), room.clone())));
+        let seats_in_rooms = room_indexes.flat_map(BTreeMap::values);
+        let sids_of_users = users.iter().filter_map(|user| tables.by_user.get(&(ns.clone(), user.clone()))).flatten();
+        let seats_by_sid = sids_of_users.chain(sids).filter_map(|sid| Some(&tables.seats.get(sid)?.seat));
+        let matching = seats_in_rooms.chain(seats_by_sid).filter(|seat| seat.ns == *ns);
         let unique: BTreeMap<&Sid, &Arc<Seat>> = matching.map(|seat| (&seat.holder.sid, seat)).collect();
         unique.into_values().cloned().collect()
     }

@@ -14,7 +14,7 @@ use moim_raft::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+use serde_json::{Value, value::RawValue};
 
 use crate::{
     chat::{
@@ -179,8 +179,9 @@ impl EmitRequest {
         self.args = self.args.into_iter().map(|arg| readable_json(arg.get()).unwrap_or(arg)).collect();
         self.canonicalize_names(chat);
         // Older nodes do not append the `null` for their clients, so until all are upgraded, every client gets it.
-        if !chat.store.cluster_supports(level::OFFSET_RESTORE) && self.encode_event().with_trailing_null().is_some() {
-            self.args.push(server_events::to_raw_json(&()));
+        let has_older_nodes = !chat.store.cluster_supports(level::OFFSET_RESTORE);
+        if has_older_nodes && self.encode_event().with_trailing_null().is_some() {
+            self.args.push(server_events::to_raw_json(&Value::Null));
         }
 
         let live = chat.store.read(|state| state.nodes()).into_iter().filter(|node| node.live);

@@ -4,8 +4,7 @@ use moim_raft::command::{Command, MID_CHARS_MAX, Namespace, Room, User};
 
 use crate::{
     chat::wire::{
-        payload,
-        payload::{IncomingMessage, parse_custom_fields},
+        payload::{self, IncomingMessage, parse_custom_fields},
         refusal::ChatRefusal,
     },
     json::RawJsonObject,
@@ -107,7 +106,8 @@ mod tests {
         assert_eq!((&*text, &*fields), ("\"hello\"", r#""type":"note","n":[1.0]"#));
         let refused = |fields: &str| sample_post_command(Some(fields), None, 100).unwrap_err().message.into_owned();
         assert!(refused("[1]").starts_with("fields is an object"));
-        for name in ["text", "user", "moim:x", "\\u0069d"] {
+        let id_with_json_escape = "\\u0069d";
+        for name in ["text", "user", "moim:x", id_with_json_escape] {
             assert!(refused(&format!("{{\"{name}\":1}}")).contains("the server writes it"), "{name}");
         }
     }

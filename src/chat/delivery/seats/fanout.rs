@@ -98,10 +98,10 @@ impl FanoutWriter {
     }
 
     /// Advances offsets past the events sent by [`FanoutWriter::write_without_offset`], so that no replay repeats them.
-    pub(super) fn write_offsets(&mut self, offset: impl FnOnce() -> EventEncodings) {
+    pub(super) fn write_offsets(&mut self, encode_offset: impl FnOnce() -> EventEncodings) {
         let seats = std::mem::take(&mut self.stale_offsets);
         if !seats.is_empty() {
-            let offset = offset();
+            let offset = encode_offset();
             self.write_to_seats(seats, |seat| seat.write_offset(&offset));
         }
     }

@@ -94,16 +94,16 @@ impl Seats {
         let [member_of, entered, silenced, granted] =
             [rooms, entered, silenced, granted].map(HashSet::<Room>::from_iter);
         let rooms = SeatRooms { member_of, entered, silenced, granted, rights, user_patterns: self.user_patterns };
-        let mut received: Vec<Room> = rooms.received().cloned().collect();
-        received.sort_unstable();
+        let mut received_rooms: Vec<Room> = rooms.received().cloned().collect();
+        received_rooms.sort_unstable();
 
         let bounds = SeatBounds { queue_bytes_max: self.queue_bytes_max, slow: self.slow_consumers.clone() };
-        let mut seat = Seat::new(epoch, ns.clone(), user.clone(), seam, received.clone(), bounds);
+        let mut seat = Seat::new(epoch, ns.clone(), user.clone(), seam, received_rooms.clone(), bounds);
         seat.gap = gap_ms.map(Duration::from_millis);
         let seat = Arc::new(seat);
 
         let mut tables = self.tables.lock();
-        for room in received {
+        for room in received_rooms {
             tables.by_room.entry((ns.clone(), room)).or_default().insert(sid.clone(), seat.clone());
         }
         tables.socket_rooms.subscribe(ns.as_str(), sid.clone());
@@ -188,11 +188,11 @@ impl Seats {
         ns: &Namespace,
         room: &Room,
         add: bool,
-        set: impl FnOnce(&mut SeatWithRooms) -> &mut HashSet<Room>,
+        select_set: impl FnOnce(&mut SeatWithRooms) -> &mut HashSet<Room>,
     ) {
         let mut tables = self.tables.lock();
         let Some(record) = tables.seats.get_mut(sid) else { return };
-        let set = set(record);
+        let set = select_set(record);
         if add {
             set.insert(room.clone());
         } else {
