@@ -13,8 +13,8 @@ use serde_json::Value;
 
 /// The claim that makes a token read-only. The prefix avoids clashes with a login service's existing claims.
 pub const READ_ONLY_CLAIM: &str = "moim_readonly";
-/// The only pattern in a read-only token's [`Rights::rooms`]. It matches no name, and unlike an empty list it also
-/// denies rooms that need no pattern. A new field instead would break code that constructs [`Rights`].
+/// Marks a token as read-only, by being the only pattern in [`Rights::rooms`]. It matches no name. An empty list would
+/// still allow writing in rooms that need no pattern, and a new field would break code that constructs [`Rights`].
 const DENY_ALL_PATTERN: &str = "\0deny";
 /// First character of a *user pattern*, which names the users that a client may start a conversation with.
 pub(crate) const USER_PATTERN_PREFIX: char = '@';
@@ -121,7 +121,6 @@ impl Rights {
         self.allows(Action::Write, room)
     }
 
-    /// True if a client may begin a direct conversation with this user.
     pub fn may_start_direct_chat(&self, user: &str) -> bool {
         let token = self.in_room(&format!("{USER_PATTERN_PREFIX}{user}"));
         AccessFacts { room: RoomKind::Reserved, ..AccessFacts::of_token(token) }.allows(Action::Contact)

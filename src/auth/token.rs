@@ -18,14 +18,13 @@ pub enum TokenRefusal {
     /// The client sent no token at all.
     Missing,
     Malformed,
-    /// The client sent a web page or an error message instead of a token. This is transient, because the token server
-    /// may be down only briefly.
+    /// The client sent a web page or an error message instead of a token. Its token server may be down only briefly.
     NoToken,
-    /// The cluster time and the wall clock disagree on whether the token is valid. This is transient.
+    /// The cluster time and the wall clock disagree on whether the token is valid.
     Clocks,
     Algorithm,
     UnknownKey,
-    /// A URL that may have the token's key is not responding. This is transient.
+    /// A URL that may have the token's key is not responding.
     NoKeys,
     Signature,
     Expired,
@@ -67,7 +66,7 @@ impl TokenRefusal {
         matches!(self, Self::NoKeys | Self::NoToken | Self::Clocks)
     }
 
-    /// The cause that this refusal is counted under.
+    /// The cause that this refusal is counted under. `ClientCause::NoToken` corresponds to `Self::Missing`.
     pub(crate) fn cause(&self) -> ClientCause {
         match self {
             Self::Missing => ClientCause::NoToken,
@@ -142,7 +141,7 @@ pub fn verify_token_with_signer<'k>(
     signer.map(|key| (claims, key)).ok_or(TokenRefusal::Signature)
 }
 
-/// Creates a token with these claims. Returns `None` if the private half of `key` is not known.
+/// Returns `None` if the private half of `key` is not known.
 pub fn create(key: &TokenKey, claims: &serde_json::Value) -> Option<String> {
     let mut header = json!({ "alg": key.algorithm(), "typ": "JWT" });
     if let Some(id) = &key.id {

@@ -1,4 +1,4 @@
-//! A token key, which verifies signatures and, if its private half is known, also signs.
+//! A token key: an HMAC secret, or a public key with an optional private half. Only a bare public key cannot sign.
 
 use pkcs8::ObjectIdentifier;
 use ring::{
@@ -211,7 +211,6 @@ impl TokenKey {
         self.fingerprint.iter().take(8).fold(0, |prefix, byte| (prefix << 8) | ShortKeyFingerprint::from(*byte))
     }
 
-    /// True if this key made `signature` for `text` with this algorithm.
     pub fn has_signed(&self, algorithm: &str, text: &[u8], signature: &[u8]) -> bool {
         if !self.accepts_algorithm(algorithm) {
             return false;
@@ -227,7 +226,7 @@ impl TokenKey {
         checked.is_ok()
     }
 
-    /// Signs `text`. Returns `None` if this is only a public key.
+    /// Returns `None` if this is only a public key.
     pub fn sign(&self, text: &[u8]) -> Option<Vec<u8>> {
         if let VerifyingKey::Secret(secret) = &self.verifier {
             return Some(hmac::sign(&hmac_key(self.algorithm(), secret), text).as_ref().to_vec());
@@ -246,7 +245,7 @@ impl TokenKey {
         }
     }
 
-    /// Deletes the private half. Returns true if there was one.
+    /// Returns true if there was a private half.
     pub fn forget_private(&mut self) -> bool {
         self.private.take().is_some()
     }
@@ -254,7 +253,7 @@ impl TokenKey {
 
 fn key_fingerprint(verifier: &VerifyingKey) -> Vec<u8> {
     match verifier {
-        // No token consists of this text, so the result is never a valid token signature.
+        // A token's signed text always contains a dot, so this HMAC is never a valid token signature.
         VerifyingKey::Secret(secret) => {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"fingerprint").as_ref().to_vec()
         }

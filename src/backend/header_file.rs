@@ -58,6 +58,7 @@ impl HeaderFile {
         self.watcher.clone().run(reload, |why| tracing::warn!("{why}. The previous headers stay in use")).await;
     }
 
+    /// `contents` has one item, or none if the setting is missing.
     fn load(&self, contents: &[FileReadResult]) -> Result<(), String> {
         for (file, content) in self.watcher.files().iter().zip(contents) {
             let headers = content.clone().and_then(|content| parse_headers(&user_file::text(&content)?));
@@ -68,8 +69,7 @@ impl HeaderFile {
     }
 }
 
-/// Parses all lines except blank ones and comments. An empty file is refused, because it is probably still being
-/// written.
+/// An empty file is refused, because it is probably still being written.
 fn parse_headers(text: &str) -> Result<HeaderMap, String> {
     if text.trim().is_empty() {
         return Err("it is empty; write a line such as Authorization: Bearer TOKEN".to_owned());

@@ -1,7 +1,8 @@
 //! Interprets the application backend's responses to client events. For a *checked* event, the backend allows, changes
 //! or refuses it. For a *forwarded* event, its response becomes the ack.
 //!
-//! Invariant: only a fully understood response allows an event. A misspelled `text` must not store the original text.
+//! Invariant: only a fully understood response allows an event. If the backend misspells `text`, the event fails
+//! instead of being stored with its original text.
 
 use http::StatusCode;
 use serde_json::{Value, value::RawValue};
@@ -80,7 +81,6 @@ fn body_text(body: &[u8]) -> Option<&str> {
     Some(str::from_utf8(body).ok()?.trim_start_matches('\u{feff}').trim_ascii())
 }
 
-/// Describes the status of a failed signed request.
 pub fn describe_status(status: StatusCode) -> String {
     match status.as_u16() {
         status @ (400 | 401 | 403) => {
@@ -90,7 +90,7 @@ pub fn describe_status(status: StatusCode) -> String {
     }
 }
 
-/// A refusal has `"ok": false`, or is a 403 from the application. A 401 is about the signature, not the user.
+/// Returns `None` unless the response is a refusal. A 401 never is, because it rejects moim's signature, not the user.
 fn parse_refusal(status: StatusCode, body: &[u8]) -> Option<BackendRefusal> {
     let json = parse_object(body);
     let is_refusal = match status.as_u16() {

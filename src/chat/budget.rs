@@ -49,7 +49,7 @@ const RESERVED_ROW_BYTES: u64 = 1536;
 const AVERAGED_COMMANDS: u64 = 16;
 /// A user's next command waits once this many bytes are reserved.
 const RESERVED_BYTES_MAX: u64 = 1 << 20;
-/// Replacements may exceed the budget by 1/8, so that a full room still accepts messages.
+/// Commands that replace something may exceed the storage budget by 1/8, so that a full room still accepts messages.
 const OVERDRAFT_DIVISOR: u64 = 8;
 /// Bytes that each command may read without charge. `limits.events` bounds ordinary commands.
 const FREE_READ_BYTES_PER_COMMAND: u64 = 16 << 10;
@@ -67,7 +67,6 @@ struct BudgetRates {
     read: RateLimit,
 }
 
-/// The budget of one user on this node.
 pub(crate) struct UserBudget {
     rates: BudgetRates,
     limit_hits: LimitHits,
@@ -83,10 +82,9 @@ pub(crate) struct UserBudget {
     /// Expected cost of the commands in flight.
     reserved: AtomicU64,
     reservation_released: Notify,
-    /// These locks are fair, so the user's connections are served in order of arrival.
+    // These locks are fair, so the user's connections are served in order of arrival.
     admitting: Mutex<()>,
     reading: Mutex<()>,
-    /// One permit for each request to the application's backend.
     pub backend_requests: Semaphore,
 }
 
@@ -101,7 +99,7 @@ enum Admission {
     Refuse,
 }
 
-/// Decides on a user's next command. `growth` reads the state, so it is called only near the limit.
+/// Checks a command against the storage budget. `growth` reads the state, so it is called only near the limit.
 fn decide_admission(limit: u64, spent: u64, reserved: u64, growth: impl FnOnce() -> Growth) -> Admission {
     let expected = spent.saturating_add(reserved);
     if reserved >= RESERVED_BYTES_MAX {
@@ -115,7 +113,7 @@ fn decide_admission(limit: u64, spent: u64, reserved: u64, growth: impl FnOnce()
     match growth() {
         Growth::Replaces | Growth::Bounded if is_within_overdraft => Admission::Admit,
         _ if has_commands_in_flight => Admission::Wait,
-        // It only undoes or repeats an earlier command, so it is admitted even beyond the overdraft.
+        // A bounded command only undoes or repeats an earlier one, so it is admitted even beyond the overdraft.
         Growth::Bounded => Admission::Admit,
         Growth::Adds | Growth::Replaces => Admission::Refuse,
     }
@@ -160,7 +158,8 @@ impl UserBudget {
         }
 
         loop {
-            // A command is charged before its reservation is released, so reading in this order never misses it.
+            // Read `reserved` before `spent`. A command is charged before its reservation is released, so one that
+            // finishes in between is counted twice rather than missed.
             let reserved = self.reserved.load(SeqCst);
             let spent = self.stored.spent(self.rates.stored, Instant::now());
             match decide_admission(self.rates.stored.burst, spent, reserved, &growth) {
@@ -173,7 +172,8 @@ impl UserBudget {
         if !*suspended.borrow() {
             self.logged.spend(size as u64, self.rates.logged, Instant::now());
         }
-        // A small command can be expensive: a join rewrites the user's room list. Allow fewer of those in flight.
+        // A small command can be expensive: a join rewrites the user's room list. Reserving the average read as well
+        // lets fewer expensive commands be in flight.
         let bytes = size as u64 + RESERVED_ROW_BYTES + self.average_command_read.load(SeqCst);
         self.reserved.fetch_add(bytes, SeqCst);
         Ok(Reservation { budget: self.clone(), bytes })

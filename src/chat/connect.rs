@@ -6,8 +6,6 @@
 //! handler      (socketioxide has written the reply) ─▶ the seat gets its socket: `ready`, replay, queued events, live
 //! ```
 //!
-//! A command is *played* once its effects have been written to this node's seats.
-//!
 //! Invariants:
 //! - `recovered` is decided before the reply is written, because it cannot be changed afterwards. If the replay is
 //!   incomplete, the client gets a new session.
@@ -153,7 +151,6 @@ impl Chat {
         Ok(self.prepare_socket_for_seat(connect, client, session)?)
     }
 
-    /// Restores the socket's saved state, prepares its CONNECT reply and registers its handlers.
     fn prepare_socket_for_seat(
         &self,
         connect: &Connect,
@@ -204,7 +201,7 @@ impl Chat {
         let is_member = || self.store.read(|state| !state.rooms_of_user(&seat.ns, &seat.user).is_empty());
         let is_recovered = transport_loss.is_some();
         let is_returning = is_recovered || !seat.rooms.is_empty() || is_member();
-        // A node that admits only guests has not shown that it accepts any token.
+        // A new guest is no evidence, because admitting guests does not show that the node accepts any token.
         if client.guest && !is_returning {
             return Writer::NewGuest;
         }
@@ -242,7 +239,7 @@ impl Chat {
     }
 
     /// Runs after the CONNECT reply. Claims the seat, runs the application's connect handlers, and sends `ready` and
-    /// the replay.
+    /// the replay. An early return drops `connect_phase`, which tells the socket's events to stop waiting for handlers.
     async fn give_seat_its_socket(&self, connected: Arc<Socket<PeerAdapter>>) {
         let handlers = SocketHandlers::of(&connected);
         let stores_broadcasts = handlers.as_ref().is_some_and(|handlers| handlers.of.keeps_events);
@@ -259,8 +256,8 @@ impl Chat {
         if seat.is_transport_closed() {
             return self.release_seat(&seat);
         }
-        // Claim the seat first, because the application's handler may be slow and an unclaimed seat times out. The
-        // client already has its reply, and must receive its `ready`.
+        // Claim the seat before running the connect handlers, because they may be slow and an unclaimed seat times out.
+        // The client already has its reply, and must receive its `ready`.
         if seat.claim() == Err(SeatGone) {
             return self.end_unseated_socket(&seat, socket);
         }
@@ -341,8 +338,9 @@ impl Chat {
         } else if service::transport_of_socket(&socket).is_none_or(|transport| transport.is_closed()) {
             self.release_seat(seat);
         }
-        // If the transport is open, the client has only left the namespace, and its disconnect handler ends the
-        // session. Reporting a loss here could win that race, and would cut off the client's other namespaces too.
+        // If the transport is open, the client has only left the namespace, and its disconnect handler closes the
+        // session. Releasing the seat here could report the session as lost first, and would cut off the client's other
+        // namespaces too.
     }
 }
 

@@ -82,6 +82,7 @@ impl EventWorker {
         let chat = self.chat.clone();
         let ns = self.seat.ns.clone();
         if let Some(hooks) = chat.hooks.as_ref().filter(|hooks| hooks.forwards(&name)) {
+            // Boxed, because otherwise every task would reserve memory for this future.
             return Box::pin(self.forward_to_backend(hooks, &name, ClientEvent { json, is_binary, ack })).await;
         }
 
@@ -105,7 +106,6 @@ impl EventWorker {
         self.chat.sessions.end_session(self.seat.holder.clone());
     }
 
-    /// Validates an event, and returns its kind if the server accepts it from this client.
     async fn check_event(&self, payload: &EventPayload<'_>, is_binary: bool) -> Result<EventKind, ChatRefusal> {
         let name = payload.event_name();
         let settings = &self.chat.settings;
@@ -137,7 +137,6 @@ impl EventWorker {
         self.app.as_ref().is_none_or(|app| !app.of.without_chat)
     }
 
-    /// Reads the state, and charges the user for it.
     fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         self.budget.read_state(&self.chat.store, read)
     }

@@ -1,7 +1,7 @@
 //! Calls the application's handler when a session has ended permanently, on one node of the cluster.
 //!
-//! The replicated state records ended sessions ([`moim_raft::state::EndedSession`]). Each node polls for unclaimed
-//! ones, claims them, calls the handler, and then proposes their deletion.
+//! The replicated state records ended sessions ([`moim_raft::state::EndedSession`]), called *ends*. Each node polls for
+//! unclaimed ends, claims them (`TakeEnds`), calls the handlers, and then deletes the ends (`ForgetEnds`).
 
 use std::{collections::HashSet, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -71,9 +71,6 @@ impl AppHandlers {
 
 impl Chat {
     /// If the namespace has a session-end handler, tells the state to retain this session's end until it is handled.
-    ///
-    /// # Errors
-    /// If the proposal fails.
     pub(crate) async fn track_session_end(&self, ns: &str, epoch: &SessionEpoch) -> moim_raft::Result<()> {
         let command = Command::AwaitEnd(epoch.clone());
         let should_propose = self.team.session_end_handlers(ns).is_some()
@@ -186,6 +183,7 @@ impl SessionEndWorker {
 
     /// Deletes the handled ends from the state. If the proposal fails, the next call retries.
     async fn delete_handled(&mut self) {
+        // Collect the other handlers that have returned, so that one command deletes all their ends.
         while let Some(Ok(sid)) = self.running.try_join_next() {
             self.handled.push(sid);
         }
@@ -212,7 +210,7 @@ async fn call_session_end_handlers(handlers: Vec<OnSessionEnd>, end: EndedSessio
 impl From<EndedSession> for SessionEnd {
     fn from(end: EndedSession) -> Self {
         Self {
-            // In every version that records session ends, session ids have the same length as socket ids.
+            // The fallback is unreachable: every version that records ends issues session ids that parse as socket ids.
             id: end.sid.as_str().parse().unwrap_or(socket::Sid::ZERO),
             namespace: end.ns.as_str().to_owned(),
             user: end.user.as_str().to_owned(),

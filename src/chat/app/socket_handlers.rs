@@ -44,6 +44,7 @@ use crate::{
     },
 };
 
+/// Takes the socket, the event's data and its ack id.
 pub type OnEvent =
     Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Value, Option<i64>) -> Result<HandlerFuture, String> + Send + Sync>;
 
@@ -53,7 +54,6 @@ pub type OnDisconnect =
 /// Counts a running handler as pending work, both for its client and for the node.
 pub type HandlerJobs = Arc<[JobGuard; 2]>;
 
-/// One socket's handlers, kept in its extensions.
 pub struct SocketHandlers {
     pub chat: Chat,
     pub seat: Arc<Seat>,
@@ -76,7 +76,7 @@ pub struct RegisteredHandlers {
     connect_progress: ConnectHandlerProgress,
     /// The socket's disconnect, kept while a connect handler may still register a handler for it.
     pending_disconnect: Option<(Arc<Socket<PeerAdapter>>, DisconnectReason)>,
-    /// True once no handler can be called any more.
+    /// True after the final disconnect handlers have started, or an upgrade has taken the socket. No handler runs then.
     is_closed: bool,
     /// Marks the socket as finished when dropped. Shared with running disconnect handlers.
     lifetime: Option<Arc<SocketLifetimeGuard>>,
@@ -105,7 +105,7 @@ impl ConnectPhase {
         if ns_handlers.connect.is_empty() {
             return;
         }
-        // Wait for the session's earlier sockets to finish, here and on `last_node`.
+        // Wait for the session's earlier sockets to finish, here and on the node that last held the session.
         chat.hub.ended_before(&seat.holder, last_node).await;
 
         let auth = socket.extensions.get::<HandshakeAuth>().and_then(|auth| auth.0);
@@ -180,7 +180,7 @@ impl SocketHandlers {
         Arc::new([self.transport.app_work().handlers.begin(), self.chat.hub.work().begin()])
     }
 
-    /// Adds a handler, unless the socket is closed. Nothing would drop the handler then, and it may capture its socket.
+    /// Ignored once the socket is closed, because a handler that captures its socket would never be dropped.
     pub fn register(&self, add: impl FnOnce(&mut RegisteredHandlers)) {
         let mut registered = self.registered.lock();
         if !registered.is_closed {
@@ -259,8 +259,9 @@ impl SocketHandlers {
         self.update_and_fire_disconnect(|registered| registered.connect_progress = progress);
     }
 
-    /// Applies `change`. If the socket has disconnected, then calls the disconnect handlers registered so far, unless
-    /// a connect handler is being polled. The end of that poll calls this again.
+    /// Applies `change`. Then, if the socket has disconnected, calls the disconnect handlers registered so far, and
+    /// closes the table unless a connect handler may register more. While a connect handler is being polled, nothing is
+    /// called; [`ConnectPhase::run`] comes back here after that poll.
     fn update_and_fire_disconnect(&self, change: impl FnOnce(&mut RegisteredHandlers)) {
         let mut registered = self.registered.lock();
         change(&mut registered);
@@ -299,8 +300,8 @@ impl RegisteredHandlers {
 }
 
 impl Chat {
-    /// Saves the rooms that sockets joined without the chat noticing. Covers only sockets with generic handlers, unless
-    /// `all` is set.
+    /// Saves the rooms that sockets joined without the chat noticing. Unless `all` is set, it covers only sockets with
+    /// generic handlers (see [`SocketHandlers::new`]).
     pub fn save_sockets(&self, all: bool) {
         let needs_any_saving = all || self.team.by_namespace.values().any(|ns_handlers| ns_handlers.is_generic);
         if !needs_any_saving {

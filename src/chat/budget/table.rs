@@ -33,7 +33,7 @@ const READ_RATE_MIN: u64 = 32 << 20;
 const READ_BURST_SECONDS: u64 = 2;
 const PRUNE_THRESHOLD: usize = 1024;
 
-/// The budgets of all users. Cheap to clone.
+/// Cheap to clone.
 #[derive(Clone)]
 pub struct UserBudgets {
     rates: BudgetRates,
@@ -73,8 +73,7 @@ impl UserBudgets {
         Self { rates, limit_hits, is_log_rate_suspended: watch::Sender::default(), table: Arc::default() }
     }
 
-    /// Suspends or resumes rate limiting of log writes, because an upgrade in place keeps only clients without pending
-    /// events.
+    /// An upgrade in place suspends the log rate, because it keeps only clients without pending events.
     pub(crate) fn set_log_rate_suspended(&self, is_suspended: bool) {
         self.is_log_rate_suspended.send_replace(is_suspended);
     }

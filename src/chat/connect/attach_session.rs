@@ -1,6 +1,6 @@
 //! Attaches a client to a session: either its previous one, with a replay of what it missed, or a new one.
 //!
-//! A session's *pid* is the secret that resumes it. A *seat* is the ordered queue in front of a socket.
+//! A session's *pid* is the secret that resumes it.
 
 mod resume;
 
@@ -57,15 +57,15 @@ impl From<TransientFailure> for AttachError {
     }
 }
 
-/// A session that is attached to this node and is waiting for its socket.
 pub struct SessionAwaitingSocket {
     pub attached: AttachedSeat,
     pub reply: ConnectReply,
     pub former: FormerSession,
 }
 
-/// The previous session that a client's new session replaces: see [`Chat::end_former_session`].
+/// The session that a client had before this one, and what [`Chat::end_former_session`] does with it.
 pub enum FormerSession {
+    /// There is nothing to end, for example because the former session itself was resumed.
     None,
     /// This session was resumed, but its replay would be incomplete, so it is closed.
     ReplayIncomplete(SessionEpoch),
@@ -159,8 +159,8 @@ impl Chat {
                     self.release_seat(&seat);
                     return Err(failure);
                 }
-                // `store_session_data` proposes nothing if the profile is unchanged. But if the user's last session
-                // ended just before this one opened, the profile was deleted with it, so it is checked again.
+                // `store_session_data` skips a profile that is already stored. But if the user's last session ended
+                // just before this one opened, the stored profile was deleted with it, so compare the profile again.
                 if self.auth.info.is_some() {
                     self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 }
@@ -190,8 +190,8 @@ impl Chat {
         end_tracked.map_err(|_| AttachError::Cut(NO_QUORUM))
     }
 
-    /// Ends the session that `seat`'s session replaces. Call this only after claiming the seat. Releasing an unclaimed
-    /// seat closes its session at once, so a user who is about to return would have no session and appear offline.
+    /// Ends the session that `seat`'s session replaces. Call this only after claiming the seat. Until then a failure
+    /// closes the new session at once, and a user who is about to retry would have neither session and appear offline.
     pub(super) async fn end_former_session(&self, seat: &Seat, former: FormerSession) {
         match former {
             FormerSession::None => {}
@@ -229,7 +229,7 @@ impl Chat {
                 Ok(Reply::Seated { generation, .. }) => {
                     return self.sessions.end_session(SessionEpoch { sid, generation });
                 }
-                // Another client of this user ended it first.
+                // Another client of this user took the session first, so try the next oldest.
                 Ok(Reply::Refused(Refusal::Moved | Refusal::UnknownSession)) => {}
                 _ => return,
             }
@@ -253,7 +253,7 @@ impl Chat {
         // Two connections for one session may arrive at once with different tokens, so the seat may have the other
         // connection's rights.
         let has_other_rights = || self.seats.rights(&seat.holder).is_none_or(|rights| rights != client.rights);
-        // A disconnected seat has no rights, but is still bound so that its client is told.
+        // A seat that an operator has disconnected has no rights, but is still bound so that its client is told.
         if !seat.is_disconnected() && has_other_rights() {
             self.release_seat(&seat);
             return Err(TransientFailure("it has the rights of another connection"));

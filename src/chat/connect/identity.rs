@@ -119,7 +119,7 @@ impl<'a> ConnectRequest<'a> {
             Err(refusal) => refusal,
         };
 
-        // Refused claims imply a valid signature, so the denial can name the user.
+        // If only the claims were refused, the signature is valid, so the denial can name the user.
         let has_refused_claims = refusal.cause().class() == CauseClass::SignedToken;
         let signed = match token {
             // Boxed, because otherwise every task would reserve memory for this future.
@@ -152,7 +152,6 @@ impl<'a> ConnectRequest<'a> {
         })
     }
 
-    /// The secret of the client's previous session.
     pub fn pid(&self) -> Option<String> {
         self.auth_string("pid").filter(|pid| self.can_recover() && pid.len() == PID_CHARS)
     }
@@ -161,7 +160,7 @@ impl<'a> ConnectRequest<'a> {
         client_supports_recovery(self.auth_field("csr"), &self.first_request.uri)
     }
 
-    /// Builds the client. A client without an identity is a guest.
+    /// A client without an identity is a guest.
     ///
     /// # Errors
     /// If the client has no right to be in this namespace.
@@ -179,6 +178,7 @@ impl<'a> ConnectRequest<'a> {
             }
         };
         if !rights.namespaces.matches(self.ns.as_str()) {
+            // Only a token or the backend sets an expiry, so it shows that the user's name was verified.
             let signed_user = expires.is_some().then_some(user);
             return Err(token_denial(TokenRefusal::Namespace).with_signed_user(signed_user));
         }

@@ -43,7 +43,8 @@ impl Chat {
             *readable_cache.entry(room.clone()).or_insert_with(is_allowed)
         };
 
-        // Notices go first: the sort below is stable, so one without an offset stays ahead of an event at its position.
+        // Notices carry no offset, so they are added first. The stable sort below then keeps each one ahead of an event
+        // at the same position, whose offset would otherwise move the client past a notice that it has not received.
         let mut events: Vec<(Position, EventEncodings)> = Vec::new();
         for (at, room, notice) in notices.members.iter().filter(|(_, room, _)| may_read(room)) {
             events.push((*at, self.encode_member_notice(room, *at, notice)));
@@ -120,8 +121,8 @@ impl Chat {
     /// the room's retained events of that kind begin.
     ///
     /// A client that is cut off before the notice returns with an offset below the floor, so it is sent the notice
-    /// again. If the events are omitted although they are retained, the floor precedes the whole replay, and so does
-    /// the notice.
+    /// again. A replay may also omit events that are still retained. The floor then precedes the whole replay, so the
+    /// notice comes first.
     fn replay_gap_notices(&self, seat: &Seat, rights: &Rights, replay: &Replay) -> Vec<(Position, EventEncodings)> {
         let Replay { untold: rooms_omitting_member_events, missed: rooms_omitting_changes, .. } = replay;
         let is_in_room = |room: &&Room| seat.rooms.binary_search(room).is_ok();

@@ -83,10 +83,11 @@ struct Player<'a> {
     fanout: FanoutWriter,
     backpressure: BackpressureBudget,
     played: Position,
+    /// When the events that seats hold are written. `None` if no flush is scheduled.
     seat_flush_due: Option<Instant>,
     /// Earliest time for the next flush of merged reactions.
     next_reaction_flush: Instant,
-    /// Earliest time for the next `moim:expired`.
+    /// Earliest time for the next `moim:expired`, which tells a room that it has dropped old messages.
     next_expiry: Instant,
 }
 
@@ -105,7 +106,7 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// Plays one item of the feed. Messages are gathered into a burst as long as more commands are queued.
+    /// Messages are gathered into a burst as long as more commands are queued.
     async fn play_item(&mut self, item: Play, feed: &mpsc::Receiver<Play>) {
         match item {
             Play::Commands(commands) => {

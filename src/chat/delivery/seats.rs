@@ -66,7 +66,6 @@ pub struct Seats {
 }
 
 impl Seats {
-    /// Creates an empty table. `metrics` counts delivered messages, and seats that are evicted as slow consumers.
     pub fn new(node: NodeId, queue_bytes_max: usize, encoder: EventEncoder, metrics: &Metrics) -> Self {
         Self {
             node,
@@ -134,7 +133,6 @@ impl Seats {
         self.len() == 0
     }
 
-    /// Reads the rooms and rights of a seat at the played position. `None` if the seat is not on this node.
     fn read_seat_rooms<T>(&self, epoch: &SessionEpoch, read: impl FnOnce(&SeatWithRooms) -> T) -> Option<T> {
         let tables = self.tables.lock();
         let record = tables.seats.get(&epoch.sid).filter(|record| record.seat.holder == *epoch)?;
@@ -179,7 +177,7 @@ impl Seats {
         self.read_seat_rooms(epoch, |record| record.rooms.rights.clone())
     }
 
-    /// True if the seat has a grant for the room, and so needs no right from its token.
+    /// True if the seat needs no right from its token for this room, for example because an operator added the user.
     pub fn is_granted(&self, epoch: &SessionEpoch, room: &Room) -> bool {
         self.read_seat_rooms(epoch, |record| record.rooms.granted.contains(room)).unwrap_or(false)
     }
@@ -207,7 +205,7 @@ impl Seats {
         }
     }
 
-    /// The local seats that match any of these rooms, users or sids, without duplicates.
+    /// A seat that matches several times is returned once.
     pub fn by_rooms_users_or_sids(
         &self,
         ns: &Namespace,

@@ -119,10 +119,8 @@ impl EmitRequest {
         self.check_with(reserved_names::is_server_only_event)
     }
 
-    /// Converts the request for the worker routers.
-    ///
-    /// # Errors
-    /// As [`Self::check`], and if the request names users, which only the application knows.
+    /// Converts the request for the worker routers. Fails like [`Self::check`], and also if the request names users,
+    /// which only the application knows.
     pub(crate) fn for_workers(self) -> Result<WorkerEmit, ChatRefusal> {
         self.check_with(reserved_names::is_reserved_for_workers)?;
         let except = self.except.unwrap_or_default();
@@ -173,7 +171,6 @@ impl EmitRequest {
         }
     }
 
-    /// Sends the event to the target sockets on all nodes.
     pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ChatRefusal> {
         self.check()?;
         self.args = self.args.into_iter().map(|arg| readable_json(arg.get()).unwrap_or(arg)).collect();
@@ -223,8 +220,7 @@ impl EmitRequest {
         canonicalize(&mut self.rooms, &mut self.users);
     }
 
-    /// Sends the event to the target sockets on another node. Returns their number, or `None` if the node does not
-    /// respond.
+    /// Like [`Self::send_locally`], but on another node. Returns `None` if the node does not respond.
     async fn send_to_node(self, chat: &Chat, node: NodeId) -> Option<usize> {
         let response =
             peer::send_peer_request(&chat.store, node, &PeerRequest::Emit(JsonText::of(&self)), PEER_QUERY_TIMEOUT)

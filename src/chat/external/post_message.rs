@@ -19,6 +19,7 @@ pub struct ExternalMessage<'a> {
     pub text: &'a str,
     /// The message's custom fields, as a JSON object.
     pub fields: Option<&'a str>,
+    /// The sender's id for the message, by which a retry is recognized.
     pub mid: Option<String>,
 }
 

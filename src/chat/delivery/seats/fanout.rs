@@ -1,8 +1,9 @@
 //! Writes an event to many seats (per-socket queues), and tracks those that the player task must flush or wait for.
 //!
-//! A seat in a large room *holds* its events, and writes them as one burst when it is flushed. Messages are held only
-//! while more commands are waiting to be played, so this never delays a message. Other events are held until the
-//! player's next flush. In a crowded room, reactions are merged and flushed separately, less often.
+//! A seat in a large room *holds* its events (`Seat::batch_*`), and writes them as one burst when it is flushed.
+//! Messages are held only while more commands are waiting to be played, so this never delays a message. Other events
+//! are held until the player's next flush. In a crowded (even larger) room, reactions are merged and flushed
+//! separately, less often.
 
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ const BURST_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Default)]
 pub struct FanoutWriter {
+    /// Seats whose queue has become half full. The player gives their writers a moment to catch up.
     pub half_full: Vec<Arc<Seat>>,
     /// Seats that hold events and must be flushed soon.
     pub holding: Vec<Arc<Seat>>,
@@ -78,8 +80,7 @@ impl FanoutWriter {
         self.write_to_seats(seats, |seat| write(seat, event));
     }
 
-    /// Merges a reaction with the ones that each seat holds. [`FanoutWriter::flush_reactions`] writes them at the
-    /// latest.
+    /// Merges a reaction with the ones that each seat holds, until [`FanoutWriter::flush_reactions`] at the latest.
     pub(super) fn merge_reaction(&mut self, seats: Vec<Arc<Seat>>, reaction: &MergeableReaction) {
         let already_holding = self.holding.len();
         self.write_to_seats(seats, |seat| seat.merge_reaction(reaction));
@@ -121,7 +122,7 @@ impl FanoutWriter {
         self.write_to_seats(seats, |seat| write(seat, event));
     }
 
-    /// Flushes the seats if any of the held events is a message.
+    /// If any of the held events is a message, flushes all of them.
     pub fn flush_messages(&mut self) {
         if self.held_message_bytes > 0 {
             self.flush();

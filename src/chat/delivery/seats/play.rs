@@ -1,4 +1,6 @@
 //! Plays each effect of the log to this node's seats: updates their rooms, and writes events to them.
+//!
+//! [`SeatRooms`] explains a seat's room sets: `member_of`, `entered`, `silenced` and `granted`.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -77,13 +79,14 @@ impl Seats {
         }
     }
 
-    /// Called after a command's last effect. Sends the offsets that are due, and pauses seats at their read barriers.
+    /// Called after a command's last effect. Sends the offsets that are due, and pauses the seats that must first be
+    /// sent the result of a read (see `read_barriers`).
     pub fn finish_command(&self, position: Position, fanout: &mut FanoutWriter) {
         fanout.write_offsets(|| self.encoder.encode_offset_only(position));
         self.read_barriers.advance(position);
     }
 
-    /// Creates and indexes a session's seat. `seam` is where its replay ends and its live events begin.
+    /// `seam` is where the session's replay ends and its live events begin.
     fn add_seat(&self, seam: Position, attached: AttachedSession) {
         let AttachedSession { holder: epoch, ns, user, rooms, entered, silenced, granted, gap_ms, .. } = attached;
         let sid = epoch.sid.clone();
@@ -117,6 +120,7 @@ impl Seats {
             return;
         }
         let Some(record) = tables.remove(&epoch.sid) else { return };
+        // If the client is still connecting, keep the seat where it will look, so that it learns of the disconnect.
         if why == UnseatReason::Disconnected
             && let Some(pending) = tables.pending_attaches.get_mut(&epoch.sid)
         {
