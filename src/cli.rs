@@ -176,9 +176,9 @@ impl From<Problem> for CliError {
 
 /// Parses the command line, runs the command, and returns its exit code.
 pub fn run_cli() -> ExitCode {
-    let command = std::env::args_os().nth(1).unwrap_or_default();
+    let subcommand_name = std::env::args_os().nth(1).unwrap_or_default();
     let cli = Cli::try_parse()
-        .unwrap_or_else(|error| terminal::usage_tips::with_tip(error, &command.to_string_lossy()).exit());
+        .unwrap_or_else(|error| terminal::usage_tips::with_tip(error, &subcommand_name.to_string_lossy()).exit());
     // Nodes, `moim bench` and `moim dev` need a file descriptor per connection, and a store needs hundreds.
     crate::limits::file_descriptors::raise_file_limit_quietly();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {

@@ -346,12 +346,12 @@ impl AdminClient {
     ) -> Result<usize, CliError> {
         let mut failures = Vec::new();
         let mut has_response = false;
-        for number in (first..).take(self.addresses.len()) {
-            let index = number % self.addresses.len();
-            let mut nodes = Failover::new(&self.addresses[index..=index], ADMIN_REQUEST_TIMEOUT);
+        for index in (first..).take(self.addresses.len()) {
+            let given_address = &self.addresses[index % self.addresses.len()];
+            let mut nodes = Failover::new(std::slice::from_ref(given_address), ADMIN_REQUEST_TIMEOUT);
             while let Some(address) = nodes.next(&mut failures).await {
                 match self.stream_events_from(&address, path, last_id, &mut on_event).await {
-                    Ok(EventStreamOutcome::Ended) => return Ok(number),
+                    Ok(EventStreamOutcome::Ended) => return Ok(index),
                     Ok(EventStreamOutcome::HttpError { status: StatusCode::SERVICE_UNAVAILABLE, why }) => {
                         has_response = true;
                         failures.push(format!("{address} responds with {why}"));
@@ -500,27 +500,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_request_is_a_usage_error_and_a_wrong_port_is_named() {
+    fn bad_request_is_a_usage_error() {
         let body = br#"{ "error": { "code": "bad_request", "message": "for must be longer than 0s" } }"#;
         let refused = check_http_status(StatusCode::BAD_REQUEST, body, String::new);
         assert!(matches!(refused, Err(CliError::Usage(why)) if why == "for must be longer than 0s"));
+    }
+
+    #[test]
+    fn not_found_without_a_message_suggests_a_wrong_port() {
         assert!(describe_http_error(StatusCode::NOT_FOUND, b"").contains("is that the admin port of a node?"));
     }
 
-    /// Serves one request with `body`, closes the connection, and returns the request line. The response is truncated
-    /// unless `is_complete` is set.
-    async fn serve_events(listener: &TcpListener, body: &str, is_complete: bool) -> String {
+    /// Serves one request with `body`, closes the connection, and returns the request line.
+    async fn serve_events(listener: &TcpListener, body: &str, end: StreamEnd) -> String {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
         }
-        let length = if is_complete { body.len() } else { body.len() + 1 };
+        let length = match end {
+            StreamEnd::Complete => body.len(),
+            StreamEnd::Truncated => body.len() + 1,
+        };
         stream
             .write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}").as_bytes())
             .await
             .unwrap();
         head.lines().next().unwrap().to_owned()
+    }
+
+    enum StreamEnd {
+        Complete,
+        Truncated,
     }
 
     #[tokio::test]
@@ -537,8 +548,8 @@ mod tests {
         let exchange = async {
             tokio::join!(
                 read,
-                serve_events(&dying, "id: 2\ndata: a\n\n", false),
-                serve_events(&healthy, "id: 3\ndata: b\n\n", true),
+                serve_events(&dying, "id: 2\ndata: a\n\n", StreamEnd::Truncated),
+                serve_events(&healthy, "id: 3\ndata: b\n\n", StreamEnd::Complete),
             )
         };
         let (last_node, request_to_dying, request_to_healthy) =
@@ -550,26 +561,33 @@ mod tests {
         assert_eq!(request_to_healthy, "GET /v1/events?type=&after=2 HTTP/1.1");
     }
 
+    fn addresses_after_discovery(given: &[&str], [a, b]: [&str; 2]) -> String {
+        let admin = AdminClient::for_addresses(given.iter().copied().map(str::to_owned).collect());
+        let nodes = serde_json::json!([{ "name": "a", "admin": a }, { "name": "b", "admin": b }]);
+        let status: ClusterStatus = serde_json::from_value(serde_json::json!({ "nodes": nodes })).expect("a response");
+        admin.with_discovered_nodes(&status).to_string()
+    }
+
     #[test]
-    fn reported_addresses_that_lead_to_one_node_follow_the_given_ones() {
-        let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_string).to_vec();
-        let admin = AdminClient::for_addresses(addresses);
-        let nodes = |a: &str, b: &str| {
-            let nodes = serde_json::json!([{ "name": "a", "admin": a }, { "name": "b", "admin": b }]);
-            serde_json::from_value::<ClusterStatus>(serde_json::json!({ "nodes": nodes })).expect("a response")
-        };
-        let distinct = nodes("127.0.0.1:1", "127.0.0.1:3");
-        assert_eq!(admin.with_discovered_nodes(&distinct).to_string(), "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
-        let unspecified = nodes("0.0.0.0:3100", "0.0.0.0:3101");
-        assert_eq!(admin.with_discovered_nodes(&unspecified).addresses, admin.addresses, "0.0.0.0 is not added");
+    fn reported_addresses_follow_the_given_ones() {
+        let reported = ["127.0.0.1:1", "127.0.0.1:3"];
+        let addresses = addresses_after_discovery(&["127.0.0.1:1", "127.0.0.1:2"], reported);
+        assert_eq!(addresses, "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
+    }
 
-        let secure = AdminClient::for_address("https://node1:3100".to_owned());
-        assert_eq!(
-            secure.with_discovered_nodes(&distinct).to_string(),
-            "https://node1:3100,https://127.0.0.1:1,https://127.0.0.1:3"
-        );
+    #[test]
+    fn reported_addresses_use_tls_if_a_given_one_does() {
+        let reported = ["127.0.0.1:1", "127.0.0.1:3"];
+        let addresses = addresses_after_discovery(&["https://node1:3100"], reported);
+        assert_eq!(addresses, "https://node1:3100,https://127.0.0.1:1,https://127.0.0.1:3");
+    }
 
-        let loopback = nodes("127.0.0.1:3100", "127.0.0.1:3100");
-        assert_eq!(admin.with_discovered_nodes(&loopback).addresses, admin.addresses, "a shared address is not added");
+    #[test]
+    fn reported_addresses_that_do_not_identify_one_node_are_ignored() {
+        let given = ["127.0.0.1:1", "127.0.0.1:2"];
+        let unspecified = ["0.0.0.0:3100", "0.0.0.0:3101"];
+        assert_eq!(addresses_after_discovery(&given, unspecified), given.join(","));
+        let shared = ["127.0.0.1:3100", "127.0.0.1:3100"];
+        assert_eq!(addresses_after_discovery(&given, shared), given.join(","));
     }
 }

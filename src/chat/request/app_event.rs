@@ -50,7 +50,8 @@ impl AppHandlerEvent {
     }
 
     fn ack_handle(&self) -> AckHandle {
-        ClientEvent::new(&self.socket, Value::Str("".into(), None), self.id).ack
+        let unused_data = Value::Str("".into(), None);
+        ClientEvent::new(&self.socket, unused_data, self.id).ack
     }
 
     pub(super) fn name(&self) -> String {

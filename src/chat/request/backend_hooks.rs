@@ -48,7 +48,7 @@ use crate::{
 /// wait for its own timeout, and a long queue would take hours.
 const CONSECUTIVE_TIMEOUTS_MAX: u8 = 2;
 /// The response to a check may contain a text of `limits.text` in which every character is escaped, plus some overhead.
-const ESCAPED_CHAR_BYTES: usize = 6;
+const ESCAPED_CHAR_BYTES: usize = r"\u0000".len();
 const CHECK_RESPONSE_OVERHEAD_BYTES: usize = 16 << 10;
 
 /// A refusal by the chat or by the backend.
@@ -71,7 +71,7 @@ impl HookError {
         Self::Failed(RequestFailure::Other(why))
     }
 
-    fn from_response<T>(response: ParsedResponse<T>) -> Result<T, Self> {
+    fn flatten<T>(response: ParsedResponse<T>) -> Result<T, Self> {
         let decision = response.map_err(Self::invalid_response)?;
         decision.map_err(Self::Refused)
     }
@@ -107,22 +107,22 @@ impl HookJob {
 }
 
 pub(super) struct HookState {
-    pub address: IpAddr,
+    pub client_address: IpAddr,
     consecutive_timeouts: u8,
     last_request_ended_at: Option<Instant>,
-    /// True if the current event has waited behind too many timeouts.
-    fails_fast: bool,
+    current_event_fails_fast: bool,
 }
 
 impl HookState {
-    pub fn new(address: IpAddr) -> Self {
-        Self { address, consecutive_timeouts: 0, last_request_ended_at: None, fails_fast: false }
+    pub fn new(client_address: IpAddr) -> Self {
+        Self { client_address, consecutive_timeouts: 0, last_request_ended_at: None, current_event_fails_fast: false }
     }
 
     pub fn begin_event(&mut self, job: Option<&HookJob>) {
         let waited_behind_last_request =
             job.zip(self.last_request_ended_at).is_some_and(|(job, ended_at)| job.arrived_at < ended_at);
-        self.fails_fast = self.consecutive_timeouts >= CONSECUTIVE_TIMEOUTS_MAX && waited_behind_last_request;
+        self.current_event_fails_fast =
+            self.consecutive_timeouts >= CONSECUTIVE_TIMEOUTS_MAX && waited_behind_last_request;
     }
 
     fn end_request(&mut self, is_timeout: bool) {
@@ -146,7 +146,7 @@ impl EventWorker {
         if let Some(first_ack) = self.ack_of_first_attempt(&command, &original_hashes) {
             return self.send_hook_ack(name, ack, Ok(first_ack)).await;
         }
-        match self.check_with_backend(name, &command).await {
+        match self.check_with_backend_if_hooked(name, &command).await {
             Ok(checked) => {
                 let command = self.attach_original_hashes(checked, original_hashes);
                 self.propose(command, echoed, name.to_owned(), ack).await;
@@ -173,7 +173,8 @@ impl EventWorker {
 
     /// Attaches the hashes to a message that was changed, so that a retry of the unchanged one is still recognised.
     fn attach_original_hashes(&self, command: Command, original: Vec<u64>) -> Command {
-        let is_changed = !original.is_empty() && self.read_state(|state| state.mid_hashes(&command)) != original;
+        let has_mid = !original.is_empty();
+        let is_changed = has_mid && self.read_state(|state| state.mid_hashes(&command)) != original;
         if is_changed && self.chat.store.cluster_supports(level::REWRITTEN_MESSAGES) {
             Command::Rewritten { message: Box::new(command), original }
         } else {
@@ -181,8 +182,8 @@ impl EventWorker {
         }
     }
 
-    /// Returns the command with the backend's changes.
-    async fn check_with_backend(&mut self, name: &str, command: &Command) -> Result<Command, HookRefusal> {
+    /// Returns the command with the backend's changes, or unchanged if the backend does not check this event.
+    async fn check_with_backend_if_hooked(&mut self, name: &str, command: &Command) -> Result<Command, HookRefusal> {
         let chat = self.chat.clone();
         let Some(hooks) = chat.hooks.as_ref().filter(|hooks| hooks.checks(name)) else { return Ok(command.clone()) };
         // The state machine checks access too. Checking early spares the backend events from clients outside the room.
@@ -201,10 +202,11 @@ impl EventWorker {
         })?;
         let text_bytes_max = chat.settings.text_bytes_max;
         let parse = |status, body: &[u8]| {
-            let changes = HookError::from_response(response::parse_verdict(status, body))?;
+            let changes = HookError::flatten(response::parse_verdict(status, body))?;
             apply_changes(command.clone(), changes, text_bytes_max).map_err(HookError::invalid_response)
         };
-        let response_bytes_max = text_bytes_max * ESCAPED_CHAR_BYTES + CHECK_RESPONSE_OVERHEAD_BYTES;
+        let escaped_text_bytes_max = text_bytes_max * ESCAPED_CHAR_BYTES;
+        let response_bytes_max = escaped_text_bytes_max + CHECK_RESPONSE_OVERHEAD_BYTES;
         let checked = self.call_backend(hooks, BackendRequestKind::Check, body, response_bytes_max, parse).await;
 
         if name == MESSAGE_EVENT
@@ -251,7 +253,7 @@ impl EventWorker {
         }
         let body = self.read_state(|state| HookRequest::new(self, state, name))?.forward_json(&event.json);
         let response_bytes_max = self.chat.settings.queue_bytes_max / 2;
-        let parse = |status, body: &[u8]| HookError::from_response(response::parse_ack(status, body));
+        let parse = |status, body: &[u8]| HookError::flatten(response::parse_ack(status, body));
         self.call_backend(hooks, BackendRequestKind::Forward, body, response_bytes_max, parse).await
     }
 
@@ -263,7 +265,7 @@ impl EventWorker {
         response_bytes_max: usize,
         parse: impl FnOnce(StatusCode, &[u8]) -> Result<T, HookError>,
     ) -> Result<T, HookRefusal> {
-        if self.hook_state.fails_fast {
+        if self.hook_state.current_event_fails_fast {
             return Err(BACKEND_UNAVAILABLE.into());
         }
 
@@ -272,7 +274,7 @@ impl EventWorker {
         let is_idempotent = matches!(kind, BackendRequestKind::Check);
         let request = JsonRequest { headers: HeaderMap::new(), body, response_bytes_max, is_idempotent };
         let user_slots = &self.budget.backend_requests;
-        let address = self.hook_state.address;
+        let address = self.hook_state.client_address;
         let response = hooks.post(&id, user_slots, address, request, || self.chat.cluster_time()).await;
         let is_timeout = matches!(response, Err(RequestFailure::Timeout(_) | RequestFailure::Busy(_)));
         self.hook_state.end_request(is_timeout);

@@ -51,14 +51,15 @@ impl<'a> HookRequest<'a> {
             guest: session.ok_or(SESSION_MOVED_REFUSAL)?.guest,
             readonly: rights.is_read_only(),
             sid: &seat.holder.sid,
-            address: hook_state.address.to_canonical(),
+            address: hook_state.client_address.to_canonical(),
         })
     }
 
     /// The request for a forwarded event, which is `["name", args…]`.
     pub fn forward_json(&self, event: &str) -> String {
-        let parts: Vec<&RawValue> = serde_json::from_str(event).unwrap_or_default();
-        self.json("forward", vec![member("args", parts.get(1..).unwrap_or_default())])
+        let name_and_args: Vec<&RawValue> = serde_json::from_str(event).unwrap_or_default();
+        let args = name_and_args.get(1..).unwrap_or_default();
+        self.json("forward", vec![member("args", args)])
     }
 
     /// The request that checks a command. For a conversation it has both `room` and `to`, whichever the client named.
@@ -68,9 +69,8 @@ impl<'a> HookRequest<'a> {
             let other_user = conversation.as_ref().and_then(|direct| direct.other_user(self.user));
             vec![member("room", room), member("to", other_user)]
         };
-        // `text` is already JSON.
-        let content = |text: &str, fields: &str, identifier: Member| {
-            vec![("text", text.to_owned()), member("fields", custom_fields_json(fields)), identifier]
+        let content = |text_json: &str, fields: &str, id_or_mid: Member| {
+            vec![("text", text_json.to_owned()), member("fields", custom_fields_json(fields)), id_or_mid]
         };
         let id = |message: &Position| member("id", message.to_string());
 
@@ -137,22 +137,23 @@ pub(super) fn apply_changes(command: Command, changes: Changes, bytes_max: usize
         Ok(())
     };
 
-    let changed = match (&mut command, &changes) {
-        (Command::Publish { text, .. }, Changes { emoji: None, .. }) => change_content(text, &mut String::new()),
-        (
-            Command::PublishObject { text, fields, .. } | Command::Edit { text, fields, .. },
-            Changes { emoji: None, .. },
-        ) => change_content(text, fields),
-        (Command::Direct { message, .. }, Changes { emoji: None, .. }) => {
-            change_content(&mut message.text, &mut message.fields)
+    let changes_emoji = changes.emoji.is_some();
+    let changes_content = changes.text.is_some() || changes.fields.is_some();
+    let result = match &mut command {
+        Command::Publish { text, .. } if !changes_emoji => change_content(text, &mut String::new()),
+        Command::PublishObject { text, fields, .. } | Command::Edit { text, fields, .. } if !changes_emoji => {
+            change_content(text, fields)
         }
-        (Command::React { emoji, .. }, Changes { emoji: Some(json), text: None, fields: None }) => {
-            let parsed = payload::parse_emoji(&serde_json::from_str::<String>(json).unwrap_or_default());
+        Command::Direct { message, .. } if !changes_emoji => change_content(&mut message.text, &mut message.fields),
+        Command::React { emoji, .. } if changes_emoji && !changes_content => {
+            let new_emoji = changes.emoji.as_deref().and_then(|json| serde_json::from_str::<String>(json).ok());
+            let parsed = payload::parse_emoji(&new_emoji.unwrap_or_default());
             parsed.map(|parsed| *emoji = parsed).map_err(ChatRefusal::invalid_request)
         }
         _ => Err(ChatRefusal::invalid_request(
             "only a message or an edit has text and fields, and only a reaction an emoji",
         )),
     };
-    changed.map(|()| command).map_err(|refusal| format!("the change in a response cannot be used: {}", refusal.message))
+    result.map_err(|refusal| format!("the change in a response cannot be used: {}", refusal.message))?;
+    Ok(command)
 }

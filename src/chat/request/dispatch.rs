@@ -48,7 +48,7 @@ impl EventWorker {
         let name = payload.event_name();
         let action = match kind {
             EventKind::Join => self.plan_join(payload),
-            EventKind::Leave => self.plan_leave(payload),
+            EventKind::Leave => self.begin_leave(payload),
             EventKind::Message => self.plan_message(payload),
             EventKind::DirectMessage => self.plan_direct_message(payload),
             EventKind::Edit => self.plan_edit(payload),
@@ -67,10 +67,10 @@ impl EventWorker {
             EventKind::Receipts => Ok(AcceptedEventAction::Query(QueryKind::Receipts)),
             EventKind::Reactions => Ok(AcceptedEventAction::Query(QueryKind::Reactions)),
         };
-        let may_be_changed =
+        let involves_application =
             original_hashes.is_some() || self.chat.hooks.as_ref().is_some_and(|hooks| hooks.checks(name));
         match action {
-            Ok(AcceptedEventAction::Propose(command, echoed)) if may_be_changed => {
+            Ok(AcceptedEventAction::Propose(command, echoed)) if involves_application => {
                 Box::pin(self.check_and_propose(command, original_hashes, echoed, name, ack)).await
             }
             Ok(AcceptedEventAction::Propose(command, echoed)) => {
@@ -102,7 +102,7 @@ impl EventWorker {
         let echoed = AckEchoedFields::JoinedRoom(room.clone());
         let command = if self.is_session_only(payload)? {
             Command::Enter { by, room }
-        } else if self.is_rejoin(&room) {
+        } else if self.needs_rejoin_command(&room) {
             Command::Rejoin { by, room }
         } else {
             Command::Join { by, room }
@@ -110,15 +110,15 @@ impl EventWorker {
         Ok(AcceptedEventAction::Propose(command, echoed))
     }
 
-    /// True if a grant or membership allows this join, but the token alone does not. The state machine must then
-    /// decide, because a `leave` or an operator may revoke either first.
-    fn is_rejoin(&self, room: &Room) -> bool {
+    /// True if the token alone does not allow this join, which then relies on an operator's grant or a membership.
+    /// `Rejoin` makes the state machine check those, because a `leave` or an operator may revoke either one first.
+    fn needs_rejoin_command(&self, room: &Room) -> bool {
         let level = if self.rights.may_read(room.as_str()) { level::MEMBER_REJOIN } else { level::REJOIN };
         !self.token_allows(Action::Read, room) && self.chat.store.cluster_supports(level)
     }
 
-    /// If the user leaves, this also discards its pending read mark.
-    fn plan_leave(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+    /// Plans a `leave`. Unless it is session-only, this also discards the user's pending read mark in the room.
+    fn begin_leave(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let ns = &self.seat.ns;
         let user = &self.seat.user;
         let by = self.seat.holder.clone();
@@ -173,9 +173,10 @@ impl EventWorker {
     fn plan_direct_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let to = self.parse_other_user(payload, "to")?;
         let IncomingMessage { text, fields, mid } = payload.direct_message(self.message_rules())?;
-        let new_room_name =
+        // Names the room if the two users have none yet. `None` forbids the state machine to start a conversation.
+        let name_if_new =
             self.rights.may_start_direct_chat(to.as_str()).then(|| Conversation::random_name(random_bytes()));
-        let message = Box::new(DirectMessage { to, name: new_room_name, text, fields, mid });
+        let message = Box::new(DirectMessage { to, name: name_if_new, text, fields, mid });
         Ok(AcceptedEventAction::Propose(
             Command::Direct { by: self.seat.holder.clone(), message },
             AckEchoedFields::None,
@@ -235,7 +236,8 @@ impl EventWorker {
         if !is_admitted {
             return Ok(());
         }
-        self.charge_fanout(&room, 0);
+        let body_bytes = 0;
+        self.charge_fanout(&room, body_bytes);
         self.chat.send_typing(&self.seat.ns, &room, &self.seat.user, &self.seat.holder.sid)
     }
 
@@ -248,10 +250,10 @@ impl EventWorker {
         Ok(())
     }
 
-    /// Charges a volatile event like a read, once for each receiver on this node.
-    fn charge_fanout(&self, room: &Room, bytes: usize) {
+    /// Charges the sender's read budget for a volatile event, once for each other seat in the room on this node.
+    fn charge_fanout(&self, room: &Room, body_bytes: usize) {
         let receivers = self.chat.seats.count_in_room(&self.seat.ns, room).saturating_sub(1);
-        self.budget.charge_read(receivers as u64 * (bytes + RECEIVER_OVERHEAD_BYTES) as u64, Instant::now());
+        self.budget.charge_read(receivers as u64 * (body_bytes + RECEIVER_OVERHEAD_BYTES) as u64, Instant::now());
     }
 
     /// Reads the payload's field `name` as a user, who must differ from this client's.

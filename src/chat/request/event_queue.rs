@@ -102,7 +102,8 @@ pub fn register_socket_handlers(
     // `EventQueue::has_capacity` limits the events. The items for a disconnect must always fit.
     let (queue, items) = mpsc::unbounded();
     let acks = Arc::new(AckWriter::new(seat.clone(), WriteWitness::new(chat.sessions.clone(), writer)));
-    let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
+    let has_app_handlers = !chat.team.is_empty();
+    let app = has_app_handlers.then(|| SocketHandlers::new(socket, chat, &seat, transport));
     let budget = chat.budget_of(&seat.user);
     let hook_state = HookState::new(transport.client_address().ip());
     let worker = EventWorker {
@@ -149,11 +150,11 @@ async fn run_event_worker(
             transport.notify_events_handled();
         }
     };
-    loop {
+    'token_valid: loop {
         let item = tokio::select! {
             // Check the token first, so that a client cannot outlast its expiry by sending continuously.
             biased;
-            () = worker.wait_for_token_expiry() => break,
+            () = worker.wait_for_token_expiry() => break 'token_valid,
             // `cooperative` yields now and then, so that a long queue does not starve other tasks.
             item = cooperative(items.next()) => item,
         };
@@ -173,7 +174,7 @@ async fn run_event_worker(
                 finish_event(size);
                 let has_token_expired = flow.is_break();
                 if has_token_expired {
-                    break;
+                    break 'token_valid;
                 }
             }
             Some(EventQueueItem::CallDisconnectHandlers(end)) => return end.call_disconnect_handlers(),
@@ -206,11 +207,10 @@ impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
         // An event whose ack could no longer be written is kept from the application, so that the client can retry it.
         let is_too_late = || id.is_some() && self.transport.app_work().is_closing();
         if let Some(app) = &self.app {
-            return if is_too_late() {
-                self.reject_late_event(ClientEvent::new(&socket, data, id))
-            } else {
-                self.queue_app_event(AppHandlerEvent { socket, data, id, jobs: app.begin_job() })
-            };
+            if is_too_late() {
+                return self.reject_late_event(ClientEvent::new(&socket, data, id));
+            }
+            return self.queue_app_event(AppHandlerEvent { socket, data, id, jobs: app.begin_job() });
         }
 
         let event = ClientEvent::new(&socket, data, id);
@@ -219,10 +219,26 @@ impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
             name
         };
         let hook_job = HookJob::begin(&self.chat, &self.transport, event_name);
-        if hook_job.is_some() && is_too_late() {
+        let goes_to_backend = hook_job.is_some();
+        if goes_to_backend && is_too_late() {
             drop(hook_job);
             return self.reject_late_event(event);
         }
+        self.queue_chat_event(event, hook_job);
+    }
+}
+
+impl EventQueue {
+    fn has_capacity(&self, backlog_bytes_with_event: usize) -> bool {
+        backlog_bytes_with_event <= EVENT_QUEUE_BYTES_MAX && self.queue.len() < EVENT_QUEUE_EVENTS_MAX
+    }
+
+    fn push(&self, item: EventQueueItem) {
+        // An error means that the worker exited with its socket, so nobody is waiting for an ack.
+        _ = self.queue.unbounded_send(item);
+    }
+
+    fn queue_chat_event(&self, event: ClientEvent, hook_job: Option<HookJob>) {
         let size = event.size();
         let backlog_bytes = self.seat.begin_event(size);
         let is_admitted = self.has_capacity(backlog_bytes) && self.transport.admit_event();
@@ -231,21 +247,8 @@ impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
         }
         self.push(EventQueueItem::Event(Box::new(QueuedEvent { event, hook_job })));
     }
-}
 
-impl EventQueue {
-    /// `backlog_bytes` includes the new event.
-    fn has_capacity(&self, backlog_bytes: usize) -> bool {
-        backlog_bytes <= EVENT_QUEUE_BYTES_MAX && self.queue.len() < EVENT_QUEUE_EVENTS_MAX
-    }
-
-    fn push(&self, item: EventQueueItem) {
-        // An error means that the worker exited with its socket, so nobody is waiting for an ack.
-        _ = self.queue.unbounded_send(item);
-    }
-
-    /// Queues an event that may have an application handler. `limits.events` does not apply to it, unless it turns out
-    /// to be a chat event.
+    /// Skips the rate limit, which `dispatch_app_event` applies if the event turns out to be a chat event.
     fn queue_app_event(&self, event: AppHandlerEvent) {
         let size = event.bytes();
         let hook_job = HookJob::begin(&self.chat, &self.transport, || event.name());
@@ -265,8 +268,8 @@ impl EventQueue {
         }
     }
 
-    fn reject_excess_event(&self, event: ClientEvent, bytes_in_backlog: usize) {
-        self.seat.end_event(bytes_in_backlog);
+    fn reject_excess_event(&self, event: ClientEvent, event_size: usize) {
+        self.seat.end_event(event_size);
         let (name, _) = event_name_and_payload(&event.json);
         self.acks.reject_rate_limited(&name, event.ack);
     }

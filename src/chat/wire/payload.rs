@@ -127,10 +127,10 @@ impl<'a> EventPayload<'a> {
         self.names("rooms", |name| Room::new(name).map(self.canonical_room))
     }
 
-    fn names<T>(&self, kind: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<Vec<T>>, ChatRefusal> {
+    fn names<T>(&self, plural_noun: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<Vec<T>>, ChatRefusal> {
         let Some(json) = self.non_null_field("names") else { return Ok(None) };
         let invalid =
-            || self.bad_request(format_args!("names is no array of up to {NAMES_PER_QUERY_MAX} {kind}' names"));
+            || self.bad_request(format_args!("names is no array of up to {NAMES_PER_QUERY_MAX} {plural_noun}' names"));
         let raw_names: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| invalid())?;
         if raw_names.len() > NAMES_PER_QUERY_MAX {
             return Err(invalid());
@@ -234,7 +234,8 @@ impl<'a> EventPayload<'a> {
         let members = object.members().filter(|(name, _)| !is_recipient(name));
         let fields = custom_message_fields(members).map_err(|problem| self.bad_request(problem))?;
         let message = IncomingMessage { text: text.to_owned(), fields, mid }.check_size(rules.bytes_max)?;
-        if rules.text_type != TextType::Any && !text.starts_with('"') {
+        let is_text_a_string = text.starts_with('"');
+        if rules.text_type != TextType::Any && !is_text_a_string {
             return Err(self.bad_request("text must be a string on this server (text-type)"));
         }
         Ok(message)

@@ -105,9 +105,10 @@ struct ErrorEvent<'a> {
 /// stays unchanged.
 pub fn ok_ack(fields: &impl Serialize) -> Box<RawValue> {
     let fields = to_raw_json(fields);
-    let inner = fields.get().strip_prefix('{').expect("acks are objects");
-    let comma = if inner == "}" { "" } else { "," };
-    RawValue::from_string(format!("{{\"ok\":true{comma}{inner}")).expect("adding a field keeps the JSON valid")
+    let after_opening_brace = fields.get().strip_prefix('{').expect("acks are objects");
+    let comma = if after_opening_brace == "}" { "" } else { "," };
+    RawValue::from_string(format!("{{\"ok\":true{comma}{after_opening_brace}"))
+        .expect("adding a field keeps the JSON valid")
 }
 
 pub fn refusal_ack(refused: &ChatRefusal<impl AsRef<str>>) -> Box<RawValue> {
@@ -168,9 +169,10 @@ pub fn encode_message(
     entry: &RoomEntry,
     reactions: &Reactions,
 ) -> Box<RawValue> {
-    let Some(MessageContent { text, fields, mid }) = entry.what.message() else { return to_raw_json(&()) };
+    let json_null = || to_raw_json(&());
+    let Some(MessageContent { text, fields, mid }) = entry.what.message() else { return json_null() };
     // The text was validated as JSON before it was proposed, so a failure means that an older node had a bug.
-    let Some(text) = readable_json(text) else { return to_raw_json(&()) };
+    let Some(text) = readable_json(text) else { return json_null() };
     let message = Message {
         ns,
         room: room.as_str(),
@@ -181,9 +183,8 @@ pub fn encode_message(
         mid,
         moim: MessageMetadata::of(entry, reactions, for_backend),
     };
-    with_custom_fields(to_raw_json(&message), fields, |name| {
-        RESERVED_MESSAGE_FIELDS.contains(&name) || (ns.is_some() && name == "ns")
-    })
+    let is_reserved = |name: &str| RESERVED_MESSAGE_FIELDS.contains(&name) || (ns.is_some() && name == "ns");
+    with_custom_fields(to_raw_json(&message), fields, is_reserved)
 }
 
 /// A client's custom fields as an object, without the reserved names.
@@ -217,7 +218,8 @@ pub fn error(event: Option<&str>, refused: &ChatRefusal<impl AsRef<str>>) -> Enc
 
 /// The body of a relayed event. `fields` are the members that the client sent, as JSON without braces.
 pub fn relayed_event_body(room: &Room, user: &User, fields: &str) -> Box<RawValue> {
-    with_custom_fields(typing_body(room, user), fields, |name| ["room", "user"].contains(&name))
+    let room_and_user = to_raw_json(&RoomAndUserFields { room: room.as_str(), user: user.as_str() });
+    with_custom_fields(room_and_user, fields, |name| ["room", "user"].contains(&name))
 }
 
 pub fn typing_body(room: &Room, user: &User) -> Box<RawValue> {

@@ -67,7 +67,9 @@ impl AdminConnectionArgs {
 
     /// True if these options select a `moim dev` cluster.
     pub async fn finds_dev_cluster(&self) -> bool {
-        let caller = Caller { has_token: !matches!(self.explicit_token(), Ok(None)), changes_cluster: true };
+        // A token file that cannot be read still shows that the operator meant to pass a token.
+        let has_token = !matches!(self.explicit_token(), Ok(None));
+        let caller = Caller { has_token, changes_cluster: true };
         matches!(self.choose_target(caller).await, Ok(Target::Dev(_)))
     }
 
@@ -79,7 +81,7 @@ impl AdminConnectionArgs {
             Target::LocalNode(node, _) => (node.token_file(), node.certificates_file()),
             _ => (None, None),
         };
-        self.trust_certificates(certificates_file)?;
+        self.set_trusted_certificates(certificates_file)?;
 
         let addresses = announce_and_resolve(target, purpose, authorization.clone()).await;
 
@@ -98,7 +100,7 @@ impl AdminConnectionArgs {
         } else if let Some(file) = &self.config {
             read_target(file).await
         } else if let Some(list) = env_var("MOIM_NODES").or_else(|| env_var("MOIM_ADMIN")) {
-            Ok(Target::Variable(parse_admin_addresses(&list)?))
+            Ok(Target::Environment(parse_admin_addresses(&list)?))
         } else if let Some(file) = env_var("MOIM_CONFIG") {
             read_target(Path::new(&file)).await
         } else {
@@ -106,7 +108,7 @@ impl AdminConnectionArgs {
         }
     }
 
-    fn trust_certificates(&self, local_file: Option<PathBuf>) -> Result<(), CliError> {
+    fn set_trusted_certificates(&self, local_file: Option<PathBuf>) -> Result<(), CliError> {
         let read = |source: &str, file: &str| {
             trusted_certs::read_tls_config(file).map_err(|why| CliError::Usage(format!("{source}: {why}")))
         };
@@ -132,7 +134,7 @@ impl AdminConnectionArgs {
 async fn announce_and_resolve(target: Target, purpose: Purpose, explicit_token: Option<HeaderValue>) -> Vec<String> {
     let local_url = match target {
         Target::Flag(addresses) => return addresses,
-        Target::Variable(addresses) => {
+        Target::Environment(addresses) => {
             if purpose == Purpose::Change {
                 print_error(&format!("asking {}", addresses.join(",")));
             }

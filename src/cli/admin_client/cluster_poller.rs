@@ -87,10 +87,11 @@ impl ClusterPoller {
 
     /// Switches to a node that returns complete reports, if the current responder runs an older version.
     pub async fn prefer_newer_version(&mut self) {
-        if !is_complete(&self.latest)
-            && let Some(newer) =
-                self.find_other(&self.responder, |cluster| cluster.has_leader() && is_complete(cluster)).await
-        {
+        if is_complete(&self.latest) {
+            return;
+        }
+        let newer = self.find_other(&self.responder, |cluster| cluster.has_leader() && is_complete(cluster)).await;
+        if let Some(newer) = newer {
             (self.responder, self.latest) = newer;
         }
     }
@@ -100,29 +101,29 @@ impl ClusterPoller {
     pub fn expect_address(&mut self, address: &str) {
         let scheme = self.given.url_scheme();
         let port = address.rsplit_once(':').map_or("", |(_, port)| port);
-        let hosts = self.given.given_addresses().filter_map(|given| given.rsplit_once(':'));
-        let mut expected: Vec<_> = hosts.map(|(host, _)| format!("{host}:{port}")).collect();
+        let on_given_host = |given: &str| given.rsplit_once(':').map(|(host, _)| format!("{host}:{port}"));
+        let mut expected: Vec<_> = self.given.given_addresses().filter_map(on_given_host).collect();
         let is_unspecified = address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
         if !is_unspecified {
             expected.push(format!("{scheme}{address}"));
         }
-        expected.into_iter().for_each(|address| self.add_with_tls_too(address));
+        expected.into_iter().for_each(|address| self.add_candidate_and_its_tls_form(address));
     }
 
     /// Adds the plain HTTP form of every address. Call this only if a node has announced it, because the token is then
     /// sent unencrypted.
     pub fn expect_plain_http(&mut self) {
         let plain: Vec<_> = self.candidates.iter().map(|address| without_scheme(address).to_owned()).collect();
-        plain.into_iter().for_each(|address| self.add_with_tls_too(address));
+        plain.into_iter().for_each(|address| self.add_candidate_and_its_tls_form(address));
     }
 
     fn add_reported_addresses(&mut self) {
         for endpoint in self.given.with_discovered_nodes(&self.latest).addresses {
-            self.add_with_tls_too(endpoint.address);
+            self.add_candidate_and_its_tls_form(endpoint.address);
         }
     }
 
-    fn add_with_tls_too(&mut self, address: String) {
+    fn add_candidate_and_its_tls_form(&mut self, address: String) {
         for address in [format!("https://{}", without_scheme(&address)), address] {
             if !self.candidates.contains(&address) {
                 self.candidates.push(address);
@@ -145,14 +146,14 @@ impl ClusterPoller {
         except: &Endpoint,
         is_wanted: impl Fn(&ClusterStatus) -> bool,
     ) -> Option<(Endpoint, ClusterStatus)> {
-        let mut lookups = FuturesUnordered::new();
+        let mut dns_lookups = FuturesUnordered::new();
         for address in &self.candidates {
-            lookups.push(async move { Endpoint::from(address.as_str()).resolve().await });
+            dns_lookups.push(async move { Endpoint::from(address.as_str()).resolve().await });
         }
         let mut responses = FuturesUnordered::new();
         loop {
             tokio::select! {
-                Some(nodes) = lookups.next() => {
+                Some(nodes) = dns_lookups.next() => {
                     for node in nodes.into_iter().filter(|node| node != except) {
                         responses.push(async move { self.read(&node).await.map(|cluster| (node, cluster)) });
                     }

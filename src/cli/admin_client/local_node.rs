@@ -90,7 +90,7 @@ impl LocalNode {
     /// Returns the URL where the node responds, falling back to the configured one. They differ while a change to
     /// `admin` or `admin-tls` awaits a reload. `explicit_token` is the token that the operator passed, if any.
     pub async fn responding_url(&self, listener: Listener, explicit_token: Option<HeaderValue>) -> String {
-        let mut urls = self.urls();
+        let mut urls = self.urls_most_likely_first();
         match listener {
             Listener::Configured => {
                 for url in &urls {
@@ -117,9 +117,9 @@ impl LocalNode {
         urls.swap_remove(0)
     }
 
-    /// Returns the candidate URLs, most likely first. A certificate is usually issued for the advertised name. Plain
-    /// HTTP is used only for the node's local address, so that a token never leaves the machine unencrypted.
-    fn urls(&self) -> Vec<String> {
+    /// A certificate is usually issued for the advertised name. Plain HTTP is used only for the node's local address,
+    /// so that a token never leaves the machine unencrypted.
+    fn urls_most_likely_first(&self) -> Vec<String> {
         let plain = self.address().to_string();
         let secure = format!("https://{}", self.address());
         let advertised = self.config.advertise_admin.iter().map(|name| format!("https://{name}"));

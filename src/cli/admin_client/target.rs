@@ -24,7 +24,7 @@ const INSTALLED_STATE_DIRECTORY: &str = "/var/lib/moim";
 /// The cluster that a command uses, and how it was chosen.
 pub enum Target {
     Flag(Vec<String>),
-    Variable(Vec<String>),
+    Environment(Vec<String>),
     /// The node that a settings file describes, and where it appears to be listening.
     LocalNode(Box<LocalNode>, Listener),
     /// An unknown node at the default address.
@@ -43,7 +43,7 @@ pub struct Caller {
 /// What probing this machine revealed.
 struct Machine {
     settings: InstalledSettings,
-    is_default_in_use: bool,
+    is_default_address_in_use: bool,
     has_state_directory: bool,
     /// The first admin address of each running `moim dev`.
     dev_addresses: Vec<String>,
@@ -81,12 +81,12 @@ pub async fn read_target(settings_file: &Path) -> Result<Target, CliError> {
 /// # Errors
 /// `Usage` if the choice is ambiguous, or the installed settings are unusable.
 pub async fn find_target(caller: Caller) -> Result<Target, CliError> {
-    let is_default_in_use = is_listening(default_admin_address()).await;
-    let (settings, node) = probe_installed_node(is_default_in_use).await;
+    let is_default_address_in_use = is_listening(default_admin_address()).await;
+    let (settings, node) = probe_installed_node(is_default_address_in_use).await;
     let mut dev_clusters = running_dev_clusters();
     let machine = Machine {
         settings,
-        is_default_in_use,
+        is_default_address_in_use,
         has_state_directory: Path::new(INSTALLED_STATE_DIRECTORY).exists(),
         dev_addresses: dev_clusters.iter().map(|dev| dev.first_address().to_owned()).collect(),
     };
@@ -105,8 +105,7 @@ pub async fn find_target(caller: Caller) -> Result<Target, CliError> {
     })
 }
 
-/// Reads the installed settings, and probes their address unless it is the default one.
-async fn probe_installed_node(is_default_in_use: bool) -> (InstalledSettings, Option<LocalNode>) {
+async fn probe_installed_node(is_default_address_in_use: bool) -> (InstalledSettings, Option<LocalNode>) {
     let file = Path::new(INSTALLED_SETTINGS_FILE);
     if matches!(file.try_exists(), Ok(false)) {
         return (InstalledSettings::Missing, None);
@@ -114,8 +113,11 @@ async fn probe_installed_node(is_default_in_use: bool) -> (InstalledSettings, Op
     match LocalNode::read(file) {
         Ok(node) => {
             let address = node.address();
-            let is_listening =
-                if address == default_admin_address() { is_default_in_use } else { is_listening(address).await };
+            let is_listening = if address == default_admin_address() {
+                is_default_address_in_use
+            } else {
+                is_listening(address).await
+            };
             (InstalledSettings::Usable { address, is_listening }, Some(node))
         }
         Err(unusable) => {
@@ -129,7 +131,7 @@ impl Machine {
     /// Chooses the cluster, or explains why the operator must specify one.
     fn choose(&self, caller: Caller) -> Result<Choice, String> {
         let node_choice = self.choose_without_dev(caller)?;
-        let rules_out_dev = self.is_node_expected() || self.is_default_in_use || caller.has_token;
+        let rules_out_dev = self.is_node_expected() || self.is_default_address_in_use || caller.has_token;
         if rules_out_dev {
             return Ok(node_choice);
         }
@@ -146,15 +148,22 @@ impl Machine {
         let default = default_admin_address();
         match &self.settings {
             InstalledSettings::Missing => Ok(Choice::DefaultAddress { warning: None }),
-            InstalledSettings::Unusable { why, .. } if !self.is_default_in_use => Err(why.clone()),
-            // Not every user may read the file, and a node at the default address can be reached without it.
-            InstalledSettings::Unusable { is_readable: false, .. } => Ok(Choice::DefaultAddress { warning: None }),
-            InstalledSettings::Unusable { why, .. } if caller.changes_cluster => Err(why.clone()),
-            // A health check must not fail because somebody is editing the file.
-            InstalledSettings::Unusable { why, .. } => Ok(Choice::DefaultAddress { warning: Some(why.clone()) }),
-            // A node listening on all interfaces responds at both addresses, so only the port can tell two apart.
+            InstalledSettings::Unusable { why, is_readable } => {
+                if !self.is_default_address_in_use {
+                    Err(why.clone())
+                } else if !is_readable {
+                    // Not every user may read the file, and a node at the default address can be reached without it.
+                    Ok(Choice::DefaultAddress { warning: None })
+                } else if caller.changes_cluster {
+                    Err(why.clone())
+                } else {
+                    // A health check must not fail because somebody is editing the file.
+                    Ok(Choice::DefaultAddress { warning: Some(why.clone()) })
+                }
+            }
+            // One node on all interfaces responds at both addresses, so only different ports prove that there are two.
             InstalledSettings::Usable { address, is_listening: true }
-                if self.is_default_in_use && address.port() != default.port() =>
+                if self.is_default_address_in_use && address.port() != default.port() =>
             {
                 Err(format!(
                     "two nodes are running on this machine; choose --config {INSTALLED_SETTINGS_FILE} or --admin \
@@ -179,7 +188,7 @@ impl Machine {
     fn listener(&self) -> Listener {
         match self.settings {
             InstalledSettings::Usable { is_listening: true, .. } => Listener::Configured,
-            _ if self.is_default_in_use => Listener::Default,
+            _ if self.is_default_address_in_use => Listener::Default,
             _ => Listener::Absent,
         }
     }
@@ -196,11 +205,11 @@ mod tests {
     /// A machine that runs one `moim dev` and has never run a node. The default admin address is `127.0.0.1:3100`.
     fn with_dev(settings: InstalledSettings) -> Machine {
         let dev_addresses = vec!["127.0.0.1:3101".to_owned()];
-        Machine { settings, is_default_in_use: false, has_state_directory: false, dev_addresses }
+        Machine { settings, is_default_address_in_use: false, has_state_directory: false, dev_addresses }
     }
 
     fn with_default_in_use(settings: InstalledSettings) -> Machine {
-        Machine { is_default_in_use: true, ..with_dev(settings) }
+        Machine { is_default_address_in_use: true, ..with_dev(settings) }
     }
 
     fn node_up(address: &str) -> InstalledSettings {
@@ -236,7 +245,9 @@ mod tests {
     #[test]
     fn node_that_is_down_does_not_lead_to_dev() {
         let has_run = Machine { has_state_directory: true, ..with_dev(node_down("127.0.0.1:3100")) };
-        for machine in [has_run, with_dev(node_down("127.0.0.1:3110")), with_dev(node_down("127.0.0.2:3100"))] {
+        let custom_port = with_dev(node_down("127.0.0.1:3110"));
+        let custom_ip = with_dev(node_down("127.0.0.2:3100"));
+        for machine in [has_run, custom_port, custom_ip] {
             assert_eq!(machine.choose(READ), Ok(Choice::InstalledNode));
         }
     }
@@ -246,18 +257,14 @@ mod tests {
         let mut machine = with_dev(InstalledSettings::Missing);
         machine.dev_addresses.push("127.0.0.1:4101".to_owned());
         assert!(machine.choose(READ).unwrap_err().ends_with("choose --admin 127.0.0.1:3101 or --admin 127.0.0.1:4101"));
-        machine.is_default_in_use = true;
+        machine.is_default_address_in_use = true;
         assert_eq!(machine.choose(READ), DEFAULT_ADDRESS);
     }
 
     #[test]
     fn only_listeners_at_two_ports_are_two_nodes() {
-        assert!(
-            with_default_in_use(node_up("127.0.0.1:3110"))
-                .choose(READ)
-                .unwrap_err()
-                .starts_with("two nodes are running")
-        );
+        let refusal = with_default_in_use(node_up("127.0.0.1:3110")).choose(READ).unwrap_err();
+        assert!(refusal.starts_with("two nodes are running"));
         for settings in [node_up("127.0.0.1:3100"), node_up("127.0.0.2:3100"), node_down("127.0.0.1:3110")] {
             assert_eq!(with_default_in_use(settings).choose(READ), Ok(Choice::InstalledNode));
         }

@@ -270,14 +270,15 @@ impl BenchClient {
             let Message::Text(text) = message else { continue };
             if text.as_str() == PING {
                 self.send_text_frame(PONG.to_owned()).await?;
-            } else if let Some(packet) = self.parse_packet(text)? {
+            } else if let Some(packet) = self.handle_frame(text)? {
                 return Ok(packet);
             }
         }
     }
 
-    fn parse_packet(&mut self, text: Utf8Bytes) -> Result<Option<ReceivedBenchPacket>, CliError> {
-        let (kind, rest) = text.split_at_checked(2).unwrap_or((&text, ""));
+    /// Returns the frame's event or ack, if it has one. A CONNECT reply is consumed here, to record its `pid`.
+    fn handle_frame(&mut self, text: Utf8Bytes) -> Result<Option<ReceivedBenchPacket>, CliError> {
+        let (kind, rest) = text.split_at_checked(EVENT.len()).unwrap_or((&text, ""));
         let body = rest.strip_prefix(self.prefix.as_str()).unwrap_or(rest);
         match kind {
             EVENT => {
@@ -336,11 +337,9 @@ pub fn first_event_argument(body: &str, name: &str) -> Option<Value> {
 
 /// Returns an event's offset, which is a trailing string argument after the payload.
 pub fn event_recovery_offset(body: &str) -> Option<String> {
-    let mut args: Vec<Value> = serde_json::from_str(body).ok()?;
-    if args.len() < 3 {
-        return None;
-    }
-    args.pop()?.as_str().map(str::to_owned)
+    let args: Vec<Value> = serde_json::from_str(body).ok()?;
+    let [_name, _payload, .., offset] = &args[..] else { return None };
+    offset.as_str().map(str::to_owned)
 }
 
 async fn with_packet_timeout<T>(work: impl Future<Output = T>) -> Result<T, CliError> {

@@ -93,22 +93,22 @@ impl MessageLoad {
             refusal: OnceLock::new(),
         });
         let mut tasks = JoinSet::new();
-        let mut stops = Vec::new();
+        let mut stop_on_drop = Vec::new();
         for (number, client) in clients.drain(..).enumerate() {
             let (stop, stopped) = oneshot::channel();
-            stops.push(stop);
+            stop_on_drop.push(stop);
             tasks.spawn(run.clone().send_and_receive(number, client, stopped));
         }
 
         run.report_progress_until_end().await;
         let received_in_time = run.received.load(Ordering::Relaxed) as f64;
-        let cpu = servers.cpu_seconds() - cpu_before;
+        let cpu_seconds = servers.cpu_seconds() - cpu_before;
         let deliveries_per_second = received_in_time / run.start.elapsed().as_secs_f64();
 
         while !run.is_complete() && Instant::now() < run.end() + DELIVERY_GRACE_PERIOD {
             sleep(COMPLETION_POLL_INTERVAL).await;
         }
-        drop(stops);
+        drop(stop_on_drop);
         let mut numbered = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
         numbered.sort_by_key(|(number, _)| *number);
         clients.extend(numbered.into_iter().map(|(_, client)| client));
@@ -125,7 +125,7 @@ impl MessageLoad {
             acked: run.acked.load(Ordering::Relaxed),
             missing: (sent * self.members as u64).saturating_sub(run.received.load(Ordering::Relaxed)),
             deliveries_per_second,
-            cpu_seconds_per_delivery: cpu / received_in_time,
+            cpu_seconds_per_delivery: cpu_seconds / received_in_time,
         })
     }
 
@@ -139,10 +139,10 @@ impl MessageLoad {
         let room = number / self.members;
         let member = number % self.members;
         let is_sender = member < self.senders;
-        let first = (member * self.rooms + room) as u64;
-        let end = if is_sender { self.message_count() } else { 0 };
+        let first_message = (member * self.rooms + room) as u64;
+        let message_count = if is_sender { self.message_count() } else { 0 };
         let total_senders = self.senders * self.rooms;
-        let messages = (first..end).step_by(total_senders);
+        let messages = (first_message..message_count).step_by(total_senders);
         messages.map(move |message| Duration::from_secs_f64(message as f64 / self.rate as f64))
     }
 
@@ -198,7 +198,7 @@ impl LoadRun {
             ReceivedBenchPacket::Ack { body, .. } if is_ok_ack(body) => _ = self.acked.fetch_add(1, Ordering::Relaxed),
             ReceivedBenchPacket::Ack { body, .. } => _ = self.refusal.get_or_init(|| body.to_string()),
             ReceivedBenchPacket::Event(body) => {
-                let Some(due) = parse_message_send_time(body) else { return };
+                let Some(due) = parse_message_due_time(body) else { return };
                 latency.record(self.start.elapsed().saturating_sub(due));
                 self.received.fetch_add(1, Ordering::Relaxed);
             }
@@ -217,7 +217,7 @@ impl LoadRun {
 }
 
 /// Returns when a message was due, relative to the start of the run. `None` for any other event.
-fn parse_message_send_time(body: &str) -> Option<Duration> {
+fn parse_message_due_time(body: &str) -> Option<Duration> {
     let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
     let (micros, _) = rest.split_once(TIMESTAMP_DELIMITER)?;
     Some(Duration::from_micros(micros.parse().ok()?))
@@ -231,20 +231,20 @@ mod tests {
 
     #[test]
     fn messages_are_evenly_spread_over_time_and_rooms() {
-        let times: Vec<Vec<u128>> =
-            (0..6).map(|number| LOAD.schedule(number).map(|due| due.as_millis()).collect()).collect();
-        assert_eq!(times, [vec![0, 1000], vec![500, 1500], vec![], vec![250, 1250], vec![750, 1750], vec![]]);
+        let due_ms = |socket: usize| LOAD.schedule(socket).map(|due| due.as_millis()).collect::<Vec<_>>();
+        assert_eq!([0, 1, 2].map(due_ms), [vec![0, 1000], vec![500, 1500], vec![]], "the first room");
+        assert_eq!([3, 4, 5].map(due_ms), [vec![250, 1250], vec![750, 1750], vec![]], "the second room");
         assert_eq!(LOAD.room_of(0), LOAD.room_of(2));
         assert_ne!(LOAD.room_of(2), LOAD.room_of(3));
     }
 
     #[test]
-    fn bench_message_carries_its_send_time() {
+    fn bench_message_carries_its_due_time() {
         let message =
             MessageLoad { text_length: 70_000, ..LOAD }.timestamped_message("r", Duration::from_micros(1_234_567));
-        assert_eq!(parse_message_send_time(&message), Some(Duration::from_micros(1_234_567)));
-        let text = serde_json::from_str::<serde_json::Value>(&message).unwrap()["text"].as_str().unwrap().len();
-        assert_eq!(text, 70_000);
-        assert_eq!(parse_message_send_time("[\"joined\",{\"user\":\"a\"}]"), None);
+        assert_eq!(parse_message_due_time(&message), Some(Duration::from_micros(1_234_567)));
+        let text_length = serde_json::from_str::<serde_json::Value>(&message).unwrap()["text"].as_str().unwrap().len();
+        assert_eq!(text_length, 70_000);
+        assert_eq!(parse_message_due_time("[\"joined\",{\"user\":\"a\"}]"), None);
     }
 }

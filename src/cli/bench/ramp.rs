@@ -57,8 +57,8 @@ impl RampBench {
             report.add_percentiles(&format!("at_{rate}_"), &outcome.latency);
             report.add(format!("at_{rate}_missing"), outcome.missing as f64);
             if !servers.is_empty() {
-                let cpu = outcome.cpu_seconds_per_delivery * members as f64;
-                report.add(format!("at_{rate}_cpu_seconds_per_1000_messages"), cpu * 1000.0);
+                let cpu_seconds_per_message = outcome.cpu_seconds_per_delivery * members as f64;
+                report.add(format!("at_{rate}_cpu_seconds_per_1000_messages"), cpu_seconds_per_message * 1000.0);
             }
             let next = search.record_step(rate, outcome.latency.quantile(0.99), outcome.missing);
             if next.is_break() {
@@ -80,25 +80,25 @@ fn rate_of_step(first: u64, step: u32) -> u64 {
 struct SaturationSearch {
     p99_max: Duration,
     sustained_rate: u64,
-    was_slow: bool,
+    was_previous_step_slow: bool,
 }
 
 impl SaturationSearch {
     fn new(p99_max: Duration) -> Self {
-        Self { p99_max, sustained_rate: 0, was_slow: false }
+        Self { p99_max, sustained_rate: 0, was_previous_step_slow: false }
     }
 
     /// Records a step and decides whether to continue. One slow step is tolerated, because a single stall can cause it.
     /// Missing deliveries end the run, because they would spill into the next step.
     fn record_step(&mut self, rate: u64, p99: Duration, missing: u64) -> ControlFlow<()> {
         let is_slow = p99 > self.p99_max;
-        if missing > 0 || (is_slow && self.was_slow) {
+        if missing > 0 || (is_slow && self.was_previous_step_slow) {
             return ControlFlow::Break(());
         }
         if !is_slow {
             self.sustained_rate = rate;
         }
-        self.was_slow = is_slow;
+        self.was_previous_step_slow = is_slow;
         ControlFlow::Continue(())
     }
 }

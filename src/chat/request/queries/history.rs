@@ -47,8 +47,8 @@ impl HistoryRange {
         if limit <= UNCHECKED_PAGE_SIZE_MAX {
             return limit;
         }
-        // The limit must suit every scan that may contribute.
-        let starts: &[PageStart] = match self {
+        // The page must fit whichever of these scans its messages come from.
+        let possible_scans: &[PageStart] = match self {
             Self::One(_) => &[],
             Self::Between { after: Some(after), .. } => &[PageStart::After(after)],
             Self::Between { after: None, before } => &[PageStart::Before(before.unwrap_or(END))],
@@ -56,7 +56,9 @@ impl HistoryRange {
             // If some changes are no longer stored, the page falls back to the newest messages.
             Self::Since(since) => &[PageStart::After(since), PageStart::ChangedAfter(since), PageStart::Before(END)],
         };
-        starts.iter().fold(limit, |limit, start| state.page_size_within((ns, room), *start, limit, PAGE_BYTES_MAX))
+        let shrink_to_fit =
+            |limit: usize, start: &PageStart| state.page_size_within((ns, room), *start, limit, PAGE_BYTES_MAX);
+        possible_scans.iter().fold(limit, shrink_to_fit)
     }
 
     fn parse(payload: &EventPayload) -> Result<Self, ChatRefusal> {
@@ -129,7 +131,7 @@ impl HistoryPage {
 impl Query<'_> {
     pub(super) async fn history(&mut self) -> QueryResult {
         let seat = &self.worker.seat;
-        let request = self.history_request().await?;
+        let request = self.parse_request_and_catch_up().await?;
         let page = self.read_room(|state, room| Ok(UnencodedPage::read(state, seat, room, request)))?;
         Ok(self.history_ack(page.encode().await))
     }
@@ -139,25 +141,26 @@ impl Query<'_> {
         let worker = self.worker;
         let seat = &worker.seat;
         let to = worker.parse_other_user(self.payload, "to")?;
-        let request = self.history_request().await?;
-        let conversation = self.read(|state| {
+        let request = self.parse_request_and_catch_up().await?;
+        let lookup = self.read(|state| {
             let Some(room) = state.conversation_of(&seat.ns, &seat.user, &to) else {
-                return Ok(Conversation::Missing { position: state.position() });
+                return Ok(ConversationLookup::Missing { position: state.position() });
             };
             if !worker.access_facts_in(state, &room)?.has_right(Action::Read) {
                 return Err(FORBIDDEN_IN_ROOM);
             }
-            Ok(Conversation::Found(UnencodedPage::read(state, seat, &room, request)))
+            Ok(ConversationLookup::Found(UnencodedPage::read(state, seat, &room, request)))
         })?;
-        let page = match conversation {
-            Conversation::Found(page) => HistoryPage { room: Some(Some(page.room.clone())), ..page.encode().await },
-            Conversation::Missing { position } => HistoryPage::without_conversation(request.range, position),
+        let page = match lookup {
+            ConversationLookup::Found(page) => {
+                HistoryPage { room: Some(Some(page.room.clone())), ..page.encode().await }
+            }
+            ConversationLookup::Missing { position } => HistoryPage::without_conversation(request.range, position),
         };
         Ok(self.history_ack(page))
     }
 
-    /// Parses the request, and waits until this node can serve it.
-    async fn history_request(&self) -> Result<HistoryRequest, ChatRefusal> {
+    async fn parse_request_and_catch_up(&self) -> Result<HistoryRequest, ChatRefusal> {
         let store = &self.worker.chat.store;
         let range = HistoryRange::parse(self.payload)?;
         // Another tab may have the id from a node that is ahead, so catch up first. An id that is still unknown then
@@ -179,7 +182,7 @@ impl Query<'_> {
     }
 }
 
-enum Conversation {
+enum ConversationLookup {
     Found(UnencodedPage),
     Missing { position: Position },
 }
@@ -242,28 +245,29 @@ impl PageReader<'_> {
     fn around(&self, id: Position) -> UnencodedPage {
         let (older, has_more_older) = self.scan(None, Some(id));
         // The newer side begins with the message itself.
-        let (newer, has_more_newer) = self.scan(Some(Position(id.0.saturating_sub(1))), None);
+        let just_before_id = Position(id.0.saturating_sub(1));
+        let (newer, has_more_newer) = self.scan(Some(just_before_id), None);
         // Each side gets half of the page, or more if the other is short.
         let older_limit = (self.limit / 2).max(self.limit - newer.len());
         let older_count = older.len().min(older_limit);
         let newer_limit = self.limit - older_count;
-        let oldest_skipped = older.len() - older_count;
+        let older_excess = older.len() - older_count;
         let page = HistoryPage {
-            more: has_more_older || oldest_skipped > 0,
+            more: has_more_older || older_excess > 0,
             newer: Some(has_more_newer || newer.len() > newer_limit),
             ..HistoryPage::default()
         };
-        let entries = older.into_iter().skip(oldest_skipped).chain(newer.into_iter().take(newer_limit));
+        let entries = older.into_iter().skip(older_excess).chain(newer.into_iter().take(newer_limit));
         self.finish(entries, page)
     }
 
     fn since(&self, since: Position) -> UnencodedPage {
         let changes = self.state.room_changes_since(self.ns, self.room, since, self.limit);
-        let floor = self.floor();
+        let newest_dropped = self.newest_dropped_id();
         let page = HistoryPage {
             deleted: Some(changes.deleted.iter().map(Position::to_string).collect()),
             next: Some(changes.next.to_string()),
-            expired: (floor > Position(0)).then(|| floor.to_string()),
+            expired: (newest_dropped > Position(0)).then(|| newest_dropped.to_string()),
             more: changes.more,
             trimmed: changes.trimmed,
             ..HistoryPage::default()
@@ -276,14 +280,14 @@ impl PageReader<'_> {
         self.state.history(self.ns, self.room, after, before, self.limit, EntryKind::Message)
     }
 
-    /// The id of the newest message that the room has dropped.
-    fn floor(&self) -> Position {
+    /// Returns `Position(0)` if the room has dropped no message.
+    fn newest_dropped_id(&self) -> Position {
         self.state.room(self.ns, self.room).map_or(Position(0), |record| record.floor)
     }
 
     fn is_trimmed_after(&self, id: Position) -> bool {
         // Clients may have ids of messages that are missing from a restored backup.
-        self.floor() > id || self.state.is_cursor_of_lost_history(self.ns, self.room, id)
+        self.newest_dropped_id() > id || self.state.is_cursor_of_lost_history(self.ns, self.room, id)
     }
 
     /// Adds what every page contains: the log position, and the reactions to each message.

@@ -51,11 +51,11 @@ impl RoomCursor {
     }
 
     fn includes(self, activity: Activity) -> bool {
-        let is_below_own_bound = match activity {
+        let is_below_list_bound = match activity {
             Activity::Message { at, position } => (at, position) < self.message_bound,
             Activity::Join { position, .. } => position < self.join_bound,
         };
-        activity.position() < self.position && is_below_own_bound
+        activity.position() < self.position && is_below_list_bound
     }
 
     /// The cursor after a page. `None` if no rooms remain.
@@ -151,7 +151,7 @@ mod tests {
     fn pages_of_any_size_list_each_room_once_by_time() {
         let live = [message(1, 50), join(2, Some(60)), message(3, 70), join(9, None), message(10, 90)];
         let imported = [message(4, 20), message(5, 65), message(6, 20), message(7, 10), message(8, 55)];
-        for limit in 1..=11 {
+        for limit in 1..=live.len() + imported.len() + 1 {
             let mut listed = Vec::new();
             let mut cursor = Some(RoomCursor::START);
             while let Some(before) = cursor {
@@ -172,8 +172,13 @@ mod tests {
 
     #[test]
     fn listed_room_that_gets_a_message_is_not_listed_again() {
-        let (page, next) = page_of_rooms(vec![join(1, Some(50)), message(2, 10)], RoomCursor::START, 1);
-        assert_eq!(page, [1]);
-        assert_eq!(page_of_rooms(vec![message(3, 60), message(2, 10)], next.unwrap(), 9), (vec![2], None));
+        let quiet_room = message(2, 10);
+        let joined_room = join(1, Some(50));
+        let (first_page, next) = page_of_rooms(vec![joined_room, quiet_room], RoomCursor::START, 1);
+        assert_eq!(first_page, [1]);
+
+        let joined_room_with_message = message(3, 60);
+        let second_page = page_of_rooms(vec![joined_room_with_message, quiet_room], next.unwrap(), 9);
+        assert_eq!(second_page, (vec![2], None));
     }
 }

@@ -135,7 +135,7 @@ impl Query<'_> {
         let session = with_session.then(|| SessionFacts {
             user: seat.user.clone(),
             can: chat.ability_names(),
-            join_times: rooms.iter().map(|room| room.join.as_ref()?.at).collect(),
+            join_times: rooms.iter().map(|room| room.join.as_ref().and_then(|join| join.at)).collect(),
         });
         Ok(server_events::ok_ack(&RoomsPage { rooms, next: next.map(|next| next.to_string()), session }))
     }

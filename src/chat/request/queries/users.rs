@@ -67,10 +67,11 @@ impl Query<'_> {
             let canonical =
                 |names: Vec<User>| names.into_iter().map(|name| state.canonical_user_in(ns, name)).collect();
             let requested: Option<BTreeSet<User>> = requested.map(canonical);
+            let is_after_cursor = |user: &User| after.as_ref().is_none_or(|after| user > after);
             let mut names = match requested {
                 Some(requested) => requested
                     .into_iter()
-                    .filter(|user| Some(user) > after.as_ref() && state.is_member(ns, user, room))
+                    .filter(|user| is_after_cursor(user) && state.is_member(ns, user, room))
                     .collect(),
                 None => state.members(ns, room, after.as_ref(), limit + 1),
             };
@@ -113,8 +114,9 @@ impl EventWorker {
             return UserView { nodes: wants_nodes.then(Vec::new), ..UserView::default() };
         }
         let online = state.is_online(ns, user);
-        // Profiles are published only if `user-info` is set.
-        let profile = if self.chat.auth.info.is_some() { state.profile(ns, user) } else { None };
+        // The `user-info` setting turns profiles on.
+        let publishes_profiles = self.chat.auth.info.is_some();
+        let profile = if publishes_profiles { state.profile(ns, user) } else { None };
         UserView {
             online,
             nodes: wants_nodes.then(|| node_names_of_user(state, ns, user)),
