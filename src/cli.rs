@@ -130,7 +130,6 @@ impl CliError {
         Self::Failed(why.to_string())
     }
 
-    /// Writes the reason to standard error, unless it was already reported, and returns the exit code.
     fn print_and_get_exit_code(&self) -> u8 {
         if !matches!(self, Self::Reported(_)) {
             print_error(&self.to_string());
@@ -174,7 +173,6 @@ impl From<Problem> for CliError {
     }
 }
 
-/// Parses the command line, runs the command, and returns its exit code.
 pub fn run_cli() -> ExitCode {
     let subcommand_name = std::env::args_os().nth(1).unwrap_or_default();
     let cli = Cli::try_parse()

@@ -1,5 +1,5 @@
 //! The admin API client that all commands share. Any member can respond for the whole cluster, so each request tries
-//! the addresses in turn until a node serves it.
+//! the addresses in turn until a node serves it. An address with a host name may stand for several nodes.
 
 pub(super) mod address;
 mod args;
@@ -38,13 +38,13 @@ use crate::node::upgrade::{FullNodePlan, UPGRADE_START_TIMEOUT};
 
 /// Default request timeout. A node waits up to 500 ms for its peers, so this leaves a margin if it is busy.
 const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for a change to the cluster. A membership change may need a leadership transfer first.
+/// A membership change may need a leadership transfer first.
 const CHANGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for a deletion that scans all rooms.
+/// A deletion may scan all rooms.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Timeout for the probe before a download. It is generous because a busy node may be the only one available.
+/// For the probe before a download. It is generous because a busy node may be the only one available.
 const LIVENESS_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for requesting an upgrade in place. It exceeds the timeout of a node that proxies the request.
+/// Exceeds the timeout of a node that proxies the request.
 const UPGRADE_REQUEST_TIMEOUT: Duration = UPGRADE_START_TIMEOUT.saturating_add(Duration::from_secs(1));
 const IDEMPOTENT_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const IDEMPOTENT_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -55,7 +55,6 @@ const STATUS_PATH: &str = "/v1/cluster";
 /// Error code that a node returns if it permanently refuses an upgrade in place.
 const NEEDS_RESTART_ERROR_CODE: &str = "needs_restart";
 
-/// A client for the admin ports of one cluster.
 #[derive(Clone)]
 pub struct AdminClient {
     addresses: Vec<Endpoint>,
@@ -128,12 +127,12 @@ impl AdminClient {
         Ok(status)
     }
 
-    /// Reads the status from the first node that belongs to a cluster, falling back to the first that responds.
+    /// Reads the status from the first node that belongs to a cluster. If none does, uses the first node that responds.
     pub async fn status_and_responder<T: DeserializeOwned>(&self) -> Result<(T, Endpoint), CliError> {
         let first = self.request(Method::GET, STATUS_PATH).await?;
         let responder = first.address.clone();
         if is_status_of_non_member(&first.body) {
-            // Start at the responder's own address, because its host name may stand for further nodes.
+            // Do not skip the responder's address, because its host name may stand for further nodes.
             let remaining_addresses = &self.addresses[self.address_index(&responder)..];
             let mut nodes = Failover::new(remaining_addresses, ADMIN_REQUEST_TIMEOUT);
             let mut ignored_failures = Vec::new();
@@ -191,13 +190,12 @@ impl AdminClient {
         })
     }
 
-    /// Sends `POST path`. If the cluster refuses with status 409, the error contains its reason.
     pub async fn post(&self, path: &str) -> Result<(), CliError> {
         let AdminResponse { status, body, address } = self.request(Method::POST, path).await?;
         check_http_status(status, &body, || format!("{address} responds to POST {path}"))
     }
 
-    /// Sends a change to the cluster, with the longer timeout. Status 404 means that the named node does not exist.
+    /// Sends a change to the cluster. Status 404, for an unknown node or route, becomes [`CliError::Usage`].
     pub async fn send_change_request<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -241,7 +239,7 @@ impl AdminClient {
         let path = format!("/v1/nodes/{name}/check");
         let body = serde_json::json!({ "in_place": in_place });
         match self.send_change_request::<PreflightResponse>(Method::POST, &path, Some(&body)).await {
-            // `Usage` stands for the 404 from an older version, which cannot check its settings.
+            // An older version has no preflight route, and its 404 arrives here as `Usage`.
             Err(CliError::Usage(_)) => Ok(None),
             response => {
                 let mut plan = response?.plan;
@@ -262,8 +260,7 @@ impl AdminClient {
     }
 
     /// Like [`AdminClient::send_change_request`], but retries on status 503 or while no node responds, so that a long
-    /// command survives an election or restart. Later requests start with the node that responded, so a frozen node
-    /// costs only one timeout.
+    /// command survives an election or restart.
     pub async fn send_idempotent<T: DeserializeOwned>(
         &mut self,
         method: Method,
@@ -278,6 +275,8 @@ impl AdminClient {
             let responder_index = response.as_ref().map_or(0, |response| self.address_index(&response.address));
             let result = response.and_then(|response| Self::read_change_response(&method, path, response));
 
+            // Move the address to try next to the front. Later requests start there too, so a frozen node costs only
+            // one timeout.
             let next_to_try = if is_transient { responder_index + 1 } else { responder_index };
             self.addresses.rotate_left(next_to_try);
             if !is_transient || tokio::time::Instant::now() >= deadline {
@@ -307,7 +306,7 @@ impl AdminClient {
         self.send_with_failover(method, path, Bytes::new(), ADMIN_REQUEST_TIMEOUT).await
     }
 
-    /// Tries each node in turn and returns the first response for which [`may_fail_over`] is false. A refusal is final.
+    /// Tries each node in turn and returns the first response for which [`may_fail_over`] is false.
     async fn send_with_failover(
         &self,
         method: Method,
@@ -335,8 +334,8 @@ impl AdminClient {
         Err(all_nodes_failed_error(&failures, has_response))
     }
 
-    /// Passes one node's events to `on_event` until the stream ends, and returns that node's index. Nodes are tried in
-    /// order from index `first`, and indexes wrap around.
+    /// Passes one node's events to `on_event` until the stream ends. Addresses are tried in order from index `first`,
+    /// and the index that served the stream is returned. Both indexes are modulo the number of addresses.
     pub async fn stream_events(
         &self,
         first: usize,
@@ -449,7 +448,7 @@ fn may_fail_over(method: &Method, status: StatusCode, body: &[u8]) -> bool {
     status == StatusCode::SERVICE_UNAVAILABLE && (method.is_safe() || is_unexecuted())
 }
 
-/// The error when all addresses have failed. `has_response` means that a node was up but could not serve the request.
+/// `has_response` means that a node was up but could not serve the request.
 fn all_nodes_failed_error(failures: &[String], has_response: bool) -> CliError {
     if has_response {
         return CliError::Failed(failures.join("; "));
@@ -460,7 +459,6 @@ fn all_nodes_failed_error(failures: &[String], has_response: bool) -> CliError {
     ))
 }
 
-/// Converts an HTTP status into a result. Status 409 means that the cluster refused.
 fn check_http_status(status: StatusCode, body: &[u8], context: impl Fn() -> String) -> Result<(), CliError> {
     let why = || error_response_field(body, "message").unwrap_or("the cluster gives no reason".into());
     match status {

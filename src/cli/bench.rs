@@ -130,7 +130,7 @@ impl CommonBenchArgs {
         )
     }
 
-    /// Returns the connection parameters for socket `number`. Each socket connects as a different user.
+    /// Each socket connects as a different user.
     fn connect_target(&self, number: usize) -> BenchConnectTarget {
         let user = format!("bench-{}-{number}", std::process::id());
         let token = self.token_key.as_ref();
@@ -140,7 +140,6 @@ impl CommonBenchArgs {
         BenchConnectTarget { url, path: self.path.clone(), ns: self.ns.clone(), user, token }
     }
 
-    /// Opens `count` sockets and waits until each is `ready`.
     async fn connect_clients(&self, count: usize) -> Result<Vec<BenchClient>, CliError> {
         let connects = stream::iter(0..count).map(|number| async move {
             let (client, _) = BenchClient::connect(self.connect_target(number), None).await?;

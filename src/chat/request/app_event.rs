@@ -1,4 +1,5 @@
-//! Dispatches a client's events to the application's handlers, in order.
+//! Dispatches a client's events and its disconnect to the application's middleware and handlers, in order. An event
+//! without a handler goes to the chat.
 
 use std::{borrow::Cow, ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -26,11 +27,13 @@ use crate::{
     workarounds::event_name_escapes,
 };
 
-/// An event as socketioxide delivers it, which may have an application handler.
+/// An event as socketioxide delivers it. The application may or may not have a handler for it.
 pub struct AppHandlerEvent {
     pub socket: Arc<Socket<PeerAdapter>>,
     pub data: Value,
+    /// The ack id, if the client requested an ack.
     pub id: Option<i64>,
+    /// Makes a graceful shutdown wait for the event's handlers.
     pub jobs: HandlerJobs,
 }
 
@@ -65,6 +68,7 @@ impl AppHandlerEvent {
     }
 }
 
+/// Restores an event name that [`event_name_escapes`] marked because socketioxide cannot parse it.
 fn unmark_event_name(data: Value) -> Value {
     match data {
         Value::Str(text, attachments) => match event_name_escapes::strip_event_name_mark(&text) {
@@ -77,6 +81,7 @@ fn unmark_event_name(data: Value) -> Value {
 
 /// A socket's disconnect, queued for the application's disconnect handlers.
 pub struct SocketEnd {
+    /// The application's handlers on this socket.
     pub own: Arc<SocketHandlers>,
     pub socket: Arc<Socket<PeerAdapter>>,
     pub reason: DisconnectReason,
@@ -88,10 +93,7 @@ impl SocketEnd {
     }
 }
 
-/// Starts each of the event's handlers that can deserialize its arguments.
-///
-/// # Errors
-/// If none of them can.
+/// Starts each of the event's handlers that can deserialize its arguments, and fails if none can.
 fn start_app_event_handlers(
     name: &str,
     handlers: &[OnEvent],
@@ -140,6 +142,7 @@ impl EventWorker {
             handlers = app.event_handlers(&name) => handlers,
         };
 
+        // If a middleware changes a message, the chat still needs the original to recognise a retry.
         let mut original_data = None;
         if !app.of.middleware.is_empty() {
             let event = middleware::Event { name: name.clone(), data: app_event.data.clone() };
@@ -161,7 +164,7 @@ impl EventWorker {
             return ControlFlow::Continue(());
         }
 
-        // Only chat events are rate-limited, so this could not be checked when the event was queued.
+        // The rate limit applies only to chat events, and until now it was not known that this event is one.
         let is_within_rate_limit = transport.admit_event();
         if is_within_rate_limit {
             let original_json = original_data.as_ref().and_then(Value::as_str).map(|json| &**json);

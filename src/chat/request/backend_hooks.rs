@@ -1,11 +1,12 @@
-//! Sends a client's event to the application's backend, which either checks it before it is stored or handles it alone.
+//! Sends a client's event to the application's backend. The backend either *checks* the event before it is stored, or
+//! handles a *forwarded* event alone. Messages that a middleware has changed are also proposed here.
 //!
 //! Invariants:
 //! - The socket's worker waits for the response, so the client's events stay in order and no other client is delayed.
 //! - The backend checks the command rather than the payload, so it sees canonical names and exactly what would be
 //!   stored.
 //! - A retry of a stored message receives the first ack, whatever the backend would say now. A retry is recognised by
-//!   its `mid` and the *original hashes*: those of the message before a middleware or the backend changed it.
+//!   its `mid` (idempotency key) and the *original hashes*, taken before a middleware or the backend changed it.
 
 use std::net::IpAddr;
 
@@ -51,7 +52,7 @@ const CONSECUTIVE_TIMEOUTS_MAX: u8 = 2;
 const ESCAPED_CHAR_BYTES: usize = r"\u0000".len();
 const CHECK_RESPONSE_OVERHEAD_BYTES: usize = 16 << 10;
 
-/// A refusal by the chat or by the backend.
+/// A refusal by the chat or by the backend. Its code is a `String`, because the backend chooses its own codes.
 type HookRefusal = ChatRefusal<String>;
 
 impl From<ChatRefusal> for HookRefusal {
@@ -91,6 +92,7 @@ impl From<HookError> for HookRefusal {
 /// An event that is waiting for the backend. A graceful shutdown waits until this is dropped.
 pub(super) struct HookJob {
     arrived_at: Instant,
+    /// One counts the event as pending work of the node, the other as pending work of its connection.
     _guards: [JobGuard; 2],
 }
 
@@ -106,6 +108,7 @@ impl HookJob {
     }
 }
 
+/// One socket's state for backend requests. It counts timeouts for [`CONSECUTIVE_TIMEOUTS_MAX`].
 pub(super) struct HookState {
     pub client_address: IpAddr,
     consecutive_timeouts: u8,
@@ -133,7 +136,7 @@ impl HookState {
 
 impl EventWorker {
     /// Proposes a command that a middleware has changed, or that the backend must check first. `original_hashes` is
-    /// `None` if no middleware has changed the message, so that they can be computed from `command`.
+    /// `None` if no middleware has changed the message, because `command` is then still the original.
     pub(super) async fn check_and_propose(
         &mut self,
         command: Command,
@@ -157,8 +160,8 @@ impl EventWorker {
                 }
             }
             Err(refused) => {
-                // This may be a retry whose first attempt is still in flight. A stored message must not be reported as
-                // refused.
+                // This may be a retry whose first attempt is still in flight. Wait for that attempt and look it up
+                // again, so that a stored message is not reported as refused.
                 drop(self.seat.wait_until_commands_acked().await);
                 let result = self.ack_of_first_attempt(&command, &original_hashes).ok_or(refused);
                 self.send_hook_ack(name, ack, result).await;
@@ -171,7 +174,7 @@ impl EventWorker {
         AckEchoedFields::None.ack_body(&self.chat.store, &self.budget, &self.seat.ns, &reply).ok()
     }
 
-    /// Attaches the hashes to a message that was changed, so that a retry of the unchanged one is still recognised.
+    /// Attaches the hashes to a message that was changed, so that a retry of the original is still recognised.
     fn attach_original_hashes(&self, command: Command, original: Vec<u64>) -> Command {
         let has_mid = !original.is_empty();
         let is_changed = has_mid && self.read_state(|state| state.mid_hashes(&command)) != original;
@@ -227,7 +230,6 @@ impl EventWorker {
         self.acks.witness.record_backend_refusal(&self.seat.user, cause);
     }
 
-    /// Sends an event to the backend, and its response to the client.
     pub(super) async fn forward_to_backend(&mut self, hooks: &EventHooks, name: &str, event: ClientEvent) {
         match self.fetch_ack_from_backend(hooks, name, &event).await {
             // The ack may be large, so it is subject to backpressure like a query's.

@@ -25,7 +25,6 @@ pub(super) struct HookRequest<'a> {
     event: &'a str,
     ns: &'a Namespace,
     user: &'a User,
-    /// The connection's `info`, omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     info: Option<Box<RawValue>>,
     guest: bool,
@@ -62,7 +61,7 @@ impl<'a> HookRequest<'a> {
         self.json("forward", vec![member("args", args)])
     }
 
-    /// The request that checks a command. For a conversation it has both `room` and `to`, whichever the client named.
+    /// The request that checks a command. For a direct conversation it always has both `room` and `to`.
     pub fn check_json(&self, state: &State, command: &Command) -> String {
         let in_room = |room: &Room| {
             let conversation = state.conversation(self.ns, room);

@@ -1,4 +1,4 @@
-//! Decides what to do with each kind of chat event. Most become a command for the log.
+//! Decides what to do with each kind of chat event, and does it. Most become a command for the log.
 
 use std::time::Instant;
 
@@ -22,11 +22,11 @@ use crate::{
     socketio::AckHandle,
 };
 
-/// The bytes charged for each receiver of a volatile event, in addition to its body.
+/// The bytes charged for each receiver of a volatile (unstored) event, in addition to its body.
 const RECEIVER_OVERHEAD_BYTES: usize = 512;
 
 enum AcceptedEventAction {
-    /// Propose the command, and write the ack when it is played.
+    /// Propose the command. When it is played, write an ack that repeats these fields of the request.
     Propose(Command, AckEchoedFields),
     /// The event is done, and its ack has these fields.
     Acknowledge(Value),
@@ -36,7 +36,7 @@ enum AcceptedEventAction {
 
 impl EventWorker {
     /// Processes an event that has passed its kind's checks. If a middleware has changed a message, `original_hashes`
-    /// identify it as the client sent it.
+    /// are the [`Self::mid_hashes`] of the message that the client sent.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub(super) async fn dispatch_by_kind(
         &mut self,
@@ -136,7 +136,7 @@ impl EventWorker {
         } else if self.chat.store.cluster_supports(level::ACCESS_RULE) {
             Command::UndoEnter { by, room }
         } else if Conversation::has_room_name_prefix(&room) || is_member() {
-            // Older nodes cannot undo a member's join without muting the room, so the session stays in it.
+            // Older nodes only know `Exit`, which would mute the room, so the session stays in it.
             return Ok(AcceptedEventAction::Acknowledge(json!({ "room": room })));
         } else {
             Command::Exit { by, room }
@@ -256,7 +256,6 @@ impl EventWorker {
         self.budget.charge_read(receivers as u64 * (body_bytes + RECEIVER_OVERHEAD_BYTES) as u64, Instant::now());
     }
 
-    /// Reads the payload's field `name` as a user, who must differ from this client's.
     pub(super) fn parse_other_user(&self, payload: &EventPayload, name: &str) -> Result<User, ChatRefusal> {
         let user = payload.user_field(name)?.ok_or_else(|| payload.bad_request(format_args!("{name} is missing")))?;
         let user = self.chat.canonical_user_in(&self.seat.ns, user);

@@ -1,4 +1,4 @@
-//! Queues a client's events and its disconnect between its socket and the task that processes them.
+//! Queues a client's events and its disconnect, and runs the task that processes them, the socket's `EventWorker`.
 //!
 //! Invariants:
 //! - Events are processed in arrival order. socketioxide runs each async handler in a separate task, where events could
@@ -36,7 +36,7 @@ use crate::{
     workarounds::event_name_escapes,
 };
 
-/// Maximum number of queued events per socket. Further events are refused.
+/// Per socket. Further events are refused.
 const EVENT_QUEUE_EVENTS_MAX: usize = 16_384;
 
 pub struct ClientEvent {
@@ -47,6 +47,7 @@ pub struct ClientEvent {
 }
 
 impl ClientEvent {
+    /// `id` is the ack id, if the client requested an ack.
     pub fn new(socket: &Arc<Socket<PeerAdapter>>, mut data: Value, id: Option<i64>) -> Self {
         let Ok(ack) = AckHandle::from_message_parts(socket, &mut data, &id);
         let (json, is_binary) = match data {
@@ -58,7 +59,7 @@ impl ClientEvent {
         Self { json, is_binary, ack }
     }
 
-    /// The event's size in the queue. Never zero, so that every queued event counts.
+    /// The event's size in the seat's backlog. Never zero, because a backlog of zero bytes means that the seat is idle.
     fn size(&self) -> usize {
         self.json.len().max(1)
     }
@@ -75,7 +76,7 @@ pub fn event_name_and_payload(json: &str) -> (String, Option<&str>) {
 /// The data is boxed, because even an idle socket's queue holds memory for one item.
 enum EventQueueItem {
     Event(Box<QueuedEvent<ClientEvent>>),
-    /// An event that may have an application handler.
+    /// Replaces `Event` if the application has any handlers.
     AppEvent(Box<QueuedEvent<AppHandlerEvent>>),
     /// The client or a handler called `disconnect()`.
     EndSession,
@@ -85,7 +86,7 @@ enum EventQueueItem {
 
 struct QueuedEvent<E> {
     event: E,
-    /// Makes a graceful shutdown wait until the event has been processed.
+    /// Set if the event goes to the backend. A graceful shutdown waits until it is dropped.
     hook_job: Option<HookJob>,
 }
 
@@ -99,7 +100,7 @@ pub fn register_socket_handlers(
     rights: Arc<Rights>,
     writer: Writer,
 ) {
-    // `EventQueue::has_capacity` limits the events. The items for a disconnect must always fit.
+    // The channel is unbounded so that a disconnect always fits. `EventQueue::has_capacity` limits the events.
     let (queue, items) = mpsc::unbounded();
     let acks = Arc::new(AckWriter::new(seat.clone(), WriteWitness::new(chat.sessions.clone(), writer)));
     let has_app_handlers = !chat.team.is_empty();
@@ -204,7 +205,8 @@ struct EventQueue {
 impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
         self.chat.metrics.outcomes.count_received_event();
-        // An event whose ack could no longer be written is kept from the application, so that the client can retry it.
+        // Once the connection is closing, an ack may never be written. An event that requests an ack is then kept from
+        // the application's handlers and backend, so that the client can safely send it again.
         let is_too_late = || id.is_some() && self.transport.app_work().is_closing();
         if let Some(app) = &self.app {
             if is_too_late() {
@@ -259,8 +261,8 @@ impl EventQueue {
         self.push(EventQueueItem::AppEvent(Box::new(QueuedEvent { event, hook_job })));
     }
 
-    /// Drops an event that arrived while the connection is closing. If earlier events are keeping the connection open,
-    /// the client gets a refusal. Otherwise it learns from the close itself.
+    /// Drops an event that arrived while the connection is closing. If earlier events that wait for the backend are
+    /// keeping the connection open, the client gets a refusal. Otherwise it learns from the close itself.
     fn reject_late_event(&self, event: ClientEvent) {
         if !self.transport.app_work().hooks.is_idle() {
             let (name, _) = event_name_and_payload(&event.json);
@@ -275,9 +277,8 @@ impl EventQueue {
     }
 }
 
-/// A socket's disconnect handler. It runs synchronously for a deliberate disconnect, because socketioxide removes the
-/// socket from the namespace only after the handler returns. A CONNECT that arrives before then is ignored, and a stock
-/// client would wait forever for the reply.
+/// A socket's disconnect handler. After a deliberate disconnect it removes the socket from its namespace synchronously.
+/// socketioxide ignores a CONNECT that arrives before the removal, and a stock client would wait forever for the reply.
 struct DisconnectListener {
     chat: Chat,
     transport: Transport,
@@ -315,8 +316,8 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         // The client or a handler called `disconnect()`. Both are permanent, but only for this namespace.
         if matches!(reason, DisconnectReason::ClientNSDisconnect | DisconnectReason::ServerNSDisconnect) {
             seat.vacate();
-            // The transport recorded a client's DISCONNECT on arrival, and perhaps a new CONNECT since. Forgetting the
-            // namespace would erase that CONNECT, so do it only if the server disconnected.
+            // A client's DISCONNECT was already recorded by the transport on arrival, and a new CONNECT may have
+            // followed. Forgetting the namespace would erase that CONNECT, so do it only if the server disconnected.
             if reason == DisconnectReason::ServerNSDisconnect {
                 self.transport.forget_namespace(socket.ns());
             }
@@ -328,6 +329,7 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
             return remove(socket);
         }
 
+        // Otherwise the whole connection ended, for example on a missing pong or an invalid packet.
         if reason == DisconnectReason::HeartbeatTimeout {
             chat.metrics.outcomes.count_refused_client(ClientCause::PingTimeout);
         }
@@ -338,8 +340,7 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         self.queue_disconnect_handlers(&socket, reason);
         let transport = self.transport.clone();
         self.chat.tasks.spawn(async move {
-            // The connection failed, for example on a missing pong or an invalid packet. With long-polling, nothing
-            // else notifies the transport.
+            // With long-polling, nothing else tells the transport that the connection has ended.
             transport.cut();
             chat.release_seat(&seat);
             remove(socket);

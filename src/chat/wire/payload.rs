@@ -15,7 +15,6 @@ use crate::{
 
 const PAGE_SIZE_DEFAULT: usize = 100;
 pub const PAGE_SIZE_MAX: usize = 1000;
-/// The most users or rooms that one request may name.
 const NAMES_PER_QUERY_MAX: usize = 100;
 
 /// The members of a message that the server writes itself.
@@ -26,11 +25,13 @@ const RESERVED_FIELD_PREFIX: &str = "moim";
 /// The first argument of an event.
 pub struct EventPayload<'a> {
     event: &'a str,
-    /// The `relay` setting.
+    /// The `relay` setting: the events that are passed on to a room without being stored.
     relay: &'a [String],
     /// `None` when there is no argument, or `null`.
     json: Option<&'a str>,
+    /// `json` parsed, if it is an object.
     object: Option<RawJsonObject<'a>>,
+    /// Converts a room name as the client wrote it to the form that is stored.
     canonical_room: &'a (dyn Fn(Room) -> Room + Sync),
 }
 
@@ -45,7 +46,6 @@ pub struct IncomingMessage {
     pub mid: Option<String>,
 }
 
-/// The settings that restrict a message's content.
 #[derive(Clone, Copy)]
 pub struct MessageRules {
     /// See [`IncomingMessage::check_size`].
@@ -106,7 +106,7 @@ impl<'a> EventPayload<'a> {
         }
     }
 
-    /// False if a session-only `leave` has `mute: false`.
+    /// The `mute` member of a session-only `leave`, which defaults to true.
     pub fn mutes_room(&self) -> Result<bool, ChatRefusal> {
         Ok(self.non_null_field("mute").is_none() || self.strict_bool_field("mute")?)
     }
@@ -117,12 +117,10 @@ impl<'a> EventPayload<'a> {
         user.map(Some).ok_or_else(|| self.bad_request(format_args!("{name} is no user's name")))
     }
 
-    /// The users in the `names` member, if present.
     pub fn user_names(&self) -> Result<Option<Vec<User>>, ChatRefusal> {
         self.names("users", |name| User::new(name))
     }
 
-    /// The rooms in the `names` member, if present.
     pub(crate) fn room_names(&self) -> Result<Option<Vec<Room>>, ChatRefusal> {
         self.names("rooms", |name| Room::new(name).map(self.canonical_room))
     }
@@ -177,7 +175,6 @@ impl<'a> EventPayload<'a> {
         serde_json::from_str(json).map_err(|_| self.bad_request("token is no string"))
     }
 
-    /// The page size that the client requests, capped at `PAGE_SIZE_MAX`.
     pub fn page_size(&self) -> Result<usize, ChatRefusal> {
         self.page_size_or(PAGE_SIZE_DEFAULT)
     }
@@ -194,8 +191,7 @@ impl<'a> EventPayload<'a> {
         self.non_null_field(name) == Some("true")
     }
 
-    /// Reads a boolean member. Any other value is refused, because a guess could do the opposite of what the client
-    /// wants.
+    /// Unlike [`Self::is_field_true`], refuses a non-boolean, because a guess could do the opposite of what was meant.
     pub fn strict_bool_field(&self, name: &str) -> Result<bool, ChatRefusal> {
         let Some(json) = self.non_null_field(name) else { return Ok(false) };
         json.parse().map_err(|_| self.bad_request(format_args!("{name} is neither true nor false")))
@@ -275,7 +271,7 @@ impl IncomingMessage {
         }
     }
 
-    /// Like [`Self::check_size`], and also checks the nesting depth. It is for messages from the application.
+    /// For messages from the application. For clients, [`EventPayload::is_too_deep`] checks the depth earlier.
     pub fn check_size_and_depth(self, bytes_max: usize) -> Result<Self, ChatRefusal> {
         let message = self.check_size(bytes_max)?;
         if [&message.text, &message.fields].into_iter().any(|json| json::is_nested_too_deep(json)) {
@@ -304,8 +300,8 @@ pub fn parse_mid(object: &RawJsonObject) -> Result<Option<String>, String> {
     mid.map(Some).ok_or_else(|| format!("mid is not a string of 1 to {MID_CHARS_MAX} characters"))
 }
 
-/// Returns a message's custom members as JSON without braces. Reserved members are skipped, but any other name with the
-/// reserved prefix is an error.
+/// Returns a message's custom members as JSON without braces. `RESERVED_MESSAGE_FIELDS` are skipped, but any other
+/// name with the reserved prefix is an error.
 pub fn custom_message_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, String> {
     let custom: Vec<_> = members.filter(|(name, _)| !RESERVED_MESSAGE_FIELDS.contains(name)).collect();
     match custom.iter().find(|(name, _)| name.starts_with(RESERVED_FIELD_PREFIX)) {
@@ -314,7 +310,7 @@ pub fn custom_message_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str
     }
 }
 
-/// Validates the `fields` object that the application sends, and returns it as JSON without braces.
+/// Like [`custom_message_fields`], for the application's `fields` object, where every reserved name is an error.
 pub fn parse_custom_fields(json: &str) -> Result<String, ChatRefusal> {
     let object = RawJsonObject::read(json)
         .ok_or_else(|| ChatRefusal::invalid_request("fields is an object, such as { \"type\": \"note\" }"))?;
@@ -330,7 +326,7 @@ pub fn is_reserved_field(name: &str) -> bool {
     RESERVED_MESSAGE_FIELDS.contains(&name) || name.starts_with(RESERVED_FIELD_PREFIX)
 }
 
-/// Encodes an object's members as JSON without braces.
+/// Encodes pairs of a name and a JSON value as an object without its braces.
 pub fn join_json_members<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     members.map(|(name, json)| format!("\"{name}\":{json}")).collect::<Vec<_>>().join(",")
 }

@@ -10,13 +10,11 @@ use crate::{
     socketio::invalid_name_message,
 };
 
-/// A refusal quotes at most this many characters of client text.
 const REFUSAL_QUOTE_CHARS_MAX: usize = 64;
 
 /// The error response to a request. `Code` is generic because the application's backend supplies its own codes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChatRefusal<Code = &'static str> {
-    /// Stable identifier of the reason, for programs.
     pub code: Code,
     pub message: Cow<'static, str>,
     /// True if the same request can succeed later.
@@ -116,7 +114,6 @@ impl ChatRefusal {
         Self::new("bad_request", problem.into())
     }
 
-    /// Refuses an event whose arguments the application's handler cannot deserialize.
     pub fn bad_arguments(event: &str, problem: impl Display) -> Self {
         Self::new(
             "bad_request",
@@ -124,7 +121,6 @@ impl ChatRefusal {
         )
     }
 
-    /// Refuses an event that the application's middleware rejected.
     pub fn by_app_middleware(why: String) -> Self {
         Self::new("refused", why)
     }
@@ -139,7 +135,6 @@ impl ChatRefusal {
         Self::new("unknown_event", format!("this server has no handler for the event {}", quote_client_text(event)))
     }
 
-    /// Refuses a new token. The previous token stays in use.
     pub fn bad_token(why: impl Display) -> Self {
         Self::new("unauthorized", format!("this token is refused, and the one before it stays in use: {why}"))
     }
@@ -205,12 +200,10 @@ impl From<Refusal> for ChatRefusal {
     }
 }
 
-/// Client text as a JSON string, truncated if it is long.
 pub fn quote_client_text(text: &str) -> String {
     serde_json::json!(truncate_client_text(text)).to_string()
 }
 
-/// Truncates client text to `REFUSAL_QUOTE_CHARS_MAX` characters and an ellipsis.
 pub fn truncate_client_text(text: &str) -> String {
     let mut short: String = text.chars().take(REFUSAL_QUOTE_CHARS_MAX).collect();
     if short.len() < text.len() {

@@ -1,9 +1,9 @@
 //! Encodes the events and acks that the chat sends to clients. They have their own structs, so that replicated types
 //! never reach a client.
 //!
-//! Only replayable events carry an offset, and no other chat event ends in a string, because a stock client takes a
-//! trailing string of *any* event as its offset. Volatile packets overtake others, so an offset on them would make a
-//! returning client miss some events and receive others twice.
+//! A stock client takes a trailing string argument of *any* event as its recovery offset. Only replayable events
+//! therefore end in a string. Volatile packets overtake others, so an offset on them would make a returning client miss
+//! some events and receive others twice.
 
 mod message_changes;
 pub(crate) mod room_summary;
@@ -62,7 +62,7 @@ pub struct ReadyPayload<'a> {
     pub rooms: Vec<&'a str>,
     pub recovered: bool,
     pub node: &'a str,
-    /// `None` while the cluster has nodes that do not support abilities.
+    /// The optional features that clients may use. `None` while the cluster has older nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub can: Option<Vec<&'a str>>,
 }
@@ -115,7 +115,6 @@ pub fn refusal_ack(refused: &ChatRefusal<impl AsRef<str>>) -> Box<RawValue> {
     to_raw_json(&refusal_json(refused.code.as_ref(), &refused.message, refused.retry))
 }
 
-/// `{ ok: false, error: { code, message, retry } }`.
 pub fn refusal_json(code: &str, message: &str, retry: bool) -> serde_json::Value {
     serde_json::json!({ "ok": false, "error": { "code": code, "message": message, "retry": retry } })
 }
@@ -145,7 +144,7 @@ impl EventEncoder {
         self.encode_logged("moim:room", &to_raw_json(&RoomDataEvent { room, data }), position)
     }
 
-    /// Encodes an event that has a position in the log.
+    /// Encodes a replayable event twice: with its offset, and without.
     fn encode_logged(&self, name: &str, body: &RawValue, position: Position) -> EventEncodings {
         let with_offset = EncodedEvent::with_offset(name, body, &self.offset(position));
         EventEncodings { with_offset, plain: EncodedEvent::new(name, &[body]) }
@@ -161,7 +160,7 @@ pub fn message_json_with_reactions(room: &Room, entry: &RoomEntry, reactions: &R
     encode_message(None, BackendMetadata::default(), room, entry, reactions)
 }
 
-/// Encodes a message for clients or backends. Pass `ns` if the reader sees several namespaces.
+/// Encodes a message for clients or backends. Pass `ns` if the receiver sees several namespaces.
 pub fn encode_message(
     ns: Option<&Namespace>,
     for_backend: BackendMetadata,
@@ -226,8 +225,7 @@ pub fn typing_body(room: &Room, user: &User) -> Box<RawValue> {
     to_raw_json(&RoomAndUserFields { room: room.as_str(), user: user.as_str() })
 }
 
-/// Reports that a member of the room came online or went offline. This is not a room entry, so it has no offset, and
-/// does not end in a string.
+/// Presence is not a room entry, so this event has no offset.
 pub fn presence(room: &Room, user: &User, online: bool, seen: Option<Stamp>) -> EncodedEvent {
     let name = if online { "online" } else { "offline" };
     EncodedEvent::new(name, &[&to_raw_json(&PresenceEvent { room: room.as_str(), user: user.as_str(), seen })])

@@ -65,7 +65,6 @@ impl AdminConnectionArgs {
         self.open(Purpose::Change).await
     }
 
-    /// True if these options select a `moim dev` cluster.
     pub async fn finds_dev_cluster(&self) -> bool {
         // A token file that cannot be read still shows that the operator meant to pass a token.
         let has_token = !matches!(self.explicit_token(), Ok(None));

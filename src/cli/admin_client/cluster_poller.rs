@@ -1,4 +1,7 @@
 //! Polls a cluster's status while its nodes restart, following nodes whose admin address or TLS setting changes.
+//!
+//! A node of an older version omits parts of the other nodes' reports, so the poller prefers a node whose status is
+//! *complete*.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -17,15 +20,14 @@ pub struct ClusterPoller {
     given: AdminClient,
     /// Every address where a node might respond.
     candidates: Vec<String>,
-    /// The node that responded last.
+    /// The node that returned `latest`.
     responder: Endpoint,
-    /// The last node that returned complete reports (see [`is_complete`]). It is tried before `responder`.
+    /// The last node that returned a complete status. It is polled instead of `responder`.
     complete_responder: Option<Endpoint>,
     latest: ClusterStatus,
 }
 
 impl ClusterPoller {
-    /// Reads the first status.
     pub async fn open(given: AdminClient) -> Result<Self, CliError> {
         let (latest, responder) = given.status_and_responder().await?;
         let mut poller = Self { responder, complete_responder: None, candidates: Vec::new(), given, latest };
@@ -53,11 +55,8 @@ impl ClusterPoller {
             .map(drop)
     }
 
-    /// Reads the status from the preferred node. If that node has no leader, switches to one that has. If it does not
-    /// respond, switches to any node that does.
-    ///
-    /// # Errors
-    /// If no node of this cluster responds.
+    /// Reads the status from the preferred node. If that node knows no leader, switches to one that does. If it does
+    /// not respond, switches to any node that does, and fails if there is none.
     pub async fn poll(&mut self) -> Result<&ClusterStatus, CliError> {
         self.update_complete_responder();
         let preferred = self.complete_responder.as_ref().unwrap_or(&self.responder).clone();
@@ -85,7 +84,7 @@ impl ClusterPoller {
         }
     }
 
-    /// Switches to a node that returns complete reports, if the current responder runs an older version.
+    /// Switches to a node with a complete status, if the current responder runs an older version.
     pub async fn prefer_newer_version(&mut self) {
         if is_complete(&self.latest) {
             return;
@@ -110,8 +109,8 @@ impl ClusterPoller {
         expected.into_iter().for_each(|address| self.add_candidate_and_its_tls_form(address));
     }
 
-    /// Adds the plain HTTP form of every address. Call this only if a node has announced it, because the token is then
-    /// sent unencrypted.
+    /// Adds the plain HTTP form of every address. Call this only if a node has announced that it will stop using TLS,
+    /// because the token is then sent unencrypted.
     pub fn expect_plain_http(&mut self) {
         let plain: Vec<_> = self.candidates.iter().map(|address| without_scheme(address).to_owned()).collect();
         plain.into_iter().for_each(|address| self.add_candidate_and_its_tls_form(address));
@@ -169,7 +168,6 @@ impl ClusterPoller {
     }
 }
 
-/// False if the status comes from an older version, which omits parts of the other nodes' reports.
 fn is_complete(cluster: &ClusterStatus) -> bool {
     cluster.nodes.iter().any(|node| node.live.is_some())
 }

@@ -63,7 +63,6 @@ impl LocalNode {
         if self.config.admin_tokens_file.is_some() { self.file_beside_settings("admin.token") } else { None }
     }
 
-    /// The certificates that local commands trust, if that file exists.
     pub fn certificates_file(&self) -> Option<PathBuf> {
         self.file_beside_settings("admin-ca.pem")
     }
@@ -76,7 +75,6 @@ impl LocalNode {
         reachable_address(self.config.admin)
     }
 
-    /// Probes the configured address, and the default address only if nothing listens there.
     pub async fn find_listener(&self) -> Listener {
         if is_listening(self.address()).await {
             Listener::Configured
@@ -87,8 +85,8 @@ impl LocalNode {
         }
     }
 
-    /// Returns the URL where the node responds, falling back to the configured one. They differ while a change to
-    /// `admin` or `admin-tls` awaits a reload. `explicit_token` is the token that the operator passed, if any.
+    /// Returns the URL where the node responds, or else the configured URL. The two differ while a change to `admin` or
+    /// `admin-tls` awaits a reload. `explicit_token` is the token that the operator passed, if any.
     pub async fn responding_url(&self, listener: Listener, explicit_token: Option<HeaderValue>) -> String {
         let mut urls = self.urls_most_likely_first();
         match listener {

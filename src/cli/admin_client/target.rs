@@ -67,9 +67,6 @@ enum Choice {
 }
 
 /// Returns the node described by a settings file that the operator specified.
-///
-/// # Errors
-/// The same as for [`LocalNode::read`].
 pub async fn read_target(settings_file: &Path) -> Result<Target, CliError> {
     let node = LocalNode::read(settings_file)?;
     let listener = node.find_listener().await;

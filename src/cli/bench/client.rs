@@ -67,7 +67,6 @@ impl ServerUrl {
     }
 }
 
-/// Parses `http://host:port`; the scheme is optional. The error is a message for the user.
 pub fn parse_url(text: &str) -> Result<ServerUrl, String> {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("ws://")).unwrap_or(text);
     let make_error = || format!("{text:?} is not a URL like http://127.0.0.1:3000 (TLS is not supported)");
@@ -87,18 +86,16 @@ pub struct BenchConnectTarget {
     pub path: String,
     pub ns: String,
     pub user: String,
-    /// Set if the server requires a token.
     pub token: Option<String>,
 }
 
-/// What a client needs to resume its session.
+/// What a client needs to resume its session: its private id, and the offset of the last event that it received.
 #[derive(Clone)]
 pub struct ClientResumeState {
     pub pid: String,
     pub offset: Option<String>,
 }
 
-/// How long each step of connecting took.
 pub struct ConnectTiming {
     pub tcp: Duration,
     pub upgrade: Duration,
@@ -153,10 +150,7 @@ struct ReadyEventPayload {
 }
 
 impl BenchClient {
-    /// Connects and waits for `ready`.
-    ///
-    /// # Errors
-    /// `Failed` if the server is unreachable, refuses the client, or does not know the chat's events.
+    /// Connects and waits for `ready`, which only a server with the chat's events sends.
     pub async fn connect(
         target: BenchConnectTarget,
         recovery: Option<ClientResumeState>,
@@ -207,10 +201,7 @@ impl BenchClient {
         Ok(serde_json::from_value::<ReadyEventPayload>(ready).unwrap_or_default().recovered)
     }
 
-    /// Returns the next event with this name. Other packets are dropped.
-    ///
-    /// # Errors
-    /// Fails if the connection is gone, or if the server is silent or refuses an earlier event.
+    /// Returns the next event with this name. Other packets are dropped, but an ack with a refusal is an error.
     pub async fn wait_for_event(&mut self, name: &str) -> Result<PacketJsonSlice, CliError> {
         loop {
             match with_packet_timeout(self.next_packet()).await?? {
@@ -224,9 +215,6 @@ impl BenchClient {
     }
 
     /// Sends an event and returns the id of the ack that it requests. `payload` is JSON.
-    ///
-    /// # Errors
-    /// Fails if the connection is gone.
     pub async fn emit(&mut self, event: &str, payload: &str) -> Result<u64, CliError> {
         self.last_ack_id += 1;
         let id = self.last_ack_id;
@@ -235,9 +223,6 @@ impl BenchClient {
     }
 
     /// Like [`BenchClient::emit`], but waits for an ack with `ok`. Events that arrive meanwhile are dropped.
-    ///
-    /// # Errors
-    /// Fails if the connection is gone, or if the server does not respond or refuses.
     pub async fn emit_and_await_ok(&mut self, event: &str, payload: &str) -> Result<(), CliError> {
         let wanted = self.emit(event, payload).await?;
         let response = async {
@@ -256,10 +241,7 @@ impl BenchClient {
         Err(CliError::failed(format!("the server refused {event} {payload}: {body}")))
     }
 
-    /// Returns the next packet, responding to pings along the way. Cancel safe.
-    ///
-    /// # Errors
-    /// Fails if the connection is gone, or if the server ends the session.
+    /// Returns the next packet, responding to pings along the way. Fails if the server ends the session. Cancel safe.
     pub async fn next_packet(&mut self) -> Result<ReceivedBenchPacket, CliError> {
         loop {
             let message = match self.stream.next().await {
@@ -296,7 +278,7 @@ impl BenchClient {
         }
     }
 
-    /// Returns the state for resuming the session, if the server supports that. `offset` is the last one received.
+    /// `None` if the server does not support recovery.
     pub fn recovery_state(&self, offset: Option<String>) -> Option<ClientResumeState> {
         Some(ClientResumeState { pid: self.pid.clone()?, offset })
     }
@@ -326,7 +308,6 @@ pub fn is_event_named(body: &str, name: &str) -> bool {
     body.strip_prefix("[\"").and_then(|rest| rest.strip_prefix(name)).is_some_and(|rest| rest.starts_with('"'))
 }
 
-/// Returns the first argument of an event, if the event has this name.
 pub fn first_event_argument(body: &str, name: &str) -> Option<Value> {
     if !is_event_named(body, name) {
         return None;
@@ -335,7 +316,7 @@ pub fn first_event_argument(body: &str, name: &str) -> Option<Value> {
     args.into_iter().nth(1)
 }
 
-/// Returns an event's offset, which is a trailing string argument after the payload.
+/// Returns the offset of `["name", payload, …, "offset"]`.
 pub fn event_recovery_offset(body: &str) -> Option<String> {
     let args: Vec<Value> = serde_json::from_str(body).ok()?;
     let [_name, _payload, .., offset] = &args[..] else { return None };

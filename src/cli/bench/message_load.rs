@@ -74,9 +74,6 @@ impl MessageLoad {
     }
 
     /// Runs the load on clients that have joined their rooms. They stay connected and in the same order.
-    ///
-    /// # Errors
-    /// Fails if a connection ends.
     pub async fn run(
         self,
         clients: &mut Vec<BenchClient>,
@@ -133,8 +130,8 @@ impl MessageLoad {
         self.rate.saturating_mul(self.seconds)
     }
 
-    /// Returns when socket `number` sends, relative to the start. Messages are spread evenly over time and go to the
-    /// rooms round-robin.
+    /// Returns when socket `number` sends, relative to the start. The run's messages are spread evenly over time, and
+    /// the senders take turns: first member 0 of every room, then member 1 of every room, and so on.
     fn schedule(self, number: usize) -> impl Iterator<Item = Duration> {
         let room = number / self.members;
         let member = number % self.members;

@@ -70,7 +70,7 @@ impl RampBench {
     }
 }
 
-/// Returns a step's rate. Each step adds at least 1, because the rate is part of each figure's name.
+/// Each step adds at least 1, because figures are named after the rate, and no two steps may share a name.
 fn rate_of_step(first: u64, step: u32) -> u64 {
     let rate = first as f64 * (f64::from(step) / STEPS_PER_DOUBLING).exp2();
     (rate.round() as u64).max(first.saturating_add(step.into()))

@@ -41,7 +41,7 @@ enum HistoryRange {
 }
 
 impl HistoryRange {
-    /// The number of messages to read: `limit`, or fewer if they are large.
+    /// Lowers `limit` if that many messages would exceed [`PAGE_BYTES_MAX`].
     fn page_size(self, state: &State, ns: &Namespace, room: &Room, limit: usize) -> usize {
         const END: Position = Position(u64::MAX);
         if limit <= UNCHECKED_PAGE_SIZE_MAX {
@@ -64,7 +64,7 @@ impl HistoryRange {
     fn parse(payload: &EventPayload) -> Result<Self, ChatRefusal> {
         let after = payload.message_id("after")?;
         let before = payload.message_id("before")?;
-        // A client with an empty cache has no id, and sends `null`.
+        // `since: null` comes from a client with an empty cache, and means "since the beginning".
         let since =
             if payload.has_field("since") { Some(payload.message_id("since")?.unwrap_or(Position(0))) } else { None };
         let id = payload.message_id("id")?;
@@ -92,22 +92,24 @@ struct HistoryRequest {
 
 #[derive(Default, Serialize)]
 struct HistoryPage {
-    /// Present only for a direct conversation: its room, which is `null` before the first message.
+    /// Omitted except for a direct conversation, where it is `null` until the first message creates the room.
     #[serde(skip_serializing_if = "Option::is_none")]
     room: Option<Option<Room>>,
     messages: Vec<Box<RawValue>>,
+    /// For `since`: the ids of the messages that have been deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<Vec<String>>,
+    /// For `since`: the value of `since` for the next request.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
-    /// The room has dropped all messages up to this id. Present only in response to `since`.
+    /// For `since`: the room has dropped all messages up to this id.
     #[serde(skip_serializing_if = "Option::is_none")]
     expired: Option<String>,
     more: bool,
     /// For `around`: like `more`, but on the newer side.
     #[serde(skip_serializing_if = "Option::is_none")]
     newer: Option<bool>,
-    /// True if something after `after` or `since` is no longer stored. Omitted if false.
+    /// True if something after `after` or `since` is no longer stored.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     trimmed: bool,
     /// The log position when the page was read.
@@ -163,8 +165,8 @@ impl Query<'_> {
     async fn parse_request_and_catch_up(&self) -> Result<HistoryRequest, ChatRefusal> {
         let store = &self.worker.chat.store;
         let range = HistoryRange::parse(self.payload)?;
-        // Another tab may have the id from a node that is ahead, so catch up first. An id that is still unknown then
-        // belongs to another cluster.
+        // Another tab may have received `since` from a node that is ahead of this one, so catch up first. If `since` is
+        // still ahead afterwards, it comes from another cluster.
         if let HistoryRange::Since(since) = range
             && since > store.read(State::position)
         {
@@ -173,7 +175,7 @@ impl Query<'_> {
         Ok(HistoryRequest { range, limit: self.payload.page_size()? })
     }
 
-    /// Builds the ack. The position is sent only on request, because strict decoders reject unknown fields.
+    /// The position is sent only on request, because strict decoders reject unknown fields.
     fn history_ack(&self, mut page: HistoryPage) -> Box<RawValue> {
         if !self.payload.is_field_true("position") {
             page.position = None;
@@ -187,7 +189,7 @@ enum ConversationLookup {
     Missing { position: Position },
 }
 
-/// A page whose messages are not yet encoded. Encoding happens after the read, because a read blocks `apply`.
+/// Messages are encoded only after the read has ended, because no command can be applied during a read.
 struct UnencodedPage {
     room: Room,
     messages: Vec<(Reactions, RoomEntry)>,
@@ -222,7 +224,6 @@ impl UnencodedPage {
     }
 }
 
-/// Reads up to `limit` messages of a room for a user.
 struct PageReader<'a> {
     state: &'a State,
     ns: &'a Namespace,
@@ -275,7 +276,7 @@ impl PageReader<'_> {
         self.finish(changes.messages, page)
     }
 
-    /// The messages between two ids, and whether there are more than `limit`.
+    /// The messages between two ids, oldest first, and whether there are more than `limit`.
     fn scan(&self, after: Option<Position>, before: Option<Position>) -> (Vec<RoomEntry>, bool) {
         self.state.history(self.ns, self.room, after, before, self.limit, EntryKind::Message)
     }

@@ -29,11 +29,11 @@ impl Activity {
     }
 }
 
-/// Exclusive upper bounds on the rooms that have not been listed yet.
+/// Exclusive upper bounds on the rooms that have not been listed yet: one for all rooms, and one for each sorted list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoomCursor {
-    /// Bounds the position of every room, which excludes a listed room that has since received a message. If this bound
-    /// suffices, the cursor is written as a plain position, which every version can parse.
+    /// Bounds the position of every room, so that a listed room is not listed again after it receives a message. If
+    /// this bound suffices, the cursor is written as a plain position, which older nodes can parse too.
     position: Position,
     message_bound: (Stamp, Position),
     join_bound: Position,
@@ -68,6 +68,7 @@ impl RoomCursor {
 
         // No single position separates the listed rooms from the rest, so bound each list by its last room in the page.
         let mut next = Self { position: Position(highest_remaining.0 + 1), ..self };
+        // The page is sorted newest first, so the last assignment to each bound is the one that remains.
         for (activity, _) in page {
             match *activity {
                 Activity::Message { at, position } => next.message_bound = (at, position),
@@ -116,7 +117,7 @@ pub fn page_of_rooms<T>(
 }
 
 fn newest_first<T>(mut rooms: Vec<(Activity, T)>) -> Vec<(Activity, T)> {
-    // The derived order puts all messages before all joins, each oldest first.
+    // The derived order puts all messages before all joins, each oldest first. The merge takes from the back of both.
     rooms.sort_unstable_by_key(|(activity, _)| *activity);
     let first_join = rooms.partition_point(|(activity, _)| matches!(activity, Activity::Message { .. }));
     let mut joins = rooms.split_off(first_join);
@@ -139,6 +140,7 @@ fn newest_first<T>(mut rooms: Vec<(Activity, T)>) -> Vec<(Activity, T)> {
 mod tests {
     use super::*;
 
+    /// The tests identify each room by the position of its activity.
     fn message(position: u64, at: Stamp) -> (Activity, u64) {
         (Activity::Message { at, position: Position(position) }, position)
     }

@@ -24,11 +24,11 @@ use crate::chat::{
     },
 };
 
-/// How many rooms' sort keys or details are fetched per read of the state. A read blocks `apply`, and each unread count
-/// may scan 100 rows.
+/// How many rooms are handled per read of the state. No command can be applied during a read, and each unread count may
+/// scan 100 rows.
 const ROOM_SORT_BATCH: usize = 250;
 const ROOM_DETAILS_BATCH: usize = 5;
-/// The charge for each room listed without details. Names come from the seats, so the store does not measure them.
+/// Charged to the user's read budget for each room name. Names come from the seats, so the store does not meter them.
 const LISTED_ROOM_BYTES: u64 = 256;
 
 #[derive(Serialize)]
@@ -46,6 +46,7 @@ struct RoomListEntry {
     #[serde(flatten)]
     direct: Option<ConversationPartner>,
     last: Option<LastMessage>,
+    /// The id of the last message that the user has read.
     read: Option<String>,
     unread: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,8 +55,8 @@ struct RoomListEntry {
     join: Option<RoomJoin>,
 }
 
-/// The contents of `ready`, for client code that started listening too late. Like [`RoomJoin`], it is sent only on
-/// request, because strict decoders reject unknown fields.
+/// Repeats the `ready` event, for client code that started listening too late. Like [`RoomJoin`], it is sent only for
+/// `session: true`, because strict decoders reject unknown fields.
 #[derive(Serialize)]
 struct SessionFacts {
     user: User,
@@ -69,8 +70,9 @@ struct SessionFacts {
 /// How and when the session joined a room.
 #[derive(Serialize)]
 struct RoomJoin {
+    /// The position of the join.
     joined: Option<String>,
-    /// Time of the join, if the room has stored it.
+    /// The time of the join, if the room has stored it. It is sent in [`SessionFacts::join_times`].
     #[serde(skip)]
     at: Option<Stamp>,
     /// `session` if the user is not a member, in which case no message counts as unread.
@@ -103,19 +105,20 @@ impl Query<'_> {
         Ok(server_events::ok_ack(&json!({ "rooms": chat.non_direct_room_names(&seat.ns, &rooms) })))
     }
 
-    /// Defers the seat's later events, because the list is built from the seats and several reads. The list may then be
-    /// newer than the events after it, but is never older than the events before it.
+    /// Waits until the seat has received its events up to the state's position, and defers later ones until the ack.
+    /// The list is built from the seats and several reads, so it may be newer than the deferred events, but never older
+    /// than those already sent.
     async fn pause_seat(&mut self) {
-        // An empty read places the barrier.
+        // A query's first read marks the position at which to pause (see `read_barriers`).
         self.read(|_| {});
         self.reach_barrier().await;
     }
 
-    /// Lists the rooms by their newest message, or by the time of the join if they have none.
     async fn room_details(&mut self, is_requested: impl Fn(&Room) -> bool) -> QueryResult {
         let before = self.payload.cursor("before")?;
         let limit = self.payload.page_size_or(PAGE_SIZE_MAX)?;
         let worker @ EventWorker { chat, seat, .. } = self.worker;
+        // Commit pending read marks first, so that the unread counts include them.
         chat.marks.flush_user(&chat.store, &seat.ns, &seat.user).await;
         self.pause_seat().await;
 
@@ -181,7 +184,7 @@ impl EventWorker {
         state.joined_at(ns, user, room).or_else(session_only_join)
     }
 
-    /// A room's entry in the list. `None` if the client has since lost access to the room.
+    /// `None` if the client has lost access to the room since the list was sorted.
     fn describe_room(&self, state: &State, room: &Room, with_join: bool) -> Option<RoomListEntry> {
         let ns = &self.seat.ns;
         let user = &self.seat.user;

@@ -57,7 +57,7 @@ impl Query<'_> {
         let requested = payload.user_names()?;
         let room = payload.room()?;
 
-        // The first count of a large room is costly, so only a client that may read the room can cause it.
+        // Preparing the first online count of a large room is costly, so skip it if `read_room` will refuse the client.
         let facts = worker.read_state(|state| worker.access_facts_in(state, &room));
         if facts.is_ok_and(|facts| facts.check(Action::Read).is_ok()) {
             internal::prepare_online_count(&worker.chat.store, ns, &room).await;
@@ -96,7 +96,7 @@ impl Query<'_> {
 }
 
 impl EventWorker {
-    /// The number of online members that this client may see. Only conversations have hidden members.
+    /// The number of online members that this client may see. Only direct conversations have hidden members.
     fn count_online(&self, state: &State, room: &Room) -> usize {
         let ns = &self.seat.ns;
         let Some(conversation) = state.conversation(ns, room) else {
@@ -107,7 +107,7 @@ impl EventWorker {
         members.iter().filter(|user| self.view_user(state, room, user, wants_nodes).online).count()
     }
 
-    /// A user's presence and profile as this client sees them in a room. A hidden user appears never to have connected.
+    /// A user who is hidden from this client appears never to have connected.
     pub(super) fn view_user(&self, state: &State, room: &Room, user: &User, wants_nodes: bool) -> UserView {
         let ns = &self.seat.ns;
         if *user != self.seat.user && !state.is_visible_in(ns, room, user) {

@@ -9,14 +9,15 @@ use crate::{
     socketio::EncodedEvent,
 };
 
-/// A message's `moim` field: everything that the server adds after it was sent. No version has let clients send this
-/// name, so it cannot be forged.
+/// A message's `moim` field: everything that the server adds after the message was sent. No version has let clients
+/// send a field with this name, so it cannot be forged.
 #[derive(Serialize)]
 pub struct MessageMetadata<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     edited: Option<Stamp>,
     #[serde(skip_serializing_if = "Option::is_none")]
     reactions: Option<EmojiCounts<'a>>,
+    /// The emojis with which the receiving user has reacted.
     #[serde(skip_serializing_if = "Option::is_none")]
     mine: Option<&'a [String]>,
     #[serde(flatten)]
@@ -86,8 +87,8 @@ struct UserReactionChange<'a> {
     removed: bool,
 }
 
-/// The name and body of the event for a change. `with_mine` adds `mine`, and is only for the user whose reactions it
-/// lists.
+/// The name and body of the event for a change. Set `with_mine` only if the receiver is the user whose emojis are in
+/// `Reactions::mine`.
 pub fn message_change_event(
     room: &Room,
     change: &MessageChange,
@@ -117,7 +118,6 @@ pub fn missed_changes_event(room: &Room) -> EncodedEvent {
 }
 
 impl EventEncoder {
-    /// Encodes a [`message_change_event`] for the receivers of its room.
     pub fn encode_message_change(
         &self,
         room: &Room,
