@@ -22,7 +22,7 @@ use std::{num::ParseIntError, str::FromStr, time::Duration};
 use clap::{Args, Subcommand, builder::RangedU64ValueParser};
 use client::{BenchClient, BenchConnectTarget};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use result_figures::{BenchFigures, BenchThreshold};
+use result_figures::{BenchFigures, BenchLimit};
 use server_usage::MeasuredServerPids;
 
 use super::{CliError, print_progress, print_stdout};
@@ -98,10 +98,10 @@ struct CommonBenchArgs {
     json: bool,
     /// Exit 1 when a figure is larger, such as p99_ms=10
     #[arg(long, value_name = "FIGURE=VALUE")]
-    max: Vec<BenchThreshold>,
+    max: Vec<BenchLimit>,
     /// Exit 1 when a figure is smaller, such as deliveries_per_second=100000
     #[arg(long, value_name = "FIGURE=VALUE")]
-    min: Vec<BenchThreshold>,
+    min: Vec<BenchLimit>,
 }
 
 impl BenchCommand {

@@ -42,21 +42,21 @@ impl ReconnectStormBench {
         let mut clients = self.common.connect_and_join(self.sockets, storm_room_of).await?;
         let servers = self.common.server_processes();
         let cpu_before = servers.cpu_seconds();
-        let latency = LatencyHistogram::new();
+        let reconnect_latency = LatencyHistogram::new();
         let round_duration = LatencyHistogram::new();
         let mut recovered = 0;
-        let mut offsets: Vec<Option<String>> = vec![None; self.sockets];
+        let mut last_offsets: Vec<Option<String>> = vec![None; self.sockets];
 
         for round in 1..=self.rounds {
             if self.message {
-                send_to_each_room(&mut clients, &mut offsets).await?;
+                send_to_each_room(&mut clients, &mut last_offsets).await?;
             }
-            let disconnected = cut_bench_connections(std::mem::take(&mut clients), &mut offsets).await;
+            let disconnected = cut_bench_connections(std::mem::take(&mut clients), &mut last_offsets).await;
 
             let started = Instant::now();
             let tasks = disconnected
                 .into_iter()
-                .map(|client| tokio::spawn(reconnect_bench_client(client, started, latency.clone())));
+                .map(|client| tokio::spawn(reconnect_bench_client(client, started, reconnect_latency.clone())));
             let results = join_all(tasks).await.into_iter().map(|task| task.map_err(CliError::failed)?);
             let reconnected = results.collect::<Result<Vec<_>, _>>()?;
             round_duration.record(started.elapsed());
@@ -76,7 +76,7 @@ impl ReconnectStormBench {
         let connects = (self.sockets * self.rounds) as f64;
         let mut report = BenchFigures::new("storm");
         report.add("sockets", self.sockets as f64);
-        report.add_percentiles("", &latency);
+        report.add_percentiles("", &reconnect_latency);
         report.add_percentiles("all_", &round_duration);
         report.add("recovered", recovered as f64 / connects);
         if !servers.is_empty() {
@@ -86,8 +86,8 @@ impl ReconnectStormBench {
     }
 }
 
-fn storm_room_of(number: usize) -> String {
-    format!("bench-{}-{}", std::process::id(), number / STORM_MEMBERS_PER_ROOM)
+fn storm_room_of(client_number: usize) -> String {
+    format!("bench-{}-{}", std::process::id(), client_number / STORM_MEMBERS_PER_ROOM)
 }
 
 /// Sends one message to each room, and records its offset for each member.
@@ -110,8 +110,10 @@ async fn cut_bench_connections(
     for (mut client, offset) in clients.into_iter().zip(offsets) {
         // `unconstrained` disables tokio's cooperative budget, which could otherwise hide packets that have arrived.
         while let Some(Ok(packet)) = unconstrained(client.next_packet()).now_or_never() {
-            if let ReceivedBenchPacket::Event(body) = packet {
-                *offset = event_recovery_offset(&body).or(offset.take());
+            if let ReceivedBenchPacket::Event(body) = packet
+                && let Some(newer_offset) = event_recovery_offset(&body)
+            {
+                *offset = Some(newer_offset);
             }
         }
         disconnected.push(DisconnectedBenchClient {

@@ -60,11 +60,8 @@ impl BenchFigures {
             .collect()
     }
 
-    /// Checks the figures against the `--max` and `--min` limits.
-    ///
-    /// # Errors
-    /// `Usage` if a limit names an unknown figure. `Failed` lists the violated limits.
-    pub fn check_limits(&self, max: &[BenchThreshold], min: &[BenchThreshold]) -> Result<(), CliError> {
+    /// Checks the `--max` and `--min` limits. A limit that names an unknown figure is a usage error.
+    pub fn check_limits(&self, max: &[BenchLimit], min: &[BenchLimit]) -> Result<(), CliError> {
         let mut violations = Vec::new();
         let upper_limits = max.iter().map(|limit| (limit, Ordering::Greater, "above"));
         let lower_limits = min.iter().map(|limit| (limit, Ordering::Less, "below"));
@@ -104,12 +101,12 @@ fn format_significant_digits(value: f64) -> String {
 
 /// A limit, written `figure=value`.
 #[derive(Clone, Debug)]
-pub struct BenchThreshold {
+pub struct BenchLimit {
     figure: String,
     value: f64,
 }
 
-impl FromStr for BenchThreshold {
+impl FromStr for BenchLimit {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -194,26 +191,42 @@ mod tests {
     }
 
     #[test]
-    fn latencies_of_all_recorders_are_in_the_report() {
+    fn percentiles_include_every_recorded_latency() {
         let json: Value = serde_json::from_str(&sample_bench_figures().to_json()).unwrap();
-        let near = |name: &str, ms: f64| assert!((json[name].as_f64().unwrap() / ms - 1.0).abs() < 0.01, "{json}");
-        near("p50_ms", 500.0);
-        near("p99_ms", 990.0);
-        near("max_ms", 1000.0);
+        for (name, expected_ms) in [("p50_ms", 500.0), ("p99_ms", 990.0), ("max_ms", 1000.0)] {
+            let relative_error = (json[name].as_f64().unwrap() / expected_ms - 1.0).abs();
+            assert!(relative_error < 0.01, "{json}");
+        }
+    }
+
+    #[test]
+    fn table_aligns_and_rounds_figures() {
         let table = sample_bench_figures().to_table();
         assert!(table.starts_with("rate    120034\n"), "{table}");
     }
 
+    fn limit(text: &str) -> Vec<BenchLimit> {
+        vec![text.parse().unwrap()]
+    }
+
     #[test]
-    fn broken_bench_limit_fails_and_unknown_figure_is_a_usage_error() {
-        let limit = |text: &str| vec![text.parse::<BenchThreshold>().unwrap()];
+    fn figure_beyond_its_limit_fails() {
         let figures = sample_bench_figures();
         assert!(figures.check_limits(&limit("p99_ms=2000"), &limit("rate=1")).is_ok());
         let too_slow = figures.check_limits(&limit("p99_ms=10"), &[]);
         assert!(matches!(too_slow, Err(CliError::Failed(why)) if why.contains("p99_ms")));
         assert!(matches!(figures.check_limits(&[], &limit("rate=1e9")), Err(CliError::Failed(_))));
-        let unknown_figure = figures.check_limits(&limit("p98_ms=10"), &[]);
+    }
+
+    #[test]
+    fn unknown_figure_is_a_usage_error_that_lists_the_known_figures() {
+        let unknown_figure = sample_bench_figures().check_limits(&limit("p98_ms=10"), &[]);
         assert!(matches!(unknown_figure, Err(CliError::Usage(why)) if why.contains("p99_ms")));
-        assert!("p99_ms".parse::<BenchThreshold>().is_err() && "p99_ms=fast".parse::<BenchThreshold>().is_err());
+    }
+
+    #[test]
+    fn limit_needs_a_numeric_value() {
+        assert!("p99_ms".parse::<BenchLimit>().is_err());
+        assert!("p99_ms=fast".parse::<BenchLimit>().is_err());
     }
 }

@@ -69,26 +69,26 @@ impl RollingRestartBench {
         // A running deploy receives the signal too, and must put its node back into service before the bench exits.
         // It holds `deploying` while it runs, so the signal's branch waits for that lock.
         let signal = catch_stop_signal()?;
-        let deploying = Mutex::new(());
+        let restarting = Mutex::new(());
         tokio::select! {
             biased;
-            figures = self.measure_rounds(&deploying) => figures,
-            _ = signal.then(|()| deploying.lock()) => Err(CliError::failed("it was interrupted")),
+            figures = self.measure_rounds(&restarting) => figures,
+            _ = signal.then(|()| restarting.lock()) => Err(CliError::failed("it was interrupted")),
         }
     }
 
-    async fn measure_rounds(&self, deploying: &Mutex<()>) -> Result<BenchFigures, CliError> {
+    async fn measure_rounds(&self, restarting: &Mutex<()>) -> Result<BenchFigures, CliError> {
         let in_place = || Restarter::Bench(RestartMethods { in_place: true, command: None });
         let first = match &self.restart {
             Some(command) => Restarter::Bench(RestartMethods { in_place: false, command: Some(command.clone()) }),
             None if self.in_place => in_place(),
             None => Restarter::Operator,
         };
-        let mut report = self.measure_restart_round(first, deploying).await?;
+        let mut report = self.measure_restart_round(first, restarting).await?;
 
         let compares_methods = self.restart.is_some() && self.in_place;
         if compares_methods {
-            report.append_with_prefix("in_place_", self.measure_restart_round(in_place(), deploying).await?);
+            report.append_with_prefix("in_place_", self.measure_restart_round(in_place(), restarting).await?);
         }
         Ok(report)
     }
@@ -109,7 +109,7 @@ impl RollingRestartBench {
     async fn measure_restart_round(
         &self,
         restarter: Restarter,
-        deploying: &Mutex<()>,
+        restarting: &Mutex<()>,
     ) -> Result<BenchFigures, CliError> {
         let run = Arc::new(RestartBenchState::new());
         let members = self.start_clients(&run).await?;
@@ -118,7 +118,7 @@ impl RollingRestartBench {
         let started = Instant::now();
         match restarter {
             Restarter::Bench(methods) => {
-                let _deploying = deploying.lock().await;
+                let _restarting = restarting.lock().await;
                 restart_all_nodes(self.open_admin_client().await?, methods, print_progress).await?;
             }
             Restarter::Operator => self.wait_for_manual_restart(&run.gaps).await?,
@@ -161,9 +161,9 @@ impl RollingRestartBench {
             run,
             number,
             targets: targets.collect(),
-            next_send: time_of(number),
+            next_send_at: time_of(number),
             send_interval: time_of(self.sockets).max(Duration::from_nanos(1)),
-            recovery: None,
+            last_offset: None,
             disconnected_at: None,
             received: Vec::new(),
         }
@@ -182,8 +182,7 @@ impl RollingRestartBench {
 
     fn collect_figures(&self, run: &RestartBenchState, members: &[ReconnectingClient], took: Duration) -> BenchFigures {
         let acked_by_room = run.acked.lock();
-        let gaps = &run.gaps;
-        let mut due = 0_u64;
+        let mut deliveries_due = 0_u64;
         let mut lost = 0_u64;
         let mut doubled = 0_u64;
         for member in members {
@@ -192,7 +191,7 @@ impl RollingRestartBench {
                 *copies.entry(*message).or_default() += 1;
             }
             for message in acked_by_room.get(&member.room_number()).into_iter().flatten() {
-                due += 1;
+                deliveries_due += 1;
                 if !copies.contains_key(message) {
                     lost += 1;
                 }
@@ -202,33 +201,34 @@ impl RollingRestartBench {
 
         let emitted = f64::from(run.emitted.load(Ordering::Relaxed));
         let acked = acked_by_room.values().map(Vec::len).sum::<usize>() as f64;
-        let reconnects = gaps.count() as f64;
+        let reconnects = run.gaps.count() as f64;
         let new_sessions = run.new_sessions.load(Ordering::Relaxed) as f64;
 
         // For a client that is still disconnected, the gap lasts until now, and so does its wait for messages.
         let mut still_away = 0.0;
         for gap in members.iter().filter_map(|member| Some(member.disconnected_at?.elapsed())) {
             still_away += 1.0;
-            gaps.record(gap);
-            run.silence_ms.fetch_max(gap.as_millis() as u64, Ordering::Relaxed);
+            run.gaps.record(gap);
+            run.message_delay_max_ms.fetch_max(gap.as_millis() as u64, Ordering::Relaxed);
         }
         let disconnects = reconnects + still_away;
+        let recovered_fraction = if disconnects > 0.0 { (reconnects - new_sessions) / disconnects } else { 1.0 };
 
         let mut report = BenchFigures::new("rolling-restart");
         report.add("sockets", self.sockets as f64);
         report.add("restart_seconds", took.as_secs_f64());
         report.add("disconnects", disconnects);
-        report.add("silence_max_ms", run.silence_ms.load(Ordering::Relaxed) as f64);
+        report.add("silence_max_ms", run.message_delay_max_ms.load(Ordering::Relaxed) as f64);
         report.add("gaps", reconnects);
-        report.add_percentiles("gap_", gaps);
-        report.add("recovered", if disconnects > 0.0 { (reconnects - new_sessions) / disconnects } else { 1.0 });
+        report.add_percentiles("gap_", &run.gaps);
+        report.add("recovered", recovered_fraction);
         report.add("refused_connects", run.refused_connects.load(Ordering::Relaxed) as f64);
         report.add("still_away", still_away);
         report.add("emitted", emitted);
         report.add("acked", acked);
         report.add("unacked", emitted - acked);
-        report.add_percentiles("ack_", &run.acks);
-        report.add("deliveries_due", due as f64);
+        report.add_percentiles("ack_", &run.ack_latencies);
+        report.add("deliveries_due", deliveries_due as f64);
         report.add("lost", lost as f64);
         report.add("doubled", doubled as f64);
         report
@@ -268,11 +268,11 @@ mod tests {
 
         let expected = [
             ("acked", 3.0),
-            ("deliveries_due", 5.0),
+            ("deliveries_due", 2.0 + 2.0 + 1.0),
             ("lost", 1.0),
             ("doubled", 1.0),
             ("gaps", 4.0),
-            ("recovered", 0.6),
+            ("recovered", 3.0 / 5.0),
             ("still_away", 1.0),
             ("disconnects", 5.0),
         ];

@@ -73,8 +73,9 @@ struct RoomDetails {
     users: Vec<Member>,
     sids: Vec<ListedSocket>,
     next: Option<String>,
-    /// Set only in a namespace that workers serve.
-    sockets: Option<u64>,
+    /// The total socket count, of which `sids` is one page. Set only in a namespace that workers serve.
+    #[serde(rename = "sockets")]
+    worker_sockets: Option<u64>,
     #[serde(default)]
     unreachable: Vec<String>,
 }
@@ -126,7 +127,7 @@ pub(super) fn room_label(room: String, direct: Option<Vec<String>>) -> String {
     }
 }
 
-async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliError> {
+async fn show_room(name: &str, message_limit: u8, page: PageArgs) -> Result<(), CliError> {
     let room_path = path_of("room", name)?;
     let details_path = format!("{room_path}?{}", page.query());
     let admin = page.admin.open_client().await?;
@@ -135,11 +136,11 @@ async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliEr
     }
 
     let missing = || CliError::failed(format!("the namespace {} has no such room; see \"moim room list\"", page.ns));
-    let RoomDetails { room, members, entries, online, direct, data, users, sids, next, sockets, unreachable } =
+    let RoomDetails { room, members, entries, online, direct, data, users, sids, next, worker_sockets, unreachable } =
         admin.get_json_if_found(&details_path).await?.ok_or_else(missing)?;
 
-    if let Some(sockets) = sockets {
-        let count = pluralize(sockets, "socket");
+    if let Some(worker_sockets) = worker_sockets {
+        let count = pluralize(worker_sockets, "socket");
         print_stdout(&format!("{} has {count}.\n\n{}", sanitize_for_terminal(&room), format_sockets(sids)));
         warn_of_unreachable(&unreachable);
         // The room can still have members and entries if the built-in chat served this namespace before the workers.
@@ -165,8 +166,8 @@ async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliEr
     print_stdout(&format!("\n{}", format_table(["MEMBER", "STATE"], &rows)));
     print_next_page_hint(next);
 
-    if messages > 0 {
-        print_newest_messages(&admin, &room_path, &page.ns, messages).await?;
+    if message_limit > 0 {
+        print_newest_messages(&admin, &room_path, &page.ns, message_limit).await?;
     }
     Ok(())
 }

@@ -127,8 +127,9 @@ impl SocketCommand {
 pub(super) fn format_sockets(sockets: Vec<ListedSocket>) -> String {
     let has_users = sockets.iter().any(|socket| socket.user != socket.sid);
     let row = |ListedSocket { sid, user, node, worker, attached }| {
-        let owner = if has_users { user } else { worker.unwrap_or_else(|| "-".to_owned()) };
-        [sid, owner, node, if attached { "connected" } else { "away" }.to_owned()]
+        let user_or_worker = if has_users { user } else { worker.unwrap_or_else(|| "-".to_owned()) };
+        let state = if attached { "connected" } else { "away" };
+        [sid, user_or_worker, node, state.to_owned()]
     };
     let rows: Vec<_> = sockets.into_iter().map(row).collect();
     format_table(["SOCKET", if has_users { "USER" } else { "WORKER" }, "NODE", "STATE"], &rows)

@@ -102,8 +102,8 @@ struct RoomMembershipArgs {
 struct UserActionResponse {
     #[serde(default)]
     sessions: u64,
-    #[serde(default)]
-    count: u64,
+    #[serde(default, rename = "count")]
+    room_members: u64,
     warning: Option<String>,
 }
 
@@ -114,7 +114,7 @@ impl UserAdminCommand {
             UserSubcommand::Show { name, json: true, admin } => {
                 return print_json(&admin.open_client().await?, &path_of("user", &name)?).await;
             }
-            UserSubcommand::Show { name, admin, .. } => {
+            UserSubcommand::Show { name, json: false, admin } => {
                 return inspect::show_user(&admin.open_client().await?, &name).await;
             }
             UserSubcommand::Erase { name, admin } => erase_user(&admin.open_client_for_change().await?, &name).await?,
@@ -125,9 +125,10 @@ impl UserAdminCommand {
                 }
                 let UserActionResponse { sessions, warning, .. } =
                     post_user_action(&admin.open_client_for_change().await?, &name, "ban", &body).await?;
-                let time = time.map_or_else(|| "until \"moim user unban\"".to_owned(), |time| format!("for {time}"));
+                let duration =
+                    time.map_or_else(|| "until \"moim user unban\"".to_owned(), |time| format!("for {time}"));
                 let warning = warning.map(|warning| format!("\nNote: {warning}.")).unwrap_or_default();
-                format!("{name} is banned {time}; {} ended.{warning}", pluralize(sessions, "session"))
+                format!("{name} is banned {duration}; {} ended.{warning}", pluralize(sessions, "session"))
             }
             UserSubcommand::Unban { name, admin } => {
                 post_user_action(&admin.open_client_for_change().await?, &name, "unban", &json!({})).await?;
@@ -146,7 +147,7 @@ impl UserAdminCommand {
             }
             UserSubcommand::Join(RoomMembershipArgs { name, room, ns, admin }) => {
                 let admin = admin.open_client_for_change().await?;
-                let members = change_room_membership(&admin, &name, "join", &room, &ns).await?.count;
+                let members = change_room_membership(&admin, &name, "join", &room, &ns).await?.room_members;
                 format!("{name} is a member of {room}, which has {}.", pluralize(members, "member"))
             }
             UserSubcommand::Leave(RoomMembershipArgs { name, room, ns, admin }) => {

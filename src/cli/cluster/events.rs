@@ -56,8 +56,8 @@ impl EventsCommand {
 
         // With an empty id, the first request returns all retained events.
         let mut last_id = String::new();
-        let mut first_node = 0;
-        admin.stream_events(first_node, &retained_path, &mut last_id, print).await?;
+        let mut next_node = 0;
+        admin.stream_events(next_node, &retained_path, &mut last_id, print).await?;
         if !self.follow {
             return Ok(());
         }
@@ -66,11 +66,11 @@ impl EventsCommand {
         let all_nodes = admin.with_discovered_nodes(&admin.cluster_status().await?);
         let mut is_outage_reported = false;
         loop {
-            match all_nodes.stream_events(first_node, &follow_path, &mut last_id, print).await {
-                // A node that ended its stream is not ready, so start with the next one.
-                Ok(node_index) => {
+            match all_nodes.stream_events(next_node, &follow_path, &mut last_id, print).await {
+                // A node that ended its stream is not ready, so try the following node first.
+                Ok(ended_node) => {
                     is_outage_reported = false;
-                    first_node = node_index + 1;
+                    next_node = ended_node + 1;
                 }
                 Err(CliError::Failed(why)) if !is_outage_reported => {
                     is_outage_reported = true;
@@ -102,9 +102,9 @@ fn format_event_line(event: &ServerSentEvent) -> String {
     let text = |name: &str| data[name].as_str().map(sanitize_for_terminal).unwrap_or_default();
     let subject = match &*event.name {
         "message" | "edited" => {
-            let user = if data["user"].is_null() { "the server".to_owned() } else { text("user") };
-            let origin =
-                if data["moim"]["by"] == "operator" && !data["user"].is_null() { " (by an operator)" } else { "" };
+            let has_user = !data["user"].is_null();
+            let user = if has_user { text("user") } else { "the server".to_owned() };
+            let origin = if has_user && data["moim"]["by"] == "operator" { " (by an operator)" } else { "" };
             format!(
                 "{user}{origin} in {}: {}",
                 text("room"),
@@ -114,7 +114,8 @@ fn format_event_line(event: &ServerSentEvent) -> String {
         "deleted" | "reacted" => format!("a message in {}", text("room")),
         "joined" | "left" | "read" => format!("{} {} {}", text("user"), event.name, text("room")),
         "blocked" => {
-            format!("{} {}blocked {}", text("user"), if data["removed"] == true { "un" } else { "" }, text("other"))
+            let verb = if data["removed"] == true { "unblocked" } else { "blocked" };
+            format!("{} {verb} {}", text("user"), text("other"))
         }
         "opened" => format!("{} on {}", text("user"), text("node")),
         "resumed" => match data["gap_ms"].as_u64() {
@@ -127,16 +128,17 @@ fn format_event_line(event: &ServerSentEvent) -> String {
         "gap" => text("why"),
         _ => text("node"),
     };
-    format!(
-        "{}  {:<9}  {subject}\n",
-        format_utc_time_of_day(data["moim"]["edited"].as_u64().or(data["at"].as_u64())),
-        event.name
-    )
+    let edited_at = data["moim"]["edited"].as_u64();
+    let time = format_utc_time_of_day(edited_at.or(data["at"].as_u64()));
+    format!("{time}  {:<9}  {subject}\n", event.name)
 }
 
 /// A message's text, or its JSON if it is not a string.
 fn message_display_text(text: &Value) -> String {
-    text.as_str().map_or_else(|| text.to_string(), str::to_owned)
+    match text {
+        Value::String(text) => text.clone(),
+        json => json.to_string(),
+    }
 }
 
 /// Formats a Unix time in milliseconds as `HH:MM:SSZ`, or as blanks if it is missing.

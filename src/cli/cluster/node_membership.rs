@@ -170,11 +170,14 @@ fn render_node_table(nodes: &NodeList) -> String {
 fn voter_summary(nodes: &NodeList) -> String {
     let has_failed = |node: &&ListedNode| node.role == VOTER_ROLE && (node.up == Some(false) || node.draining);
     let failed: Vec<&str> = nodes.nodes.iter().filter(has_failed).map(|node| node.name.as_str()).collect();
-    let without = if failed.is_empty() { String::new() } else { format!("without {}, ", failed.join(" and ")) };
-    let whom = if failed.is_empty() { "them" } else { "the others" };
+    let (without_failed, remaining) = if failed.is_empty() {
+        (String::new(), "them")
+    } else {
+        (format!("without {}, ", failed.join(" and ")), "the others")
+    };
     let may_fail = match nodes.voters.saturating_sub(majority(nodes.voters) + failed.len()) {
-        0 => format!("{without}none of {whom} may fail"),
-        count => format!("{without}can tolerate losing {count} of {whom}"),
+        0 => format!("{without_failed}none of {remaining} may fail"),
+        count => format!("{without_failed}can tolerate losing {count} of {remaining}"),
     };
     let voters = if nodes.voters == 1 { "1 voter".to_owned() } else { format!("{} voters", nodes.voters) };
     match nodes.expected.filter(|expected| *expected != nodes.voters as u64) {
@@ -212,11 +215,11 @@ async fn add_node(admin: &AdminClient, name: &str, must_vote: bool, wait: Durati
             "a node named {name} is already running; \"moim node promote {name}\" makes a learner a voter"
         )));
     }
-    let join: Vec<&str> = before.nodes.iter().map(|node| node.peer.as_str()).collect();
+    let peer_addresses: Vec<&str> = before.nodes.iter().map(|node| node.peer.as_str()).collect();
     print_wrapped(&format!(
         "Start it on its machine, with an empty data directory and the cluster's secret:\n\n  moim serve --name {name} \
          --join {} --peer ADDR --cluster-secret-file FILE --auth …\n\nWaiting up to {} s for it.\n",
-        join.join(","),
+        peer_addresses.join(","),
         wait.as_secs()
     ));
 
@@ -234,7 +237,7 @@ async fn wait_for_added_node(
     let deadline = Instant::now() + wait;
     let mut has_joined = false;
     let mut reported_at = Instant::now();
-    let mut why = format!("{name} has not joined; its log says what it is waiting for");
+    let mut wait_reason = format!("{name} has not joined; its log says what it is waiting for");
     loop {
         let nodes = fetch_node_list(admin).await?;
         if let Some(node) = find_added_node(&nodes, name, known_ids) {
@@ -253,17 +256,18 @@ async fn wait_for_added_node(
             }
             match request_promotion(admin, json!({ "id": node.id })).await {
                 Ok(_) => continue,
-                // Usually the node is still catching up. Report the latest refusal.
-                Err(CliError::Unsafe(refused)) => why = refused,
+                // Usually the node is still catching up.
+                Err(CliError::Unsafe(refusal)) => wait_reason = refusal,
                 Err(e) => return Err(e),
             }
         }
         if Instant::now() >= deadline {
-            return Err(CliError::failed(format!("{why}. \"moim node list\" shows its state")));
+            return Err(CliError::failed(format!("{wait_reason}. \"moim node list\" shows its state")));
         }
         if reported_at.elapsed() >= WAIT_REASON_PRINT_INTERVAL {
             reported_at = Instant::now();
-            print_wrapped(&format!("Still waiting, for up to {} s: {why}.\n", (deadline - reported_at).as_secs()));
+            let seconds_left = (deadline - reported_at).as_secs();
+            print_wrapped(&format!("Still waiting, for up to {seconds_left} s: {wait_reason}.\n"));
         }
         sleep(NODE_LIST_POLL_INTERVAL).await;
     }
@@ -279,10 +283,10 @@ async fn promote_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
 
 async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), CliError> {
     let before = fetch_node_list(admin).await?;
-    let request = request_promotion(admin, json!({ "name": by, "replace": old }));
-    let promoted = retire_node(admin, find_replaced_voter(&before, old, by), request).await?;
+    let promotion = request_promotion(admin, json!({ "name": by, "replace": old }));
+    let promoted = drain_then_remove(admin, find_voter_to_drain(&before, old, by), promotion).await?;
     // The two nodes may have the same name.
-    let is_old = |node: &&ListedNode| node.id != promoted.id && is_called(node, old);
+    let is_old = |node: &&ListedNode| node.id != promoted.id && has_name_or_id(node, old);
     let old_id = before.nodes.iter().find(is_old).map(|node| node.id.clone()).unwrap_or_default();
     let after = mark_node_as_voter(drop_node_from_list(before, &old_id), &promoted.id);
     print_wrapped(&format!(
@@ -294,18 +298,18 @@ async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), Cl
     Ok(())
 }
 
-fn is_called(node: &ListedNode, name_or_id: &str) -> bool {
+fn has_name_or_id(node: &ListedNode, name_or_id: &str) -> bool {
     node.id == name_or_id || node.name == name_or_id
 }
 
-/// Finds the voter to drain. Returns `None` if `by` is not a running learner, since the leader will then refuse anyway.
-fn find_replaced_voter<'a>(nodes: &'a NodeList, old: &str, by: &str) -> Option<&'a ListedNode> {
+/// Returns `None` if `by` is not a running learner, since the leader will then refuse the replacement anyway.
+fn find_voter_to_drain<'a>(nodes: &'a NodeList, old: &str, by: &str) -> Option<&'a ListedNode> {
     let has_learner =
-        nodes.nodes.iter().any(|node| is_called(node, by) && node.role != VOTER_ROLE && node.up != Some(false));
+        nodes.nodes.iter().any(|node| has_name_or_id(node, by) && node.role != VOTER_ROLE && node.up != Some(false));
     if !has_learner {
         return None;
     }
-    nodes.nodes.iter().find(|node| is_called(node, old) && node.role == VOTER_ROLE)
+    nodes.nodes.iter().find(|node| has_name_or_id(node, old) && node.role == VOTER_ROLE)
 }
 
 async fn request_promotion(admin: &AdminClient, body: Value) -> Result<NodeChangeResponse, CliError> {
@@ -315,8 +319,9 @@ async fn request_promotion(admin: &AdminClient, body: Value) -> Result<NodeChang
 async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     let before = fetch_node_list(admin).await?;
     let path = format!("/v1/nodes/{name}");
-    let request = admin.send_change_request(Method::DELETE, &path, None);
-    let removed = retire_node(admin, before.nodes.iter().find(|node| is_called(node, name)), request).await?;
+    let removal = admin.send_change_request(Method::DELETE, &path, None);
+    let node = before.nodes.iter().find(|node| has_name_or_id(node, name));
+    let removed = drain_then_remove(admin, node, removal).await?;
     print_wrapped(&format!(
         "{} (id {}) was removed for good: {}.\nIf its process is still running, it will exit. With an empty data \
          directory the machine can come back as a new node.\n",
@@ -327,21 +332,21 @@ async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Drains `node` and then sends `request`, which removes it. Warns first if the removal would rule out a rollback.
-/// If there is no such node, the request is still sent, and the leader decides.
-async fn retire_node(
+/// Drains `node` and only then awaits `removal`, which sends the request. Warns first if the removal would rule out a
+/// rollback. If there is no node to drain, the request is still sent, and the leader decides.
+async fn drain_then_remove(
     admin: &AdminClient,
     node: Option<&ListedNode>,
-    request: impl Future<Output = Result<NodeChangeResponse, CliError>>,
+    removal: impl Future<Output = Result<NodeChangeResponse, CliError>>,
 ) -> Result<NodeChangeResponse, CliError> {
-    let Some(ListedNode { id, .. }) = node else { return request.await };
+    let Some(ListedNode { id, .. }) = node else { return removal.await };
     let mut poller = ClusterPoller::open(admin.clone()).await?;
     // An older node may not know which levels the others support.
     poller.prefer_newer_version().await;
-    let Some(node) = poller.latest().node_by_id(id).cloned() else { return request.await };
+    let Some(node) = poller.latest().node_by_id(id).cloned() else { return removal.await };
     warn_if_removal_irreversible(poller.latest(), id).await;
     let is_drain_started = drain_node_and_wait(admin, &mut poller, &node).await;
-    let response = request.await;
+    let response = removal.await;
     if response.is_err() && is_drain_started {
         // The node stays, so let it accept clients again. If this fails too, `moim status` shows it as drained.
         _ = admin.post(&format!("/v1/nodes/{}/undrain", node.name)).await;

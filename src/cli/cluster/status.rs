@@ -73,11 +73,9 @@ pub struct StatusCommand {
 
 impl StatusCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let admin = if self.json || self.check || self.check_all {
-            self.admin.open_client().await?
-        } else {
-            self.admin.open_client_for_display().await?
-        };
+        let is_for_script = self.json || self.check || self.check_all;
+        let admin =
+            if is_for_script { self.admin.open_client().await? } else { self.admin.open_client_for_display().await? };
         if self.watch {
             return watch_cluster_status(admin).await;
         }
@@ -93,13 +91,14 @@ impl StatusCommand {
         let forgotten: Vec<ForgottenNode> = Vec::deserialize(&response["forgotten"]).unwrap_or_default();
         let cluster: ClusterStatus = serde_json::from_value(response).map_err(CliError::failed)?;
         let no_quorum = no_quorum_reason(&cluster);
-        if self.check
-            && let Some(why) = no_quorum
-        {
-            return Err(CliError::failed(why.trim_end()));
+        if self.check {
+            return match no_quorum {
+                Some(why) => Err(CliError::failed(why.trim_end())),
+                None => Ok(()),
+            };
         }
 
-        if !self.json && !self.check {
+        if !self.json {
             print_cluster_status(&cluster);
             if let Some(names) = ForgottenNode::names(&forgotten) {
                 print_stdout(&format!("forgotten learners, which may return: {names}\n"));
@@ -206,7 +205,8 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
 fn proxy_hint(nodes: &[NodeStatus]) -> Option<String> {
     let proxied: usize = nodes.iter().filter_map(|node| node.relayed).sum();
     let sockets: usize = nodes.iter().filter_map(|node| node.sockets).sum();
-    (proxied >= PROXY_HINT_WEBSOCKETS_MIN && proxied * 100 >= sockets * PROXY_HINT_PERCENT_MIN).then(|| {
+    let are_many_proxied = proxied >= PROXY_HINT_WEBSOCKETS_MIN && proxied * 100 >= sockets * PROXY_HINT_PERCENT_MIN;
+    are_many_proxied.then(|| {
         format!(
             "hint: {proxied} clients are proxied (RELAYED), so each depends on two nodes. To avoid that, see \"Route by \
              the sid\" in the manual's load balancer guide\n"
@@ -282,21 +282,20 @@ mod tests {
 
     #[test]
     fn hint_appears_only_if_many_clients_are_proxied() {
-        let hint = |sockets: usize, relayed: usize| {
+        let two_node_hint = |sockets: usize, relayed: usize| {
             let node = serde_json::json!({ "name": "n", "role": "voter", "sockets": sockets, "relayed": relayed });
             let cluster = serde_json::json!({ "term": 3, "applied": 90, "nodes": [node, node] });
             let text = render_status_table(&serde_json::from_value(cluster).expect("a response"));
             text.lines().find(|line| line.starts_with("hint: ")).map(str::to_owned)
         };
-        assert!(hint(100, 60).is_some_and(|hint| hint.starts_with("hint: 120 clients are proxied")));
-        assert_eq!(hint(4, 4), None, "too few clients are proxied");
-        assert_eq!(hint(1000, 60), None, "too small a percentage is proxied");
-        assert_eq!(hint(0, 0), None);
+        assert!(two_node_hint(100, 60).is_some_and(|hint| hint.starts_with("hint: 120 clients are proxied")));
+        assert_eq!(two_node_hint(4, 4), None, "too few clients are proxied");
+        assert_eq!(two_node_hint(1000, 60), None, "too small a percentage is proxied");
+        assert_eq!(two_node_hint(0, 0), None);
     }
 
-    #[test]
-    fn table_explains_unresponsive_and_unready_nodes() {
-        let cluster: ClusterStatus = serde_json::from_value(serde_json::json!({
+    fn leader_with_unready_and_unresponsive_nodes() -> ClusterStatus {
+        serde_json::from_value(serde_json::json!({
             "term": 3, "applied": 90,
             "nodes": [
                 { "name": "node1", "role": "voter", "leader": true, "ready": true, "applied": 90, "lag": 0, "sockets": 12, "relayed": 3,
@@ -306,8 +305,12 @@ mod tests {
                 { "name": "n3", "role": "learner", "ready": null, "sockets": null, "note": "it is catching up" },
             ],
         }))
-        .expect("a response");
-        let text = render_status_table(&cluster);
+        .expect("a response")
+    }
+
+    #[test]
+    fn table_explains_unresponsive_and_unready_nodes() {
+        let text = render_status_table(&leader_with_unready_and_unresponsive_nodes());
         let expected = "\
 NAME   ROLE     LEADER  READY  LAG  SOCKETS  RELAYED  VERSION  UPTIME
 node1  voter    *       yes    0    12       3        0.1.0    1m 15s
@@ -320,8 +323,12 @@ last minute on node1: 1 client admitted, 4 refused (expired 1, issuer 3); 0 even
 term 3, applied 90
 ";
         assert_eq!(text, expected);
+    }
 
-        let leaderless = ClusterStatus { nodes: cluster.nodes[1..].to_vec(), ..cluster };
+    #[test]
+    fn table_explains_why_there_is_no_quorum() {
+        let mut leaderless = leader_with_unready_and_unresponsive_nodes();
+        leaderless.nodes.retain(|node| !node.leader);
         let text = render_status_table(&leaderless);
         assert!(text.contains("\nthere is no leader with a quorum now: "), "{text}");
 

@@ -70,10 +70,10 @@ impl BackupCommand {
         let output = Output::open(&path, refuse_non_backup);
         let mut output = output.map_err(|error| CliError::Usage(format!("cannot write {name}: {error}")))?;
 
-        let from = download_backup(&admin, self.stale, output.draft(), &output.draft_name()).await?;
-        let about = verify_download(&output)?;
+        let source_node = download_backup(&admin, self.stale, output.draft(), &output.draft_name()).await?;
+        let header = verify_download(&output)?;
         if let Some(directory) = &directory {
-            path = directory.final_path(&about)?;
+            path = directory.final_path(&header)?;
             output.set_path(&path);
         }
         let name = output_name(&path).display();
@@ -81,21 +81,21 @@ impl BackupCommand {
 
         let size = output.draft().metadata().map_or(0, |file| file.len());
         output.print_summary(&format!(
-            "{name} contains {}, up to position {} of cluster {}: {}, from {from}.\n{}{}",
-            describe_backup_contents(&about.counts),
-            about.position,
-            about.cluster,
+            "{name} contains {}, up to position {} of cluster {}: {}, from {source_node}.\n{}{}",
+            describe_backup_contents(&header.counts),
+            header.position,
+            header.cluster,
             format_byte_size(size),
-            omitted_sessions_text(&about.counts),
-            stale_backup_warning(&about),
+            omitted_sessions_text(&header.counts),
+            stale_backup_warning(&header),
         ));
 
         if let Some(directory) = &directory {
-            directory.delete_oldest(&about.cluster)?;
+            directory.delete_oldest(&header.cluster)?;
         }
-        if output.is_file() && !about.is_stale() {
-            // Skip the addresses before this node: they have just failed, and may hang.
-            report_stored_backup(&mut admin.at_address(&from)).await;
+        if output.is_file() && !header.is_stale() {
+            // Skip the addresses that the download tried first: they have just failed, and may hang.
+            report_stored_backup(&mut admin.at_address(&source_node)).await;
         }
         Ok(())
     }
@@ -186,9 +186,8 @@ pub fn describe_backup_contents(counts: &BackupCounts) -> String {
     parts.map(|(number, noun)| pluralize(number, noun)).join(", ")
 }
 
-/// Returns a warning if the backup may lack the newest data, or else an empty string.
-pub fn stale_backup_warning(about: &BackupHeader) -> &'static str {
-    if about.is_stale() {
+pub fn stale_backup_warning(header: &BackupHeader) -> &'static str {
+    if header.is_stale() {
         "It was taken without a quorum: messages that only the other nodes have are missing.\n"
     } else {
         ""
@@ -219,6 +218,7 @@ mod tests {
         let counts = BackupCounts { rooms: 1, members: 2, messages: 0, bans: 1, sessions: 1 };
         assert_eq!(describe_backup_contents(&counts), "1 room, 2 memberships, 0 messages, 1 ban");
         assert!(omitted_sessions_text(&counts).starts_with("1 session is"));
-        assert_eq!((format_byte_size(1), format_byte_size(3 << 20)), ("1 KiB".to_owned(), "3.0 MiB".to_owned()));
+        assert_eq!(format_byte_size(1), "1 KiB");
+        assert_eq!(format_byte_size(3 << 20), "3.0 MiB");
     }
 }

@@ -79,15 +79,15 @@ impl ExportCommand {
         };
         let source = ExportSource::open(&backup)?;
 
-        for selection in self.selections() {
+        for selection in self.selections_to_try() {
             let mut writer = ExportWriter::new(&output, &backup.about, selection.clone());
-            let withheld = internal::write_records(&source, &selection, &mut |record| {
+            let withheld_texts = internal::write_records(&source, &selection, &mut |record| {
                 writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
             })?;
             let is_everything = selection == ExportSelection::default();
             if writer.records > 0 || is_everything {
                 writer.finish().map_err(write_error).map_err(CliError::Failed)?;
-                output.print_summary(&self.summary(writer.counts, withheld, &backup.about));
+                output.print_summary(&self.summary(writer.counts, withheld_texts, &backup.about));
                 return Ok(());
             }
         }
@@ -97,15 +97,15 @@ impl ExportCommand {
         )))
     }
 
-    fn summary(&self, counts: ExportCounts, withheld: u64, backup: &BackupHeader) -> String {
+    fn summary(&self, counts: ExportCounts, withheld_texts: u64, backup: &BackupHeader) -> String {
         let name = output_name(&self.file).display();
         let contents = describe_counts(counts);
         let mut text =
             format!("{name} contains {contents}, up to position {} of cluster {}.\n", backup.position, backup.cluster);
-        if withheld > 0 {
+        if withheld_texts > 0 {
             text += &format!(
                 "The text of {} is null, because it may have been edited after the user lost access. Export the room to see it.\n",
-                pluralize(withheld, "message")
+                pluralize(withheld_texts, "message")
             );
         }
         text + stale_backup_warning(backup)
@@ -125,8 +125,8 @@ impl ExportCommand {
         if self.ns.is_none() && self.room.is_some() { Namespace::new("/") } else { self.ns.clone() }
     }
 
-    /// Returns the selections to try: as typed, then normalized. Older versions stored names without normalizing them.
-    fn selections(&self) -> Vec<ExportSelection> {
+    /// Returns the names as typed, then normalized, because older versions stored names without normalizing them.
+    fn selections_to_try(&self) -> Vec<ExportSelection> {
         let typed = ExportSelection { ns: self.namespace(), room: self.room.clone(), user: self.user.clone() };
         let normalized = ExportSelection {
             ns: self.namespace(),
@@ -149,12 +149,12 @@ impl ExportCommand {
 struct ExportWriter<'a> {
     output: &'a Output,
     out: BufWriter<&'a File>,
-    /// `None` once written. It is written lazily, so that a selection without records produces no output.
-    header: Option<ExportHeader>,
+    /// The header waits for the first record, so that a selection without records produces no output.
+    unwritten_header: Option<ExportHeader>,
     records: u64,
     counts: ExportCounts,
-    /// The total message count, known only if everything is selected.
-    total: Option<u64>,
+    /// Known only if everything is selected.
+    total_messages: Option<u64>,
     progress: Option<Progress>,
 }
 
@@ -164,11 +164,16 @@ impl<'a> ExportWriter<'a> {
         Self {
             output,
             out: BufWriter::with_capacity(WRITE_BUFFER_BYTES, output.stream_or_draft()),
-            total: (selection == ExportSelection::default()).then_some(counts.messages),
-            header: Some(ExportHeader { cluster: cluster.clone(), position: *position, at: *made_at, selection }),
+            total_messages: (selection == ExportSelection::default()).then_some(counts.messages),
+            unwritten_header: Some(ExportHeader {
+                cluster: cluster.clone(),
+                position: *position,
+                at: *made_at,
+                selection,
+            }),
             records: 0,
             counts: ExportCounts::default(),
-            progress: (!output.is_stderr()).then(Progress::delayed),
+            progress: (!output.is_shared_with_stderr()).then(Progress::delayed),
         }
     }
 
@@ -178,7 +183,7 @@ impl<'a> ExportWriter<'a> {
         self.records += 1;
         self.counts += ExportCounts::of(record);
         if let Some(progress) = &mut self.progress {
-            progress.show(|| progress_line(self.counts.messages, self.total));
+            progress.show(|| progress_line(self.counts.messages, self.total_messages));
         }
         Ok(())
     }
@@ -191,7 +196,7 @@ impl<'a> ExportWriter<'a> {
     }
 
     fn write_header_once(&mut self) -> io::Result<()> {
-        self.header.take().map_or(Ok(()), |header| write_header(&mut self.out, &header))
+        self.unwritten_header.take().map_or(Ok(()), |header| write_header(&mut self.out, &header))
     }
 }
 

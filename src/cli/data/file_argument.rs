@@ -49,9 +49,9 @@ pub fn output_name(argument: &Path) -> &Path {
 
 /// Opens a file or stream for reading. Waits indefinitely for a named pipe's writer.
 pub fn open_input(argument: &Path) -> io::Result<BufReader<File>> {
-    let file = match standard_stream(argument, stdin())? {
+    let file = match as_standard_stream(argument, stdin())? {
         Some(stream) => stream,
-        None => open_stream(argument, File::options().read(true), Duration::MAX)?,
+        None => open_file_or_pipe(argument, File::options().read(true), Duration::MAX)?,
     };
     if file.is_terminal() {
         Err(io::Error::other("it is a terminal, so specify a file, or pipe one in"))
@@ -100,13 +100,14 @@ enum Target {
 impl Output {
     /// Opens the target. `check_replaceable` should fail for an existing file that must not be overwritten.
     pub fn open(argument: &Path, check_replaceable: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<Self> {
-        if let Some(stream) = standard_stream(argument, stdout())? {
+        if let Some(stream) = as_standard_stream(argument, stdout())? {
             return Self::for_stream(stream);
         }
         let path = link_chain(argument).last().unwrap_or_else(|| argument.to_owned());
         match fs::metadata(argument) {
             Ok(metadata) if is_stream(&metadata, &path) => {
-                return Self::for_stream(open_stream(argument, File::options().write(true), PIPE_READER_TIMEOUT)?);
+                let stream = open_file_or_pipe(argument, File::options().write(true), PIPE_READER_TIMEOUT)?;
+                return Self::for_stream(stream);
             }
             Ok(metadata) if !metadata.is_file() => return Err(io::Error::other("it is neither a file nor a pipe")),
             Ok(metadata) if metadata.len() > 0 => check_replaceable(&path)?,
@@ -154,8 +155,8 @@ impl Output {
     }
 
     /// True if standard error goes to the same place, as with `2>&1`, so messages would corrupt the output.
-    pub fn is_stderr(&self) -> bool {
-        self.stream_or_draft().metadata().is_ok_and(|metadata| is_open_as(&metadata, stderr()))
+    pub fn is_shared_with_stderr(&self) -> bool {
+        self.stream_or_draft().metadata().is_ok_and(|metadata| is_file_behind(&metadata, stderr()))
     }
 
     /// What to call the draft in messages.
@@ -194,7 +195,7 @@ impl Output {
     pub fn print_summary(&self, text: &str) {
         match &self.target {
             Target::File { .. } => print_stdout(text),
-            Target::Stream(_) if self.is_stderr() => {}
+            Target::Stream(_) if self.is_shared_with_stderr() => {}
             Target::Stream(_) => print_progress(text.trim_end()),
         }
     }
@@ -211,9 +212,9 @@ impl Drop for Output {
 
 /// Returns the standard stream if the argument is `-` or refers to it. A path such as `/dev/stdout` is not reopened,
 /// because that fails for sockets and for another user's pipe.
-fn standard_stream(argument: &Path, stream: impl AsFd) -> io::Result<Option<File>> {
+fn as_standard_stream(argument: &Path, stream: impl AsFd) -> io::Result<Option<File>> {
     let is_standard_stream = argument == STANDARD_STREAM_ARGUMENT
-        || fs::metadata(argument).is_ok_and(|metadata| is_open_as(&metadata, &stream));
+        || fs::metadata(argument).is_ok_and(|metadata| is_file_behind(&metadata, &stream));
     is_standard_stream.then(|| duplicate(stream)).transpose()
 }
 
@@ -221,7 +222,7 @@ fn duplicate(stream: impl AsFd) -> io::Result<File> {
     stream.as_fd().try_clone_to_owned().map(File::from)
 }
 
-fn is_open_as(file: &Metadata, stream: impl AsFd) -> bool {
+fn is_file_behind(file: &Metadata, stream: impl AsFd) -> bool {
     duplicate(stream).and_then(|open| open.metadata()).is_ok_and(|open| is_same_file(file, &open))
 }
 
@@ -235,8 +236,8 @@ fn is_stream(file: &Metadata, path: &Path) -> bool {
     kind.is_fifo() || kind.is_char_device() || !fs::metadata(path).is_ok_and(|at_path| is_same_file(file, &at_path))
 }
 
-/// Opens a path that may be a named pipe. Opening a pipe blocks until its other end is open, so that runs on a thread.
-fn open_stream(path: &Path, options: &OpenOptions, timeout: Duration) -> io::Result<File> {
+/// Opening a named pipe blocks until its other end is open, so that runs on a separate thread.
+fn open_file_or_pipe(path: &Path, options: &OpenOptions, timeout: Duration) -> io::Result<File> {
     if !fs::metadata(path)?.file_type().is_fifo() {
         return options.open(path);
     }

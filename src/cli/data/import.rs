@@ -111,18 +111,18 @@ impl ImportCommand {
 
         let mut objects =
             Objects::open(input, &self.source.options.map).map_err(|error| self.source.read_error(error))?;
-        if let Some((_, Ok(first))) = objects.peek().map_err(|error| self.source.read_error(error))?
-            && is_header(first)
+        if let Some((_, Ok(first_object))) = objects.peek().map_err(|error| self.source.read_error(error))?
+            && is_header(first_object)
         {
-            let is_superseded = own_export::is_superseded(&mut admin, first).await?;
-            return self.import_own_export(&mut admin, objects, is_superseded).await;
+            let is_earlier_state = own_export::is_earlier_state_of_cluster(&mut admin, first_object).await?;
+            return self.import_own_export(&mut admin, objects, is_earlier_state).await;
         }
 
         if self.export != ExportOptions::default() {
             let why = "--allow-expired, --skip-existing and --replace apply only to files written by \"moim export\"";
             return Err(CliError::Usage(why.to_owned()));
         }
-        let (records, order, totals) = self.source.read(objects)?;
+        let (records, file_order, totals) = self.source.read(objects)?;
         let (records, warning) = records.into_sorted().map_err(sort_error)?;
         if let Some(warning) = warning {
             print_error(&format!("warning: {warning}"));
@@ -132,7 +132,7 @@ impl ImportCommand {
             return dry_run::check(&mut admin, records).await;
         }
 
-        let records = order.order_ties(records, SORT_BUFFER_BYTES).map_err(sort_error)?;
+        let records = file_order.order_ties(records, SORT_BUFFER_BYTES).map_err(sort_error)?;
         let rooms = pluralize(totals.rooms, "room");
         let ImportCounts { imported, skipped, out_of_order, .. } = send(&mut admin, records, totals).await?;
         let imported = pluralize(imported, "message");
@@ -150,14 +150,14 @@ impl ImportCommand {
         &self,
         admin: &mut AdminClient,
         objects: Objects,
-        is_superseded: bool,
+        is_earlier_state: bool,
     ) -> Result<(), CliError> {
         if !self.source.options.are_default() {
             let why = "a moim export is imported as is, so leave out --ns, --room, --map and the time options. \
                        To import only a part, export only that part";
             return Err(CliError::Usage(why.to_owned()));
         }
-        let export = CheckedExport::read(objects, is_superseded, |error| self.source.read_error(error))?;
+        let export = CheckedExport::read(objects, is_earlier_state, |error| self.source.read_error(error))?;
         ExportImporter { admin, export, options: self.export }.run(self.dry_run).await
     }
 }
@@ -169,18 +169,18 @@ impl ImportSource {
         let mut counter = RoomCounter::new();
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
         let mut extra_fields = ExtraFields::default();
-        let mut order = FileOrder::default();
+        let mut file_order = FileOrder::default();
         let mut location = Location::default();
         let mut bad_lines = BadLines::default();
         let mut progress = Progress::delayed();
         while !bad_lines.are_too_many()
-            && let Some((line, text)) = objects.next_object().map_err(|error| self.read_error(error))?
+            && let Some((line, json)) = objects.next_object().map_err(|error| self.read_error(error))?
         {
             location = location.next(line);
-            match text.and_then(|text| parser.parse(location, &text)) {
+            match json.and_then(|json| parser.parse(location, &json)) {
                 Ok(record) => {
                     extra_fields.add(record.fields.as_deref().unwrap_or_default());
-                    order.add(&record);
+                    file_order.add(&record);
                     counter.add(&record.room).map_err(sort_error)?;
                     records.push(record.bytes(), record).map_err(sort_error)?;
                 }
@@ -198,11 +198,11 @@ impl ImportSource {
             return Err(CliError::Usage(format!("nothing was imported; {why}")));
         }
         parser.into_warnings().lines().for_each(|warning| print_error(&warning));
-        order.notices().for_each(print_error);
+        file_order.notices().for_each(print_error);
         if let Some(notice) = extra_fields.notice() {
             print_error(&notice);
         }
-        Ok((records, order, counter.finish().map_err(sort_error)?))
+        Ok((records, file_order, counter.finish().map_err(sort_error)?))
     }
 
     fn read_error(&self, error: io::Error) -> CliError {

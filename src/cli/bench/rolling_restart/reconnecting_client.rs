@@ -24,7 +24,7 @@ use crate::cli::bench::{
 
 pub const BENCH_MEMBERS_PER_ROOM: usize = 20;
 /// Surrounds the message number and timestamp in a message's text.
-const TIMESTAMP_DELIMITER: char = '~';
+const PAYLOAD_DELIMITER: char = '~';
 /// Initial reconnect delay. It doubles after each failed attempt, up to `RECONNECT_BACKOFF_MAX`, and is jittered by a
 /// factor of 0.5 to 1.5.
 const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -34,16 +34,14 @@ const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
 pub struct RestartBenchState {
     /// Number of messages so far, which is also the number of the next one.
     pub emitted: AtomicU32,
-    /// Longest time that a message took to reach a member, in milliseconds.
-    pub silence_ms: AtomicU64,
+    pub message_delay_max_ms: AtomicU64,
     pub refused_connects: AtomicU64,
     pub new_sessions: AtomicU64,
     /// The acknowledged messages of each room.
     pub acked: Mutex<HashMap<usize, Vec<u32>>>,
     /// How long each reconnecting client was disconnected.
     pub gaps: LatencyHistogram,
-    /// Ack latencies. An emit whose connection was lost has none.
-    pub acks: LatencyHistogram,
+    pub ack_latencies: LatencyHistogram,
     pub sending_began: SetOnce<Instant>,
     pub stop_sending: CancellationToken,
     pub finished: CancellationToken,
@@ -53,12 +51,12 @@ impl RestartBenchState {
     pub fn new() -> Self {
         Self {
             emitted: AtomicU32::new(0),
-            silence_ms: AtomicU64::new(0),
+            message_delay_max_ms: AtomicU64::new(0),
             refused_connects: AtomicU64::new(0),
             new_sessions: AtomicU64::new(0),
             acked: Mutex::default(),
             gaps: LatencyHistogram::new(),
-            acks: LatencyHistogram::new(),
+            ack_latencies: LatencyHistogram::new(),
             sending_began: SetOnce::new(),
             stop_sending: CancellationToken::new(),
             finished: CancellationToken::new(),
@@ -81,9 +79,9 @@ pub struct ReconnectingClient {
     /// The servers to try in turn. The first connection used index 0.
     pub targets: Vec<BenchConnectTarget>,
     /// When the next message is due, relative to when sending began.
-    pub next_send: Duration,
+    pub next_send_at: Duration,
     pub send_interval: Duration,
-    pub recovery: Option<ClientResumeState>,
+    pub last_offset: Option<String>,
     /// When the connection was lost. `None` while connected.
     pub disconnected_at: Option<Instant>,
     /// Numbers of the received messages.
@@ -114,11 +112,14 @@ impl ReconnectingClient {
                 return self;
             }
             self.disconnected_at = Some(Instant::now());
-            let last_offset = self.recovery.take().and_then(|last| last.offset);
-            self.recovery = connection.recovery_state(last_offset);
+            let resume_state = connection.recovery_state(self.last_offset.clone());
+            if resume_state.is_none() {
+                self.last_offset = None;
+            }
             // Close our side too, because the server waits for that.
             drop(connection);
-            let Some((new_connection, is_recovered)) = finished.run_until_cancelled(self.reconnect()).await else {
+            let reconnected = finished.run_until_cancelled(self.reconnect(resume_state)).await;
+            let Some((new_connection, is_recovered)) = reconnected else {
                 return self;
             };
             connection = new_connection;
@@ -129,55 +130,54 @@ impl ReconnectingClient {
     /// Sends and receives messages until the connection ends.
     async fn exchange_messages(&mut self, connection: &mut BenchClient) {
         let run = self.run.clone();
-        let mut unacked: HashMap<u64, (u32, Instant)> = HashMap::new();
+        let mut unacked_by_ack_id: HashMap<u64, (u32, Instant)> = HashMap::new();
         loop {
             tokio::select! {
                 packet = connection.next_packet() => match packet {
                     Ok(ReceivedBenchPacket::Event(body)) => self.record_event(&body),
                     Ok(ReceivedBenchPacket::Ack { id, body }) => {
-                        if let Some((message, sent_at)) = unacked.remove(&id) && is_ok_ack(&body) {
-                            run.acks.record(sent_at.elapsed());
+                        if let Some((message, sent_at)) = unacked_by_ack_id.remove(&id) && is_ok_ack(&body) {
+                            run.ack_latencies.record(sent_at.elapsed());
                             run.acked.lock().entry(self.room_number()).or_default().push(message);
                         }
                     }
                     Err(_) => return,
                 },
                 // A message that fell due while disconnected is sent now, just as a stock client flushes its buffer.
-                () = run.wait_for_send_time(self.next_send) => {
-                    self.next_send += self.send_interval;
+                () = run.wait_for_send_time(self.next_send_at) => {
+                    self.next_send_at += self.send_interval;
                     let message = run.emitted.fetch_add(1, Ordering::Relaxed);
                     let Ok(id) = connection.emit("message", &self.message_json(message)).await else { return };
-                    unacked.insert(id, (message, Instant::now()));
+                    unacked_by_ack_id.insert(id, (message, Instant::now()));
                 }
             }
         }
     }
 
     fn message_json(&self, message: u32) -> String {
-        let text = format!("{TIMESTAMP_DELIMITER}{message} {}{TIMESTAMP_DELIMITER}", process_elapsed_ms());
+        let text = format!("{PAYLOAD_DELIMITER}{message} {}{PAYLOAD_DELIMITER}", process_elapsed_ms());
         format!("{{\"room\":{},\"text\":\"{text}\"}}", self.room_name_json())
     }
 
     fn record_event(&mut self, body: &str) {
         if let Some(offset) = event_recovery_offset(body) {
-            // Only the offset matters here. The `pid` is taken from the connection when it ends.
-            let pid = self.recovery.take().map(|last| last.pid).unwrap_or_default();
-            self.recovery = Some(ClientResumeState { pid, offset: Some(offset) });
+            self.last_offset = Some(offset);
         }
         if let Some((message, sent_ms)) = parse_bench_message(body) {
             self.received.push(message);
-            self.run.silence_ms.fetch_max(process_elapsed_ms().saturating_sub(sent_ms), Ordering::Relaxed);
+            let delay_ms = process_elapsed_ms().saturating_sub(sent_ms);
+            self.run.message_delay_max_ms.fetch_max(delay_ms, Ordering::Relaxed);
         }
     }
 
     /// Retries until connected. Also returns whether the session was recovered.
-    async fn reconnect(&mut self) -> (BenchClient, bool) {
+    async fn reconnect(&mut self, resume_state: Option<ClientResumeState>) -> (BenchClient, bool) {
         let mut backoff = RECONNECT_BACKOFF_MIN;
         for attempt in 1.. {
             let jitter = 0.5 + f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
             sleep(backoff.mul_f64(jitter)).await;
             let target = self.targets[attempt % self.targets.len()].clone();
-            match BenchClient::connect(target, self.recovery.clone()).await {
+            match BenchClient::connect(target, resume_state.clone()).await {
                 Ok((connection, timing)) => {
                     if let Some(disconnected_at) = self.disconnected_at.take() {
                         self.run.gaps.record(disconnected_at.elapsed());
@@ -209,9 +209,9 @@ fn parse_bench_message(body: &str) -> Option<(u32, u64)> {
     if !is_event_named(body, "message") {
         return None;
     }
-    let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
-    let (marked_text, _) = rest.split_once(TIMESTAMP_DELIMITER)?;
-    let (message, sent_ms) = marked_text.split_once(' ')?;
+    let (_, rest) = body.split_once(PAYLOAD_DELIMITER)?;
+    let (payload, _) = rest.split_once(PAYLOAD_DELIMITER)?;
+    let (message, sent_ms) = payload.split_once(' ')?;
     Some((message.parse().ok()?, sent_ms.parse().ok()?))
 }
 

@@ -40,8 +40,9 @@ pub fn last_deploy(reports: &[&WorkersStatus]) -> Vec<StoppedWorker> {
     let mut stops: Vec<_> = by_worker.values().filter_map(|stops| sum_over_nodes(stops)).collect();
     stops.sort_by_key(|stop| Reverse(stop.age_ms));
 
-    let links = reports.iter().flat_map(|report| &report.connected);
-    let ready: BTreeSet<_> = links.filter(|link| link.phase == WorkerPhase::Ready).map(|link| link.id).collect();
+    let workers = reports.iter().flat_map(|report| &report.connected);
+    let ready: BTreeSet<_> =
+        workers.filter(|worker| worker.phase == WorkerPhase::Ready).map(|worker| worker.id).collect();
     let stops_per_deploy = ready.len().max(1);
     stops.split_off(stops.len().saturating_sub(stops_per_deploy))
 }
@@ -99,7 +100,7 @@ mod tests {
     }
 
     fn report(phases: &[WorkerPhase], stops: &[WorkerStop]) -> WorkersStatus {
-        let link = |(&phase, id)| WorkerStatus {
+        let worker = |(&phase, id)| WorkerStatus {
             id,
             name: "new".to_owned(),
             phase,
@@ -108,7 +109,7 @@ mod tests {
             handover_version: None,
             recovery: false,
         };
-        let connected = phases.iter().zip(100..).map(link).collect();
+        let connected = phases.iter().zip(100..).map(worker).collect();
         WorkersStatus { connected, stops: stops.to_vec(), ..WorkersStatus::default() }
     }
 

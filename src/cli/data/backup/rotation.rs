@@ -77,9 +77,9 @@ impl BackupDirectory {
         Ok(self.path.join(format!("{ROTATION_DRAFT_PREFIX}{random:016x}")))
     }
 
-    pub fn final_path(&self, about: &BackupHeader) -> Result<PathBuf, CliError> {
+    pub fn final_path(&self, header: &BackupHeader) -> Result<PathBuf, CliError> {
         let number = self.earlier.last().map_or(1, |last| last.number.saturating_add(1));
-        let name = BackupName::new(number, about.made_at, &about.cluster);
+        let name = BackupName::new(number, header.made_at, &header.cluster);
         let name = name
             .ok_or_else(|| CliError::failed("the backup has an invalid time or cluster id; check the node's clock"))?;
         Ok(self.path.join(name.file))

@@ -12,7 +12,7 @@ use moim_raft::user_file::BYTE_ORDER_MARK;
 use serde_json::Value;
 
 use super::{
-    decode::{Input, text},
+    decode::{self, Input},
     field_map::{Field, FieldMap},
     objects::{OBJECT_BYTES_MAX, Object, too_large},
     warnings::Warnings,
@@ -30,8 +30,7 @@ const HEADER_FIELDS: [Field; 3] = [Field::User, Field::Text, Field::Time];
 pub struct Csv {
     rows: Rows<Input>,
     header: Header,
-    /// The column names, encoded as JSON strings.
-    keys: Vec<String>,
+    json_keys: Vec<String>,
     warnings: Warnings,
 }
 
@@ -39,8 +38,8 @@ impl Csv {
     /// `start` is a copy of the first bytes of the input, which must contain the header.
     pub fn new(start: &[u8], input: Input, map: &FieldMap) -> io::Result<Self> {
         let header = Header::find(start, map).map_err(io::Error::other)?;
-        let keys = header.keys().map_err(io::Error::other)?;
-        Ok(Self { rows: Rows::new(input, header.delimiter), header, keys, warnings: Warnings::default() })
+        let json_keys = header.json_keys().map_err(io::Error::other)?;
+        Ok(Self { rows: Rows::new(input, header.delimiter), header, json_keys, warnings: Warnings::default() })
     }
 
     /// Notices and warnings about how the file was read.
@@ -49,7 +48,7 @@ impl Csv {
         if let line @ 2.. = self.header.line {
             notices.push(format!("the header is in line {line}, so the lines above it are skipped"));
         }
-        if self.header.is_padded {
+        if self.header.has_space_after_delimiters {
             notices.push(
                 "warning: the header has a space after each delimiter; these spaces are kept in message texts"
                     .to_owned(),
@@ -83,7 +82,7 @@ impl Csv {
     fn check_quotes(&mut self, line: u64, cells: Vec<String>) -> Result<Vec<String>, String> {
         let delimiter = char::from(self.header.delimiter).to_string();
         let row = cells.join(&delimiter);
-        let is_complete_row = |line: &str| line.split(&delimiter).count() == self.keys.len();
+        let is_complete_row = |line: &str| line.split(&delimiter).count() == self.json_keys.len();
         if row.lines().count() > 1 && row.lines().all(is_complete_row) {
             return Err(format!(
                 "a quote at the start of a cell would merge later rows into that cell; {UNQUOTED_ADVICE}"
@@ -95,16 +94,16 @@ impl Csv {
     }
 
     fn to_json(&self, cells: Vec<String>) -> Result<String, String> {
-        if cells.len() != self.keys.len() {
+        if cells.len() != self.json_keys.len() {
             return Err(format!(
                 "the header has {} cells, but this row has {}; put quotes around each cell that contains {:?} or a line break",
-                self.keys.len(),
+                self.json_keys.len(),
                 cells.len(),
                 char::from(self.header.delimiter)
             ));
         }
         let values = cells.into_iter().map(|cell| if cell.is_empty() { Value::Null } else { cell.into() });
-        let members: Vec<_> = self.keys.iter().zip(values).map(|(key, value)| format!("{key}:{value}")).collect();
+        let members: Vec<_> = self.json_keys.iter().zip(values).map(|(key, value)| format!("{key}:{value}")).collect();
         Ok(format!("{{{}}}", members.join(",")))
     }
 }
@@ -113,8 +112,7 @@ struct Header {
     line: u64,
     delimiter: u8,
     names: Vec<String>,
-    /// True if a space follows each delimiter.
-    is_padded: bool,
+    has_space_after_delimiters: bool,
     /// True if the file may come from a tool that never quotes cells.
     may_be_unquoted: bool,
 }
@@ -153,11 +151,11 @@ impl Header {
         let mut rows = Rows::new(start, delimiter);
         iter::from_fn(move || rows.next_row().ok()?).filter_map(move |Row { line, cells, has_quotes }| {
             let cells = cells.ok()?;
-            let is_padded = cells.iter().skip(1).all(|cell| cell.starts_with(' '));
+            let has_space_after_delimiters = cells.iter().skip(1).all(|cell| cell.starts_with(' '));
             let names: Vec<_> = column_names(&cells).map(str::to_owned).collect();
             let name_count = names.iter().filter(|name| !name.is_empty()).count();
             let may_be_unquoted = !has_quotes && UNQUOTED_DELIMITERS.contains(&delimiter);
-            (name_count > 1).then_some(Self { line, delimiter, names, is_padded, may_be_unquoted })
+            (name_count > 1).then_some(Self { line, delimiter, names, has_space_after_delimiters, may_be_unquoted })
         })
     }
 
@@ -165,7 +163,7 @@ impl Header {
         HEADER_FIELDS.into_iter().filter(|field| !self.names.iter().any(|name| map.matches(*field, name))).collect()
     }
 
-    fn keys(&self) -> Result<Vec<String>, String> {
+    fn json_keys(&self) -> Result<Vec<String>, String> {
         let mut seen = HashSet::new();
         let key = |(number, name): (usize, &String)| {
             let name = if name.is_empty() { format!("column_{number}") } else { name.clone() };
@@ -183,7 +181,7 @@ impl Header {
 fn reject_legacy_encoding(start: &[u8]) -> Result<(), String> {
     match str::from_utf8(start) {
         // An error without a length is merely a character that is cut off at the end.
-        Err(error) if error.error_len().is_some() => text(start.to_vec()).map(drop),
+        Err(error) if error.error_len().is_some() => decode::text(start.to_vec()).map(drop),
         _ => Ok(()),
     }
 }
@@ -277,7 +275,7 @@ fn checked_cell(raw: &[u8], cell: Vec<u8>) -> Result<String, String> {
                     a backslash"
             .to_owned());
     }
-    text(cell)
+    decode::text(cell)
 }
 
 /// Counts lines that end with LF, CRLF or CR.

@@ -60,12 +60,12 @@ pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Res
         print_error("warning: namespaces and limits.text are not checked until all nodes are upgraded");
     }
 
-    let mut run = DryRun { admin, chat, accepted: None, rooms: 0, messages: 0, refusals: Vec::new() };
+    let mut run = DryRun { admin, chat, largest_accepted: None, rooms: 0, messages: 0, refusals: Vec::new() };
     let mut current: Option<RoomSummary> = None;
     for record in sorted {
         let record = record.map_err(sort_error)?;
-        if let Some(room) = current.take_if(|room| room.name != record.room) {
-            run.list_and_check_room(&room).await?;
+        if let Some(finished_room) = current.take_if(|room| room.name != record.room) {
+            run.list_and_check_room(&finished_room).await?;
         }
         current.get_or_insert_with(|| RoomSummary::starting_at(&record)).add(&record);
         if has_node_check {
@@ -81,8 +81,8 @@ pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Res
 struct DryRun<'a> {
     admin: &'a mut AdminClient,
     chat: Chat,
-    /// The namespace and size of the last message that the node accepted. Smaller ones there need no check.
-    accepted: Option<(Namespace, u64)>,
+    /// The current namespace, and the content size of the largest message that the node has accepted in it.
+    largest_accepted: Option<(Namespace, u64)>,
     rooms: u64,
     messages: u64,
     refusals: Vec<CliError>,
@@ -92,11 +92,11 @@ impl DryRun<'_> {
     async fn check_on_node(&mut self, record: &Record) -> Result<(), CliError> {
         let Record { room: (ns, room), line, .. } = record;
         let bytes = content_bytes(record);
-        let is_covered = self
-            .accepted
+        let is_known_to_fit = self
+            .largest_accepted
             .as_ref()
             .is_some_and(|(accepted_ns, accepted_bytes)| accepted_ns == ns && bytes <= *accepted_bytes);
-        if self.has_too_many_refusals() || is_covered {
+        if self.has_too_many_refusals() || is_known_to_fit {
             return Ok(());
         }
         // Only the size matters, so send filler. The two quotes count towards it.
@@ -105,7 +105,7 @@ impl DryRun<'_> {
             { "ns": ns.as_str(), "room": room.as_str(), "messages": [{ "text": text, "at": 0, "line": line }] },
         ] });
         match self.admin.send_idempotent::<IgnoredAny>(Method::POST, "/v1/import", body.to_string().into()).await {
-            Ok(_) => self.accepted = Some((ns.clone(), bytes)),
+            Ok(_) => self.largest_accepted = Some((ns.clone(), bytes)),
             // A refusal of the message names its line. Any other error means that the check itself failed.
             Err(refusal) if refusal.to_string().contains(&format!("line {line}: ")) => self.refusals.push(refusal),
             Err(error) => return Err(error),
@@ -136,6 +136,11 @@ impl DryRun<'_> {
         if is_cluster_empty || is_already_refused {
             return Ok(());
         }
+        self.warn_if_room_would_overflow(room, retention).await
+    }
+
+    async fn warn_if_room_would_overflow(&mut self, room: &RoomSummary, retention: Retention) -> Result<(), CliError> {
+        let (ns, name) = &room.name;
         let entries = room_entries(self.admin, ns.as_str(), name.as_str()).await?;
         if entries + room.messages > retention.messages {
             print_error(&format!(

@@ -87,8 +87,12 @@ impl FieldMap {
     /// then the earlier name. An empty string counts as a value only for the text.
     pub fn find<'a>(&self, field: Field, object: &'a RawJsonObject) -> Option<Member<'a>> {
         let members = self.names(field).filter_map(|name| find_path(object, name));
-        let is_empty = |json| field != Field::Text && json == "\"\"";
-        members.min_by_key(|member| (member.json == "null", is_empty(member.json), member.case != Case::Exact))
+        members.min_by_key(|member| {
+            let is_null = member.json == "null";
+            let is_empty = field != Field::Text && member.json == "\"\"";
+            let is_inexact = member.case != Case::Exact;
+            (is_null, is_empty, is_inexact)
+        })
     }
 }
 

@@ -13,8 +13,8 @@ use moim_raft::state::RoomName;
 
 use super::{external_sort::ExternalSort, record::Record};
 
-/// How many rooms have their direction tracked. Beyond that, a room may fall back to the direction of the whole file.
-const RECENT_ROOMS_MAX: usize = 10_000;
+/// How many rooms have their direction tracked. At this limit all are forgotten, and the whole file decides for them.
+const TRACKED_ROOMS_MAX: usize = 10_000;
 /// Messages count as newest first if their timestamps fall more than this many times as often as they rise.
 /// Concatenated exports have a few rises, while an unordered file has as many rises as falls.
 const FALLS_PER_RISE_MIN: u64 = 3;
@@ -39,12 +39,16 @@ impl Steps {
     fn is_newest_first(self) -> bool {
         self.falls > self.rises * FALLS_PER_RISE_MIN
     }
+
+    fn is_partly_newest_first(self) -> bool {
+        self.falls > self.rises && !self.is_newest_first()
+    }
 }
 
 #[derive(Default)]
 pub struct FileOrder {
     rooms: HashMap<RoomName, RoomOrder>,
-    file: Steps,
+    whole_file: Steps,
     has_forgotten_rooms: bool,
 }
 
@@ -59,10 +63,10 @@ impl FileOrder {
             let step = record.micros.cmp(last_micros);
             *last_micros = record.micros;
             steps.add(step);
-            self.file.add(step);
+            self.whole_file.add(step);
             return;
         }
-        if self.rooms.len() == RECENT_ROOMS_MAX {
+        if self.rooms.len() == TRACKED_ROOMS_MAX {
             self.rooms.clear();
             self.has_forgotten_rooms = true;
         }
@@ -70,27 +74,27 @@ impl FileOrder {
     }
 
     /// Returns the steps that decide a room's direction. If all its timestamps are equal, the whole file decides.
-    fn steps_of(&self, room: &RoomName) -> Steps {
+    fn deciding_steps(&self, room: &RoomName) -> Steps {
         let room_steps = self.rooms.get(room).map(|order| order.steps);
-        room_steps.filter(|steps| steps.rises + steps.falls > 0).unwrap_or(self.file)
+        room_steps.filter(|steps| steps.rises + steps.falls > 0).unwrap_or(self.whole_file)
     }
 
     /// Yields the deciding steps for each room that has ties. The whole file's steps stand in for forgotten rooms.
-    fn steps_of_ties(&self) -> impl Iterator<Item = Steps> {
-        let tracked = self.rooms.iter().filter(|(_, order)| order.steps.ties > 0).map(|(room, _)| self.steps_of(room));
-        let forgotten = (self.has_forgotten_rooms && self.file.ties > 0).then_some(self.file);
+    fn steps_of_rooms_with_ties(&self) -> impl Iterator<Item = Steps> {
+        let rooms_with_ties = self.rooms.iter().filter(|(_, order)| order.steps.ties > 0);
+        let tracked = rooms_with_ties.map(|(room, _)| self.deciding_steps(room));
+        let forgotten = (self.has_forgotten_rooms && self.whole_file.ties > 0).then_some(self.whole_file);
         tracked.chain(forgotten)
     }
 
     /// Tells the operator how ties are ordered, unless all rooms are clearly oldest first.
     pub fn notices(&self) -> impl Iterator<Item = &'static str> {
-        let reversed = self.steps_of_ties().any(Steps::is_newest_first).then_some(
+        let reversed = self.steps_of_rooms_with_ties().any(Steps::is_newest_first).then_some(
             "in rooms that the file lists newest first, messages with equal times are imported from the bottom up",
         );
-        let unclear =
-            self.steps_of_ties().any(|steps| steps.falls > steps.rises && !steps.is_newest_first()).then_some(
-                "warning: a room is only partly newest first, so its messages with equal times keep the file's order",
-            );
+        let unclear = self.steps_of_rooms_with_ties().any(Steps::is_partly_newest_first).then_some(
+            "warning: a room is only partly newest first, so its messages with equal times keep the file's order",
+        );
         reversed.into_iter().chain(unclear)
     }
 
@@ -100,14 +104,14 @@ impl FileOrder {
         records: impl Iterator<Item = io::Result<Record>> + 'static,
         bytes_max: usize,
     ) -> io::Result<Box<dyn Iterator<Item = io::Result<Record>>>> {
-        if !self.steps_of_ties().any(Steps::is_newest_first) {
+        if !self.steps_of_rooms_with_ties().any(Steps::is_newest_first) {
             return Ok(Box::new(records));
         }
         let mut sort = ExternalSort::new(bytes_max);
         for record in records {
             let record = record?;
-            // In other rooms this is `None`, so the record's own ordering keeps ties in line order.
-            let tie_breaker = self.steps_of(&record.room).is_newest_first().then(|| Reverse(record.location()));
+            // Without a tie breaker, the record's own ordering keeps ties in line order.
+            let tie_breaker = self.deciding_steps(&record.room).is_newest_first().then(|| Reverse(record.location()));
             sort.push(record.bytes(), (record.room.clone(), record.micros, tie_breaker, record))?;
         }
         Ok(Box::new(sort.into_sorted()?.map(|item| item.map(|(.., record)| record))))

@@ -139,16 +139,17 @@ mod tests {
 
     #[test]
     fn json_lines_are_numbered() {
-        // In UTF-16, the first three characters contain a misaligned line feed, and the emoji straddle chunks.
-        let last = format!("\u{100}\u{a05}\u{100}{}", "🙂".repeat(3000));
-        assert_reads(&format!("{{}}\r\n \r\n\n{BYTE_ORDER_MARK}{last}"), &["1 {}", &format!("4 {last}")]);
+        // In UTF-16, the first three characters contain the bytes of a line feed at an odd offset, which must not end
+        // the line. The emoji straddle the decoder's chunks.
+        let long_line = format!("\u{100}\u{a05}\u{100}{}", "🙂".repeat(3000));
+        assert_reads(&format!("{{}}\r\n \r\n\n{BYTE_ORDER_MARK}{long_line}"), &["1 {}", &format!("4 {long_line}")]);
     }
 
     #[test]
     fn arrays_and_pretty_objects_are_split() {
-        let tricky = r#"{"a":"}],\"\\","b":[{}]}"#;
-        let text = format!("[{tricky},7][]\u{feff}[\n {{\n}},\n{{}}\n]\n");
-        assert_reads(&text, &[&format!("1 {tricky}"), "1 7", "2 {\n}", "4 {}"]);
+        let with_brackets = r#"{"a":"}],\"\\","b":[{}]}"#;
+        let concatenated_arrays = format!("[{with_brackets},7][]\u{feff}[\n {{\n}},\n{{}}\n]\n");
+        assert_reads(&concatenated_arrays, &[&format!("1 {with_brackets}"), "1 7", "2 {\n}", "4 {}"]);
         assert_reads("// chat\n[\n{}]", &["1 // chat", "3 {}"]);
         assert_reads("{\n}\n{\n}{}", &["1 {\n}", "3 {\n}", "4 {}"]);
     }
@@ -178,9 +179,10 @@ mod tests {
 
     #[test]
     fn bad_object_is_reported_with_its_line() {
+        let utf16_with_lone_surrogate = b"{\0}\0\n\0\0\xd8\n\0";
         for (bytes, cause) in [
             (&b"{}\ntw\xf6\n{}"[..], "UTF-8"),
-            (b"{\0}\0\n\0\0\xd8\n\0", "UTF-8"),
+            (&utf16_with_lone_surrogate[..], "UTF-8"),
             (b"[{},\n{\"\xf6\":1}]", "UTF-8"),
             (b"user,time,text\na,1,tw\xf6", "UTF-8"),
             (b"user,time,text\na,1,yes, no", "this row has 4"),
@@ -196,9 +198,10 @@ mod tests {
     #[test]
     fn unreadable_file_names_its_cause() {
         let packed = gzip(b"{}\n{}\n");
+        let with_zeroed_trailer = [&packed[..packed.len() - 8], &[0; 8]].concat();
         for (bytes, cause) in [
             (&packed[..packed.len() - 1], "gzip data is cut short"),
-            (&[&packed[..packed.len() - 8], &[0; 8]].concat(), "gzip data is damaged"),
+            (&with_zeroed_trailer[..], "gzip data is damaged"),
             (b"\x28\xb5\x2f\xfd", "zstd -dc"),
             (b"PK\x03\x04", "workbook"),
             (b"[{},\n{},", "cut short in line 2"),

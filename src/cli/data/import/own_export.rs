@@ -56,8 +56,9 @@ pub struct ExportOptions {
     replace: bool,
 }
 
-/// True if the export is an earlier state of this cluster. Later checks report a bad header or outdated nodes.
-pub async fn is_superseded(admin: &mut AdminClient, header_json: &str) -> Result<bool, CliError> {
+/// True if the export came from this cluster, or from a state that it was later restored from. Its bans and blocks may
+/// then be outdated. A bad header or outdated nodes give `false` here, and are reported later.
+pub async fn is_earlier_state_of_cluster(admin: &mut AdminClient, header_json: &str) -> Result<bool, CliError> {
     let Ok(header) = read_header(header_json) else { return Ok(false) };
     if admin.cluster_status().await?.cluster == Some(header.cluster) {
         return Ok(true);
@@ -107,7 +108,7 @@ impl ExportImporter<'_> {
             ));
             return Ok(());
         }
-        let imported = self.send().await.map_err(report_incomplete_import)?;
+        let imported = self.import_all_batches().await.map_err(report_incomplete_import)?;
         print_wrapped(&summary(self.export.survey.counts, imported));
         Ok(())
     }
@@ -185,9 +186,8 @@ impl ExportImporter<'_> {
     async fn delete_rooms_of(&mut self, batch: &Batch, deleted: &mut Vec<ExistingRoom>) -> Result<(), CliError> {
         // A batch that resumes a room repeats that room's line first.
         let new_lines = batch.records.iter().skip(if batch.resumes { 1 } else { 0 });
-        // Only a room's first line has a digest.
-        let records: Vec<_> =
-            new_lines.filter(|record| self.export.rooms.digest_at(record.line).is_some()).cloned().collect();
+        let is_room_line = |line: u64| self.export.rooms.digest_at(line).is_some();
+        let records: Vec<_> = new_lines.filter(|record| is_room_line(record.line)).cloned().collect();
         if records.is_empty() {
             return Ok(());
         }
@@ -202,10 +202,10 @@ impl ExportImporter<'_> {
         Ok(())
     }
 
-    async fn send(&mut self) -> Result<ExportCounts, CliError> {
+    async fn import_all_batches(&mut self) -> Result<ExportCounts, CliError> {
         let mut imported = ExportCounts::default();
         let mut progress = Progress::immediate();
-        let total = self.export.lines.records();
+        let total = self.export.lines.record_count();
         let mut newest_sent = None;
         for batch in self.export.lines.take_batches().map_err(spool_error)? {
             let batch = batch.map_err(spool_error)?;

@@ -73,10 +73,11 @@ impl<'a> RecordParser<'a> {
         let time = self.match_field(Field::Time, line, &object)?;
         let id = self.match_field(Field::Id, line, &object)?;
 
-        // Unused members become extra fields. So do ids, including Slack's `ts`, because replies refer to them.
-        let used_ns = ns.filter(|ns| ns.json != "null" || ns.name == Some("ns"));
-        let used_time = time.filter(|time| time.name != Some("ts"));
-        let used_names = [used_ns, room, user, text, used_time].map(|member| member?.name);
+        // Three members stay extra fields even though they matched: the id and Slack's `ts`, because replies refer to
+        // them, and a `null` namespace under any name but `ns`.
+        let consumed_ns = ns.filter(|ns| ns.json != "null" || ns.name == Some("ns"));
+        let consumed_time = time.filter(|time| time.name != Some("ts"));
+        let consumed_names = [consumed_ns, room, user, text, consumed_time].map(|member| member?.name);
 
         let ns = self.parse_name(Field::Ns, ns, &object, Namespace::new)?;
         let room = self.parse_name(Field::Room, room, &object, Room::new)?;
@@ -95,7 +96,7 @@ impl<'a> RecordParser<'a> {
             line,
             index,
             id: non_null_json(id).and_then(|json| self.parse_id(json)),
-            fields: extra_fields(&object, |name, json| used_names.contains(&Some(name)) || is_empty_cell(json)),
+            fields: extra_fields(&object, |name, json| consumed_names.contains(&Some(name)) || is_empty_cell(json)),
         };
         if !self.is_csv && non_null_json(text).is_none() {
             self.warnings.add(line, "the message has no text, so it is imported with an empty one");
@@ -132,21 +133,8 @@ impl<'a> RecordParser<'a> {
         let Some(member) = self.options.map.find(field, object) else { return Ok(None) };
         self.unmatched_fields.retain(|unmatched| *unmatched != field);
 
-        if self.default_name(field).is_some() && !self.options.map.is_mapped(field) {
-            // In a Slack export, `room` is an object that describes a call, so the default applies.
-            let is_room_object = field == Field::Room && member.json.starts_with('{');
-            if is_room_object && unwrap_scalar(member.json).starts_with('{') {
-                return Ok(None);
-            }
-            // Older releases ignored a name in another case, or a room in Extended JSON, and used the default. A line
-            // that they could import must still go to the same room, or a second import would duplicate it.
-            let was_ignored = member.case != Case::Exact || is_room_object;
-            if was_ignored && self.is_complete_with_exact_names(object) {
-                let name = member.name.unwrap_or_default();
-                let advice = format!("to use it in place of --{field}, add --map {field}={name}");
-                self.warnings.add(line, &format!("\"{name}\" is only kept as a field; {advice}"));
-                return Ok(None);
-            }
+        if self.falls_back_to_default(field, member, line, object) {
+            return Ok(None);
         }
 
         if self.is_csv
@@ -168,8 +156,32 @@ impl<'a> RecordParser<'a> {
         }
     }
 
+    /// True if `--ns` or `--room` applies although `member` matches the field. Warns if the user may not expect that.
+    fn falls_back_to_default(&mut self, field: Field, member: Member<'_>, line: u64, object: &RawJsonObject) -> bool {
+        if self.default_name(field).is_none() || self.options.map.is_mapped(field) {
+            return false;
+        }
+        // An object is either a name in MongoDB's Extended JSON or, in a Slack export, the description of a call.
+        let is_room_object = field == Field::Room && member.json.starts_with('{');
+        let is_slack_call = is_room_object && unwrap_scalar(member.json).starts_with('{');
+        if is_slack_call {
+            return true;
+        }
+
+        // Older releases ignored a name in another letter case, or a room in Extended JSON, and used the default. A
+        // line that they could import must still go to the same room, or a second import would duplicate it.
+        let was_ignored = member.case != Case::Exact || is_room_object;
+        if was_ignored && self.older_releases_could_import(object) {
+            let name = member.name.unwrap_or_default();
+            let advice = format!("to use it in place of --{field}, add --map {field}={name}");
+            self.warnings.add(line, &format!("\"{name}\" is only kept as a field; {advice}"));
+            return true;
+        }
+        false
+    }
+
     /// True if a JSON line is a complete message without case-insensitive matching or Extended JSON.
-    fn is_complete_with_exact_names(&self, object: &RawJsonObject) -> bool {
+    fn older_releases_could_import(&self, object: &RawJsonObject) -> bool {
         let exact = |field| self.options.map.find(field, object).filter(|member| member.case == Case::Exact);
         let is_plain = |field| exact(field).is_some_and(|member| !member.json.starts_with('{'));
         let has_room = self.options.room.is_some() || is_plain(Field::Room);
@@ -263,7 +275,8 @@ fn decode_name(field: Field, json: &str) -> Result<String, String> {
 fn extra_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool) -> Option<String> {
     let nested = object.get("fields").and_then(RawJsonObject::read);
     let mut members = distinct_members(object);
-    members.retain(|(name, json)| !is_omitted(name, json) && (*name != "fields" || nested.is_none()));
+    let is_flattened = |name: &str| name == "fields" && nested.is_some();
+    members.retain(|(name, json)| !is_omitted(name, json) && !is_flattened(name));
     members.extend(nested.iter().flat_map(distinct_members));
 
     // Assign the keys in reverse, so that in a conflict the nested member keeps its name.
@@ -360,19 +373,19 @@ mod tests {
                 r#"{"a.b":"r","user":null,"by":{"Bot":{"name":"u"}},"text":"t","at":1512085950,"id":1,"n":7.0}"#,
             ),
         ] {
-            let Record { room, user, text, micros, id, .. } = parse(flags, json).unwrap();
-            assert_eq!((room.1.as_str(), user.as_str(), &*text), ("r", "u", "\"t\""), "{json}");
+            let Record { room: (_, room), user, text, micros, id, .. } = parse(flags, json).unwrap();
+            assert_eq!((room.as_str(), user.as_str(), &*text), ("r", "u", "\"t\""), "{json}");
             assert_eq!((micros, id.as_deref()), (1_512_085_950_000_000, Some("7")), "{json}");
         }
     }
 
     #[test]
-    fn line_that_is_complete_with_exact_names_keeps_its_room() {
+    fn line_that_older_releases_could_import_keeps_the_default_room() {
         let options = options("--room general");
         let mut parser = RecordParser::new(&options, false);
         let json = r#"{"Room":"r","NS":"/x","user":"u","text":"t","at":1512085950}"#;
-        let Record { room, fields, .. } = parser.parse(Location::default(), json).unwrap();
-        assert_eq!((room.0.as_str(), room.1.as_str()), ("/", "general"));
+        let Record { room: (ns, room), fields, .. } = parser.parse(Location::default(), json).unwrap();
+        assert_eq!((ns.as_str(), room.as_str()), ("/", "general"));
         assert_eq!(fields.unwrap(), r#"{"original_Room":"r","NS":"/x"}"#);
         assert!(parser.into_warnings().lines().any(|line| line.contains("--map room=Room")));
     }
@@ -383,11 +396,12 @@ mod tests {
         let mut parser = RecordParser::new(&options, true);
         for id in ["7.0", "ObjectId(7)"] {
             let json = format!(r#"{{"room":"ObjectId(a1)","user":"5.0","text":"NULL","at":"1512085950","id":"{id}"}}"#);
-            let Record { room, user, id, .. } = parser.parse(Location::default().next(2), &json).unwrap();
-            assert_eq!((room.1.as_str(), user.as_str(), id.as_deref()), ("a1", "5.0", Some("7")));
+            let Record { room: (_, room), user, id, .. } = parser.parse(Location::default().next(2), &json).unwrap();
+            assert_eq!((room.as_str(), user.as_str(), id.as_deref()), ("a1", "5.0", Some("7")));
         }
         let warnings: String = parser.into_warnings().lines().collect();
-        assert!(warnings.contains("line 2 and 1 other: NULL") && warnings.contains("not the name 7"), "{warnings}");
+        assert!(warnings.contains("line 2 and 1 other: NULL"), "the text NULL is doubtful: {warnings}");
+        assert!(warnings.contains("not the name 7"), "the user 5.0 is doubtful: {warnings}");
     }
 
     #[test]
@@ -404,7 +418,7 @@ mod tests {
         for member in [r#""id":"1.2E+18""#, r#""user":"1,2E+18""#, r#""at":"1.71456E+12""#] {
             assert!(as_csv(member).unwrap_err().contains("rounded"), "{member}");
         }
-        assert_eq!(as_csv(r#""id":"1e18""#).unwrap().id.unwrap(), "1e18");
+        assert_eq!(as_csv(r#""id":"1e18""#).unwrap().id.unwrap(), "1e18", "spreadsheets write a plus sign");
         assert_eq!(parse("", &json(r#""id":1.2e+18"#)).unwrap().id, None);
     }
 

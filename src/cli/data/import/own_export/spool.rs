@@ -39,7 +39,7 @@ pub struct Spool {
     batch_lengths: Vec<usize>,
     open: OpenBatch,
     room: CurrentRoom,
-    pushed: u64,
+    record_count: u64,
 }
 
 /// The batch being filled.
@@ -52,7 +52,7 @@ struct OpenBatch {
 
 #[derive(Default)]
 struct CurrentRoom {
-    first_line: Option<NumberedRecord>,
+    room_line: Option<NumberedRecord>,
     items: usize,
     members: usize,
     newest_entry: Stamp,
@@ -83,18 +83,18 @@ impl Spool {
             batch_lengths: Vec::new(),
             open: OpenBatch::default(),
             room: CurrentRoom::default(),
-            pushed: 0,
+            record_count: 0,
         })
     }
 
-    pub fn records(&self) -> u64 {
-        self.pushed
+    pub fn record_count(&self) -> u64 {
+        self.record_count
     }
 
     pub fn push(&mut self, record: &ExportRecord, line: NumberedRecord) -> io::Result<()> {
         let bytes = line.record.get().len();
-        let is_full = self.open.records.len() + INSEPARABLE_MEMBERS >= IMPORT_MESSAGES_MAX
-            || self.open.bytes + bytes > REQUEST_BYTES_MAX;
+        let records_max = IMPORT_MESSAGES_MAX - INSEPARABLE_MEMBERS;
+        let is_full = self.open.records.len() >= records_max || self.open.bytes + bytes > REQUEST_BYTES_MAX;
         let is_member = matches!(record, ExportRecord::InRoom { item: RoomItem::Member { .. }, .. });
         let is_inseparable = is_member && self.room.members < INSEPARABLE_MEMBERS;
         if is_full && !is_inseparable {
@@ -103,14 +103,14 @@ impl Spool {
 
         match record {
             ExportRecord::Room { .. } => {
-                self.room = CurrentRoom { first_line: Some(line.clone()), ..CurrentRoom::default() };
+                self.room = CurrentRoom { room_line: Some(line.clone()), ..CurrentRoom::default() };
             }
             ExportRecord::InRoom { item, .. } => self.room.add_item(item),
             ExportRecord::OfUser { .. } | ExportRecord::Ban { .. } => self.room.newest_entry = 0,
         }
         self.open.records.push(line);
         self.open.bytes += bytes;
-        self.pushed += 1;
+        self.record_count += 1;
         Ok(())
     }
 
@@ -126,7 +126,7 @@ impl Spool {
         } else {
             self.close_batch(BatchEnd::InsideRoom)?;
         }
-        self.open.records.extend(self.room.first_line.clone());
+        self.open.records.extend(self.room.room_line.clone());
         Ok(())
     }
 
@@ -142,7 +142,7 @@ impl Spool {
             resumes: closed.resumes,
             continues: splits_room,
             newest_entry: (self.room.members == 0).then_some(self.room.newest_entry),
-            records_so_far: self.pushed,
+            records_so_far: self.record_count,
         })?;
         self.batch_lengths.push(json.len());
         self.file.write_all(&json)

@@ -25,16 +25,14 @@ pub struct Survey {
     room: Option<RoomSurvey>,
     has_bad_lines: bool,
     is_past_rooms: bool,
-    /// Reactions to messages that are not in the export.
-    lone_reactions: u64,
-    /// The record count stated in the export's last line.
-    exported_records: Option<u64>,
+    reactions_without_message: u64,
+    /// The record count stated in the export's `End` line. `None` until that line is read.
+    stated_records: Option<u64>,
 }
 
 struct RoomSurvey {
     name: RoomName,
-    /// The participants, if this is a direct conversation.
-    users: Option<Vec<User>>,
+    conversation_users: Option<Vec<User>>,
     /// The latest message's id, initially that of the last trimmed one.
     last_id: Position,
     messages: u64,
@@ -42,8 +40,7 @@ struct RoomSurvey {
     /// Like `bytes`, but excluding the content of edited messages.
     unedited_bytes: u64,
     last_message_at: Option<Stamp>,
-    /// How many more members the room needs for its last message to be kept regardless of age.
-    missing_members: u64,
+    members_needed_to_keep_last: u64,
 }
 
 impl Survey {
@@ -60,7 +57,7 @@ impl Survey {
             ExportLine::Record(record) => record,
             ExportLine::End { records } => {
                 self.end_room();
-                self.exported_records = Some(*records);
+                self.stated_records = Some(*records);
                 return Ok(());
             }
         };
@@ -83,7 +80,7 @@ impl Survey {
                     None => return Err("this line does not follow its room's \"room\" line"),
                 }
                 if matches!(item, RoomItem::Reaction { .. }) {
-                    self.lone_reactions += 1;
+                    self.reactions_without_message += 1;
                 }
             }
             ExportRecord::OfUser { .. } | ExportRecord::Ban { .. } => {
@@ -103,24 +100,24 @@ impl Survey {
         if room.messages > 1 {
             needs.room_bytes = needs.room_bytes.max(room.unedited_bytes).max(room.bytes.div_ceil(2));
         }
-        let can_last_message_expire = room.missing_members > 0;
+        let can_last_message_expire = room.members_needed_to_keep_last > 0;
         if can_last_message_expire {
             needs.oldest = earlier(needs.oldest, room.last_message_at);
         }
     }
 
     pub fn has_ended(&self) -> bool {
-        self.exported_records.is_some()
+        self.stated_records.is_some()
     }
 
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        let changed = self.exported_records.filter(|exported| *exported != self.records).map(|exported| {
-            format!("the export was written with {}, but this file has {}", pluralize(exported, "record"), self.records)
+        let changed = self.stated_records.filter(|stated| *stated != self.records).map(|stated| {
+            format!("the export was written with {}, but this file has {}", pluralize(stated, "record"), self.records)
         });
-        let reactions = (self.lone_reactions > 0).then(|| {
+        let reactions = (self.reactions_without_message > 0).then(|| {
             format!(
                 "the import leaves out {} to messages that are not in the export",
-                pluralize(self.lone_reactions, "reaction")
+                pluralize(self.reactions_without_message, "reaction")
             )
         });
         changed.into_iter().chain(reactions)
@@ -129,17 +126,17 @@ impl Survey {
 
 impl RoomSurvey {
     fn new(name: RoomName, about: &ExportedRoom) -> Self {
-        let users = about.conversation.as_ref().map(|conversation| conversation.users.clone());
-        let missing_members = if users.is_some() { 2 } else { 1 };
+        let conversation_users = about.conversation.as_ref().map(|conversation| conversation.users.clone());
+        let members_needed_to_keep_last = if conversation_users.is_some() { 2 } else { 1 };
         Self {
             name,
-            users,
+            conversation_users,
             last_id: about.floor,
             messages: 0,
             bytes: 0,
             unedited_bytes: 0,
             last_message_at: None,
-            missing_members,
+            members_needed_to_keep_last,
         }
     }
 
@@ -151,7 +148,9 @@ impl RoomSurvey {
             RoomItem::Message(message) if message.at > TIME_MAX => {
                 return Err("\"at\" must be milliseconds since 1970");
             }
-            RoomItem::Member { user, .. } if self.users.as_ref().is_some_and(|users| !users.contains(user)) => {
+            RoomItem::Member { user, .. }
+                if self.conversation_users.as_ref().is_some_and(|users| !users.contains(user)) =>
+            {
                 return Err("this member is not among the users of the conversation");
             }
             RoomItem::Message(message) => {
@@ -166,7 +165,9 @@ impl RoomSurvey {
                 needs.oldest = earlier(needs.oldest, self.last_message_at);
                 self.last_message_at = Some(message.at);
             }
-            RoomItem::Member { .. } => self.missing_members = self.missing_members.saturating_sub(1),
+            RoomItem::Member { .. } => {
+                self.members_needed_to_keep_last = self.members_needed_to_keep_last.saturating_sub(1);
+            }
             RoomItem::Deletion { .. } | RoomItem::Reaction { .. } | RoomItem::ImportKeys(_) => {}
         }
         Ok(())
