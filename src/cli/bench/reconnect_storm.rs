@@ -90,7 +90,7 @@ fn storm_room_of(client_number: usize) -> String {
     format!("bench-{}-{}", std::process::id(), client_number / STORM_MEMBERS_PER_ROOM)
 }
 
-/// Sends one message to each room, and records its offset for each member.
+/// Has each room's first member send a message, and records the offset with which each member receives it.
 async fn send_to_each_room(clients: &mut [BenchClient], offsets: &mut [Option<String>]) -> Result<(), CliError> {
     for (number, client) in clients.iter_mut().enumerate().step_by(STORM_MEMBERS_PER_ROOM) {
         client.emit("message", &json!({ "room": storm_room_of(number), "text": "x" }).to_string()).await?;

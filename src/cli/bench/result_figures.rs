@@ -1,4 +1,5 @@
-//! A benchmark's results: named figures that are printed as a table or JSON, and checked against limits.
+//! A benchmark's results: named figures that are printed as a table or JSON and checked against limits, and the
+//! latency histograms behind them.
 
 use std::{cmp::Ordering, str::FromStr, sync::Arc, time::Duration};
 
@@ -32,7 +33,7 @@ impl BenchFigures {
         self.figures.extend(other.figures.into_iter().map(|(name, value)| (format!("{prefix}{name}"), value)));
     }
 
-    /// Adds p50, p90, p99 and the maximum of a histogram, in milliseconds. Adds nothing if the histogram is empty.
+    /// Adds p50, p90, p99 and the maximum of a histogram, in milliseconds.
     pub fn add_percentiles(&mut self, prefix: &str, latency: &LatencyHistogram) {
         let histogram = latency.0.lock();
         if histogram.is_empty() {
@@ -88,7 +89,6 @@ impl BenchFigures {
     }
 }
 
-/// Formats a number with about three significant digits.
 fn format_significant_digits(value: f64) -> String {
     match value.abs() {
         0.0 => "0".into(),
@@ -99,7 +99,6 @@ fn format_significant_digits(value: f64) -> String {
     }
 }
 
-/// A limit, written `figure=value`.
 #[derive(Clone, Debug)]
 pub struct BenchLimit {
     figure: String,
@@ -116,7 +115,7 @@ impl FromStr for BenchLimit {
     }
 }
 
-/// A latency histogram shared by many tasks.
+/// A histogram of latencies in microseconds, shared by many tasks.
 #[derive(Clone)]
 pub struct LatencyHistogram(Arc<Mutex<Histogram<u64>>>);
 

@@ -58,7 +58,6 @@ pub struct RollingRestartBench {
     rate: u64,
 }
 
-/// Who restarts the nodes in a round.
 enum Restarter {
     Bench(RestartMethods),
     Operator,
@@ -66,8 +65,8 @@ enum Restarter {
 
 impl RollingRestartBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
-        // A running deploy receives the signal too, and must put its node back into service before the bench exits.
-        // It holds `deploying` while it runs, so the signal's branch waits for that lock.
+        // After a stop signal, a restart in progress must put its node back into service before the bench exits. The
+        // restart catches the signal itself and holds `restarting` until it is done, so we wait for that lock.
         let signal = catch_stop_signal()?;
         let restarting = Mutex::new(());
         tokio::select! {
@@ -93,7 +92,7 @@ impl RollingRestartBench {
         Ok(report)
     }
 
-    /// `--url` and `--admin` have separate defaults, so this checks that they point at the same cluster.
+    /// Fails unless the cluster at `--admin` knows the first client. `--url` has its own default, and may be elsewhere.
     async fn open_admin_client(&self) -> Result<AdminClient, CliError> {
         let admin = self.admin.clone().open_client_for_change().await?;
         let path = format!("/v1/users/{}", self.common.connect_target(0).user);
@@ -105,7 +104,6 @@ impl RollingRestartBench {
         }
     }
 
-    /// Runs fresh clients while every node is restarted.
     async fn measure_restart_round(
         &self,
         restarter: Restarter,
@@ -169,7 +167,6 @@ impl RollingRestartBench {
         }
     }
 
-    /// Prints progress while the operator restarts the nodes.
     async fn wait_for_manual_restart(&self, gaps: &LatencyHistogram) -> Result<(), CliError> {
         for second in 1..=self.seconds {
             sleep(Duration::from_secs(1)).await;
@@ -204,7 +201,7 @@ impl RollingRestartBench {
         let reconnects = run.gaps.count() as f64;
         let new_sessions = run.new_sessions.load(Ordering::Relaxed) as f64;
 
-        // For a client that is still disconnected, the gap lasts until now, and so does its wait for messages.
+        // For a client that is still disconnected, the gap and the message delay both last until now.
         let mut still_away = 0.0;
         for gap in members.iter().filter_map(|member| Some(member.disconnected_at?.elapsed())) {
             still_away += 1.0;

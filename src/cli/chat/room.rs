@@ -15,7 +15,6 @@ use crate::cli::{
     CliError, admin_client::AdminClient, format_table, pluralize, print_stdout, terminal::output::sanitize_for_terminal,
 };
 
-/// Longer texts are truncated for display.
 const TEXT_CHARS_MAX: usize = 200;
 
 #[derive(Args)]
@@ -119,7 +118,6 @@ fn print_rooms(RoomList { rooms, next, unreachable }: RoomList) {
     warn_of_unreachable(&unreachable);
 }
 
-/// Formats a room's name, adding the participants if it is a direct conversation.
 pub(super) fn room_label(room: String, direct: Option<Vec<String>>) -> String {
     match direct {
         Some(users) => format!("{room} (direct: {})", users.join(", ")),

@@ -123,8 +123,9 @@ impl SocketCommand {
     }
 }
 
-/// A worker's socket has no user, so the API puts its sid in that field.
+/// Formats a table whose second column shows users, or workers if no socket has a user.
 pub(super) fn format_sockets(sockets: Vec<ListedSocket>) -> String {
+    // A worker's socket has no user, so the API puts its sid in that field.
     let has_users = sockets.iter().any(|socket| socket.user != socket.sid);
     let row = |ListedSocket { sid, user, node, worker, attached }| {
         let user_or_worker = if has_users { user } else { worker.unwrap_or_else(|| "-".to_owned()) };

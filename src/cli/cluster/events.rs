@@ -17,7 +17,6 @@ use crate::{
     json,
 };
 
-/// Delay before trying the next node after a stream ends.
 const EVENT_STREAM_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
@@ -45,6 +44,7 @@ impl EventsCommand {
         let admin = self.admin.open_client().await?;
         let format_event: fn(&ServerSentEvent) -> String =
             if self.json { format_event_json } else { format_event_line };
+        // A frame without data only advances `last_id`.
         let print = |event: &ServerSentEvent| {
             if !event.data.is_empty() {
                 print_or_exit_if_closed(&format_event(event));
@@ -96,7 +96,6 @@ fn parse_event_data(event: &ServerSentEvent) -> Value {
     serde_json::from_str(&json::replace_rejected_values(&event.data)).unwrap_or_default()
 }
 
-/// Formats an event as one line: time, type and subject.
 fn format_event_line(event: &ServerSentEvent) -> String {
     let data = parse_event_data(event);
     let text = |name: &str| data[name].as_str().map(sanitize_for_terminal).unwrap_or_default();
@@ -133,7 +132,6 @@ fn format_event_line(event: &ServerSentEvent) -> String {
     format!("{time}  {:<9}  {subject}\n", event.name)
 }
 
-/// A message's text, or its JSON if it is not a string.
 fn message_display_text(text: &Value) -> String {
     match text {
         Value::String(text) => text.clone(),

@@ -2,7 +2,7 @@
 //!
 //! A node started with `--join` joins automatically, and becomes a voter if the cluster has fewer than expected. `add`
 //! therefore starts nothing: it prints the command to run and waits for the node. Every other change is one request to
-//! the leader.
+//! the leader. The summary printed after it comes from the node list fetched beforehand, updated locally.
 
 use std::time::Duration;
 
@@ -186,15 +186,13 @@ fn voter_summary(nodes: &NodeList) -> String {
     }
 }
 
-/// Finds the node called `name` once it has joined.
-///
-/// `known_ids` were listed before the command started. A known node of that name is usually the dead one being
-/// replaced, but may be the new one, listed just before it came up. It therefore counts only once it is up.
+/// `known_ids` were listed before the command started. A known node of that name is usually a dead node that is being
+/// replaced, but the new node may also be listed just before it comes up. A known node therefore counts once it is up.
 fn find_added_node<'a>(nodes: &'a NodeList, name: &str, known_ids: &[String]) -> Option<&'a ListedNode> {
     nodes.nodes.iter().find(|node| node.name == name && (node.up == Some(true) || !known_ids.contains(&node.id)))
 }
 
-/// Drops a removed node from the list locally, because the responding node may be that one and not know of its removal.
+/// Asking for a new list would not do: the responding node may be the removed node, and not know of its removal.
 fn drop_node_from_list(mut nodes: NodeList, id: &str) -> NodeList {
     nodes.nodes.retain(|node| node.id != id);
     nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
@@ -341,7 +339,7 @@ async fn drain_then_remove(
 ) -> Result<NodeChangeResponse, CliError> {
     let Some(ListedNode { id, .. }) = node else { return removal.await };
     let mut poller = ClusterPoller::open(admin.clone()).await?;
-    // An older node may not know which levels the others support.
+    // The rollback warning needs each node's supported format level, which an older version may not report.
     poller.prefer_newer_version().await;
     let Some(node) = poller.latest().node_by_id(id).cloned() else { return removal.await };
     warn_if_removal_irreversible(poller.latest(), id).await;

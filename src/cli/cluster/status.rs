@@ -1,4 +1,4 @@
-//! `moim status`: shows the nodes of a cluster, as one of them sees them.
+//! `moim status`: shows the nodes of a cluster as one of them sees them, or checks the cluster's health for a script.
 
 mod level_holders;
 pub mod worker_stops;
@@ -35,7 +35,6 @@ use crate::{
 };
 
 const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// A hint is printed once proxied WebSockets reach both this count and this percentage of all sockets.
 const PROXY_HINT_WEBSOCKETS_MIN: usize = 10;
 const PROXY_HINT_PERCENT_MIN: usize = 20;
 
@@ -104,7 +103,7 @@ impl StatusCommand {
                 print_stdout(&format!("forgotten learners, which may return: {names}\n"));
             }
         }
-        // The table already shows the reason.
+        // The output already shows that there is no quorum, so only the exit code is left to set.
         if no_quorum.is_some() { Err(CliError::Reported(1)) } else { Ok(()) }
     }
 }
@@ -214,7 +213,6 @@ fn proxy_hint(nodes: &[NodeStatus]) -> Option<String> {
     })
 }
 
-/// Summarizes the clients and events that a node accepted or refused in the last minute, if any.
 fn describe_recent_outcomes(node: &NodeStatus) -> Option<String> {
     let describe = |outcomes: &Outcomes, noun: &str, verb: &str| {
         let causes: Vec<_> = outcomes.refused.iter().map(|(cause, count)| format!("{cause} {count}")).collect();
@@ -332,6 +330,7 @@ term 3, applied 90
         let text = render_status_table(&leaderless);
         assert!(text.contains("\nthere is no leader with a quorum now: "), "{text}");
 
+        // Now node2 is the responding node, and its only peer does not respond.
         let cut_off = ClusterStatus { node: "node2".to_owned(), ..leaderless };
         let text = render_status_table(&cut_off);
         assert!(text.contains("\nthis node cannot reach any of the others: "), "{text}");

@@ -1,4 +1,5 @@
-//! `moim backup`: downloads a backup from any node, verifies it, and only then writes it to the target file or stream.
+//! `moim backup`: downloads a backup from any node into a draft (see `file_argument`), verifies it, and only then
+//! commits it to the target file or stream.
 
 mod rotation;
 
@@ -147,7 +148,6 @@ fn verify_download(output: &Output) -> Result<BackupHeader, CliError> {
     })
 }
 
-/// Shows the bytes received so far on standard error, if that is a terminal.
 struct DownloadProgressLine {
     is_visible: bool,
     bytes: u64,

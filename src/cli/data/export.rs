@@ -32,7 +32,6 @@ use crate::{
 };
 
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
-/// Maximum length of an export's header line.
 const HEADER_BYTES_MAX: u64 = 4096;
 
 #[derive(Args)]

@@ -2,7 +2,8 @@
 //! standard input or output.
 //!
 //! Output is first written to a *draft*, and reaches its target only after the command has checked it. A file is
-//! therefore replaced atomically, and a stream receives nothing if the command fails before then.
+//! therefore replaced atomically, and a stream receives nothing if the command fails before then. Output that needs no
+//! check may go straight to a stream (see [`Output::stream_or_draft`]).
 
 use std::{
     fs::{self, File, Metadata, OpenOptions},
@@ -37,12 +38,10 @@ const COMPRESSION_FORMATS: [(&[u8], &str); 5] = [
     (b"PK", "unzip -p"),
 ];
 
-/// What to call an input in messages.
 pub fn input_name(argument: &Path) -> &Path {
     if argument == STANDARD_STREAM_ARGUMENT { Path::new("standard input") } else { argument }
 }
 
-/// What to call an output in messages.
 pub fn output_name(argument: &Path) -> &Path {
     if argument == STANDARD_STREAM_ARGUMENT { Path::new("standard output") } else { argument }
 }
@@ -78,12 +77,10 @@ pub fn temporary_file() -> io::Result<File> {
     })
 }
 
-/// What to call a [`temporary_file`] in messages.
 pub fn temporary_file_name() -> String {
     format!("a temporary file in {} (TMPDIR)", std::env::temp_dir().display())
 }
 
-/// A file or a stream that a command writes.
 pub struct Output {
     /// The output so far, readable only by the current user.
     draft: File,
@@ -112,6 +109,7 @@ impl Output {
             Ok(metadata) if !metadata.is_file() => return Err(io::Error::other("it is neither a file nor a pipe")),
             Ok(metadata) if metadata.len() > 0 => check_replaceable(&path)?,
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            // The file is empty or does not exist.
             Ok(_) | Err(_) => {}
         }
 
@@ -149,7 +147,7 @@ impl Output {
         &self.draft
     }
 
-    /// Returns where to write output that needs no verification: directly to a stream, or else to the draft.
+    /// Returns where to write output that needs no check. For a stream, `commit` then copies an empty draft.
     pub fn stream_or_draft(&self) -> &File {
         if let Target::Stream(stream) = &self.target { stream } else { &self.draft }
     }
@@ -159,7 +157,6 @@ impl Output {
         self.stream_or_draft().metadata().is_ok_and(|metadata| is_file_behind(&metadata, stderr()))
     }
 
-    /// What to call the draft in messages.
     pub fn draft_name(&self) -> String {
         match &self.target {
             Target::File { draft_path, .. } => draft_path.display().to_string(),
@@ -167,7 +164,6 @@ impl Output {
         }
     }
 
-    /// Reads the draft from its start.
     pub fn read_draft(&self) -> io::Result<BufReader<File>> {
         let mut draft = self.draft.try_clone()?;
         draft.rewind()?;

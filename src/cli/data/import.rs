@@ -163,7 +163,8 @@ impl ImportCommand {
 }
 
 impl ImportSource {
-    /// Reads all messages, and prints each bad line and warning.
+    /// Reads all messages, and prints each bad line and warning. Also returns whether the file lists each room newest
+    /// first, which decides the order of messages with equal times.
     fn read(&self, mut objects: Objects) -> Result<(RecordSort, FileOrder, RoomTotals), CliError> {
         let mut records = RecordSort::new(SORT_BUFFER_BYTES);
         let mut counter = RoomCounter::new();
@@ -239,7 +240,6 @@ fn report_incomplete_import(error: CliError) -> CliError {
     )
 }
 
-/// Prints an error, followed by what it means for the import.
 fn report_with_outcome(error: CliError, outcome: &str) -> CliError {
     let code = error.print_and_get_exit_code();
     print_error(outcome);

@@ -37,7 +37,7 @@ pub struct RestartBenchState {
     pub message_delay_max_ms: AtomicU64,
     pub refused_connects: AtomicU64,
     pub new_sessions: AtomicU64,
-    /// The acknowledged messages of each room.
+    /// The numbers of the acknowledged messages, by room number.
     pub acked: Mutex<HashMap<usize, Vec<u32>>>,
     /// How long each reconnecting client was disconnected.
     pub gaps: LatencyHistogram,
@@ -127,7 +127,6 @@ impl ReconnectingClient {
         }
     }
 
-    /// Sends and receives messages until the connection ends.
     async fn exchange_messages(&mut self, connection: &mut BenchClient) {
         let run = self.run.clone();
         let mut unacked_by_ack_id: HashMap<u64, (u32, Instant)> = HashMap::new();
@@ -205,7 +204,7 @@ fn process_elapsed_ms() -> u64 {
 
 /// Returns a bench message's number and send time, or `None` for any other event.
 fn parse_bench_message(body: &str) -> Option<(u32, u64)> {
-    // Other events quote the last message of their room.
+    // Other events may quote their room's last message, which must not count as a delivery.
     if !is_event_named(body, "message") {
         return None;
     }

@@ -13,7 +13,7 @@ use crate::{
     workers::status::{WorkerPhase, WorkerStop, WorkersStatus},
 };
 
-/// Client counts by outcome, for one or more worker stops.
+/// Client counts by outcome, summed over stops. [`WorkerStop`] describes each field.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClientCounts {
     moving: u64,
@@ -47,7 +47,7 @@ pub fn last_deploy(reports: &[&WorkersStatus]) -> Vec<StoppedWorker> {
     stops.split_off(stops.len().saturating_sub(stops_per_deploy))
 }
 
-/// Takes the age from the newest report, because a node may have lost its link to the worker long before the stop.
+/// Takes the lowest reported age, because a node may have lost its link to the worker long before the stop.
 fn sum_over_nodes(stops: &[&WorkerStop]) -> Option<StoppedWorker> {
     let newest = stops.iter().min_by_key(|stop| stop.age_ms)?;
     let mut clients = ClientCounts::default();
@@ -80,7 +80,6 @@ impl ClientCounts {
         format!("{} moved{gap}{waiting}, {reconnected} reconnected", pluralize(self.moved, "client"))
     }
 
-    /// Returns one indented line per reconnect reason, most frequent first.
     pub fn reason_lines(&self) -> String {
         let mut reasons: Vec<_> = self.reconnected.iter().collect();
         reasons.sort_by_key(|(_, count)| Reverse(**count));
@@ -117,7 +116,7 @@ mod tests {
     fn last_deploy_has_one_stop_for_each_ready_worker_and_at_least_one() {
         use WorkerPhase::{EmitOnly, Ready, Starting, Stopping};
         let names = |phases: &[WorkerPhase]| {
-            // By the newest report of each, w3 stopped first, then w2, then w1.
+            // By their lowest ages, w3 stopped first (9000 ms ago), then w2 (2000), then w1 (1000).
             let one = report(phases, &[stop(1, 90_000, &[]), stop(3, 9000, &[]), stop(2, 2000, &[])]);
             let two = report(phases, &[stop(2, 2001, &[]), stop(1, 1000, &[])]);
             Vec::from_iter(last_deploy(&[&one, &two]).into_iter().map(|stop| stop.name))

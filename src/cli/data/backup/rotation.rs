@@ -3,9 +3,10 @@
 //! Invariants:
 //! - Backups are ordered by the sequence number in their name. The timestamp is only for humans, since clocks can be
 //!   wrong.
-//! - Only regular files with such a name are deleted, and only if they belong to the new backup's cluster. A cluster
-//!   that lost its data and started afresh therefore cannot replace good backups with empty ones.
-//! - One run uses the directory at a time. If it is killed, its lock is released and the next run deletes its draft.
+//! - Only regular files with a [`BackupName`] are deleted, and only if they belong to the new backup's cluster. A
+//!   cluster that lost its data and started afresh therefore cannot replace good backups with empty ones.
+//! - One run uses the directory at a time. If a run is killed, its lock is released, and the next run deletes its
+//!   *draft*, the unfinished download.
 
 use std::{
     fs::{self, DirBuilder, File, TryLockError},

@@ -19,7 +19,8 @@ use super::{
 };
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
-/// The delimiters used by `sqlite3` and `mysql`. These tools never quote cells, so any quote is part of the text.
+/// The delimiters used by `sqlite3` and `mysql`. These tools never quote cells, so a quote in their output is part of
+/// the text, although the parser takes it for quoting.
 const UNQUOTED_DELIMITERS: [u8; 2] = *b"\t|";
 const UNQUOTED_ADVICE: &str = "export JSON, or CSV with commas, as with \"sqlite3 -csv\" or \"psql --csv\"";
 /// Maximum cells per row, matching Excel's column limit.
@@ -42,7 +43,6 @@ impl Csv {
         Ok(Self { rows: Rows::new(input, header.delimiter), header, json_keys, warnings: Warnings::default() })
     }
 
-    /// Notices and warnings about how the file was read.
     pub fn notices(&self) -> Vec<String> {
         let mut notices = Vec::new();
         if let line @ 2.. = self.header.line {
@@ -78,7 +78,8 @@ impl Csv {
         cells.iter().all(|cell| cell.trim().is_empty()) || column_names(cells).eq(&self.header.names)
     }
 
-    /// Warns about quotes that may be part of the text, and rejects them if they merge several complete rows.
+    /// Warns that a row's quotes may have been part of its text. Rejects the row if each of its lines would be a
+    /// complete row, because a literal quote has then swallowed the rows below it.
     fn check_quotes(&mut self, line: u64, cells: Vec<String>) -> Result<Vec<String>, String> {
         let delimiter = char::from(self.header.delimiter).to_string();
         let row = cells.join(&delimiter);
@@ -131,8 +132,8 @@ impl Header {
             return Ok(header);
         }
 
-        // There is no header, so the rest only chooses the most helpful error.
         reject_legacy_encoding(start)?;
+        // There is no header, so the error shows the row that comes closest to being a header.
         let closest =
             candidates().min_by_key(|row| (row.missing_fields(map).len(), row.line, Reverse(row.names.len())));
         let closest = closest.ok_or("it is not JSON or CSV with a header")?;
@@ -194,7 +195,6 @@ struct Row {
     /// The line where the row starts.
     line: u64,
     cells: Result<Vec<String>, String>,
-    /// True if any cell was quoted.
     has_quotes: bool,
 }
 
@@ -225,7 +225,7 @@ impl<R: BufRead> Rows<R> {
         let mut cells = Vec::new();
         let mut row_bytes = 0;
         let mut has_quotes = false;
-        // The current cell, with and without its quoting.
+        // The current cell as written in the file, and after the parser has removed its quoting.
         let mut raw = Vec::new();
         let mut cell = Vec::new();
         let mut output = [0; 1024];

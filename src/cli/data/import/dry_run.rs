@@ -99,7 +99,7 @@ impl DryRun<'_> {
         if self.has_too_many_refusals() || is_known_to_fit {
             return Ok(());
         }
-        // Only the size matters, so send filler. The two quotes count towards it.
+        // Only the size matters, so send filler. The size includes the two quotes of the JSON string.
         let text = "x".repeat((bytes as usize).saturating_sub(2));
         let body = json!({ "dry_run": true, "rooms": [
             { "ns": ns.as_str(), "room": room.as_str(), "messages": [{ "text": text, "at": 0, "line": line }] },

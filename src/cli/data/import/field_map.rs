@@ -83,8 +83,8 @@ impl FieldMap {
         self.names(field).any(|name| name.eq_ignore_ascii_case(column))
     }
 
-    /// Finds the best member for a field. Prefers a value to `null`, then an exact name to a case-insensitive match,
-    /// then the earlier name. An empty string counts as a value only for the text.
+    /// Finds the best member for a field. Avoids `null` above all, then an empty string (except for the text), then a
+    /// case-insensitive match. Among equals, the earlier name wins.
     pub fn find<'a>(&self, field: Field, object: &'a RawJsonObject) -> Option<Member<'a>> {
         let members = self.names(field).filter_map(|name| find_path(object, name));
         members.min_by_key(|member| {

@@ -1,7 +1,7 @@
 //! Preserves the order of *ties*, messages with equal timestamps, when an import file lists the newest message first.
 //!
 //! The importer sorts ties by line number, which is backwards for such a file. A file's direction is known only at its
-//! end, when most messages are already in sorted runs, so they are sorted a second time.
+//! end, when most messages have already been sorted on disk, so they are sorted a second time.
 
 use std::{
     cmp::{Ordering, Reverse},
@@ -87,7 +87,6 @@ impl FileOrder {
         tracked.chain(forgotten)
     }
 
-    /// Tells the operator how ties are ordered, unless all rooms are clearly oldest first.
     pub fn notices(&self) -> impl Iterator<Item = &'static str> {
         let reversed = self.steps_of_rooms_with_ties().any(Steps::is_newest_first).then_some(
             "in rooms that the file lists newest first, messages with equal times are imported from the bottom up",

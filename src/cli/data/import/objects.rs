@@ -18,7 +18,6 @@ pub const OBJECT_BYTES_MAX: usize = 16 << 20;
 /// Advice for an oversized JSON value, which is usually a whole chat in one object.
 pub const SPLIT_ADVICE: &str =
     "write one object per message; to extract a nested array, use \"jq -c .messages[] FILE\"";
-/// How many leading bytes are examined to detect the format.
 const DETECTION_BYTES: usize = 64 << 10;
 
 /// The line where an object starts, and either its unvalidated JSON or the reason why it could not be read.
@@ -50,7 +49,7 @@ impl Objects {
         Ok(Self { reader, peeked: None })
     }
 
-    /// Returns the next object. Reading can continue after a bad object, but not after an `io::Error`.
+    /// Reading can continue after a bad object, but not after an `io::Error`.
     pub fn next_object(&mut self) -> io::Result<Option<Object>> {
         self.peek()?;
         Ok(self.peeked.take())
@@ -126,7 +125,7 @@ mod tests {
         packed
     }
 
-    /// Checks a file in each encoding, both uncompressed and as a two-member gzip file.
+    /// Checks a file in UTF-8 and UTF-16, with and without a byte order mark, both plain and as two gzip members.
     fn assert_reads(text: &str, expected: &[&str]) {
         for text in [text.to_owned(), format!("{BYTE_ORDER_MARK}{text}")] {
             let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
@@ -156,7 +155,7 @@ mod tests {
 
     #[test]
     fn csv_is_read_as_spreadsheets_save_it() {
-        // The template has commas and line feeds, which each case replaces with its own delimiter and line end.
+        // Each case puts a title in line 1, and replaces the commas and line feeds with its own delimiter and line end.
         let template = [
             "",
             "User ,text,time,",

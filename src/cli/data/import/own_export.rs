@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The whole file is read before anything is imported, so a bad line, a truncated file, a limit that is too low or a
-//! conflicting room leaves the cluster unchanged.
+//! conflicting room leaves the cluster unchanged. `spool` explains how rooms are split into batches.
 
 mod checked_export;
 mod restrictions;
@@ -132,6 +132,7 @@ impl ExportImporter<'_> {
         };
         let mut existing = BTreeSet::new();
         let mut incomplete = BTreeSet::new();
+        // The outline is the few lines that the cluster checks in advance, such as each room's `Room` line.
         for batch in self.export.outline.take_batches().map_err(spool_error)? {
             let response = self.post(&batch.map_err(spool_error)?, Action::Check(needs)).await?;
             existing.extend(response.result.existing);
@@ -181,10 +182,10 @@ impl ExportImporter<'_> {
         Ok(())
     }
 
-    /// Deletes the rooms that begin in this batch. Doing that just before the batch keeps each room's absence short.
-    /// Each one is added to `deleted`, so that the caller knows of it even after a failure.
+    /// Deletes the cluster's copy of each room that begins in this batch. Doing that just before the batch keeps each
+    /// room's absence short. The rooms are added to `deleted`, so that the caller can report them after a failure.
     async fn delete_rooms_of(&mut self, batch: &Batch, deleted: &mut Vec<ExistingRoom>) -> Result<(), CliError> {
-        // A batch that resumes a room repeats that room's line first.
+        // A batch that resumes a room starts with a copy of its `Room` line. That room must not be deleted again.
         let new_lines = batch.records.iter().skip(if batch.resumes { 1 } else { 0 });
         let is_room_line = |line: u64| self.export.rooms.digest_at(line).is_some();
         let records: Vec<_> = new_lines.filter(|record| is_room_line(record.line)).cloned().collect();
@@ -230,10 +231,9 @@ impl ExportImporter<'_> {
         Ok(imported)
     }
 
-    /// `newest_sent` is the previous batch's [`Batch::newest_entry`].
-    ///
-    /// The cluster refuses to resume a room that is gone, whether it was deleted or has expired. The import continues
-    /// only if all the entries sent so far have expired, because then nothing is lost.
+    /// A room that spans batches may disappear between two of them, and the cluster then refuses to resume it. If even
+    /// `newest_sent` (the previous batch's [`Batch::newest_entry`]) has expired, nothing was lost, so with
+    /// `--allow-expired` the room is created again. Otherwise the import fails.
     async fn import_batch(&mut self, batch: Batch, newest_sent: Option<Stamp>) -> Result<ExportCounts, CliError> {
         let error = match self.post(&batch, Action::Import).await {
             Ok(response) => return Ok(response.result.imported),
@@ -251,7 +251,7 @@ impl ExportImporter<'_> {
         Ok(ExportCounts { rooms: imported.rooms.saturating_sub(1), ..imported })
     }
 
-    /// True if a time is older than `history.ttl` by the cluster's clock, in which case a check for it is refused.
+    /// Asks whether the cluster could keep a message from `at`. A refusal means that `history.ttl` has passed.
     async fn has_expired(&mut self, at: Option<Stamp>) -> Result<bool, CliError> {
         let needs = ImportNeeds { oldest: at, ..ImportNeeds::default() };
         match self.post(&Batch::default(), Action::Check(needs)).await {

@@ -1,4 +1,6 @@
 //! Parses one JSON object from an import file into a [`Record`], with errors that say how to fix the file.
+//!
+//! Each [`Field`] comes from one *member* (name and value) of the object. The other members become *extra fields*.
 
 use std::collections::HashSet;
 
@@ -23,7 +25,7 @@ use crate::{
     socketio::invalid_name_message,
 };
 
-/// Prepended to a field name that is already taken, or reserved by the server like `id`.
+/// Prepended to an extra field's name if it is already taken, or reserved by the server like `id`.
 const FIELD_ESCAPE: &str = "original_";
 
 #[derive(Args)]
@@ -185,7 +187,7 @@ impl<'a> RecordParser<'a> {
         let exact = |field| self.options.map.find(field, object).filter(|member| member.case == Case::Exact);
         let is_plain = |field| exact(field).is_some_and(|member| !member.json.starts_with('{'));
         let has_room = self.options.room.is_some() || is_plain(Field::Room);
-        // A message without text belongs in the same room as its neighbours.
+        // A message without text counts too, so that it goes to the same room as its neighbours.
         let is_text_exact = self.options.map.find(Field::Text, object).is_none_or(|text| text.case == Case::Exact);
         !self.is_csv && has_room && is_plain(Field::User) && is_plain(Field::Time) && is_text_exact
     }
@@ -296,7 +298,7 @@ fn extra_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool)
     (!written.is_empty()).then(|| format!("{{{}}}", written.join(",")))
 }
 
-/// Returns an object's members without duplicate names. The last value wins, as in `JSON.parse`.
+/// Among duplicates the last value wins, as in `JSON.parse`.
 fn distinct_members<'a>(object: &'a RawJsonObject) -> Vec<(&'a str, &'a str)> {
     let mut members: Vec<_> = object.members().collect();
     let mut seen = HashSet::with_capacity(members.len());
@@ -318,6 +320,7 @@ fn describe_missing(field: Field, map: &FieldMap, object: &RawJsonObject) -> Str
     format!("\"{field}\" is missing; {advice}")
 }
 
+/// serde counts lines from the start of the object, so this replaces its line number with the file's.
 fn describe_serde_error(first_line: u64, error: &serde_json::Error) -> String {
     let position = match error.line() as u64 {
         0 | 1 => " at ".to_owned(),
@@ -364,6 +367,7 @@ mod tests {
 
     #[test]
     fn fields_are_found_in_other_cases_by_mappings_and_in_extended_json() {
+        // Every line describes the same message. "x" and 1 are decoys, which must lose to a better match.
         for (flags, json) in [
             ("--room x", r#"{"Room":"r","USER":"u","Text":"t","TimeStamp":1512085950,"ID":7}"#),
             ("", r#"{"Room":"x","room":"r","user":"u","User":"x","text":"t","Time":1,"at":1512085950,"id":"7"}"#),

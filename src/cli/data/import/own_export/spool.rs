@@ -1,6 +1,6 @@
 //! Groups the lines of a moim export into batches and spools them to a temporary file, because a pipe can be read only
-//! once. A room is a `Room` line followed by its *items*, such as messages and members; a batch that continues a room
-//! repeats that line.
+//! once. A room is a `Room` line followed by its *items*: first its messages, then its members. If a room is split
+//! between batches, the later batch repeats the `Room` line.
 
 use std::{
     fs::File,
@@ -16,8 +16,9 @@ use crate::{
     cli::data::{file_argument::temporary_file, import::batches::REQUEST_BYTES_MAX},
 };
 
-/// A room's first members stay in the same batch as its last message, even if the batch is full. Otherwise a retention
-/// sweep between two batches would delete an old last message, or an empty conversation.
+/// A room's first members stay in the same batch as its last message, even if the batch is full. Only members keep an
+/// old last message from expiring (a conversation needs two), so a retention sweep between two batches would otherwise
+/// delete that message, or an empty conversation.
 const INSEPARABLE_MEMBERS: usize = 2;
 
 /// The lines of one request.
@@ -106,6 +107,7 @@ impl Spool {
                 self.room = CurrentRoom { room_line: Some(line.clone()), ..CurrentRoom::default() };
             }
             ExportRecord::InRoom { item, .. } => self.room.add_item(item),
+            // These follow all rooms, so no room has entries left to protect.
             ExportRecord::OfUser { .. } | ExportRecord::Ban { .. } => self.room.newest_entry = 0,
         }
         self.open.records.push(line);
@@ -114,13 +116,13 @@ impl Spool {
         Ok(())
     }
 
-    /// Closes the open batch. If `next` is an item, the new batch begins with its room's first line.
+    /// Closes the open batch. If `next` is an item, the new batch begins with its `Room` line.
     fn start_batch_for(&mut self, next: &ExportRecord) -> io::Result<()> {
         if !matches!(next, ExportRecord::InRoom { .. }) {
             return self.close_batch(BatchEnd::AfterRoom);
         }
         if self.room.items == 0 {
-            // A room without items would be deleted immediately, so move its line to the next batch.
+            // The batch ends with the `Room` line. The cluster would delete that empty room at once, so move the line.
             self.open.records.pop();
             self.close_batch(BatchEnd::AfterRoom)?;
         } else {
@@ -168,7 +170,7 @@ mod tests {
 
     use super::*;
 
-    /// Spools one line per letter (room, item or member) and returns the batches. `+` marks where a room is split.
+    /// Spools one line per letter (`r`oom, `i`tem, `m`ember) and returns the batches. `+` marks where a room is split.
     fn batches(letters: &str) -> Vec<String> {
         let mut spool = Spool::new().unwrap();
         for letter in letters.chars() {

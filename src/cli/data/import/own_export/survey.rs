@@ -1,5 +1,8 @@
 //! Surveys a moim export before it is imported: checks the order of its lines, counts them, and works out which limits
 //! the cluster needs to hold them.
+//!
+//! `history.ttl` must cover every message except a room's last, which never expires while the room has a member (or
+//! both members, for a direct conversation).
 
 use moim_raft::{
     command::{ExportRecord, ExportedRoom, Position, RoomItem, Stamp, User},
@@ -48,7 +51,6 @@ impl Survey {
         self.has_bad_lines = true;
     }
 
-    /// Accepts the next line, or explains why it is not allowed here.
     pub fn add(&mut self, line: &ExportLine) -> Result<(), &'static str> {
         if self.has_ended() {
             return Err("this line comes after the end of the export");
@@ -79,6 +81,7 @@ impl Survey {
                     None if self.has_bad_lines => {}
                     None => return Err("this line does not follow its room's \"room\" line"),
                 }
+                // Other reactions are stored inside their message's line.
                 if matches!(item, RoomItem::Reaction { .. }) {
                     self.reactions_without_message += 1;
                 }
@@ -95,8 +98,8 @@ impl Survey {
         let Some(room) = self.room.take() else { return };
         let needs = &mut self.needs;
         needs.room_messages = needs.room_messages.max(room.messages);
-        // A room always keeps one message of any size. Edits may grow a room to twice the limit, so the limit must
-        // cover the unedited bytes in full, but only half of the total.
+        // A room always keeps one message of any size. Edits may grow a room to twice `history.bytes`, so that limit
+        // must cover the unedited bytes in full, but only half of the total.
         if room.messages > 1 {
             needs.room_bytes = needs.room_bytes.max(room.unedited_bytes).max(room.bytes.div_ceil(2));
         }
