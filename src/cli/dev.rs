@@ -96,7 +96,7 @@ pub struct DevClusterCommand {
 
 impl DevClusterCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let mut stop = StopSignals::new()?;
+        let mut stop_signals = StopSignals::new()?;
         let config = self.check_settings()?;
         let generation = match &self.data {
             Some(data) => data_directory::current_generation(data, self.nodes)?,
@@ -115,7 +115,7 @@ impl DevClusterCommand {
         let mut worker = match &self.worker {
             Some(path) => tokio::select! {
                 worker = DevWorker::prepare(path, self.deploy, cluster.clone()) => Some(worker?),
-                () = stop.recv() => return Ok(()),
+                () = stop_signals.recv() => return Ok(()),
             },
             None => None,
         };
@@ -131,7 +131,7 @@ impl DevClusterCommand {
 
         let outcome = tokio::select! {
             outcome = run_dev_until_stopped(&cluster, worker.as_mut(), self.port, temp_dir.path()) => outcome,
-            () = stop.recv() => Ok(()),
+            () = stop_signals.recv() => Ok(()),
         };
 
         if let Some(worker) = &worker {
@@ -142,7 +142,7 @@ impl DevClusterCommand {
         let exits = join(cluster.stop(), OptionFuture::from(worker.map(DevWorker::stop)));
         tokio::select! {
             _ = exits => {}
-            () = stop.recv() => {} // Children die with their handles.
+            () = stop_signals.recv() => {} // Dropping their handles kills the child processes.
         }
         stop_balancer.cancel();
         let _ = balancer_task.await;
@@ -162,9 +162,9 @@ impl DevClusterCommand {
     /// Loads the settings as a node would, to report mistakes before anything starts.
     fn check_settings(&self) -> Result<FullConfig, CliError> {
         let settings = SettingsArgs::for_dev(self.config.clone(), self.mode());
-        let unread = if Path::new("moim.toml").is_file() { settings.unread_file_warning() } else { None };
+        let unread_file_warning = if Path::new("moim.toml").is_file() { settings.unread_file_warning() } else { None };
         let (config, _) = settings.node_config()?;
-        if let Some(warning) = unread {
+        if let Some(warning) = unread_file_warning {
             print_stdout(&format!("Note: {warning}.\n"));
         }
         if std::env::var_os("MOIM_ADMIN").is_some_and(|value| !value.is_empty()) {
@@ -246,13 +246,13 @@ async fn bind_loopback_port(port: u16) -> Result<TcpListener, CliError> {
 async fn run_dev_until_stopped(
     cluster: &Arc<DevCluster>,
     worker: Option<&mut DevWorker>,
-    port: u16,
-    directory: &Path,
+    balancer_port: u16,
+    temp_dir: &Path,
 ) -> Result<(), CliError> {
     let started = Instant::now();
     cluster.start().await?;
     let (enter_presses, replace_presses) = keyboard::watch_keys().map(|keys| (keys.enter, keys.replace)).unzip();
-    let has_keys = enter_presses.is_some();
+    let has_keyboard = enter_presses.is_some();
     let replacements = async {
         let Some(mut presses) = replace_presses else { return };
         while presses.recv().await.is_some() {
@@ -261,16 +261,16 @@ async fn run_dev_until_stopped(
         }
     };
     if let Some(worker) = worker {
-        print_stdout(&dev_worker_instructions(&cluster.nodes(), worker, port, directory, has_keys));
+        print_stdout(&dev_worker_instructions(&cluster.nodes(), worker, balancer_port, temp_dir, has_keyboard));
         join(worker.supervise(enter_presses), replacements).await;
         return Ok(());
     }
 
     // The balancer refuses clients until its health check has found a ready node.
-    while !is_node_ready(port).await {
+    while !is_node_ready(balancer_port).await {
         sleep(READY_POLL_INTERVAL).await;
     }
-    print_stdout(&dev_cluster_instructions(cluster, started.elapsed(), port, directory, has_keys).await);
+    print_stdout(&dev_cluster_instructions(cluster, started.elapsed(), balancer_port, temp_dir, has_keyboard).await);
     let upgrades = OptionFuture::from(enter_presses.map(|presses| upgrade_at_each_enter(cluster, presses)));
     join(upgrades, replacements).await;
     // Without a keyboard, the cluster keeps running until a signal arrives.
@@ -321,8 +321,8 @@ fn program_name() -> String {
     typed.or_else(path).unwrap_or_else(|| "moim".to_owned())
 }
 
-fn replace_key_instructions(nodes: &[DevNode], has_keys: bool) -> &'static str {
-    if has_keys && can_spare_voter(nodes.len()) {
+fn replace_key_instructions(nodes: &[DevNode], has_keyboard: bool) -> &'static str {
+    if has_keyboard && can_spare_voter(nodes.len()) {
         "Type r and press Enter to replace all nodes with new, empty ones, as in a blue-green deploy.\n"
     } else {
         ""
@@ -334,7 +334,7 @@ fn dev_worker_instructions(
     worker: &DevWorker,
     port: u16,
     directory: &Path,
-    has_keys: bool,
+    has_keyboard: bool,
 ) -> String {
     let sources = worker.directory().display();
     let directory = directory.display();
@@ -345,16 +345,16 @@ fn dev_worker_instructions(
         ),
         None => format!("Then change a source file in {sources}.\nSaving it deploys the app."),
     };
-    let enter = if has_keys { " Enter deploys it too." } else { "" };
-    let replace = replace_key_instructions(nodes, has_keys);
-    let dashboard = nodes.first().map_or(0, |node| node.admin_port);
+    let enter_hint = if has_keyboard { " Enter deploys it too." } else { "" };
+    let replace_hint = replace_key_instructions(nodes, has_keyboard);
+    let dashboard_port = nodes.first().map_or(0, |node| node.admin_port);
     format!(
         "\
 The nodes are ready. Open http://127.0.0.1:{port} in two tabs.
 
-{deploys}{enter}
-{replace}
-Dashboard: http://127.0.0.1:{dashboard}
+{deploys}{enter_hint}
+{replace_hint}
+Dashboard: http://127.0.0.1:{dashboard_port}
 Node logs: {directory}/*.log. Ctrl-C stops everything.
 
 "
@@ -366,30 +366,31 @@ async fn dev_cluster_instructions(
     took: Duration,
     port: u16,
     directory: &Path,
-    has_keys: bool,
+    has_keyboard: bool,
 ) -> String {
     let nodes = cluster.nodes();
     let program = program_name();
     let directory = directory.display();
-    let dashboard = nodes.first().map_or(0, |node| node.admin_port);
-    let admin = if AdminConnectionArgs::default().finds_dev_cluster().await {
+    let dashboard_port = nodes.first().map_or(0, |node| node.admin_port);
+    let admin_flag = if AdminConnectionArgs::default().finds_dev_cluster().await {
         String::new()
     } else {
-        format!(" --admin 127.0.0.1:{dashboard}")
+        format!(" --admin 127.0.0.1:{dashboard_port}")
     };
     let can_restart = can_spare_voter(nodes.len());
     let can_upgrade = check_system_support().is_ok();
-    let rolling = if can_restart { format!("  {program} rolling-restart{admin}\n") } else { String::new() };
-    let enter = if has_keys && can_upgrade {
+    let restart_example =
+        if can_restart { format!("  {program} rolling-restart{admin_flag}\n") } else { String::new() };
+    let enter_hint = if has_keyboard && can_upgrade {
         "Enter upgrades all nodes in place: after a build they run the new binary, and no tab reconnects.\n"
-    } else if has_keys && can_restart {
+    } else if has_keyboard && can_restart {
         "Enter restarts the nodes one by one: after a build they run the new binary, and each tab recovers.\n"
     } else {
         ""
     };
-    let last = nodes.last().map_or("node1", |node| &node.name);
+    let last_node = nodes.last().map_or("node1", |node| &node.name);
     let other_buttons = if can_upgrade { ", kill it, or upgrade it in place" } else { " or kill it" };
-    let replace = replace_key_instructions(&nodes, has_keys);
+    let replace_hint = replace_key_instructions(&nodes, has_keyboard);
     let data = match cluster.kept_data() {
         Some(kept) => format!("Data: kept in {}", kept.display()),
         None => "Data: deleted on exit; --data DIR keeps it".to_owned(),
@@ -400,11 +401,11 @@ async fn dev_cluster_instructions(
 {} nodes are ready after {:.1} s. Open http://127.0.0.1:{port} in two tabs and chat.
 
 Each tab has buttons that restart its node{other_buttons}.
-{enter}{replace}Or use another terminal, and watch the page:
-  {program} status{admin}
-{rolling}  kill -9 $(cat {directory}/{last}.pid)
+{enter_hint}{replace_hint}Or use another terminal, and watch the page:
+  {program} status{admin_flag}
+{restart_example}  kill -9 $(cat {directory}/{last_node}.pid)
 
-Dashboard and admin HTTP: http://127.0.0.1:{dashboard}
+Dashboard and admin HTTP: http://127.0.0.1:{dashboard_port}
 {data}
 Logs: {directory}/*.log (deleted on exit). Ctrl-C stops everything.
 ",

@@ -69,7 +69,8 @@ impl ServeCommand {
         }
         let mut log_format = self.settings.log_format();
         let mut log_guard = None;
-        let Err(failure) = self.serve(inherited.clone(), &mut log_format, &mut log_guard).await else { return Ok(()) };
+        let outcome = self.serve(inherited.clone(), &mut log_format, &mut log_guard).await;
+        let Err(failure) = outcome else { return Ok(()) };
 
         // A failed upgrade in place returns to the previous binary, if it still can.
         let Some(inherited) = inherited.filter(InheritedState::can_roll_back) else {

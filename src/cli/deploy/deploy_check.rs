@@ -84,8 +84,8 @@ pub fn warn_of_stopped_learners(cluster: &ClusterStatus) {
 pub fn promotion_advice(cluster: &ClusterStatus) -> Option<String> {
     let nodes = cluster.nodes.iter().filter(|node| !is_stopped_learner(node));
     let (voters, learners): (Vec<_>, Vec<_>) = nodes.partition(|node| node.is_voter());
-    let count = voters.len() + learners.len();
-    if can_spare_voter(voters.len()) || !can_spare_voter(count) {
+    let node_count = voters.len() + learners.len();
+    if can_spare_voter(voters.len()) || !can_spare_voter(node_count) {
         return None;
     }
 
@@ -97,7 +97,7 @@ pub fn promotion_advice(cluster: &ClusterStatus) -> Option<String> {
         commands.push(format!("\"moim node promote {}\"", learner.name));
     }
     Some(format!(
-        "the cluster has {count} nodes but only {}, so stopping a voter blocks all writes: run {}",
+        "the cluster has {node_count} nodes but only {}, so stopping a voter blocks all writes: run {}",
         pluralize(voters.len() as u64, "voter"),
         commands.join(" and ")
     ))
@@ -131,30 +131,31 @@ fn moves_since(before: &ClusterStatus, now: &ClusterStatus) -> StepMoves {
 pub struct UpgradeGate {
     gate: Gate,
     before: ClusterStatus,
-    id: String,
+    node_id: String,
 }
 
 impl UpgradeGate {
-    pub fn new(before: &ClusterStatus, id: &str, allows_refusals: bool) -> Self {
-        Self { gate: Gate::for_one_node(before.into(), id, allows_refusals), before: before.clone(), id: id.to_owned() }
+    pub fn new(before: &ClusterStatus, node_id: &str, allows_refusals: bool) -> Self {
+        let gate = Gate::for_one_node(before.into(), node_id, allows_refusals);
+        Self { gate, before: before.clone(), node_id: node_id.to_owned() }
     }
 
     /// Returns any objections to upgrading the node now.
     pub async fn check_before(&mut self, poller: &mut ClusterPoller) -> Result<Option<String>, CliError> {
-        let step = Step { node: Some(&self.id), ..Step::of_cluster(Phase::BeforeUpgrade) };
-        wait_for_gate(poller, GATE_TIMEOUT, |now, at| self.gate.judge(&now.into(), step, at)).await
+        let step = Step { node: Some(&self.node_id), ..Step::of_cluster(Phase::BeforeUpgrade) };
+        wait_for_gate(poller, GATE_TIMEOUT, |now, waited| self.gate.judge(&now.into(), step, waited)).await
     }
 
     /// Waits for the `closed` clients to return, and then returns any objections to the upgraded node.
     pub async fn check_after(mut self, poller: &mut ClusterPoller, closed: u64) -> Result<Option<String>, CliError> {
-        if let Some(node) = poller.latest().node_by_id(&self.id) {
+        if let Some(node) = poller.latest().node_by_id(&self.node_id) {
             self.gate.record_restart(&node.into());
         }
-        let judge = |now: &ClusterStatus, at| {
-            let awaits_verdict = self.may_refuse_new_clients(now) && at < FIRST_VERDICT_DELAY;
-            let awaits_clients = moves_since(&self.before, now).returned < closed && at < RETURN_TIMEOUT;
-            match self.gate.judge(&now.into(), Step::of_cluster(Phase::End), at) {
-                // No reason is needed, because both waits end before the gate's timeout.
+        let judge = |now: &ClusterStatus, waited| {
+            let awaits_verdict = self.may_refuse_new_clients(now) && waited < FIRST_VERDICT_DELAY;
+            let awaits_clients = moves_since(&self.before, now).returned < closed && waited < RETURN_TIMEOUT;
+            match self.gate.judge(&now.into(), Step::of_cluster(Phase::End), waited) {
+                // The empty reason is never shown, because both waits end before `GATE_TIMEOUT`.
                 Decision::Continue if awaits_verdict || awaits_clients => Decision::Wait(String::new()),
                 decision => decision,
             }
@@ -163,8 +164,8 @@ impl UpgradeGate {
     }
 
     fn may_refuse_new_clients(&self, now: &ClusterStatus) -> bool {
-        let old = self.before.node_by_id(&self.id).and_then(|node| node.service.as_ref());
-        let new = now.node_by_id(&self.id).and_then(|node| node.service.as_ref());
+        let old = self.before.node_by_id(&self.node_id).and_then(|node| node.service.as_ref());
+        let new = now.node_by_id(&self.node_id).and_then(|node| node.service.as_ref());
         old.zip(new).is_some_and(|(old, new)| !old.can_admit() || old.rules != new.rules)
     }
 }

@@ -92,7 +92,8 @@ pub async fn wait_until_drained(
             Err(_) => NodeStatus { live: Some(true), ..NodeStatus::default() },
         };
         let has_restarted = node.incarnation > before.incarnation;
-        let has_exited = node.ready.is_none() && node.live != Some(true);
+        let is_unresponsive = node.ready.is_none();
+        let has_exited = is_unresponsive && node.live != Some(true);
         if has_restarted || has_exited {
             return Ok(());
         }
@@ -120,12 +121,13 @@ impl UndrainCommand {
         let now = find_node(&status, name)?;
         // A withdrawn node has taken itself out of service.
         let is_withdrawn = |node: &NodeStatus| node.service.as_ref().is_some_and(|service| service.withdrawn);
+        let was_draining = before.draining == Some(true);
         let outcome = match node_readiness(now) {
             Ok(()) if is_withdrawn(&before) => {
                 format!("{name} is in service again: its withdrawal is overridden until its next restart or upgrade.")
             }
             Ok(()) => format!("{name} is in service again."),
-            Err(_) if is_withdrawn(now) && before.draining != Some(true) => {
+            Err(_) if is_withdrawn(now) && !was_draining => {
                 return Err(CliError::failed(format!(
                     "{name} is still withdrawn, because its version cannot override that: remove the cause, and restart it"
                 )));

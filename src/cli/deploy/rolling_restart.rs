@@ -94,7 +94,7 @@ impl RollingRestartCommand {
             allows_refusals: self.allow_refusals,
             is_dry_run: self.dry_run,
             is_json: self.json,
-            progress: if self.json { print_progress } else { |text| print_stdout(&format!("{text}\n")) },
+            progress: if self.json { print_progress } else { print_line_to_stdout },
         };
         let mut report = DeployReport::default();
         let result = match self.admin.open_client_for_change().await {
@@ -104,6 +104,10 @@ impl RollingRestartCommand {
         print_stdout(&if self.json { report.to_json(&result) } else { report.to_text(result.is_ok()) });
         result
     }
+}
+
+fn print_line_to_stdout(text: &str) {
+    print_stdout(&format!("{text}\n"));
 }
 
 /// Ways to restart a node, in the order they are tried.
@@ -220,23 +224,21 @@ impl Deploy {
         poller.prefer_newer_version().await;
         wait_until_deploy_may_begin(&mut poller).await?;
         let plan = DeployPlan::request(&poller, &options.methods, options.allows_refusals).await?;
-        plan.announce_admin_ports(&mut poller);
+        plan.prepare_poller_for_admin_port_changes(&mut poller);
         let before = poller.latest().clone();
         let gate = Gate::new(Some((&before).into()), options.allows_refusals);
-        Ok((
-            Self {
-                options,
-                poller,
-                gate,
-                unrecovered: UnrecoveredCursor::new(&before),
-                before,
-                began,
-                done: Vec::new(),
-                reports: Vec::new(),
-                was_stopped_by_refusals: false,
-            },
-            plan,
-        ))
+        let deploy = Self {
+            options,
+            poller,
+            gate,
+            unrecovered: UnrecoveredCursor::new(&before),
+            before,
+            began,
+            done: Vec::new(),
+            reports: Vec::new(),
+            was_stopped_by_refusals: false,
+        };
+        Ok((deploy, plan))
     }
 
     fn print_progress(&self, text: &str) {
@@ -284,16 +286,16 @@ async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), C
 /// leader goes last, because each leadership transfer stalls writes and this order needs only one. Stopped learners are
 /// skipped.
 fn next_node_to_restart<'a>(before: &'a ClusterStatus, now: &ClusterStatus, done: &[String]) -> Option<&'a NodeStatus> {
-    let oldest_rules = before.nodes.iter().max_by_key(|node| node.uptime).and_then(NodeStatus::rules);
+    let oldest_node_rules = before.nodes.iter().max_by_key(|node| node.uptime).and_then(NodeStatus::rules);
     // `false` sorts first.
     let order = |node: &&NodeStatus| {
         let can_admit = node.service.as_ref().is_none_or(|service| service.can_admit());
-        let has_old_rules = oldest_rules.is_none() || node.rules() == oldest_rules;
-        let is_leader = now.node_by_id(&node.id).is_some_and(|now| now.leader);
+        let has_old_rules = oldest_node_rules.is_none() || node.rules() == oldest_node_rules;
+        let is_leader = now.node_by_id(&node.id).is_some_and(|current| current.leader);
         (can_admit, has_old_rules, is_leader)
     };
     let is_running = |node: &&NodeStatus| {
-        !is_stopped_learner(node) && now.node_by_id(&node.id).is_some_and(|now| !is_stopped_learner(now))
+        !is_stopped_learner(node) && now.node_by_id(&node.id).is_some_and(|current| !is_stopped_learner(current))
     };
     before.nodes.iter().filter(|node| !done.contains(&node.id)).filter(is_running).min_by_key(order)
 }
@@ -347,20 +349,23 @@ mod tests {
     #[test]
     fn node_that_admits_nobody_comes_first_and_then_one_with_changed_rules() {
         let mut before = sample_status_with_leader("a");
-        before.nodes[2].uptime = Some(1);
-        before.nodes[2].service.as_mut().expect("a report").rules = "wrong".to_owned();
-        assert_eq!(next(&before, "c", &[]).as_deref(), Some("c"));
-        before.nodes[0].service.as_mut().expect("a report").withdrawn = true;
-        assert_eq!(next(&before, "a", &[]).as_deref(), Some("a"));
+        let c = &mut before.nodes[2];
+        c.uptime = Some(1);
+        c.service.as_mut().expect("a report").rules = "wrong".to_owned();
+        assert_eq!(next(&before, "c", &[]).as_deref(), Some("c"), "changed rules go first, even on the leader");
+
+        let a = &mut before.nodes[0];
+        a.service.as_mut().expect("a report").withdrawn = true;
+        assert_eq!(next(&before, "a", &[]).as_deref(), Some("a"), "a withdrawn node goes before changed rules");
     }
 
     #[test]
     fn learner_that_has_stopped_before_or_during_the_deploy_is_left_out() {
         let running = sample_status_with_leader("a");
-        let mut stopped = running.clone();
-        stopped.nodes[1].ready = None;
+        let mut b_stopped = running.clone();
+        b_stopped.nodes[1].ready = None;
         let next = |before, now| next_node_to_restart(before, now, &[]).map(|node| node.id.clone());
-        assert_eq!(next(&stopped, &running).as_deref(), Some("c"));
-        assert_eq!(next(&running, &stopped).as_deref(), Some("c"));
+        assert_eq!(next(&b_stopped, &running).as_deref(), Some("c"));
+        assert_eq!(next(&running, &b_stopped).as_deref(), Some("c"));
     }
 }

@@ -130,9 +130,10 @@ fn reconnect_notice(changes: &[SettingChange]) -> Option<String> {
         let verb = if names.len() == 1 { "changes" } else { "change" };
         (!names.is_empty()).then(|| format!("{who}, because {} {verb}", names.join(" and ")))
     };
+    let unknown_effect = None;
     notice(Some(OpenConnections::Reconnect), "clients reconnect")
         .or_else(|| notice(Some(OpenConnections::Recheck), "clients that are no longer admitted reconnect"))
-        .or_else(|| notice(None, "clients may reconnect"))
+        .or_else(|| notice(unknown_effect, "clients may reconnect"))
 }
 
 /// Finds the named node. Without a name, it picks the node that responded, provided that no other could have.
@@ -210,31 +211,34 @@ async fn wait_for_upgrade(
         // Polls may fail briefly, because the polled node may be the one being replaced. Look it up by id, since its
         // name may have changed with its settings.
         let polled = poller.poll().await.map(|cluster| cluster.node_by_id(&node.id).cloned().unwrap_or_default());
-        match &polled {
-            Ok(now) if now.is_operational() && now.incarnation > node.incarnation => match &now.upgraded {
-                Some(upgraded @ UpgradeClientImpact { failed: Some(why), .. }) => {
-                    return Err(CliError::Unsafe(format!(
-                        "{name}: the new binary could not start, and the previous one continues with its settings: \
-                         {why} ({})",
-                        describe_upgrade_outcome(upgraded)
-                    )));
+        if let Ok(now) = &polled
+            && now.is_operational()
+        {
+            let is_new_process = now.incarnation > node.incarnation;
+            if is_new_process {
+                match &now.upgraded {
+                    Some(impact @ UpgradeClientImpact { failed: Some(why), .. }) => {
+                        return Err(CliError::Unsafe(format!(
+                            "{name}: the new binary could not start, and the previous one continues with its settings: \
+                             {why} ({})",
+                            describe_upgrade_outcome(impact)
+                        )));
+                    }
+                    Some(impact) if impact.leaving == 0 => {
+                        return Ok((now.version.clone().unwrap_or_default(), impact.clone()));
+                    }
+                    // Clients are still leaving. The node enforces a deadline for them, so the timeout starts over.
+                    Some(_) => wait = UpgradeWait::ForProgress { since: Instant::now() },
+                    None => {
+                        if let UpgradeWait::ForProgress { .. } = wait {
+                            wait = UpgradeWait::ForOutcome { since: Instant::now() };
+                        }
+                    }
                 }
-                Some(upgraded) if upgraded.leaving == 0 => {
-                    return Ok((now.version.clone().unwrap_or_default(), upgraded.clone()));
-                }
-                // Some clients are still leaving. The node enforces a deadline for them, so the timeout starts over.
-                Some(_) => wait = UpgradeWait::ForProgress { since: Instant::now() },
-                None if matches!(wait, UpgradeWait::ForOutcome { .. }) => {}
-                None => wait = UpgradeWait::ForOutcome { since: Instant::now() },
-            },
-            // The old process is still serving, so the request really failed.
-            Ok(now)
-                if now.is_operational()
-                    && let Some(why) = &request_error =>
-            {
+            } else if let Some(why) = &request_error {
+                // The old process is still serving, so the request really failed.
                 return Err(CliError::failed(why));
             }
-            _ => {}
         }
 
         match wait {
@@ -294,17 +298,17 @@ pub async fn warn_if_removal_irreversible(cluster: &ClusterStatus, id: &str) {
 fn no_rollback_warning(cluster: &ClusterStatus, id: &str, next_level: Option<Level>, change: &str) -> Option<String> {
     let level = cluster.level?;
     // An unknown binary is assumed to be the one running this command.
-    let mut next = next_level.unwrap_or(KNOWN.max);
+    let mut level_after = next_level.unwrap_or(KNOWN.max);
     for other in cluster.nodes.iter().filter(|node| node.id != id) {
-        next = next.min(other.max_level?);
+        level_after = level_after.min(other.max_level?);
     }
     let node = cluster.nodes.iter().find(|node| node.id == id)?;
     let name = &node.name;
     let holds_level_back = node.max_level? <= level;
-    (holds_level_back && level < next).then(|| {
+    (holds_level_back && level < level_after).then(|| {
         format!(
             "{name}: the last node with the older version. Once it {change}, no node can go back to the older \
-             one (level {level} becomes {next}). Press Ctrl-C to cancel"
+             one (level {level} becomes {level_after}). Press Ctrl-C to cancel"
         )
     })
 }
@@ -352,7 +356,9 @@ mod tests {
         cluster.level = Some(6);
         cluster.nodes[0].max_level = Some(6);
         let warns = |next_level| no_rollback_warning(&cluster, "a", next_level, "restarts").is_some();
-        assert_eq!([warns(None), warns(Some(7)), warns(Some(6))], [true, true, false]);
+        assert!(warns(None), "an unknown binary is assumed to be this one, whose level is higher");
+        assert!(warns(Some(7)));
+        assert!(!warns(Some(6)));
     }
 
     #[test]

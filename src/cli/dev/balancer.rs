@@ -142,8 +142,11 @@ async fn route_request(State(balancer): State<DevLoadBalancer>, request: Request
     if let Some(app) = &balancer.app
         && !app.client_path.matches(request.uri())
     {
-        let address = app.wait_for_address().await;
-        return balancer.forward_to_app(address, request).await.unwrap_or_else(|| {
+        let response = match app.wait_for_address().await {
+            Some(address) => balancer.forward_to_app(address, request).await,
+            None => None,
+        };
+        return response.unwrap_or_else(|| {
             let why = "The app is not responding. See the \"moim dev\" terminal for the reason.";
             (StatusCode::SERVICE_UNAVAILABLE, [(REFRESH, "1")], why).into_response()
         });
@@ -247,8 +250,8 @@ impl DevLoadBalancer {
         Ok(Response::from_parts(head, body.into()))
     }
 
-    async fn forward_to_app(&self, address: Option<SocketAddr>, request: Request) -> Option<Response> {
-        let stream = timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(address?)).await.ok()?.ok()?;
+    async fn forward_to_app(&self, address: SocketAddr, request: Request) -> Option<Response> {
+        let stream = timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
         self.proxy_request(None, stream, request).await.ok()
     }
 

@@ -91,7 +91,8 @@ impl NodePlan {
         };
         let join: Vec<_> = peers.map(peer_address).collect();
         let mut flags = vec![OsString::from("--join"), join.join(",").into()];
-        if generation.previous().is_none() {
+        let founds_cluster = generation.previous().is_none();
+        if founds_cluster {
             flags.extend(["--expect".into(), generation.size.to_string().into()]);
         } else {
             flags.push("--node-take-votes".into());
@@ -127,8 +128,8 @@ fn client_addresses(nodes: &[DevNode]) -> Vec<SocketAddr> {
     nodes.iter().map(|node| (Ipv4Addr::LOCALHOST, node.client_port).into()).collect()
 }
 
-pub async fn check_ports(base: u16, generation: Generation) -> Result<(), CliError> {
-    for port in generation.numbers().flat_map(|number| node_ports(base, number)) {
+pub async fn check_ports(balancer_port: u16, generation: Generation) -> Result<(), CliError> {
+    for port in generation.numbers().flat_map(|number| node_ports(balancer_port, number)) {
         bind_loopback_port(port).await?;
     }
     Ok(())
@@ -239,7 +240,8 @@ impl DevCluster {
             outcome
         };
         let task = self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(replacement));
-        task.await.ok().flatten().unwrap_or_else(|| Err("moim dev is stopping".to_owned()))
+        let Ok(Some(outcome)) = task.await else { return Err("moim dev is stopping".to_owned()) };
+        outcome
     }
 
     async fn replace(&self, generations: &mut Generations) -> Result<String, CliError> {

@@ -57,6 +57,11 @@ pub struct DevNodeStopTriggers {
     pub kill: Arc<Notify>,
 }
 
+enum ProcessEnd {
+    Exited(io::Result<ExitStatus>),
+    ShutDown,
+}
+
 impl DevNode {
     pub fn log_path(&self) -> PathBuf {
         self.directory.join(format!("{}.log", self.name))
@@ -71,23 +76,10 @@ impl DevNode {
         while !shutdown.is_cancelled() {
             let started = Instant::now();
             let ended = match self.spawn() {
-                Ok(mut child) => {
-                    // Take the pipe out of the child, because `wait` would close it and thereby stop the node.
-                    let mut stdin = child.stdin.take();
-                    loop {
-                        tokio::select! {
-                            ended = child.wait() => break ended,
-                            () = self.stop.graceful.notified() => drop(stdin.take()),
-                            () = self.stop.kill.notified() => {
-                                _ = child.start_kill(); // Fails if the process has already exited.
-                            }
-                            () = shutdown.cancelled() => {
-                                drop(stdin);
-                                return wait_for_exit_or_kill(child).await;
-                            }
-                        }
-                    }
-                }
+                Ok(child) => match self.run_until_exit(child, &shutdown).await {
+                    ProcessEnd::Exited(ended) => ended,
+                    ProcessEnd::ShutDown => return,
+                },
                 Err(error) => Err(error),
             };
 
@@ -106,6 +98,25 @@ impl DevNode {
                 print_stdout(&format!("  its log ends: {line}\n"));
             }
             shutdown.run_until_cancelled(sleep(CRASH_RESTART_DELAY)).await;
+        }
+    }
+
+    async fn run_until_exit(&self, mut child: Child, shutdown: &CancellationToken) -> ProcessEnd {
+        // Take the pipe out of the child, because `wait` would close it and thereby stop the node.
+        let mut stdin = child.stdin.take();
+        loop {
+            tokio::select! {
+                ended = child.wait() => return ProcessEnd::Exited(ended),
+                () = self.stop.graceful.notified() => drop(stdin.take()),
+                () = self.stop.kill.notified() => {
+                    _ = child.start_kill(); // Fails if the process has already exited.
+                }
+                () = shutdown.cancelled() => {
+                    drop(stdin);
+                    wait_for_exit_or_kill(child).await;
+                    return ProcessEnd::ShutDown;
+                }
+            }
         }
     }
 

@@ -29,8 +29,7 @@ const STOPPED_NODE_UNREADY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 struct NodeControlButtons {
     cluster: Arc<DevCluster>,
-    /// The chat page's port.
-    port: u16,
+    chat_page_port: u16,
 }
 
 enum NodeAction<'a> {
@@ -46,7 +45,7 @@ pub fn dev_node_control_routes(cluster: Arc<DevCluster>, port: u16) -> Router {
         .route("/dev/nodes/{name}/{action}", post(handle_node_control_button))
         .route("/dev/replace", post(handle_replace_button))
         .route("/dev/dashboard", get(redirect_to_dashboard))
-        .with_state(NodeControlButtons { cluster, port })
+        .with_state(NodeControlButtons { cluster, chat_page_port: port })
 }
 
 /// Redirects to the admin port of a node that is ready.
@@ -62,7 +61,7 @@ async fn redirect_to_dashboard(
 }
 
 async fn handle_replace_button(State(buttons): State<NodeControlButtons>, headers: HeaderMap) -> ButtonResult {
-    check_origin(&headers, buttons.port)?;
+    check_origin(&headers, buttons.chat_page_port)?;
     buttons.cluster.replace_all_nodes().await.map_err(|why| (StatusCode::CONFLICT, why))
 }
 
@@ -73,7 +72,7 @@ async fn handle_node_control_button(
     headers: HeaderMap,
 ) -> ButtonResult {
     let error = |status, why: &str| Err((status, why.to_owned()));
-    check_origin(&headers, buttons.port)?;
+    check_origin(&headers, buttons.chat_page_port)?;
     let _guard = buttons.cluster.lock().await;
     let nodes = buttons.cluster.nodes();
     let Some(node) = nodes.iter().find(|node| node.name == name) else {
@@ -88,7 +87,7 @@ async fn handle_node_control_button(
 
     let all_ready = async {
         for node in &nodes {
-            wait_for_readiness(node, true).await;
+            wait_for_readiness(node, Readiness::Ready).await;
         }
     };
     if timeout(PREVIOUS_NODE_READY_TIMEOUT, all_ready).await.is_err() {
@@ -99,7 +98,7 @@ async fn handle_node_control_button(
         NodeAction::Stop { trigger } => {
             trigger.notify_waiters();
             // Keep the lock until the node is unready, so that the next button press waits for it to return.
-            _ = timeout(STOPPED_NODE_UNREADY_TIMEOUT, wait_for_readiness(node, false)).await;
+            _ = timeout(STOPPED_NODE_UNREADY_TIMEOUT, wait_for_readiness(node, Readiness::Unready)).await;
             Ok(String::new())
         }
         NodeAction::Upgrade => {
@@ -109,8 +108,15 @@ async fn handle_node_control_button(
     }
 }
 
-async fn wait_for_readiness(node: &DevNode, ready: bool) {
-    while is_node_ready(node.client_port).await != ready {
+#[derive(PartialEq)]
+enum Readiness {
+    Ready,
+    Unready,
+}
+
+async fn wait_for_readiness(node: &DevNode, expected: Readiness) {
+    let should_be_ready = expected == Readiness::Ready;
+    while is_node_ready(node.client_port).await != should_be_ready {
         sleep(READY_POLL_INTERVAL).await;
     }
 }

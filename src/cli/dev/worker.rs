@@ -195,7 +195,7 @@ impl DevWorker {
             print_stdout(&format!("{name} is ready.\n"));
             return;
         };
-        let outcome = self.count_clients_of(&old).await;
+        let outcome = self.record_clients_of(&old).await;
         self.totals.done += 1;
         let seconds = started.elapsed().as_secs_f64();
         print_stdout(&format!("Deployed in {seconds:.1} s: {name} has replaced {old}. {outcome}"));
@@ -218,7 +218,7 @@ impl DevWorker {
     }
 
     /// Adds an exited process's clients to the totals, and returns lines that describe them.
-    async fn count_clients_of(&mut self, name: &str) -> String {
+    async fn record_clients_of(&mut self, name: &str) -> String {
         let Some(stops) = self.wait_for_stop_reports(name).await else {
             return "The nodes did not report what happened to its clients.\n".to_owned();
         };
@@ -260,7 +260,8 @@ impl DevWorker {
 
     /// Starts a process and waits until it is ready. The error completes a sentence that starts with `name`.
     async fn start_process(&self, name: &str) -> Result<WorkerProcess, String> {
-        let address = bind_loopback_port(0).await.ok().and_then(|listener| listener.local_addr().ok());
+        let any_free_port = 0;
+        let address = bind_loopback_port(any_free_port).await.ok().and_then(|listener| listener.local_addr().ok());
         let address = address.ok_or("found no free port")?;
 
         let mut command = self.program.command();
@@ -303,11 +304,10 @@ async fn wait_for_phase(cluster: &DevCluster, name: &str, phase: Option<WorkerPh
     loop {
         let nodes = cluster.admin().cluster_status().await.unwrap_or_default().nodes;
         let reports = nodes.iter().filter(|node| node.ready == Some(true)).flat_map(|node| &node.workers);
-        let mut phases = reports
+        let phases: Vec<_> = reports
             .map(|report| report.connected.iter().find(|link| link.name == name).map(|link| link.phase))
-            .peekable();
-        let has_reports = phases.peek().is_some();
-        if has_reports && phases.all(|reported| reported == phase) {
+            .collect();
+        if !phases.is_empty() && phases.iter().all(|reported| *reported == phase) {
             return;
         }
         sleep(WORKER_POLL_INTERVAL).await;

@@ -31,9 +31,9 @@ pub struct SettingsArgs {
 impl SettingsArgs {
     /// The settings that all nodes of `moim dev` share.
     pub fn for_dev(file: Option<PathBuf>, mode: DevMode) -> Self {
-        // Override `MOIM_ADMIN`, which is meant for commands, just as each node's `--admin` flag will.
-        let admin = keys::find_full("admin").into_iter().map(|key| (key, key.default.to_owned()));
-        Self { file: file.or_else(file_from_environment), flags: admin.collect(), dev: Some(mode) }
+        // `MOIM_ADMIN` tells commands where to connect, so a flag must keep it from being read as a node's setting.
+        let default_admin_flag = keys::find_full("admin").map(|key| (key, key.default.to_owned()));
+        Self { file: file.or_else(file_from_environment), flags: Vec::from_iter(default_admin_flag), dev: Some(mode) }
     }
 
     pub fn file(&self) -> Option<&Path> {

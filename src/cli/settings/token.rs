@@ -129,12 +129,12 @@ impl CreateTokenCommand {
         }
 
         let has_read_patterns = self.read.iter().flatten().any(|pattern| !pattern.is_empty());
-        let only_reads = self.rooms.is_none() && has_read_patterns;
-        if self.readonly || only_reads {
+        let has_only_read_patterns = self.rooms.is_none() && has_read_patterns;
+        if self.readonly || has_only_read_patterns {
             claims[auth::READ_ONLY_CLAIM] = true.into();
         }
         // Without a `rooms` claim, the token would inherit the nodes' `rights.rooms`.
-        let rooms = if only_reads { Some(Vec::new()) } else { self.rooms };
+        let rooms = if has_only_read_patterns { Some(Vec::new()) } else { self.rooms };
         for (name, patterns) in [("rooms", rooms), ("read", self.read), ("namespaces", self.namespaces)] {
             if let Some(patterns) = patterns {
                 value::list::refuse_brackets(&patterns.join(","))
@@ -169,11 +169,11 @@ impl CheckTokenCommand {
         let identity = token::verify_token_signature(user_file::extract_bare_secret(&token), keys.iter())
             .and_then(|claims| rules.check(&claims, now));
         let identity = identity.map_err(|why| CliError::failed(format!("refused: {why}")))?;
-        let left = Duration::from_secs(identity.expires.unwrap_or_default().saturating_sub(now).as_secs());
+        let time_left = Duration::from_secs(identity.expires.unwrap_or_default().saturating_sub(now).as_secs());
         print_stdout(&format!(
             "The token authenticates {} for another {}.{}\n",
             identity.user.as_str(),
-            value::duration::show(&left),
+            value::duration::show(&time_left),
             if identity.rights.is_read_only() { " It is read-only." } else { "" }
         ));
         Ok(())

@@ -159,15 +159,15 @@ mod tests {
     #[test]
     fn long_sentences_are_broken_between_words_and_commands_are_not() {
         let command = "\"moim undrain node2 --admin 127.0.0.1:3101\"";
-        let text =
-            format!("NAME   {}\n{} {command} takes it back.\nshort\n", "x".repeat(90), "word ".repeat(13).trim());
-        let lines: Vec<String> = wrap_lines(&text, 80).lines().map(str::to_owned).collect();
+        let table_row = format!("NAME   {}", "x".repeat(90));
+        let words = ["word"; 13].join(" ");
+        let text = format!("{table_row}\n{words} {command} takes it back.\nshort\n");
+
+        let wrapped = wrap_lines(&text, 80);
+        let lines: Vec<_> = wrapped.lines().collect();
         assert_eq!(lines.len(), 4, "{lines:#?}");
-        assert_eq!(lines[1], "word ".repeat(13).trim());
+        assert_eq!(lines[1], words, "the start of the command would fit, but the whole command does not");
         assert_eq!(lines[2..], [format!("{command} takes it back."), "short".to_owned()]);
-        assert_eq!(
-            wrap_lines(&text, 80).split_whitespace().collect::<Vec<_>>(),
-            text.split_whitespace().collect::<Vec<_>>()
-        );
+        assert_eq!(Vec::from_iter(wrapped.split_whitespace()), Vec::from_iter(text.split_whitespace()));
     }
 }

@@ -121,12 +121,11 @@ mod tests {
         let balancers = BalancerProbes::default();
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
-        let [slow, monitor, fast] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
+        let [slow, too_rare_for_a_balancer, fast] = [1, 2, 3].map(|host| IpAddr::from([10, 0, 0, host]));
         assert_eq!(balancers.time_to_detect_unready_at(start), Duration::ZERO, "no balancer has probed yet");
         for n in 0..10 {
             balancers.record_probe_at(slow, at(n * 2000));
-            // This address probes too rarely to be a balancer.
-            balancers.record_probe_at(monitor, at(n * 30_000));
+            balancers.record_probe_at(too_rare_for_a_balancer, at(n * 30_000));
         }
         assert_eq!(balancers.time_to_detect_unready_at(at(18_500)).as_millis(), 6200, "3.1 intervals of 2 s");
         (0..100).for_each(|n| balancers.record_probe_at(fast, at(18_500 + n * 10)));

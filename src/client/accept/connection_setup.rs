@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn valid_start_followed_by_random_bytes_causes_no_panic() {
         const HEADER_CHARACTERS: &[u8] = b"0123456789abcdef:. \r\n";
-        let mut seed = 7_u32;
+        let mut random = 7_u32;
         let starts = [
             b"PROXY TCP4 ".as_slice(),
             b"PROXY TCP6 ",
@@ -268,12 +268,12 @@ mod tests {
         for n in 0..200_000 {
             let mut bytes = starts[n % starts.len()].clone();
             for _ in 0..n % 40 {
-                seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-                let use_header_character = seed >> 31 == 0;
+                random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+                let use_header_character = random >> 31 == 0;
                 bytes.push(if use_header_character {
-                    HEADER_CHARACTERS[(seed >> 8) as usize % HEADER_CHARACTERS.len()]
+                    HEADER_CHARACTERS[(random >> 8) as usize % HEADER_CHARACTERS.len()]
                 } else {
-                    (seed >> 24) as u8
+                    (random >> 24) as u8
                 });
             }
             _ = parse_proxy_header(&bytes);

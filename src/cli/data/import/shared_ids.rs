@@ -42,8 +42,13 @@ impl IdUse {
     }
 }
 
-/// The room, timestamp and id hash of a message whose id is shared. It sorts in the same order as the records.
-type SharedId = (RoomName, u64, u64);
+/// A message whose id is shared. The derived ordering is by room and time, like that of the records.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct SharedId {
+    room: RoomName,
+    micros: u64,
+    id_hash: u64,
+}
 
 pub struct RecordSort {
     records: ExternalSort<Record>,
@@ -79,21 +84,23 @@ impl RecordSort {
     /// Returns the sorted records with shared ids removed, and a warning if there were any.
     pub fn into_sorted(self) -> io::Result<(impl Iterator<Item = io::Result<Record>>, Option<String>)> {
         let Self { records, uses, mut shared } = self;
-        let mut last_use = None::<IdUse>;
+        let mut previous_use = None::<IdUse>;
         let mut earliest_conflict = None;
         for current in uses.into_sorted()? {
             let current = current?;
-            // Comparing neighbours is enough. Copies of a message have one timestamp, so one `SharedId` covers them.
-            if let Some(previous) = &last_use
+            // Comparing neighbours is enough: exact copies of a message have the same `SharedId`, so it suffices that
+            // one copy is next to a conflicting message.
+            if let Some(previous) = &previous_use
                 && previous.conflicts_with(&current)
             {
                 for id_use in [previous, &current] {
-                    shared.push(id_use.bytes(), (id_use.room.clone(), id_use.micros, id_use.id_hash))?;
+                    let id = SharedId { room: id_use.room.clone(), micros: id_use.micros, id_hash: id_use.id_hash };
+                    shared.push(id_use.bytes(), id)?;
                 }
                 let conflict = (previous.location.min(current.location), previous.location.max(current.location));
                 earliest_conflict = Some(earliest_conflict.map_or(conflict, |earliest| conflict.min(earliest)));
             }
-            last_use = Some(current);
+            previous_use = Some(current);
         }
 
         let warning = earliest_conflict.map(|(first, second)| {
@@ -119,14 +126,14 @@ fn remove_ids(
         let mut record = record?;
         // An error also matches, so that the loop below returns it.
         let matches_record = |next: &io::Result<SharedId>| match next {
-            Ok((room, micros, _)) => *room == record.room && *micros == record.micros,
+            Ok(next) => next.room == record.room && next.micros == record.micros,
             Err(_) => true,
         };
         if shared.peek().is_some_and(matches_record) {
             shared_hashes.clear();
         }
-        while let Some((_, _, id_hash)) = shared.next_if(matches_record).transpose()? {
-            shared_hashes.push(id_hash);
+        while let Some(shared_id) = shared.next_if(matches_record).transpose()? {
+            shared_hashes.push(shared_id.id_hash);
         }
         if id_hash(&record).is_some_and(|id_hash| shared_hashes.binary_search(&id_hash).is_ok()) {
             record.id = None;

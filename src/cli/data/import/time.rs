@@ -138,6 +138,8 @@ fn date_with_offset_micros(text: &str) -> Option<i64> {
 mod tests {
     use super::*;
 
+    const MAY_1_0930_UTC_MICROS: u64 = 1_714_555_800_000_000;
+
     fn parse_micros(json: &str) -> Result<u64, String> {
         TimeOptions::default().parse(json).map(|time| time.micros)
     }
@@ -161,7 +163,8 @@ mod tests {
             ("Asia/Seoul", Some("%d.%m.%Y %R %z"), "01.05.2024 10:30 +0100"),
             ("UTC", Some("%Y%m%d%H%M"), "202405010930"),
         ] {
-            assert_eq!(parse_in(zone, format, text).unwrap(), from_micros(1_714_555_800_000_000).unwrap(), "{text}");
+            let expected = Time { micros: MAY_1_0930_UTC_MICROS, is_ambiguous: false };
+            assert_eq!(parse_in(zone, format, text).unwrap(), expected, "{text}");
         }
     }
 
@@ -192,7 +195,7 @@ mod tests {
             ("[%+]", "[2024-05-01T10:30:00+01:00]"),
             ("@%s", "@1714555800"),
         ] {
-            assert_eq!(parse_in("Asia/Seoul", Some(format), text).map(|time| time.micros), Ok(1_714_555_800_000_000));
+            assert_eq!(parse_in("Asia/Seoul", Some(format), text).map(|time| time.micros), Ok(MAY_1_0930_UTC_MICROS));
         }
     }
 
@@ -214,7 +217,7 @@ mod tests {
     #[test]
     fn percent_f_counts_nanoseconds() {
         let time = parse_in("UTC", Some("%D %T.%f"), "5/1/24 09:30:00.123000").unwrap();
-        assert_eq!(time.micros, 1_714_555_800_000_123);
+        assert_eq!(time.micros, MAY_1_0930_UTC_MICROS + 123, "123000 ns, not 0.123 s");
     }
 
     #[test]

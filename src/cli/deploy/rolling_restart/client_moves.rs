@@ -41,7 +41,8 @@ impl ClientMoves {
 
     /// Returns the difference between two deploy records. If they belong to different deploys, all of `now` counts.
     pub fn between(before: Option<&DeploySummary>, now: &DeploySummary) -> Self {
-        let before = before.filter(|before| before.at == now.at);
+        let is_same_deploy = |before: &&DeploySummary| before.at == now.at;
+        let before = before.filter(is_same_deploy);
         let growth = |count: fn(&DeploySummary) -> u64| count(now).saturating_sub(before.map_or(0, count));
 
         // `gaps` is a histogram. Expand each bucket's growth into one gap per client.
@@ -55,7 +56,8 @@ impl ClientMoves {
             .flat_map(|&[ms, clients]| iter::repeat_n(ms, clients.saturating_sub(clients_before(ms)) as usize))
             .collect();
         // The record's exact maximum belongs to these moves only if it has grown. Otherwise, use the highest bucket.
-        let new_longest = now.longest_gap_ms().filter(|ms| Some(*ms) > before.and_then(DeploySummary::longest_gap_ms));
+        let longest_before = before.and_then(DeploySummary::longest_gap_ms);
+        let new_longest = now.longest_gap_ms().filter(|ms| longest_before.is_none_or(|longest| *ms > longest));
         Self {
             moved: growth(|deploy| deploy.moved),
             recovered: growth(|deploy| deploy.recovered),
@@ -82,8 +84,8 @@ struct SessionGapsResponse {
     position: u64,
     gaps: Vec<SessionGapRow>,
     resumed: u64,
-    #[serde(default)]
-    fresh: u64,
+    #[serde(default, rename = "fresh")]
+    opened: u64,
 }
 
 #[derive(Deserialize)]
@@ -122,7 +124,7 @@ impl MoveCursor {
                 let response: SessionGapsResponse =
                     poller.client().get_json(&format!("/v1/gaps?after={position}")).await?;
                 let gaps_ms: Vec<u64> = response.gaps.iter().map(|gap| gap.ms).collect();
-                let recovered = response.resumed + response.fresh;
+                let recovered = response.resumed + response.opened;
                 let longest_gap_ms = gaps_ms.iter().copied().max();
                 let moves = ClientMoves { moved: recovered.max(expected), recovered, lost: 0, gaps_ms, longest_gap_ms };
                 Ok(Some((moves, Self::Gaps { position: response.position.max(*position) })))

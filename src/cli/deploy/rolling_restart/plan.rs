@@ -60,39 +60,39 @@ impl DeployPlan {
         allows_refusals: bool,
     ) -> Result<Self, CliError> {
         let cluster = poller.latest();
-        let mut plans = Vec::new();
+        let mut preflights = Vec::new();
         for NodeStatus { name, .. } in running_nodes(cluster) {
-            let plan = match poller.client().request_plan(cluster, name, methods.in_place).await {
+            let preflight = match poller.client().request_plan(cluster, name, methods.in_place).await {
+                Ok(Some(preflight)) => preflight,
+                Ok(None) => NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() }.into(),
                 Err(CliError::Unsafe(why)) => {
                     return Err(CliError::Unsafe(format!("{name}: {why}. No node was restarted")));
                 }
-                plan => plan?,
+                Err(failure) => return Err(failure),
             };
-            let unknown_plan = || NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() }.into();
-            let plan = plan.unwrap_or_else(unknown_plan);
             if !allows_refusals {
-                check_certificate(name, &plan)?;
+                check_certificate(name, &preflight)?;
             }
             let has_no_fallback = methods.in_place && methods.command.is_none();
-            if has_no_fallback && let Some(why) = &plan.base.needs_restart {
+            if has_no_fallback && let Some(why) = &preflight.base.needs_restart {
                 return Err(CliError::NeedsRestart(format!("{name}: {why}")));
             }
-            plans.push(plan);
+            preflights.push(preflight);
         }
-        Ok(Self::new(cluster, plans, methods.in_place))
+        Ok(Self::new(cluster, preflights, methods.in_place))
     }
 
-    /// `plans` are in the order of [`running_nodes`].
-    fn new(cluster: &ClusterStatus, plans: Vec<FullNodePlan>, in_place: bool) -> Self {
-        let planned = |(node, next): (&NodeStatus, FullNodePlan)| PlannedNode {
+    /// `preflights` are in the order of [`running_nodes`].
+    fn new(cluster: &ClusterStatus, preflights: Vec<FullNodePlan>, in_place: bool) -> Self {
+        let planned = |(node, preflight): (&NodeStatus, FullNodePlan)| PlannedNode {
             id: node.id.clone(),
             name: node.name.clone(),
             version: node.version.clone(),
-            next: next.base,
-            warnings: next.warnings,
-            limits: next.limits,
+            next: preflight.base,
+            warnings: preflight.warnings,
+            limits: preflight.limits,
         };
-        let nodes: Vec<_> = running_nodes(cluster).zip(plans).map(planned).collect();
+        let nodes: Vec<_> = running_nodes(cluster).zip(preflights).map(planned).collect();
 
         let mut warnings = Vec::new();
         warnings.extend(level_warning(cluster, &nodes));
@@ -112,26 +112,29 @@ impl DeployPlan {
 
     /// The highest format level that a node's next binary supports, if known.
     pub fn next_level(&self, id: &str, cluster: &ClusterStatus) -> Option<Level> {
-        // A restart can bring in a binary that no preflight has seen, such as a new image, which invalidates the plan.
-        let is_newer_than_planned = |planned: &PlannedNode| {
+        // A restart can bring in a binary that no preflight has seen, such as a new image. If that has happened to one
+        // node, the planned levels of the others cannot be trusted either.
+        let runs_unplanned_binary = |planned: &PlannedNode| {
             let running_level = cluster.node_by_id(&planned.id).and_then(|node| node.max_level);
-            let planned_level = planned.next.max_level;
-            !planned.next.is_other_build && planned_level.is_some() && running_level > planned_level
+            let levels = running_level.zip(planned.next.max_level);
+            !planned.next.is_other_build && levels.is_some_and(|(running, expected)| running > expected)
         };
-        if self.nodes.iter().any(is_newer_than_planned) {
+        if self.nodes.iter().any(runs_unplanned_binary) {
             return None;
         }
         self.nodes.iter().find(|node| node.id == id)?.next.max_level
     }
 
-    /// Tells the poller where the admin ports will be.
-    pub fn announce_admin_ports(&self, poller: &mut ClusterPoller) {
+    pub fn prepare_poller_for_admin_port_changes(&self, poller: &mut ClusterPoller) {
         let changes = || self.nodes.iter().flat_map(|node| &node.next.changes);
-        let moves = changes().filter(|change| ["admin", "advertise-admin"].contains(&change.setting.as_str()));
-        for address in moves.filter_map(|change| change.to.as_deref()).filter(|to| !to.is_empty()) {
+        let address_changes =
+            changes().filter(|change| ["admin", "advertise-admin"].contains(&change.setting.as_str()));
+        for address in address_changes.filter_map(|change| change.to.as_deref()).filter(|to| !to.is_empty()) {
             poller.expect_address(address);
         }
-        if changes().any(|change| change.setting == "admin-tls.cert" && change.to.as_deref() == Some("")) {
+        let switches_tls_off =
+            changes().any(|change| change.setting == "admin-tls.cert" && change.to.as_deref() == Some(""));
+        if switches_tls_off {
             poller.expect_plain_http();
         }
     }
@@ -146,15 +149,18 @@ fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<Strin
     let level = cluster.level?;
     let stopped_levels = cluster.nodes.iter().filter(|node| is_stopped_learner(node)).filter_map(|node| node.max_level);
     let planned_levels = nodes.iter().map(|node| node.next.max_level.unwrap_or(KNOWN.max));
-    let next = planned_levels.chain(stopped_levels).min()?;
+    let next_level = planned_levels.chain(stopped_levels).min()?;
     let condition = if nodes.iter().all(|node| node.next.max_level.is_some()) {
         String::new()
     } else {
         format!("if the new binary is {}, ", crate::VERSION)
     };
     let step = if nodes.len() == 1 { "this step" } else { "the last step" };
-    (next > level).then(|| {
-        format!("{condition}{step} cannot be undone: format level {level} becomes {next}, which the older version cannot read")
+    (next_level > level).then(|| {
+        format!(
+            "{condition}{step} cannot be undone: format level {level} becomes {next_level}, which the older version \
+             cannot read"
+        )
     })
 }
 
@@ -204,7 +210,7 @@ impl fmt::Display for DeployPlan {
             lines.push(format!("  {}: {}", node.name, describe_versions(node)));
             let keeps_connections = self.in_place && next.needs_restart.is_none();
             for change in &next.changes {
-                let effect = if keeps_connections { effect_note(change) } else { "" };
+                let effect = if keeps_connections { effect_on_open_connections(change) } else { "" };
                 lines.push(format!("    {}{effect}", describe_change(change)));
             }
             if self.in_place
@@ -233,8 +239,7 @@ fn describe_versions(PlannedNode { version, next, .. }: &PlannedNode) -> String 
     }
 }
 
-/// Describes how a changed setting affects clients during an upgrade in place.
-fn effect_note(change: &SettingChange) -> &'static str {
+fn effect_on_open_connections(change: &SettingChange) -> &'static str {
     match change.open_connections {
         Some(OpenConnections::Stay) => "",
         Some(OpenConnections::Recheck) => " (clients that it no longer admits reconnect)",
@@ -283,7 +288,10 @@ mod tests {
 
     #[test]
     fn plan_names_versions_changes_and_the_node_that_stays_behind() {
-        let changes = json!([{ "setting": "client", "from": "0.0.0.0:1", "to": "0.0.0.0:2", "open_connections": "reconnect" }, { "setting": "later" }]);
+        let changes = json!([
+            { "setting": "client", "from": "0.0.0.0:1", "to": "0.0.0.0:2", "open_connections": "reconnect" },
+            { "setting": "later" },
+        ]);
         let plans = json!([
             { "version": "2", "max_level": 4, "changes": changes },
             { "version": "2", "max_level": 4, "needs_restart": "too old" },
@@ -302,11 +310,11 @@ mod tests {
 
     #[test]
     fn plan_of_a_lone_node_says_what_cannot_be_undone() {
-        assert!(
-            plan_text(3, json!([{ "max_level": 4 }]))
-                .contains("warning: this step cannot be undone: format level 3 becomes 4")
-        );
-        assert!(plan_text(3, json!([{}])).contains("warning: if the new binary is"));
-        assert!(!plan_text(KNOWN.max, json!([{}])).contains("warning"));
+        let known_binary = plan_text(3, json!([{ "max_level": 4 }]));
+        assert!(known_binary.contains("warning: this step cannot be undone: format level 3 becomes 4"));
+        let unknown_binary = plan_text(3, json!([{}]));
+        assert!(unknown_binary.contains("warning: if the new binary is"));
+        let already_at_highest_level = plan_text(KNOWN.max, json!([{}]));
+        assert!(!already_at_highest_level.contains("warning"));
     }
 }

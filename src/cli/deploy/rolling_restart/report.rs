@@ -115,13 +115,15 @@ impl NodeVersions {
     pub fn new(before: &ClusterStatus, now: &ClusterStatus, restarted: &[String]) -> Self {
         let has_changed =
             |node: &NodeStatus| before.node_by_id(&node.id).is_some_and(|old| old.version != node.version);
-        let nodes_with_same_version =
-            |node: &NodeStatus| now.nodes.iter().filter(|other| other.version == node.version).count();
+        let version_count = |node: &NodeStatus| now.nodes.iter().filter(|other| other.version == node.version).count();
         // Infer the deployed version. Prefer one that changed, then the highest format level, then the most common.
-        let deployed =
-            now.nodes.iter().max_by_key(|node| (has_changed(node), node.max_level, nodes_with_same_version(node)));
+        let deployed_version = now
+            .nodes
+            .iter()
+            .max_by_key(|node| (has_changed(node), node.max_level, version_count(node)))
+            .map(|node| &node.version);
         let is_behind = |node: &&NodeStatus| {
-            restarted.contains(&node.id) && deployed.is_some_and(|deployed| deployed.version != node.version)
+            restarted.contains(&node.id) && deployed_version.is_some_and(|version| *version != node.version)
         };
         let version = |node: &NodeStatus| (node.name.clone(), node.version.clone().unwrap_or_else(|| "?".to_owned()));
         Self {
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn restart_report_shows_the_longest_pause_of_all_nodes() {
+    fn sum_of_upgrades_shows_the_longest_silence() {
         let upgraded = |kept, silence_ms| {
             let impact = UpgradeClientImpact { kept, closed: 1, silence_ms, ..Default::default() };
             report(moves([1, 1, 0], &[9])).with_upgrade(Some(impact))

@@ -18,7 +18,8 @@ use crate::{
     cli::{
         CliError,
         admin_client::{
-            CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, STATUS_POLL_INTERVAL, UpgradeClientImpact, node_readiness,
+            CAUGHT_UP_LAG_ENTRIES_MAX, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL, UpgradeClientImpact,
+            node_readiness,
         },
         deploy::{
             drain_progress::{DrainProgress, connections},
@@ -119,7 +120,8 @@ impl Deploy {
             }
             Err(CliError::NeedsRestart(why)) if self.options.methods.command.is_some() => {
                 self.print_progress(&format!("{why}; restarting it instead"));
-                check_spare_voter(self.poller.latest()).map(|()| None)
+                check_spare_voter(self.poller.latest())?;
+                Ok(None)
             }
             Err(failure) => Err(self.find_cause(step, Phase::BeforeUpgrade, failure).await),
         }
@@ -165,26 +167,13 @@ impl Deploy {
     /// Waits until a new incarnation of the node is ready. Its role may have changed, because a spare can take its
     /// vote. The gate is not asked, since there is nothing left to prevent.
     async fn wait_for_return(&mut self, before: &NodeStatus) -> Result<(), CliError> {
-        let is_back = |now: &NodeStatus| {
-            now.is_operational()
-                && now.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_ENTRIES_MAX)
-                && now.incarnation > before.incarnation
-        };
         let began = Instant::now();
         loop {
-            let status = self.poller.poll().await;
-            // The drain token lets only one node drain at a time. The node releases it a moment after it is ready.
-            let has_token = status
-                .as_ref()
-                .is_ok_and(|cluster| cluster.drain.as_ref().is_some_and(|held| held.node == before.name));
-            let why = match status.map(|cluster| cluster.node_by_id(&before.id)) {
-                Ok(Some(node)) if is_back(node) && has_token => "it still holds the drain token".to_owned(),
-                Ok(Some(node)) if is_back(node) => return Ok(()),
-                Ok(Some(node)) if node.ready.is_some() && node.incarnation == before.incarnation => {
-                    "its old process is still running: check that --restart restarts this node".to_owned()
-                }
-                Ok(Some(node)) => node_readiness(node).err().unwrap_or_else(|| "it is behind".to_owned()),
-                Ok(None) => "it is no longer in the cluster".to_owned(),
+            let why = match self.poller.poll().await {
+                Ok(cluster) => match why_not_back(cluster, before) {
+                    Some(why) => why,
+                    None => return Ok(()),
+                },
                 Err(failure) => failure.to_string(),
             };
             if began.elapsed() >= self.options.timeout {
@@ -267,16 +256,15 @@ impl Deploy {
     /// Returns the gate's explanation for a failed request if it has one, or else `failure`. This polls briefly,
     /// because a dying node makes requests fail before the gate notices.
     async fn find_cause(&mut self, step: &mut CurrentStep, phase: Phase, failure: CliError) -> CliError {
-        let is_refused_at_first_node = self.done.is_empty() && !matches!(failure, CliError::Failed(_));
-        if is_refused_at_first_node {
+        let was_refused = !matches!(failure, CliError::Failed(_));
+        let is_first_node = self.done.is_empty();
+        if is_first_node && was_refused {
             return failure;
         }
         let began = Instant::now();
         while began.elapsed() < CAUSE_TIMEOUT && self.poll_and_count_moves(step).await.is_ok() {
             let node = self.poller.latest().node_by_id(&step.node.id);
-            let is_old_process_up =
-                node.is_some_and(|node| node.ready.is_some() && node.incarnation == step.node.incarnation);
-            if !is_old_process_up {
+            if !node.is_some_and(|node| is_same_process_up(node, &step.node)) {
                 break;
             }
             match self.judge(step, phase) {
@@ -309,4 +297,25 @@ impl Deploy {
             self.began.elapsed(),
         )
     }
+}
+
+fn why_not_back(cluster: &ClusterStatus, before: &NodeStatus) -> Option<String> {
+    let Some(node) = cluster.node_by_id(&before.id) else {
+        return Some("it is no longer in the cluster".to_owned());
+    };
+    let has_caught_up = node.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_ENTRIES_MAX);
+    if node.is_operational() && has_caught_up && node.incarnation > before.incarnation {
+        // The drain token lets only one node drain at a time. The node releases it a moment after it is ready.
+        let has_token = cluster.drain.as_ref().is_some_and(|held| held.node == before.name);
+        return has_token.then(|| "it still holds the drain token".to_owned());
+    }
+    if is_same_process_up(node, before) {
+        return Some("its old process is still running: check that --restart restarts this node".to_owned());
+    }
+    Some(node_readiness(node).err().unwrap_or_else(|| "it is behind".to_owned()))
+}
+
+fn is_same_process_up(now: &NodeStatus, before: &NodeStatus) -> bool {
+    let responds = now.ready.is_some();
+    responds && now.incarnation == before.incarnation
 }
