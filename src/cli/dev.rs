@@ -2,6 +2,8 @@
 //!
 //! The nodes are real processes running this binary, so they can be killed. A small [`balancer`] sits in front of them.
 //! Everything stops when this process exits, for whatever reason, and the data is kept only with `--data`.
+//!
+//! Enter upgrades the nodes, or redeploys the `--worker` app. `r` replaces the nodes with a new [`Generation`].
 
 mod balancer;
 mod cluster;
@@ -205,7 +207,7 @@ fn warn_of_browser_blocked_ports(balancer_port: u16, generation: Generation) {
     }
 }
 
-/// Listens for Ctrl-C, SIGTERM and SIGHUP from the moment it is created.
+/// Listens from the moment it is created.
 struct StopSignals {
     interrupt: Signal,
     term: Signal,
@@ -299,7 +301,6 @@ async fn upgrade_all_dev_nodes(nodes: &[DevNode]) {
     }
 }
 
-/// Restarts the nodes one by one, on systems that cannot upgrade in place.
 async fn restart_all_dev_nodes(nodes: &[DevNode]) {
     let print_line = |text: &str| print_stdout(&format!("{text}\n"));
     let admin = AdminClient::for_addresses(admin_addresses(nodes));

@@ -1,4 +1,4 @@
-//! One-off HTTP requests to a node. Each uses a new connection, with a timeout and a limit on the response size.
+//! One-off HTTP requests and downloads from a node. Each uses a new connection and has a timeout.
 
 pub mod endpoint;
 pub mod server_sent_events;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use self::endpoint::Endpoint;
 use crate::http_client::{HttpClient, read_whole_response, status_and_body};
 
-/// Size limit for a response. Nothing that the commands request comes near it.
+/// Size limit for a response that is not streamed. Nothing that the commands request comes near it.
 const HTTP_RESPONSE_BYTES_MAX: usize = 16 << 20;
 const DOWNLOAD_TIMED_OUT: &str = "timed out waiting for data";
 

@@ -64,6 +64,7 @@ impl ServeCommand {
         }
 
         let inherited = self.take_over.map(InheritedState::open).transpose().map_err(CliError::failed)?;
+        // An older predecessor does not pass on its settings, so check whether their file has changed since it started.
         if let (Some(inherited), Some(file)) = (&inherited, self.settings.file()) {
             inherited.note_settings_file(file);
         }
@@ -142,7 +143,6 @@ fn exit_reason_to_result(exit: moim_raft::Result<ExitReason>) -> Result<(), CliE
     }
 }
 
-/// Catches the signals that stop a node. With `parent_stdin`, the end of standard input stops it too.
 fn catch_stop_signals(parent_stdin: bool) -> io::Result<Signals> {
     let Signals { stop, hurry } = Signals::catch()?;
     let stop = async move {

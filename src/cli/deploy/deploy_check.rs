@@ -1,6 +1,6 @@
-//! Health checks outside of a rolling restart's steps: before a deploy begins, in `moim status --check-all`, and around
-//! a single `moim upgrade`. They poll the cluster, and ask the [gate](crate::deploy::gate) whether it is safe to
-//! continue, wait or stop.
+//! Health checks before a deploy, in `moim status --check-all`, and around a single `moim upgrade`. They poll the
+//! cluster, and ask the [gate](crate::deploy::gate) whether to continue, wait or stop. This module also advises on
+//! learners that have stopped or should be promoted.
 
 use std::{
     path::Path,
@@ -67,7 +67,6 @@ pub async fn check_all_nodes(
     }
 }
 
-/// Returns a warning for each stopped learner, which a deploy skips.
 pub fn stopped_learner_warnings(cluster: &ClusterStatus) -> impl Iterator<Item = String> {
     cluster.nodes.iter().filter(|node| is_stopped_learner(node)).map(|node| {
         format!("the learner {0} is not running. If it is gone for good, run \"moim node remove {0}\"", node.name)
@@ -104,6 +103,7 @@ pub fn promotion_advice(cluster: &ClusterStatus) -> Option<String> {
 }
 
 /// Polls until the gate decides or `timeout` passes. Returns the gate's objections, or `None` if it has none.
+/// `judge` receives the latest status and the time waited so far.
 pub async fn wait_for_gate(
     poller: &mut ClusterPoller,
     timeout: Duration,

@@ -86,9 +86,9 @@ pub async fn wait_until_drained(
     let name = &before.name;
     let mut progress = DrainProgress::new(before, timeout, Instant::now());
     loop {
-        // A poll may fail briefly, as during a leadership transfer. That must not look as if the node had exited.
         let node = match poller.poll().await {
             Ok(cluster) => cluster.node_by_id(&before.id).cloned().unwrap_or_default(),
+            // A poll may fail briefly, as during a leadership transfer. Assume that the node is still alive.
             Err(_) => NodeStatus { live: Some(true), ..NodeStatus::default() },
         };
         let has_restarted = node.incarnation > before.incarnation;
@@ -119,7 +119,7 @@ impl UndrainCommand {
         admin.post(&format!("/v1/nodes/{name}/undrain")).await?;
         let status = admin.cluster_status().await?;
         let now = find_node(&status, name)?;
-        // A withdrawn node has taken itself out of service.
+        // Unless the node is draining, the request overrides a withdrawal, by which a node takes itself out of service.
         let is_withdrawn = |node: &NodeStatus| node.service.as_ref().is_some_and(|service| service.withdrawn);
         let was_draining = before.draining == Some(true);
         let outcome = match node_readiness(now) {

@@ -120,6 +120,7 @@ pub struct RestartMethods {
 
 struct DeployOptions {
     methods: RestartMethods,
+    /// For each wait other than the drain.
     timeout: Duration,
     /// `None` waits as long as clients keep moving.
     drain_timeout: Option<Duration>,
@@ -270,7 +271,7 @@ impl Deploy {
     }
 }
 
-/// Waits briefly for the gate. The current status is also the baseline, so only readiness is checked.
+/// Waits briefly for all nodes to be ready. The gate compares the status with itself, so it finds no other problems.
 async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), CliError> {
     let allows_refusals = false;
     let mut gate = Gate::new(Some(poller.latest().into()), allows_refusals);
@@ -361,6 +362,7 @@ mod tests {
 
     #[test]
     fn learner_that_has_stopped_before_or_during_the_deploy_is_left_out() {
+        // No sample node has a role, so all count as learners.
         let running = sample_status_with_leader("a");
         let mut b_stopped = running.clone();
         b_stopped.nodes[1].ready = None;

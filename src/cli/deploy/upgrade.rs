@@ -24,7 +24,7 @@ use crate::{
 };
 
 const UPGRADE_READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for a ready node to report the impact on its clients. It first resumes its tunnels, each with a handshake.
+/// Timeout for a ready node to report the impact on its clients. It must first resume its tunnels to other nodes.
 const UPGRADE_OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to pause after warning that a step is irreversible, so that the operator can cancel.
 const IRREVERSIBLE_WARNING_DELAY: Duration = Duration::from_secs(3);
@@ -122,7 +122,7 @@ pub fn check_certificate(name: &str, plan: &FullNodePlan) -> Result<(), CliError
     )))
 }
 
-/// Says which of these changes make clients reconnect, if any.
+/// Says which of these changes make clients reconnect. Only the changes with the widest effect are named.
 fn reconnect_notice(changes: &[SettingChange]) -> Option<String> {
     let notice = |effect, who: &str| {
         let causes = changes.iter().filter(|change| change.open_connections == effect);
@@ -178,7 +178,7 @@ pub async fn upgrade_node(
         }
         // The response may have been lost when the process was replaced.
         Err(CliError::Failed(why)) => Some(why),
-        // The node exists, so the 404 means that its version lacks this route.
+        // `Usage` stands for a 404. The node exists, so its version must lack this route.
         Err(CliError::Usage(_)) => {
             return Err(CliError::NeedsRestart(format!("{name}: its version cannot be upgraded in place")));
         }
@@ -208,8 +208,8 @@ async fn wait_for_upgrade(
     let name = &node.name;
     let mut wait = UpgradeWait::ForProgress { since: Instant::now() };
     loop {
-        // Polls may fail briefly, because the polled node may be the one being replaced. Look it up by id, since its
-        // name may have changed with its settings.
+        // Polls may fail briefly, because the responding node may be the one being replaced. The node is looked up by
+        // id, since its name may have changed with its settings.
         let polled = poller.poll().await.map(|cluster| cluster.node_by_id(&node.id).cloned().unwrap_or_default());
         if let Ok(now) = &polled
             && now.is_operational()

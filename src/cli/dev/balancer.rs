@@ -55,7 +55,6 @@ static VIA_HEADER_VALUE: LazyLock<HeaderValue> = LazyLock::new(|| {
     HeaderValue::from_static(if check_system_support().is_ok() { "1.1 moim-dev" } else { "1.1 moim-dev (no upgrade)" })
 });
 
-/// Routes requests to the `--worker` app.
 #[derive(Clone)]
 pub struct AppRoute {
     pub state: watch::Receiver<AppState>,
@@ -89,7 +88,7 @@ struct BalancerBackend {
     node_id: Mutex<Option<u64>>,
     is_ready: AtomicBool,
     websockets: AtomicUsize,
-    /// Stops the readiness checks.
+    /// Cancelled when the backend is removed, which stops its readiness checks.
     removed: CancellationToken,
 }
 
@@ -166,7 +165,6 @@ fn requested_node(uri: &Uri) -> Option<u64> {
     Some(node)
 }
 
-/// Extracts the node id from the sid in a handshake response.
 fn responding_node(handshake: &[u8]) -> Option<u64> {
     // `0` is the type of Engine.IO's OPEN packet.
     let open: serde_json::Value = serde_json::from_slice(handshake.strip_prefix(b"0")?).ok()?;
@@ -255,7 +253,7 @@ impl DevLoadBalancer {
         self.proxy_request(None, stream, request).await.ok()
     }
 
-    /// Proxies a request, and tunnels it if it becomes a WebSocket. `backend` counts tunnels; the app has none.
+    /// Proxies a request, and tunnels it if it becomes a WebSocket. `backend` is `None` for the app.
     async fn proxy_request(
         &self,
         backend: Option<Arc<BalancerBackend>>,

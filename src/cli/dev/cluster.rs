@@ -42,7 +42,6 @@ const DISCOVERY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for the new nodes to list each other as voters, once the old ones have exited.
 const VOTES_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Everything needed to configure the nodes of any generation.
 pub struct NodePlan {
     /// The balancer's port.
     pub port: u16,
@@ -62,7 +61,6 @@ pub struct DevCluster {
     /// The running nodes, oldest first.
     nodes: parking_lot::Mutex<Vec<DevNode>>,
     client_addresses: watch::Sender<Vec<SocketAddr>>,
-    /// Held during each action on the nodes.
     generations: Mutex<Generations>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -173,7 +171,6 @@ impl NodeGroup {
 }
 
 impl DevCluster {
-    /// Prepares a generation's nodes without starting them.
     pub fn new(plan: NodePlan, generation: Generation) -> Result<Arc<Self>, CliError> {
         let current = NodeGroup::new(&plan, generation);
         let registration = Registration::new(&plan.directory, &admin_addresses(&current.nodes))
@@ -221,6 +218,7 @@ impl DevCluster {
             return self.replace(&mut generations).await.map(drop);
         }
         wait_until_ready(&generations.current.nodes).await?;
+        // The last run may have ended between committing a replacement and removing the old nodes.
         self.remove_predecessors(&generations.current).await
     }
 

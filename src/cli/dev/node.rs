@@ -192,7 +192,7 @@ pub fn describe_exit_status(ended: &io::Result<ExitStatus>) -> String {
     }
 }
 
-/// Returns a file's last non-blank line. Only the tail is read, because logs can be long.
+/// Reads only the file's tail, because logs can be long.
 fn read_last_log_line(path: &Path) -> Option<String> {
     use std::io::{Read, Seek, SeekFrom};
     const TAIL_BYTES: u64 = 4096;

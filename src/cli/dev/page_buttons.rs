@@ -23,7 +23,6 @@ use crate::cli::upgrade_at_address;
 
 /// How long a button waits for a previously stopped node to become ready.
 const PREVIOUS_NODE_READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for a stopped node to become unready.
 const STOPPED_NODE_UNREADY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
@@ -37,6 +36,7 @@ enum NodeAction<'a> {
     Upgrade,
 }
 
+/// The text to show on the page.
 type ButtonResult = Result<String, (StatusCode, String)>;
 
 /// Returns the routes for the buttons. The POST routes accept requests only from pages served on `port`.
@@ -48,7 +48,6 @@ pub fn dev_node_control_routes(cluster: Arc<DevCluster>, port: u16) -> Router {
         .with_state(NodeControlButtons { cluster, chat_page_port: port })
 }
 
-/// Redirects to the admin port of a node that is ready.
 async fn redirect_to_dashboard(
     State(buttons): State<NodeControlButtons>,
 ) -> Result<Redirect, (StatusCode, &'static str)> {
@@ -65,7 +64,6 @@ async fn handle_replace_button(State(buttons): State<NodeControlButtons>, header
     buttons.cluster.replace_all_nodes().await.map_err(|why| (StatusCode::CONFLICT, why))
 }
 
-/// Restarts, kills or upgrades one node. Returns the text to show on the page.
 async fn handle_node_control_button(
     State(buttons): State<NodeControlButtons>,
     Path((name, action)): Path<(String, String)>,

@@ -70,7 +70,6 @@ pub struct DevWorker {
     stopping: Option<WorkerProcess>,
     /// The name of the process that last exited, until a deploy has reported what happened to its clients.
     last_exited: Option<String>,
-    /// Publishes the app's state to the balancer.
     state: watch::Sender<AppState>,
     start_count: u64,
     totals: DeployTotals,
@@ -91,7 +90,7 @@ struct WorkerProcess {
 }
 
 impl DevWorker {
-    /// Finds the app at `path` and installs any missing packages.
+    /// Also installs the app's missing packages.
     pub async fn prepare(path: &Path, options: DeployOptions, cluster: Arc<DevCluster>) -> Result<Self, CliError> {
         let program = WorkerProgram::find(path).map_err(|why| CliError::Usage(format!("--worker: {why}")))?;
         dependencies::install_missing_packages(&program).await?;
@@ -191,6 +190,7 @@ impl DevWorker {
         self.state.send_replace(AppState::Running(new.address));
         self.replace_current(Some(new)).await;
 
+        // The predecessor was stopped above or has crashed. The first successful start has none.
         let Some(old) = self.last_exited.take() else {
             print_stdout(&format!("{name} is ready.\n"));
             return;
@@ -231,8 +231,8 @@ impl DevWorker {
         format!("{}.\n{}", clients.summary(), clients.reason_lines())
     }
 
-    /// Waits until all nodes know the outcome for each of a process's clients, and returns their reports. After
-    /// [`MOVES_TIMEOUT`], returns the latest reports instead.
+    /// Waits until the process has disconnected from all nodes and none of its clients is still moving. Returns the
+    /// nodes' latest reports on those clients, even after [`MOVES_TIMEOUT`].
     async fn wait_for_stop_reports(&self, name: &str) -> Option<Vec<WorkerStop>> {
         let mut latest_stops = None;
         let polling = async {

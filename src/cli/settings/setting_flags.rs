@@ -1,4 +1,4 @@
-//! Command-line flags for all settings. They override the environment, which overrides the file.
+//! Defines a command-line flag for each setting, and loads a node's settings from the flags, environment and file.
 
 use std::path::{Path, PathBuf};
 

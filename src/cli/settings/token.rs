@@ -189,7 +189,6 @@ impl AdminTokenCommand {
     }
 }
 
-/// Returns 32 random bytes in hexadecimal.
 fn random_secret() -> Result<String, CliError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)

@@ -21,7 +21,6 @@ const TERMINAL_LINE_WIDTH_MAX: usize = 80;
 
 static FIRST_STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
 
-/// Writes to standard output, unchanged.
 pub fn print_stdout(text: &str) {
     try_write_stdout(text.as_bytes());
 }
@@ -35,7 +34,6 @@ pub fn try_write_stdout(bytes: &[u8]) -> bool {
     false
 }
 
-/// Returns an error if any write to standard output has failed.
 pub fn fail_on_stdout_error() -> Result<(), CliError> {
     match FIRST_STDOUT_ERROR.get() {
         Some(error) => Err(CliError::failed(format!("standard output cannot be written: {error}"))),
@@ -53,7 +51,6 @@ pub fn print_or_exit_if_closed(text: &str) {
     }
 }
 
-/// The width to wrap text at in this terminal.
 pub fn terminal_line_width() -> usize {
     terminal_size().map_or(TERMINAL_LINE_WIDTH_MAX, |(columns, _)| usize::from(columns.0).min(TERMINAL_LINE_WIDTH_MAX))
 }

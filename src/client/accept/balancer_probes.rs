@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 const UNREADY_DETECTION_TENTHS: u32 = 31;
 /// Longest probe interval that counts as a balancer's. Waiting for three longer intervals would delay every restart.
 const BALANCER_PROBE_INTERVAL_MAX: Duration = Duration::from_millis(2300);
-/// Maximum number of addresses to remember.
 const BALANCER_ADDRESSES_MAX: usize = 256;
 /// How many clients a balancer may send to a draining node before a warning is logged.
 const REJECTIONS_BEFORE_WARNING: usize = 3;
@@ -46,12 +45,11 @@ impl BalancerProbes {
         self.record_probe_at(from, Instant::now());
     }
 
-    /// How long it would take, from now, for all balancers to detect that this node is not ready.
+    /// How long all balancers would take to detect that this node is not ready. Zero if none is probing.
     pub fn time_to_detect_unready(&self) -> Duration {
         self.time_to_detect_unready_at(Instant::now())
     }
 
-    /// True if anybody has probed this process.
     pub fn was_probed(&self) -> bool {
         !self.probes.lock().is_empty()
     }

@@ -88,7 +88,7 @@ pub(super) async fn accept_proxy_header_and_tls(
         read_ahead = rest;
         match preamble {
             Preamble::ProxyHeader { client } => {
-                // Any earlier refusals for a missing header are obsolete, because the balancer now sends it.
+                // The balancer does send the header, so stop counting a missing header as a cause of lockouts.
                 outcomes.handshakes().dismiss(&HandshakeProperty::NoProxyHeader);
                 peer = client.unwrap_or(peer);
             }
@@ -129,7 +129,7 @@ async fn run_tls_handshake(
     queue: &TlsQueue,
     outcomes: &OutcomeCounters,
 ) -> io::Result<MaybeTlsSocket> {
-    // Only invalid data counts, because a connection that closes without a byte is a balancer's check.
+    // Only invalid data counts as a refusal, because a balancer's check also fails here: it closes without a byte.
     let count_refusal = |error: &io::Error| {
         if error.kind() == InvalidData {
             outcomes.count_refused_client(ClientCause::Tls);
@@ -139,7 +139,7 @@ async fn run_tls_handshake(
     reject_plain_http(&tcp, &read_ahead).await.inspect_err(count_refusal)?;
 
     queue.wait(peer).await;
-    // A new connection is writable, so this does not wait.
+    // Learn whether the client left while it was queued. A new connection is writable, so `ready` returns at once.
     let client_gave_up = tcp.ready(Interest::READABLE | Interest::WRITABLE).await?.is_read_closed();
     if client_gave_up {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -226,6 +226,7 @@ mod tests {
     #[test]
     fn v1_and_v2_headers_are_parsed_once_complete() {
         let client = "203.0.113.9:50123".parse().ok();
+        // The ports are 50123 and 3000, in big-endian order.
         let addresses_and_ports = [203, 0, 113, 9, 10, 0, 0, 1, 0xc3, 0xcb, 0x0b, 0xb8];
         let skipped_field = [4, 0, 1, 0];
         // In version 2, the signature is followed by the command, the protocol and a 16-bit length.

@@ -30,6 +30,7 @@ pub struct Time {
 }
 
 impl TimeOptions {
+    /// Parses a JSON number or string, which may be wrapped in MongoDB's Extended JSON.
     pub fn parse(&self, json: &str) -> Result<Time, String> {
         let mongo_date = unwrap_date(json);
         let json = mongo_date.unwrap_or_else(|| unwrap_scalar(json));

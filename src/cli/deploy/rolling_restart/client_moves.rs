@@ -73,7 +73,7 @@ impl ClientMoves {
 pub enum MoveCursor {
     /// The deploy record, and the log position where it was read.
     Deploy { position: u64, record: Option<DeploySummary> },
-    /// A position in `GET /v1/gaps`. Below [`level::DEPLOY_MARKS`], the deploy record misses some clients.
+    /// A position in `GET /v1/gaps`, for clusters below [`level::DEPLOY_MARKS`], whose deploy record misses clients.
     Gaps { position: u64 },
 }
 
@@ -108,7 +108,7 @@ impl MoveCursor {
     }
 
     /// Returns the moves since this cursor and a new cursor after them, or `None` if the responding node lags behind
-    /// this cursor. `expected` is how many clients the node had.
+    /// this cursor. `expected` is how many clients must have moved, which `GET /v1/gaps` cannot tell.
     pub async fn read(&self, poller: &ClusterPoller, expected: u64) -> Result<Option<(ClientMoves, Self)>, CliError> {
         match self {
             Self::Deploy { position, record } => {

@@ -1,4 +1,5 @@
-//! Plans a rolling restart: what will change on each node, and what the operator should know beforehand.
+//! Plans a rolling restart: what will change on each node, and what the operator should know beforehand. The facts come
+//! from each node's *preflight*, which checks the binary and settings that the node would restart with.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -29,7 +30,6 @@ const NO_PLAN_TEXT: &str = "a node running an earlier version cannot report what
 pub struct DeployPlan {
     in_place: bool,
     nodes: Vec<PlannedNode>,
-    /// Warnings about irreversible steps, questionable settings, and nodes that will not be upgraded.
     warnings: Vec<String>,
 }
 
@@ -39,9 +39,8 @@ struct PlannedNode {
     id: String,
     #[serde(rename = "node")]
     name: String,
-    /// The version currently running.
     version: Option<String>,
-    /// The result of the preflight check, which describes the node after its restart.
+    /// The node after its restart, according to the preflight.
     next: NodePlan,
     #[serde(skip)]
     warnings: Vec<String>,
@@ -50,7 +49,7 @@ struct PlannedNode {
 }
 
 impl DeployPlan {
-    /// Builds the plan by running each node's preflight check.
+    /// Runs each node's preflight.
     ///
     /// # Errors
     /// `Unsafe` if a node would not start, `NeedsRestart` if none of the methods works for it.

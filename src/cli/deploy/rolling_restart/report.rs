@@ -12,10 +12,11 @@ use crate::cli::{
     terminal::output::pluralize,
 };
 
-/// How one node's restart affected its clients.
+/// How one node's restart affected its clients, or the sum of several such reports.
 pub struct NodeRestartReport {
     node: String,
     moves: ClientMoves,
+    /// Clients that missed events, or may have.
     unrecovered: Unrecovered,
     /// Duration of the whole step, including the drain.
     took_ms: u64,
@@ -23,6 +24,7 @@ pub struct NodeRestartReport {
     in_place: Option<UpgradeClientImpact>,
 }
 
+/// A *gap* is how long a client was disconnected.
 #[derive(Serialize, Clone, Copy, Debug, PartialEq)]
 struct ReconnectGapPercentiles {
     p50: u64,

@@ -36,6 +36,7 @@ const LATE_RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
+/// If the step fails or is interrupted, the two flags tell `clean_up` what state it left.
 pub struct CurrentStep {
     /// The node's status before the step.
     pub node: NodeStatus,
@@ -74,7 +75,6 @@ impl CurrentStep {
 }
 
 impl Deploy {
-    /// Restarts one node, in place if requested and possible.
     pub(super) async fn run_step(&mut self, step: &mut CurrentStep, plan: &DeployPlan) -> Result<(), CliError> {
         let id = step.node.id.clone();
         let cluster = self.poller.latest();
@@ -94,7 +94,7 @@ impl Deploy {
             self.print_progress(&format!("{}: now serves clients at {address}; update the load balancer", node.name));
         }
 
-        // The node has restarted, so it gets a report even if the watch fails.
+        // The node has restarted, so it gets a report even if watching it fails.
         let watch_result = self.watch(step).await;
         let report =
             NodeRestartReport::new(&node.name, step.moves.clone(), step.unrecovered, took_ms).with_upgrade(upgraded);
@@ -151,6 +151,7 @@ impl Deploy {
         ));
         step.began = Instant::now();
         step.expected_clients = sockets;
+        // As in `try_upgrade`, assume that the request takes effect until it is refused.
         step.may_be_draining = true;
         let response = self.poller.send_node_action(&name, "drain").await;
         let was_refused = matches!(response, Err(CliError::Unsafe(_)));
@@ -184,7 +185,7 @@ impl Deploy {
         }
     }
 
-    /// Watches a restarted node for `--watch` seconds, and until its clients have returned.
+    /// Watches a restarted node for `--watch` seconds, or up to [`LATE_RETURN_TIMEOUT`] while clients are missing.
     async fn watch(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
         self.poller.prefer_newer_version().await;
         let began = Instant::now();
@@ -203,8 +204,7 @@ impl Deploy {
         self.wait_until_done_and_safe(step, phase, |_, _| Ok(true)).await
     }
 
-    /// Polls the cluster until `check_done` returns true and the gate lets the deploy continue. A finished drain does
-    /// not wait for the gate, which is asked again before the node is stopped.
+    /// Polls the cluster until `check_done` returns true and the gate lets the deploy continue.
     async fn wait_until_done_and_safe(
         &mut self,
         step: &mut CurrentStep,
@@ -237,6 +237,7 @@ impl Deploy {
                 }
                 Decision::Continue if is_done => return Ok(()),
                 Decision::Continue => gate_last_open_at = Instant::now(),
+                // A finished drain need not wait, because the gate is asked again before the node is stopped.
                 Decision::Wait(_) if is_done && phase == Phase::Draining => return Ok(()),
                 Decision::Wait(why) => {
                     let waited = gate_last_open_at.elapsed();
