@@ -107,6 +107,8 @@ mod tests {
 
     use super::*;
 
+    const PEER_PORT: u16 = 7;
+
     fn resolve_client_address(
         proxies: &TrustedProxies,
         peer: &str,
@@ -117,7 +119,7 @@ mod tests {
         for value in values {
             headers.append(header, HeaderValue::from_static(value));
         }
-        proxies.client_address(SocketAddr::new(peer.parse().unwrap(), 7), &headers).to_string()
+        proxies.client_address(SocketAddr::new(peer.parse().unwrap(), PEER_PORT), &headers).to_string()
     }
 
     fn sample_trusted_proxies(header: &str) -> TrustedProxies {

@@ -59,7 +59,7 @@ impl AddressConnectionLimit {
         proxies: &TrustedProxies,
     ) -> Result<AddressSlot, AddressLimitReached> {
         let client = client.to_canonical();
-        if proxies.trusts(client) || self.is_exempt(client, proxies) {
+        if proxies.trusts(client) || self.exempt_as_possible_balancer(client, proxies) {
             return Ok(AddressSlot(None));
         }
         let address = ip_to_quota_network(client);
@@ -80,7 +80,8 @@ impl AddressConnectionLimit {
         Err(AddressLimitReached)
     }
 
-    fn is_exempt(&self, client: IpAddr, proxies: &TrustedProxies) -> bool {
+    /// True if `client` is exempt because of its private address. Logs the first such exemption.
+    fn exempt_as_possible_balancer(&self, client: IpAddr, proxies: &TrustedProxies) -> bool {
         let is_exempt = !proxies.is_configured() && is_private_address(client);
         if is_exempt && !self.0.exemption_logged.swap(true, Relaxed) {
             tracing::info!(

@@ -132,15 +132,16 @@ impl AdmissionControl {
         Ok(HandshakePermit { connected_tx })
     }
 
-    /// Keeps adapting the polling permits to the load, and sleeps on a quiet node. `store` is the store's runtime.
-    pub async fn adapt_limit(self: Arc<Self>, store: Handle) {
+    /// Keeps adapting the number of polling permits to the load. Sleeps while that number is at its initial value and
+    /// the node is not crowded.
+    pub async fn adapt_limit(self: Arc<Self>, store_runtime: Handle) {
         let initial = Limit::initial(self.threads);
         let mut limit = initial;
         loop {
             if limit == initial && !self.is_crowded() {
                 self.crowded.notified().await;
             }
-            let delay = self.delay.measure(&store).await;
+            let delay = self.delay.measure(&store_runtime).await;
             let handshake_time = *self.handshake_time.lock();
             let load = Load { delay, handshakes: self.handshakes.len(), handshake_time, threads: self.threads };
             limit = limit.next(load);

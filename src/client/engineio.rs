@@ -135,7 +135,7 @@ where
             return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
 
-        let (id, node, secret, operation) = match parse_engineio_request(&parts) {
+        let (polling_id, node, secret, operation) = match parse_engineio_request(&parts) {
             Err(refusal) => {
                 if refusal == BAD_PROTOCOL_VERSION_ERROR {
                     protocol_mismatch_warnings::warn_old_engineio_version(client);
@@ -157,7 +157,7 @@ where
                     self.open_polling(parts, client).await
                 };
             }
-            Ok(EngineIoRequest::Existing { id, node, sid, operation }) => (id.to_owned(), node, sid, operation),
+            Ok(EngineIoRequest::Existing { id, node, secret, operation }) => (id.to_owned(), node, secret, operation),
         };
 
         let proxied = parts.extensions.get::<ProxiedMarker>().is_some();
@@ -174,7 +174,7 @@ where
             } else {
                 Bytes::new()
             };
-            return self.proxy.forward(node, &id, Request::from_parts(parts, Full::new(body)), client).await;
+            return self.proxy.forward(node, &polling_id, Request::from_parts(parts, Full::new(body)), client).await;
         }
 
         let session = self.transports.find_polling_session(secret).filter(|(_, transport)| !transport.is_closed());
@@ -254,7 +254,7 @@ where
     }
 
     async fn open_polling(&mut self, mut parts: Parts, client: SocketAddr) -> Response<Body> {
-        let Some(permit) = self.transports.try_admit_polling(client.ip()) else {
+        let Some(pending_session_permit) = self.transports.try_admit_polling(client.ip()) else {
             return empty_response(StatusCode::SERVICE_UNAVAILABLE);
         };
 
@@ -277,7 +277,7 @@ where
 
         let transport =
             self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
-        transport.set_pending_session_permit(permit);
+        transport.set_pending_session_permit(pending_session_permit);
         transport.set_handshake_permit(parts.extensions.remove());
         transport.set_address_slot(parts.extensions.remove());
         parts.extensions.insert(TransportGuard::new(transport.clone()));

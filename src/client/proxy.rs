@@ -219,7 +219,7 @@ impl Proxy {
         let to = in_flight.target_node;
         let mut tunnel = self.0.tunnels.get(to).await?;
         let client_upgrade = request.extensions_mut().remove::<OnUpgrade>();
-        let is_plain = request.extensions().get().is_some_and(Connection::is_unencrypted);
+        let is_plain = request.extensions().get::<Connection>().is_some_and(Connection::is_unencrypted);
         let mut response = tokio::select! {
             response = tunnel.send_request(prepare_tunnel_request(request, client)) => response?,
             () = in_flight.watch_ended.cancelled() => return Err("its node does not respond".into()),

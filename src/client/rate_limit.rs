@@ -78,7 +78,7 @@ impl ClientRateLimiter {
     /// Counts packets and bytes that were read. Returns how long to delay the next read, if that is worth a timer.
     pub fn record_read(&self, packets: usize, bytes: usize, now: Instant) -> Option<Duration> {
         let rates = &self.rates.0;
-        let delay = |meter: &RateMeter, amount, rate, limit| {
+        let throttle = |meter: &RateMeter, amount: usize, rate: RateLimit, limit: ClientLimit| {
             let delay = meter
                 .spend_and_get_delay(amount as u64, rate, READ_THROTTLE_DELAY_MAX, now)
                 .unwrap_or(READ_THROTTLE_DELAY_MAX);
@@ -88,8 +88,8 @@ impl ClientRateLimiter {
             rates.limit_hits.record(limit);
             Some(delay)
         };
-        let packet_delay = delay(&self.packets, packets, rates.packets, ClientLimit::Events);
-        let byte_delay = delay(&self.bytes, bytes, rates.bytes, ClientLimit::Bytes);
+        let packet_delay = throttle(&self.packets, packets, rates.packets, ClientLimit::Events);
+        let byte_delay = throttle(&self.bytes, bytes, rates.bytes, ClientLimit::Bytes);
         packet_delay.max(byte_delay)
     }
 

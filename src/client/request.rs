@@ -52,8 +52,16 @@ impl EngineIoError {
 
 /// A parsed request: it opens a session, or is an operation on an existing one.
 pub(super) enum EngineIoRequest<'a> {
-    Open { websocket: bool },
-    Existing { id: &'a str, node: u64, sid: Sid, operation: EngineIoOperation },
+    Open {
+        websocket: bool,
+    },
+    /// `id` is the `sid` parameter, which consists of the session's `node` and its `secret`.
+    Existing {
+        id: &'a str,
+        node: u64,
+        secret: Sid,
+        operation: EngineIoOperation,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -94,8 +102,8 @@ pub(crate) fn query_param<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
 
 /// True if the query has `transport` before `EIO`. The JavaScript client and its ports put `EIO` first.
 pub(crate) fn is_transport_param_first(uri: &Uri) -> bool {
-    let names = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
-    names.into_iter().find(|name| ["transport", "EIO"].contains(name)) == Some("transport")
+    let mut names = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
+    names.find(|name| ["transport", "EIO"].contains(name)) == Some("transport")
 }
 
 /// Determines the operation of a request, or returns the reason for refusing it.
@@ -106,7 +114,7 @@ pub(super) fn parse_engineio_request(parts: &Parts) -> Result<EngineIoRequest<'_
         _ => return Err(UNKNOWN_TRANSPORT),
     };
     let Some(id) = query_param(&parts.uri, "sid") else { return parse_session_open_request(parts, websocket) };
-    let (node, sid) = polling_id::parse_polling_id(id).ok_or(UNKNOWN_SID_ERROR)?;
+    let (node, secret) = polling_id::parse_polling_id(id).ok_or(UNKNOWN_SID_ERROR)?;
     let is_proxied = || parts.extensions.get::<ProxiedMarker>().is_some();
     let operation = match (websocket, &parts.method) {
         (_, &Method::DELETE) if is_proxied() => EngineIoOperation::Release,
@@ -116,7 +124,7 @@ pub(super) fn parse_engineio_request(parts: &Parts) -> Result<EngineIoRequest<'_
         (true, &Method::GET) if is_websocket_handshake(&parts.headers) => EngineIoOperation::Upgrade,
         _ => return Err(ENGINEIO_BAD_REQUEST_ERROR),
     };
-    Ok(EngineIoRequest::Existing { id, node, sid, operation })
+    Ok(EngineIoRequest::Existing { id, node, secret, operation })
 }
 
 fn parse_session_open_request(parts: &Parts, websocket: bool) -> Result<EngineIoRequest<'_>, EngineIoError> {

@@ -84,8 +84,7 @@ struct TransportInner {
     packet_max: usize,
     /// Length of the packet that exceeded `packet_max`, or zero.
     oversized_bytes: AtomicU64,
-    /// True once a malformed packet that ends the transport has been reported.
-    is_malformed: AtomicBool,
+    has_reported_malformed: AtomicBool,
     /// True if socketioxide dropped the WebSocket while it was still open.
     was_dropped_open: AtomicBool,
     /// True once the client has sent a CONNECT, to this process or to its predecessor.
@@ -141,8 +140,7 @@ struct TransportState {
     websocket: Option<WeakConnection>,
     /// True while a poll is in progress.
     is_polling: bool,
-    /// Number of polls that have begun.
-    polls: u64,
+    polls_begun: u64,
     /// True while a post is being read or handled.
     is_posting: bool,
     /// True while the client has offered a WebSocket but not switched to it yet.
@@ -181,7 +179,7 @@ impl Transport {
             id,
             packet_max,
             oversized_bytes: AtomicU64::new(0),
-            is_malformed: AtomicBool::new(false),
+            has_reported_malformed: AtomicBool::new(false),
             was_dropped_open: AtomicBool::new(false),
             has_arrived: AtomicBool::new(false),
             rate_limiter: ClientRateLimiter::new(rates),
@@ -198,7 +196,7 @@ impl Transport {
                 ids: None,
                 websocket: None,
                 is_polling: false,
-                polls: 0,
+                polls_begun: 0,
                 is_posting: false,
                 is_websocket_offered: false,
                 proxy_draining: false,
@@ -284,7 +282,7 @@ impl Transport {
     pub(crate) fn report_malformed_packet(&self, part: MalformedPacket) {
         let ends_transport = part != MalformedPacket::Auth;
         if ends_transport {
-            let was_reported = self.0.is_malformed.swap(true, Relaxed);
+            let was_reported = self.0.has_reported_malformed.swap(true, Relaxed);
             if was_reported {
                 return;
             }

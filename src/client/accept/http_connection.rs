@@ -106,7 +106,7 @@ where
         limits: &limits,
         setup_token: &setup_token,
         idle_state: &idle_state,
-        app_request: Mutex::new(None),
+        app_request_guard: Mutex::new(None),
         app_requests,
         gate,
         service: TowerToHyperService::new(service),
@@ -171,9 +171,9 @@ struct RequestHandler<'a, S> {
     /// Counts the connection as new. The first request takes it.
     setup_token: &'a Mutex<Option<TaskTrackerToken>>,
     idle_state: &'a Arc<ConnectionIdleState>,
-    /// Makes a planned stop wait if the latest request was for the application. Held until the next request arrives or
-    /// hyper drops this handler.
-    app_request: Mutex<Option<JobGuard>>,
+    /// Set if the latest request was for the application, so that a planned stop waits for its response. Held until
+    /// the next request arrives or hyper drops this handler.
+    app_request_guard: Mutex<Option<JobGuard>>,
     app_requests: JobTracker,
     gate: AdmissionGate,
     service: TowerToHyperService<S>,
@@ -197,7 +197,7 @@ where
         let setup_token = self.take_setup_token(&request);
         self.idle_state.mark_busy();
         let client = self.identify_client(&mut request);
-        *self.app_request.lock() = is_for_application(&request).then(|| self.app_requests.begin());
+        *self.app_request_guard.lock() = is_for_application(&request).then(|| self.app_requests.begin());
         let origin_verdict = self.check_origin(&request);
         let early_response = self.respond_early(&mut request, client, &origin_verdict);
 

@@ -45,10 +45,10 @@ impl IdleConnections {
 
     /// While set, every connection is closed as soon as it is idle, including those that already are. Clients open a
     /// new connection for their next request.
-    pub fn set_close_all(&self, closes: bool) {
+    pub fn set_close_all(&self, closes_all: bool) {
         let connections = self.0.connections.lock();
-        self.0.closes_all.store(closes, Relaxed);
-        if closes {
+        self.0.closes_all.store(closes_all, Relaxed);
+        if closes_all {
             connections.values().for_each(|connection| connection.close_signal.notify_one());
         }
     }
@@ -91,6 +91,10 @@ impl ConnectionIdleState {
     }
 
     pub fn mark_busy(&self) {
+        self.leave_pool();
+    }
+
+    fn leave_pool(&self) {
         self.pool.0.connections.lock().remove(&self.key.load(Relaxed));
     }
 
@@ -102,7 +106,7 @@ impl ConnectionIdleState {
 
 impl Drop for ConnectionIdleState {
     fn drop(&mut self) {
-        self.mark_busy();
+        self.leave_pool();
     }
 }
 
@@ -137,7 +141,7 @@ mod tests {
         pool.evict_oldest();
         assert_eq!(take_evictions(&states), [false; 3], "none has been idle long enough");
         pool.evict_oldest_at(Instant::now() + EVICTION_IDLE_TIME_MIN);
-        assert_eq!(take_evictions(&states), [false, true, false]);
+        assert_eq!(take_evictions(&states), [false, true, false], "the first has had a request since");
         pool.set_close_all(true);
         assert_eq!(take_evictions(&states), [true, false, true], "the evicted connection has left the pool");
     }

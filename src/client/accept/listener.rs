@@ -224,7 +224,8 @@ pub async fn serve_client_port<S>(
                 (ByteStream::Tcp(tcp), ConnectionKind::Client)
             }
             Ok(()) = accept_control.enabled.changed() => {
-                idle.set_close_all(!*accept_control.enabled.borrow());
+                let is_disabled = !*accept_control.enabled.borrow();
+                idle.set_close_all(is_disabled);
                 continue;
             }
             tcp = accept_connection(&listener, localhost.as_ref()), if accepts_clients => {

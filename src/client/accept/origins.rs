@@ -129,8 +129,9 @@ fn with_http_scheme(origin: &str) -> String {
 
 /// True for a host, with or without a port. False for a pattern.
 fn is_url_authority(text: &str) -> bool {
+    let is_bare_ipv6_address = text.ends_with(']');
     let (host, is_port_valid) = match text.rsplit_once(':') {
-        Some((host, port)) if !port.ends_with(']') => (host, port.parse::<u16>().is_ok()),
+        Some((host, port)) if !is_bare_ipv6_address => (host, port.parse::<u16>().is_ok()),
         _ => (text, true),
     };
     is_port_valid && !host.is_empty() && !host.contains(['/', '*', '?', '#', '@', ' '])
@@ -151,13 +152,13 @@ fn strip_default_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
 /// tampered with in transit.
 fn is_same_origin(origin: &str, headers: &HeaderMap, context: SameOriginCheckContext) -> bool {
     let (scheme, authority) = origin.split_once("://").unwrap_or_default();
-    if context.is_tls && !context.via_balancer && scheme != "https" {
+    let has_direct_tls = context.is_tls && !context.via_balancer;
+    if has_direct_tls && scheme != "https" {
         return false;
     }
     let forwarded = if context.via_balancer { headers.get("x-forwarded-host") } else { None };
-    let hosts = headers.get(header::HOST).into_iter().chain(forwarded).filter_map(|host| host.to_str().ok());
-    !authority.is_empty()
-        && hosts.into_iter().any(|host| authority.eq_ignore_ascii_case(strip_default_port(scheme, host)))
+    let mut hosts = headers.get(header::HOST).into_iter().chain(forwarded).filter_map(|host| host.to_str().ok());
+    !authority.is_empty() && hosts.any(|host| authority.eq_ignore_ascii_case(strip_default_port(scheme, host)))
 }
 
 /// Restricts a response's CORS headers according to the worker application's decision, if there is one.
@@ -284,7 +285,9 @@ mod tests {
                 .check(&headers(host).into_iter().collect(), SameOriginCheckContext::default())
                 != OriginVerdict::Refused
         };
-        assert_eq!(["chat.example:443", "chat.example:80", "chat.example:8443"].map(is_allowed), [true, false, false]);
+        assert!(is_allowed("chat.example:443"));
+        assert!(!is_allowed("chat.example:80"), "not the default port of HTTPS");
+        assert!(!is_allowed("chat.example:8443"));
     }
 
     #[test]

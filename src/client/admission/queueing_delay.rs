@@ -46,7 +46,8 @@ impl QueueingDelay {
         }
         // The probes do no work, so any time beyond their sleeps was spent in queues.
         let waited = began.elapsed().saturating_sub(PROBE_INTERVAL * probes);
-        let delay = waited.min(busy_time().saturating_sub(busy_before)) / probes;
+        let busy = busy_time().saturating_sub(busy_before);
+        let delay = waited.min(busy) / probes;
         self.own.set(delay);
         delay.max(self.proxying_node.get().unwrap_or_default())
     }

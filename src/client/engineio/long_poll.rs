@@ -39,7 +39,7 @@ pub(super) async fn respond_to_long_poll<B>(
     mut guard: PollGuard,
     connection: &Connection,
     accepts_gzip: bool,
-    inner: impl Future<Output = Result<Response<B>, Infallible>>,
+    socketioxide_poll: impl Future<Output = Result<Response<B>, Infallible>>,
 ) -> Response<Body>
 where
     B: http_body::Body<Data = Bytes>,
@@ -53,8 +53,9 @@ where
         () = transport.closed() => cut_transport_and_respond(guard),
         // The client is gone. hyper usually drops this future then, but not if it saw the close too early.
         () = connection.closed() => cut_transport_and_respond(guard),
-        response = inner => {
-            let (parts, body) = response.unwrap_or_else(|never| match never {}).into_parts();
+        response = socketioxide_poll => {
+            let Ok(response) = response;
+            let (parts, body) = response.into_parts();
             let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else {
                 return cut_transport_and_respond(guard);
             };

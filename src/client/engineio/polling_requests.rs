@@ -79,8 +79,8 @@ where
         report_protocol_mismatches(&transport, &body);
         if !transport.is_websocket() {
             for packet in polling_body::body_packets(&body) {
-                let is_allowed = transport.record_inbound(packet_start_for_tracker(packet));
-                if !is_allowed {
+                let may_stay_open = transport.record_inbound(packet_start_for_tracker(packet));
+                if !may_stay_open {
                     transport.cut();
                     return UNKNOWN_SID_ERROR.response();
                 }
@@ -156,7 +156,8 @@ where
 
 fn report_protocol_mismatches(transport: &Transport, post: &[u8]) {
     let is_binary = |packet: &[u8]| packet.starts_with(b"b");
-    if is_binary(post) && transport.outbound_editor().connects.is_empty() {
+    let has_no_namespace = || transport.outbound_editor().connects.is_empty();
+    if is_binary(post) && has_no_namespace() {
         protocol_mismatch_warnings::warn_wrong_socketio_parser(transport.client_address());
     }
     if polling_body::body_packets(post).any(|packet| !is_binary(packet) && is_foreign_packet(packet)) {

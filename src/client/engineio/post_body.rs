@@ -44,9 +44,12 @@ where
     let mut length = 0_u64;
     loop {
         let next = timeout_at(deadline, timeout(timeouts.idle, body.frame())).await;
-        let Ok(Ok(next)) = next else { return Err(PostError::TimedOut) };
-        let Some(frame) = next else { break };
-        let Ok(piece) = frame.map_err(|_| PostError::Broken)?.into_data() else { continue };
+        let frame = match next {
+            Ok(Ok(Some(frame))) => frame.map_err(|_| PostError::Broken)?,
+            Ok(Ok(None)) => break,
+            Ok(Err(_)) | Err(_) => return Err(PostError::TimedOut),
+        };
+        let Ok(piece) = frame.into_data() else { continue };
         length += piece.len() as u64;
         if length <= max as u64 {
             pieces.push(piece);
@@ -125,8 +128,8 @@ mod tests {
             read_post_body(StreamBody::new(stream::unfold(0, piece)), 100, timeouts).await.map(|body| body.len())
         };
         let (in_time, stalled, endless) = tokio::join!(send_bytes(1, 5), send_bytes(6, 1), send_bytes(1, 100));
-        assert_eq!(in_time, Ok(5));
-        assert_eq!(stalled, Err(PostError::TimedOut));
-        assert_eq!(endless, Err(PostError::TimedOut));
+        assert_eq!(in_time, Ok(5), "5 bytes, one per step, meet both timeouts");
+        assert_eq!(stalled, Err(PostError::TimedOut), "6 steps per byte exceed the idle timeout");
+        assert_eq!(endless, Err(PostError::TimedOut), "100 bytes, one per step, exceed the total timeout");
     }
 }

@@ -86,14 +86,14 @@ impl Proxy {
     ) -> Vec<DetachedProxiedWebSocket<DetachedConnection>> {
         let (detached_tx, mut detached_rx) = mpsc::unbounded_channel();
         let mut detached = Vec::new();
-        let count = self.count_in_flight_by_kind(|kind| kind == ProxiedTrafficKind::PlainWebSocket);
+        let expected = self.count_in_flight_by_kind(|kind| kind == ProxiedTrafficKind::PlainWebSocket);
         self.0.detached_tx.get_or_init(|| detached_tx);
         // On this signal, each `serve_websocket` stops copying and sends its connections to `detached_tx`.
         self.0.detach_signal.cancel();
         // The count is too high if a client is leaving right now, in which case the timeout ends the wait.
         _ = timeout(time_max, async {
-            while detached.len() < count {
-                let received = detached_rx.recv_many(&mut detached, count).await;
+            while detached.len() < expected {
+                let received = detached_rx.recv_many(&mut detached, expected).await;
                 if received == 0 {
                     break;
                 }

@@ -33,7 +33,7 @@ impl Transport {
         let mut state = self.lock();
         state.ensure_polling()?;
         try_mark_request_in_progress(&mut state.is_polling)?;
-        state.polls += 1;
+        state.polls_begun += 1;
         drop(state);
         self.0.progress.notify_waiters();
         Ok(PollGuard { transport: self.clone(), done: false })
@@ -42,14 +42,14 @@ impl Transport {
     /// The number (from 1) of the poll that gets the next packets: the one in progress, or else the next one.
     pub(crate) fn next_poll_to_respond(&self) -> u64 {
         let state = self.lock();
-        if state.is_polling { state.polls } else { state.polls + 1 }
+        if state.is_polling { state.polls_begun } else { state.polls_begun + 1 }
     }
 
     /// Waits until the poll with this number has begun, the client has a WebSocket, or the transport has ended.
     pub(crate) async fn wait_for_poll(&self, number: u64) {
         let has_begun = || {
             let state = self.lock();
-            state.polls >= number || state.websocket.is_some()
+            state.polls_begun >= number || state.websocket.is_some()
         };
         self.wait_until(has_begun).await;
     }

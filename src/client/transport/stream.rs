@@ -49,7 +49,7 @@ pub struct ClientStream {
 /// A write that waits for earlier [commits](crate::client::pending_work_tracker::ClientAppWork::commits)
 /// to reach the Raft log.
 struct WriteAwaitingCommit {
-    bytes: usize,
+    offered_bytes: usize,
     committed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
@@ -141,12 +141,12 @@ impl ClientStream {
             && let Some(commits) = commits
             && !commits.is_idle()
         {
-            self.pending_write =
-                Some(WriteAwaitingCommit { bytes: offered, committed: Box::pin(commits.wait_for_current_jobs()) });
+            let committed = Box::pin(commits.wait_for_current_jobs());
+            self.pending_write = Some(WriteAwaitingCommit { offered_bytes: offered, committed });
         }
         let Some(write) = &mut self.pending_write else { return Poll::Ready(offered) };
         ready!(write.committed.as_mut().poll(cx));
-        let sendable = write.bytes.min(offered);
+        let sendable = write.offered_bytes.min(offered);
         self.pending_write = None;
         Poll::Ready(sendable)
     }

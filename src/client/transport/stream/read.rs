@@ -203,9 +203,11 @@ impl ClientStream {
 
             let start = buf.filled().len();
             let result = ready!(self.poll_read_socket(cx, buf));
-            if result.is_err() || buf.filled().len() == start {
-                // Reading nothing into a buffer that is not full means that the stream has ended.
-                if result.is_err() || buf.remaining() > 0 {
+            let has_failed = result.is_err();
+            let has_read_nothing = buf.filled().len() == start;
+            if has_failed || has_read_nothing {
+                let is_end_of_stream = has_read_nothing && buf.remaining() > 0;
+                if has_failed || is_end_of_stream {
                     self.connection.mark_ended();
                 }
                 return Poll::Ready(result);
@@ -222,15 +224,17 @@ impl ClientStream {
 
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        // A WebSocket reads more than `buf` may hold, and buffers the rest. Other connections must not read ahead,
-        // because bytes that were buffered before an upgrade would bypass the inbound filter.
-        if !self.buffered.is_empty() || !self.connection.is_upgraded() {
+        // A WebSocket reads ahead: it buffers what does not fit into `buf`. Other connections must not, because bytes
+        // that were buffered before an upgrade would bypass the inbound filter.
+        let reads_ahead = self.buffered.is_empty() && self.connection.is_upgraded();
+        if !reads_ahead {
             return self.poll_read_filtered(cx, buf);
         }
         let mut stack = [MaybeUninit::uninit(); WEBSOCKET_READ_BYTES];
-        let mut read = ReadBuf::uninit(&mut stack);
-        ready!(self.poll_read_filtered(cx, &mut read))?;
-        let (taken, ahead) = read.filled().split_at(read.filled().len().min(buf.remaining()));
+        let mut stack_buf = ReadBuf::uninit(&mut stack);
+        ready!(self.poll_read_filtered(cx, &mut stack_buf))?;
+        let filtered = stack_buf.filled();
+        let (taken, ahead) = filtered.split_at(filtered.len().min(buf.remaining()));
         buf.put_slice(taken);
         if !ahead.is_empty() {
             // The filter's output may have overflowed `stack` into `buffered`, and `ahead` precedes that overflow.
