@@ -45,7 +45,6 @@ impl TrustedProxies {
         Ok(Self { trusted: trusted.to_vec(), header, proxy_protocol })
     }
 
-    /// True if any trusted balancer is configured. Otherwise the addresses of clients behind a balancer are unknown.
     pub(super) fn is_configured(&self) -> bool {
         !self.trusted.is_empty()
     }

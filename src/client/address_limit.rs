@@ -28,7 +28,6 @@ struct AddressLimitInner {
     max: usize,
     counts: Mutex<HashMap<IpAddr, usize>>,
     limit_hits: LimitHits,
-    /// True once the exemption of private addresses was logged.
     exemption_logged: AtomicBool,
 }
 
@@ -39,7 +38,6 @@ impl Default for AddressConnectionLimit {
 }
 
 impl AddressConnectionLimit {
-    /// Allows `max` connections for each address.
     pub fn new(max: usize, limit_hits: LimitHits) -> Self {
         Self(Arc::new(AddressLimitInner {
             max,
@@ -49,10 +47,7 @@ impl AddressConnectionLimit {
         }))
     }
 
-    /// Acquires a slot for one more connection from `client`.
-    ///
-    /// # Errors
-    /// Fails if all slots of this address are in use.
+    /// Acquires a slot for one more connection from `client`, unless all slots of its address are in use.
     pub(super) fn try_acquire(
         &self,
         client: IpAddr,
@@ -100,7 +95,6 @@ impl AddressLimitInner {
     }
 }
 
-/// All slots of an address are in use.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct AddressLimitReached;
 

@@ -39,12 +39,11 @@ use crate::limits::{address_quota::AddressQuota, log_throttle::LogThrottle};
 /// How long a client may wait for a permit. Waiting is cheaper than retrying, but the Python client gives up after 5 s,
 /// and HAProxy's four attempts must fit into the JavaScript client's 20 s.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a handshake may hold its permit.
 const PERMIT_TTL: Duration = Duration::from_secs(1);
-/// How long to wait for a connected client to upgrade, as a multiple of the time it took to connect. Only this timeout
-/// reveals that a client will keep polling.
+/// A polling client that has connected keeps its permit while it may still upgrade: for this multiple of the time that
+/// it took to connect. Only this timeout reveals that a client will keep polling.
 const UPGRADE_TIME_FACTOR: u32 = 3;
-/// Each handshake has a weight of 1/8 in the moving average of handshake durations.
+/// The latest handshake has a weight of 1/8 in the moving average of handshake durations.
 const AVERAGED_HANDSHAKES: u32 = 8;
 /// Maximum number of WebSockets that open per round, in which the runtime polls each ready task once.
 const WEBSOCKETS_PER_ROUND_MAX: usize = 8;
@@ -71,7 +70,6 @@ pub struct AdmissionControl {
     log_throttle: LogThrottle,
 }
 
-/// The node cannot admit the client now.
 #[derive(Debug)]
 pub(super) struct Overloaded;
 
@@ -106,12 +104,10 @@ impl AdmissionControl {
         }
     }
 
-    /// Waits until a client may open a session with a WebSocket.
     pub(super) async fn admit_websocket(&self, client: IpAddr) -> Result<(), Overloaded> {
         timeout(QUEUE_TIMEOUT, self.websocket_permits.hold_for_one_round(client)).await.map_err(|_| self.shed())
     }
 
-    /// Waits until a client may open a session with long-polling.
     pub(super) async fn admit_polling(&self, client: IpAddr) -> Result<HandshakePermit, Overloaded> {
         let quota_permit =
             timeout(QUEUE_TIMEOUT, self.polling_permits.acquire(client)).await.map_err(|_| self.shed())?;

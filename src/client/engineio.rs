@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The request that opens a session carries a [`Transport`] into socketioxide, where later code looks it up. A
-//! connection would not do: the session switches to another in an upgrade, and the first may belong to a proxy that
-//! shares it among unrelated clients.
+//! [`Connection`] cannot identify the client: a session changes connections when it upgrades to a WebSocket, and a
+//! balancer may share one connection among unrelated clients.
 //!
 //! Invariants:
 //! - No request can name a session by socketioxide's internal id, which handlers see and may send to others.
@@ -76,8 +76,8 @@ use crate::workarounds::{
 /// socketioxide's task reserves memory for several copies of it.
 type UpgradedWebSocket = (Box<ProbeReplayingWebSocket<TokioIo<Upgraded>>>, Request<()>);
 
-/// Routes Engine.IO requests to socketioxide's service `S` or to the proxy. All other requests go to `pages`, even
-/// those below `/socket.io`, which socketioxide would not forward.
+/// Routes Engine.IO requests to socketioxide's service `S` or to the proxy. All other requests go directly to `pages`,
+/// because socketioxide would not pass on those below `/socket.io`.
 #[derive(Clone)]
 pub struct EngineIoRouter<S> {
     pub(super) inner: S,
@@ -114,6 +114,7 @@ where
         Self { handshake_check, ..self }
     }
 
+    /// Asks the application whether to accept a handshake. The ticket saves it from repeating the check at the CONNECT.
     async fn check_handshake(&self, parts: &mut Parts, client: SocketAddr) -> Result<(), HandshakeRefusal> {
         let Some(check) = &self.handshake_check else { return Ok(()) };
         if let Some(ticket) = check(parts, client).await? {
@@ -146,7 +147,8 @@ where
                 return self.reject_websocket(parts, &connection);
             }
             Ok(EngineIoRequest::Open { websocket }) => {
-                // The session keeps this request. Handlers, workers and a successor must see it as it was sent.
+                // The session keeps this request. Handlers, workers and the process after an upgrade in place must
+                // see it as the client sent it.
                 if let Some(OriginalUri(uri)) = parts.extensions.remove() {
                     parts.uri = uri;
                 }
@@ -179,8 +181,8 @@ where
 
         let session = self.transports.find_polling_session(secret).filter(|(_, transport)| !transport.is_closed());
         let Some((internal_sid, transport)) = session else { return UNKNOWN_SID_ERROR.response() };
-        // In an upgrade in place, every request waits for an inherited session to be restored. Only `Wait` also waits
-        // for a session that is leaving this process.
+        // An upgrade in place pauses a session while it leaves the old process, and while the new one restores it.
+        // Every request waits out the second pause. Only `Wait`, which a proxying node sends, also waits out the first.
         if operation == EngineIoOperation::Wait {
             transport.wait_until_unpaused().await;
         } else {
@@ -223,8 +225,8 @@ where
         }
     }
 
-    /// Accepts a WebSocket that opens a session. socketioxide only gets it after the handshake, because its task would
-    /// otherwise reserve memory for two more copies of the request.
+    /// Accepts a WebSocket that opens a session. socketioxide gets the WebSocket only after the handshake, because its
+    /// task would otherwise reserve memory for two more copies of the request.
     async fn open_websocket(self, mut parts: Parts, connection: &Connection, client: SocketAddr) -> Response<Body> {
         if let Err(refusal) = self.check_handshake(&mut parts, client).await {
             return refusal.into_response();
@@ -297,7 +299,7 @@ where
         with_cors(long_poll::uncached_text_response(Body::from(open_packet), length))
     }
 
-    /// Rejects a WebSocket for a transient reason, in a way that makes the client retry.
+    /// Rejects a WebSocket for a transient reason by opening and closing it, which makes the client retry.
     fn reject_websocket(&self, mut parts: Parts, connection: &Connection) -> Response<Body> {
         let Some((response, upgrade)) = accept_websocket(&mut parts, connection) else {
             return ENGINEIO_BAD_REQUEST_ERROR.response();
@@ -315,12 +317,11 @@ fn refuse_post(transport: &Transport, why: PollingError, proxied: bool) -> Respo
     if is_paused && proxied {
         return empty_response(NODE_UPGRADING_HTTP_STATUS);
     }
-    // A client does not retry a post, and later packets would follow a gap.
+    // A client does not retry a post, so its later packets would arrive without the refused ones.
     transport.cut();
     if is_paused { UNKNOWN_SID_ERROR.response() } else { empty_response(StatusCode::BAD_REQUEST) }
 }
 
-/// Reads a post for another node's session.
 async fn read_post_to_forward<R>(body: R, bytes_max: usize, client: SocketAddr) -> Result<Bytes, PostError>
 where
     R: http_body::Body<Data = Bytes>,
@@ -332,12 +333,12 @@ where
     result
 }
 
-/// Ends the transport, because later packets would follow a gap.
+/// Ends the transport, because the client's later packets would arrive without those of this post.
 async fn end_transport_after_failed_post(transport: &Transport, why: &PostError) {
     match *why {
         PostError::TooLong(bytes) => {
             transport.record_oversized(bytes);
-            // A poll on its way must get the reason too, rather than "session unknown".
+            // Unlike a cut, this lets a poll that is on its way get the reason too, rather than "session unknown".
             transport.close_gracefully().await;
         }
         PostError::TimedOut | PostError::Broken => transport.cut(),

@@ -59,7 +59,6 @@ impl JobTracker {
         self.clone().wait_for_jobs_below(self.0.jobs.lock().next_number)
     }
 
-    /// Waits until no job is running.
     pub async fn wait_until_idle(&self) {
         self.clone().wait_for_jobs_below(u64::MAX).await;
     }
@@ -96,7 +95,7 @@ pub struct ClientAppWork {
     /// Changes to the client's sockets that are not in the log yet, and CONNECTs that socketioxide has not finished.
     /// Packets emitted after such a job wait for it.
     pub commits: JobTracker,
-    /// Acks that the client owes, sorted by deadline.
+    /// The deadline and the job in `handlers` of each ack that the client owes, sorted by deadline.
     acks: Mutex<Vec<(Instant, JobGuard)>>,
     is_closing: AtomicBool,
 }
@@ -123,7 +122,6 @@ impl ClientAppWork {
         }
     }
 
-    /// Removes the acks whose deadline has passed.
     pub fn expire_acks(&self, now: Instant) {
         let mut acks = self.acks.lock();
         let expired = acks.partition_point(|(deadline, _)| *deadline <= now);

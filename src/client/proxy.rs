@@ -12,8 +12,8 @@
 //! Invariants:
 //! * A request passes through one node at most: requests that come out of a tunnel never go into another one.
 //! * Any failure along the way gives the client "session unknown", so it opens a new session on any node and recovers.
-//! * No client waits for an unresponsive node, because a node is probed while anything is in flight to it. A process
-//!   that exits closes its tunnels, but a partitioned machine or a hung process does not.
+//! * No client waits for an unresponsive node, because a node is *watched* (probed) while anything is in flight to it.
+//!   A process that exits closes its tunnels, but a partitioned machine or a hung process does not.
 //!
 //! Proxying a WebSocket has a price: each byte crosses two nodes, and the WebSocket ends when either stops, except in
 //! an upgrade in place. It is never needed if the client starts with a WebSocket or its balancer routes by sid.
@@ -63,7 +63,6 @@ pub type CloseTransportFn = Arc<dyn Fn(Transport) -> BoxFuture<'static, ()> + Se
 
 type IsNodeUpFn = Arc<dyn Fn(u64) -> bool + Send + Sync>;
 
-/// This node's id, and the callbacks that the proxy uses to reach other nodes and close clients.
 #[derive(Clone)]
 pub struct ProxyCallbacks {
     /// This node's id, which is the prefix of its polling ids.
@@ -92,15 +91,13 @@ struct ProxyInner {
     stop: CancellationToken,
     /// Checks whether a node has just announced its upgrade in place.
     is_upgrading: OnceLock<upgrade_retry::IsNodeUpgradingFn>,
-    /// Checks whether a node's store is responding.
     store_responds: OnceLock<Box<dyn Fn(u64) -> bool + Send + Sync>>,
     /// Cancelled when the WebSockets have to stop for an upgrade in place.
     detach_signal: CancellationToken,
-    /// Receives the WebSockets once they have stopped.
+    /// Receives the WebSockets that `detach_signal` has stopped.
     detached_tx: OnceLock<mpsc::UnboundedSender<DetachedProxiedWebSocket<DetachedConnection>>>,
 }
 
-/// Probes one node, for as long as requests or WebSockets are in flight to it.
 struct NodeWatch {
     in_flight_count: usize,
     /// Cancelling this stops the probes and ends everything in flight to the node. That happens when the node stops
@@ -131,7 +128,7 @@ impl Proxy {
         Self::from_parts(node_id, open_tunnel, is_up, close_transport)
     }
 
-    /// Like [`new`](Self::new), but tunnels may be pipes.
+    /// Like [`new`](Self::new), but tunnels may be encrypted pipes instead of TCP streams.
     pub(crate) fn from_parts(
         node_id: u64,
         open_tunnel: OpenTunnelFn,
@@ -166,17 +163,14 @@ impl Proxy {
         Self::new(ProxyCallbacks { node_id, dial, is_up: Arc::new(|_| false), close_transport })
     }
 
-    /// This node's id, which is the prefix of its polling ids.
     pub fn node_id(&self) -> u64 {
         self.0.node_id
     }
 
-    /// Number of WebSockets that this node proxies to others.
     pub fn websocket_count(&self) -> usize {
         self.count_in_flight_by_kind(|kind| kind != ProxiedTrafficKind::Request)
     }
 
-    /// Number of proxied WebSockets that this node encrypts.
     pub(crate) fn tls_websocket_count(&self) -> usize {
         self.count_in_flight_by_kind(|kind| kind == ProxiedTrafficKind::TlsWebSocket)
     }
@@ -210,6 +204,7 @@ impl Proxy {
         }
     }
 
+    /// Sends a request through a tunnel. If the response upgrades it, a new task proxies the WebSocket.
     async fn forward_once(
         &self,
         in_flight: ProxiedRequestGuard,
@@ -259,7 +254,7 @@ impl Proxy {
         Ok(())
     }
 
-    /// Sends a control request about session `id`, and waits for the response.
+    /// Sends a `Release` (DELETE) or `Wait` (HEAD) request for session `id`, and waits for the response.
     async fn send_control(&self, method: Method, to: u64, id: &str) -> Result<(), axum::BoxError> {
         let uri = format!("{SOCKET_IO_PATH}/?EIO=4&transport=polling&sid={id}");
         self.send_and_discard_response(to, Request::builder().method(method).uri(uri).body(Full::default())?).await
@@ -287,7 +282,7 @@ impl Proxy {
         self.0.tasks.wait().await;
     }
 
-    /// Adds a request to the table, and starts probing its node unless that is already watched.
+    /// Adds a request to `in_flight`, and starts watching its node if necessary.
     fn register_in_flight(&self, request: ProxiedRequest) -> ProxiedRequestGuard {
         let key = self.0.next_key.fetch_add(1, Relaxed);
         let to = request.target_node;
@@ -305,7 +300,7 @@ impl Proxy {
     }
 }
 
-/// Keeps an entry in the table of proxied requests and WebSockets until dropped.
+/// Keeps a request in `in_flight`, and its node watched, until dropped.
 struct ProxiedRequestGuard {
     proxy: Proxy,
     key: u64,
@@ -329,8 +324,8 @@ impl Drop for ProxiedRequestGuard {
     fn drop(&mut self) {
         self.proxy.0.in_flight.lock().remove(&self.key);
         let mut watched = self.proxy.0.watched.lock();
-        // A watch that has ended is no longer in the table. A later request may have started a new one for the same
-        // node, but that does not count this request and must be left alone.
+        // If this request's watch has ended, it is no longer in `watched`. Any entry for the node is then a newer
+        // watch, which does not count this request and must be left alone.
         if let Some(watch) = watched.get_mut(&self.target_node)
             && !self.watch_ended.is_cancelled()
         {

@@ -1,9 +1,9 @@
 //! Per-client rate limits (`limits.events`, `limits.bytes`).
 //!
 //! A client may send a burst of events, such as those it buffered while offline. If it keeps up that rate, reads from
-//! its connection are throttled, and the backpressure slows it down. Events that still exceed the limit are refused
-//! with `rate_limited`. Throttling cannot be any stricter, because the client's pong is queued behind everything it
-//! sent earlier.
+//! its connection are throttled, and the backpressure slows it down. Throttled reads are still faster than the limit,
+//! because the client's pong is queued behind everything it sent earlier and must arrive in time. Events that exceed
+//! the limit are refused with `rate_limited`.
 
 use std::{
     sync::Arc,

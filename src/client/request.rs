@@ -24,7 +24,7 @@ pub(super) struct ProxiedMarker;
 #[derive(Clone)]
 pub(super) struct OriginalUri(pub Uri);
 
-/// Marks a WebSocket handshake that is not admitted. `client/engineio/websocket_handshake.rs` responds to it.
+/// Marks a WebSocket handshake that is not admitted, and that `engineio` has to reject.
 #[derive(Clone, Copy)]
 pub(super) struct RejectedHandshakeMarker;
 
@@ -50,7 +50,6 @@ impl EngineIoError {
     }
 }
 
-/// A parsed request: it opens a session, or is an operation on an existing one.
 pub(super) enum EngineIoRequest<'a> {
     Open {
         websocket: bool,
@@ -75,7 +74,6 @@ pub(super) enum EngineIoOperation {
     Wait,
 }
 
-/// True if a request opens an Engine.IO session.
 pub(in crate::client) fn opens_session(uri: &Uri) -> bool {
     is_engineio_path(uri) && query_param(uri, "sid").is_none()
 }
@@ -85,7 +83,6 @@ pub(in crate::client) fn is_handshake_at_other_path(uri: &Uri) -> bool {
     !is_engineio_path(uri) && query_param(uri, "EIO").is_some() && query_param(uri, "sid").is_none()
 }
 
-/// True if a request is a poll of an open session.
 pub(in crate::client) fn is_poll(method: &Method, uri: &Uri) -> bool {
     let has_session = || is_engineio_path(uri) && query_param(uri, "sid").is_some();
     method == Method::GET && query_param(uri, "transport") == Some("polling") && has_session()
@@ -106,7 +103,6 @@ pub(crate) fn is_transport_param_first(uri: &Uri) -> bool {
     names.find(|name| ["transport", "EIO"].contains(name)) == Some("transport")
 }
 
-/// Determines the operation of a request, or returns the reason for refusing it.
 pub(super) fn parse_engineio_request(parts: &Parts) -> Result<EngineIoRequest<'_>, EngineIoError> {
     let websocket = match query_param(&parts.uri, "transport") {
         Some("polling") => false,

@@ -4,7 +4,8 @@
 //! counters, packet substitutions and closing therefore belong to the Engine.IO session, which the layers above hold as
 //! a [`Transport`].
 //!
-//! A graceful close first makes a transport *closing*. Once it has *ended*, by any cause, it is also called *closed*.
+//! A transport is *closing* during a graceful close. Once it has *ended*, by any cause, it is also called *closed*.
+//! *Ending* means closing or closed.
 //!
 //! Invariants:
 //! * No packet goes out after `cut`. A waiting poll, and every later request, gets "session unknown".
@@ -87,7 +88,7 @@ struct TransportInner {
     has_reported_malformed: AtomicBool,
     /// True if socketioxide dropped the WebSocket while it was still open.
     was_dropped_open: AtomicBool,
-    /// True once the client has sent a CONNECT, to this process or to its predecessor.
+    /// True once the client has sent a CONNECT, to this process or to its predecessor (see `arrivals`).
     has_arrived: AtomicBool,
     rate_limiter: ClientRateLimiter,
     /// Rewrites outgoing packets, and tracks the client's CONNECTs.
@@ -97,11 +98,10 @@ struct TransportInner {
     work: ClientAppWork,
     /// Wakes the tasks in [`Transport::wait_until`].
     progress: Notify,
-    /// Wakes the reader of the WebSocket, which may be waiting for a CONNECT reply or for another phase.
+    /// Wakes the reader of the WebSocket, which may be waiting for a CONNECT reply or for a new `ConnectionPhase`.
     reader_waker: AtomicWaker,
     close_session: CloseSessionFn,
     state: Mutex<TransportState>,
-    /// True if another node proxies the WebSocket.
     proxied: AtomicBool,
     /// Ends a waiting poll with a noop, because the client is about to upgrade or its proxying node is draining.
     poll_released: Notify,
@@ -269,7 +269,7 @@ impl Transport {
     pub(crate) fn report_if_malformed(&self, reason: DisconnectReason) {
         match reason {
             DisconnectReason::PacketParsingError => self.report_malformed_packet(MalformedPacket::Payload),
-            // The connection itself did not fail, so tungstenite must have refused a frame.
+            // socketioxide gave up on a connection that was still open, so tungstenite must have refused a frame.
             DisconnectReason::TransportError if !self.is_closed() || self.0.was_dropped_open.load(Acquire) => {
                 self.report_malformed_packet(MalformedPacket::Frame)
             }
@@ -277,8 +277,8 @@ impl Transport {
         }
     }
 
-    /// Counts and logs a packet that cannot be parsed. One that ends the transport counts once, although each of the
-    /// client's sockets reports it.
+    /// Counts and logs a packet that cannot be parsed. Each of the client's sockets reports a packet that ends the
+    /// transport, but only the first report counts.
     pub(crate) fn report_malformed_packet(&self, part: MalformedPacket) {
         let ends_transport = part != MalformedPacket::Auth;
         if ends_transport {
@@ -301,7 +301,6 @@ impl Transport {
         self.0.rate_limiter.record_read(packets, bytes, Instant::now())
     }
 
-    /// True if the transport is now a WebSocket rather than long-polling.
     pub fn is_websocket(&self) -> bool {
         self.lock().websocket.is_some()
     }
@@ -333,7 +332,7 @@ impl Transport {
         self.0.proxied.load(Relaxed)
     }
 
-    /// Ends the transport immediately, in a way that makes the client reconnect: see the module docs. Idempotent.
+    /// Ends the transport immediately, in a way that makes the client reconnect. Idempotent.
     pub fn cut(&self) {
         let is_first_caller = self.mark_ended_and_unregister();
         // Another caller may have set `ended` but not yet signalled `closed`, and nothing may go out once `cut` has
@@ -347,7 +346,8 @@ impl Transport {
         if let Some(websocket) = websocket {
             websocket.cut();
         }
-        // Needed even for a session that has just upgraded: socketioxide may not know of the upgrade yet.
+        // Cutting the WebSocket is not enough if the session has just upgraded, because socketioxide may not have
+        // received that WebSocket yet.
         if is_first_caller && let Some(ids) = ids {
             (self.0.close_session)(ids.internal);
         }
@@ -382,7 +382,6 @@ impl Transport {
         self.0.rate_limiter.admit_event(Instant::now())
     }
 
-    /// Waits until the transport has ended.
     pub async fn closed(&self) {
         self.0.closed.cancelled().await;
     }
@@ -440,7 +439,6 @@ impl Transport {
         self.0.closing.is_cancelled() || self.is_closed()
     }
 
-    /// Waits until [`is_ending`](Self::is_ending) is true.
     pub(super) async fn wait_until_ending(&self) {
         tokio::select! {
             () = self.closed() => {}
@@ -452,12 +450,13 @@ impl Transport {
         self.0.poll_released.notified().await;
     }
 
-    /// Records that the transport has already ended, so nothing needs to be cut.
+    /// Records an end that has already happened elsewhere. Unlike `cut`, this closes no connection or session.
     pub(super) fn mark_ended(&self) {
         self.mark_ended_and_unregister();
     }
 
-    /// Marks the transport as ended, and removes it from the table. Returns true only for the first caller.
+    /// Marks the transport as ended, releases its permits, removes it from the table, and signals `closed`. Returns
+    /// true only for the first caller.
     fn mark_ended_and_unregister(&self) -> bool {
         let ids = {
             let mut state = self.lock();

@@ -1,4 +1,5 @@
-//! Serves the HTTP requests on one connection, after determining each one's client address and checking its origin.
+//! Serves the HTTP requests on one connection. Each request gets its client's address, and must pass the checks of
+//! origin, admission and the per-address limit.
 //!
 //! Paths other than Socket.IO's and the health probes belong to the *application*, which may add its own routes.
 
@@ -168,7 +169,7 @@ struct RequestHandler<'a, S> {
     connection: &'a Connection,
     peer_kind: PeerKind,
     limits: &'a ClientPortLimits,
-    /// Counts the connection as new. The first request takes it.
+    /// Counts the connection as new, until the first request takes this token and gets its response.
     setup_token: &'a Mutex<Option<TaskTrackerToken>>,
     idle_state: &'a Arc<ConnectionIdleState>,
     /// Set if the latest request was for the application, so that a planned stop waits for its response. Held until
@@ -220,8 +221,8 @@ where
         }
     }
 
-    /// Returns the token that the first request holds until its response. A poll drops it immediately, because it may
-    /// wait a long time and its client is not new.
+    /// Returns the token to hold until the response, if this is the connection's first request. For a poll the token is
+    /// dropped immediately, because a poll may wait a long time and its client is not new.
     fn take_setup_token(&self, request: &Request<Incoming>) -> Option<TaskTrackerToken> {
         let token = self.setup_token.lock().take()?;
         if is_poll(request.method(), request.uri()) { None } else { Some(token) }
@@ -278,6 +279,7 @@ where
         }
         if self.acquire_address_slot(request, client).is_err() {
             self.limits.outcomes.count_refused_client(ClientCause::AddressLimit);
+            // For a WebSocket, this may mark the request and return `None`, leaving the rejection to the service.
             return session_rejection_response(request, "full");
         }
         None
@@ -327,8 +329,8 @@ fn add_cors_headers(response: &mut Response<Body>, mut headers: HeaderMap) {
     response.headers_mut().extend(headers);
 }
 
-/// Marks the connection as idle. If that will close it, the response says so, because the client would otherwise send
-/// its next poll on this connection.
+/// Marks the connection as idle. If idle connections are being closed, adds `Connection: close`, because the client
+/// would otherwise send its next poll on this connection.
 fn mark_idle_after(response: &mut Response<Body>, idle_state: &ConnectionIdleState) {
     idle_state.mark_idle();
     if idle_state.closes_when_idle() {

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 /// A connection that has been idle for less than this is not evicted, because its next request may be on the way.
 const EVICTION_IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// All idle connections, longest idle first. Cheap to clone.
+/// All idle connections. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct IdleConnections(Arc<IdleConnectionsInner>);
 
@@ -98,7 +98,6 @@ impl ConnectionIdleState {
         self.pool.0.connections.lock().remove(&self.key.load(Relaxed));
     }
 
-    /// Completes when the connection is evicted and has to close.
     pub async fn evicted(&self) {
         self.close_signal.notified().await;
     }

@@ -1,7 +1,7 @@
 //! The client port: accepts, limits and tracks connections.
 //!
 //! Invariants:
-//! - A client connection counts against the limit until its descriptor is closed. It belongs to a task that
+//! - A client connection holds a *slot* of the capacity until its descriptor is closed. It belongs to a task that
 //!   `serve_client_port` waits for, so none outlives that function.
 //! - A silent client loses its connection. The first request's header must arrive within
 //!   [`ClientPortLimits::header_timeout`], and each later one within [`ClientPortLimits::idle_timeout`]. For a
@@ -99,14 +99,13 @@ impl Default for ClientPortLimits {
 /// Longer than the other node keeps an idle tunnel open.
 const INBOUND_TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How many connections beyond the capacity are still read. They are meant for health probes, so that a supervisor does
-/// not restart a node for being full.
+/// How many *excess* connections, those beyond the capacity, are still served. They are meant for health probes, so
+/// that a supervisor does not restart a node for being full.
 const EXCESS_CONNECTIONS_MAX: usize = 32;
-/// Timeout for the request of a connection beyond the capacity.
 const EXCESS_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Written without reading the request, because there is no capacity to wait for one. It should fit into a new socket's
-/// buffer; if not, the client sees a closed connection, which means the same.
+/// Sent when even the excess connections are used up, without waiting for the request. It should fit into a new
+/// socket's buffer; if not, the client sees a closed connection, which means the same.
 pub(super) const FULL_RESPONSE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 4\r\n\r\nfull";
 
@@ -115,11 +114,11 @@ pub struct ConnectionSources {
     pub(crate) listener: Arc<TcpListener>,
     /// The same port on `::1`.
     pub(crate) localhost: Option<TcpListener>,
-    /// Connections that the predecessor in an upgrade in place accepted but did not read.
+    /// Connections that the old process accepted but did not read before an upgrade in place.
     pub(crate) accepted: Vec<TcpStream>,
     pub(crate) accept_control: AcceptControl,
     pub(crate) routes: AppRouteRequestTracker,
-    /// Connections that other nodes use to forward their clients' requests.
+    /// Unencrypted tunnels.
     pub(crate) tunnels: mpsc::Receiver<TcpStream>,
     /// Encrypted tunnels.
     pub(crate) tunnel_pipes: mpsc::Receiver<Pipe>,
@@ -158,7 +157,7 @@ pub struct AppRouteRequestTracker {
     /// One job for each connection whose latest request is for the application. The job ends with the connection,
     /// because only then is the whole response known to be written.
     pub(crate) in_flight: JobTracker,
-    /// Closes the port, and each connection as soon as it is idle.
+    /// Cancelling this closes the port, and each connection as soon as it is idle.
     pub(crate) close: CancellationToken,
 }
 
@@ -171,7 +170,7 @@ enum ConnectionKind {
 enum Admitted {
     Client(OwnedSemaphorePermit),
     Tunnel,
-    /// A connection of either kind beyond the capacity: see [`EXCESS_CONNECTIONS_MAX`].
+    /// A client or a tunnel beyond the capacity: see [`EXCESS_CONNECTIONS_MAX`].
     Excess(QuotaPermit),
 }
 
@@ -209,7 +208,8 @@ pub async fn serve_client_port<S>(
         ..limits.clone()
     };
 
-    // Tunnels wait only until accepting is first enabled, when the predecessor's sessions are known.
+    // Tunnels wait until accepting is first enabled, when the inherited sessions are known. If accepting is disabled
+    // again later, only clients wait.
     let mut accepts_tunnels = false;
     loop {
         let accepts_clients = *accept_control.enabled.borrow_and_update();
@@ -243,7 +243,7 @@ pub async fn serve_client_port<S>(
             stream.try_write(FULL_RESPONSE).ok();
             continue;
         };
-        // A pipe needs no timeout, because the node that holds the client's connection closes the tunnel.
+        // A pipe, which is an encrypted tunnel, needs no timeout, because the other node closes it.
         if let Some(tcp) = stream.tcp() {
             set_tcp_stall_timeout(tcp, limits.stall_timeout);
         }
@@ -291,7 +291,6 @@ pub async fn serve_client_port<S>(
     tasks.wait().await;
 }
 
-/// Admits a connection within the capacity, or else as an excess connection.
 fn try_admit(
     stream: &ByteStream,
     kind: ConnectionKind,

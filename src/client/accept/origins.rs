@@ -5,9 +5,9 @@
 //! Clients that are not browsers send no `Origin`, or one of the server itself, and are allowed.
 //!
 //! In the `origins` setting, `*` allows every page, and a list allows its entries plus the server's own origin. An
-//! allowed page may send credentials (`withCredentials`). A foreign page gains nothing from that in the chat: its
-//! WebSocket carries cookies anyway, and the settings reject `*` if cookies identify clients. A worker application may
-//! rely on CORS, so its `cors` option decides unless `origins` is set.
+//! allowed page may send credentials (`withCredentials`). For the chat this is safe even with `*`, because a WebSocket
+//! carries cookies anyway, and the settings reject `*` if cookies identify clients. A worker application may rely on
+//! CORS, so its `cors` option decides unless `origins` is set.
 
 use std::time::Duration;
 
@@ -45,16 +45,13 @@ pub enum AllowedOrigins {
     Listed(Vec<String>),
 }
 
-/// Result of the origin check of one request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum OriginVerdict {
     /// The request is allowed. These headers are added to its response.
     Allowed(HeaderMap),
-    /// The page's origin may not connect.
     Refused,
 }
 
-/// Facts about a request's connection that the same-origin check needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SameOriginCheckContext {
     /// True if a trusted balancer sent the headers. Its `X-Forwarded-Host` then also counts as this server's host.
@@ -127,7 +124,7 @@ fn with_http_scheme(origin: &str) -> String {
     }
 }
 
-/// True for a host, with or without a port. False for a pattern.
+/// True for a host, with or without a port. False for a pattern such as `*.example`.
 fn is_url_authority(text: &str) -> bool {
     let is_bare_ipv6_address = text.ends_with(']');
     let (host, is_port_valid) = match text.rsplit_once(':') {
@@ -148,8 +145,8 @@ fn strip_default_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
 }
 
 /// True if the page's host and port are the ones that the request was sent to. The scheme may differ, because a proxy
-/// may terminate TLS. If this server terminates it, a plain HTTP page is cross-origin, because it may have been
-/// tampered with in transit.
+/// may terminate TLS. But if the client speaks TLS directly to this server, a plain HTTP page is cross-origin, because
+/// the page may have been tampered with in transit.
 fn is_same_origin(origin: &str, headers: &HeaderMap, context: SameOriginCheckContext) -> bool {
     let (scheme, authority) = origin.split_once("://").unwrap_or_default();
     let has_direct_tls = context.is_tls && !context.via_balancer;
@@ -185,7 +182,6 @@ fn log_refusal(origin: Option<&HeaderValue>, advice: &str) {
     }
 }
 
-/// Returns the response to a CORS preflight, or `None` for any other request.
 pub fn preflight_response<B, A: Default>(request: &Request<B>) -> Option<Response<A>> {
     if request.method() != Method::OPTIONS || !request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
         return None;
@@ -207,7 +203,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the allowed origin and the credentials flag, with `-` for a missing header. `None` if refused.
+    /// Returns the response's `Allow-Origin` and `Allow-Credentials`, with `-` for a missing header. `None` if refused.
     fn cors_headers_for_origin(setting: &[&str], origin: Option<&'static str>) -> Option<String> {
         let origins =
             AllowedOrigins::new(&setting.iter().map(ToString::to_string).collect::<Vec<_>>()).expect("a setting");

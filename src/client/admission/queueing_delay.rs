@@ -33,6 +33,8 @@ pub struct QueueingDelay {
 
 impl QueueingDelay {
     /// Measures this node's mean delay. Returns that, or a proxying node's if it is longer.
+    ///
+    /// Each probe sleeps and then runs an empty task on the store's runtime, so it queues on both runtimes.
     pub(super) async fn measure(&self, store: &Handle) -> Duration {
         let busy_time = || total_busy_time(&Handle::current()) + total_busy_time(store);
         let busy_before = busy_time();

@@ -34,7 +34,7 @@ use crate::{
     workarounds::outbound_packet_editor::strip_close_packet,
 };
 
-/// Responds to a poll with the response of `inner` (socketioxide), unless something else ends the wait first.
+/// Responds to a poll with socketioxide's response, unless something else ends the wait first.
 pub(super) async fn respond_to_long_poll<B>(
     mut guard: PollGuard,
     connection: &Connection,
@@ -75,7 +75,7 @@ where
                 None => cut_transport_and_respond(guard),
             }
         }
-        // No packets are lost in the cases below: `inner` is still waiting, and has taken none from socketioxide.
+        // No packets are lost in the cases below, because `socketioxide_poll` is still waiting and has taken none.
         () = transport.wait_until_closing() => cut_transport_and_respond(guard),
         () = transport.wait_for_poll_release() => {
             guarded_poll_response(guard, Bytes::from_static(polling_body::NOOP_PACKET))
@@ -83,8 +83,10 @@ where
     }
 }
 
-/// socketioxide ends a session with a close packet or an empty body. It responds to a cut with a noop, which gets here
-/// if another thread cut the transport after the caller checked. Packets that accompany a close packet are kept.
+/// Returns the packets to deliver, without any close packet, or `None` if the session has ended and there are none.
+///
+/// socketioxide ends a session with a close packet or an empty body. If another thread cuts the transport just after
+/// the caller has checked it, socketioxide responds with a noop instead.
 fn packets_unless_session_ended(body: Bytes, transport: &Transport) -> Option<Bytes> {
     let body = strip_close_packet(body)?;
     let has_ended = body.is_empty() || (body == polling_body::NOOP_PACKET && transport.is_closed());
@@ -109,13 +111,12 @@ fn poll_response_with_packets(guard: PollGuard, body: Bytes, accepts_gzip: bool)
     response
 }
 
-/// Cuts the transport, and returns the response that notifies the client.
 fn cut_transport_and_respond(mut guard: PollGuard) -> Response<Body> {
     guard.done();
     let transport = guard.transport();
     transport.cut();
     match (transport.oversized_packet_bytes(), transport.final_poll_packet()) {
-        // The post and the poll are answered at the same moment, and the client reports whichever comes first.
+        // The oversized post is answered at the same moment, and the client reports whichever response comes first.
         (Some(bytes), _) => PostError::TooLong(bytes).response(transport.packet_bytes_max()),
         (None, Some(packet)) => uncached_text_response(Body::from(packet), packet.len()),
         (None, None) => UNKNOWN_SID_ERROR.response(),

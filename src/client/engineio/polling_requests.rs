@@ -56,12 +56,14 @@ where
             Err(PollingError::Ended) => UNKNOWN_SID_ERROR.response(),
             Err(PollingError::Upgraded) => ENGINEIO_BAD_REQUEST_ERROR.response(),
             Err(PollingError::Paused) if proxied => empty_response(NODE_UPGRADING_HTTP_STATUS),
-            // The connection is closed after this response, so the client's next poll waits for the successor.
+            // The session is paused for an upgrade in place. The connection is closed after this noop, so the client's
+            // next poll waits for the new process.
             Err(PollingError::Paused) => long_poll::uncached_text_response(
                 Body::from(polling_body::NOOP_PACKET),
                 polling_body::NOOP_PACKET.len(),
             ),
             Err(PollingError::Overlapping) => {
+                // The poll that is already waiting gets a close packet.
                 transport.set_final_poll_packet(polling_body::CLOSE_PACKET);
                 transport.cut();
                 empty_response(StatusCode::BAD_REQUEST)
@@ -71,7 +73,7 @@ where
 
     pub(super) async fn handle_post(&mut self, transport: Transport, parts: Parts, body: Bytes) -> Response<Body> {
         if transport.is_ending() {
-            // A client that gets this response never polls again, so the transport does not wait for another poll.
+            // A client that gets this response never polls again, so a graceful close need not wait for a poll.
             transport.cut();
             return UNKNOWN_SID_ERROR.response();
         }

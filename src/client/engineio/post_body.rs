@@ -24,7 +24,6 @@ pub(super) const POST_TIMEOUTS: PostTimeouts =
 /// An oversized post is read and discarded up to this size, because a client reads no response while it is writing.
 const POST_DISCARD_BYTES_MAX: u64 = 16 << 20;
 
-/// Why a post's body could not be read.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PostError {
     /// The body has at least this many bytes, which is more than allowed.
@@ -33,7 +32,6 @@ pub(super) enum PostError {
     Broken,
 }
 
-/// Reads a post's body of at most `max` bytes.
 pub(super) async fn read_post_body<R>(body: R, max: usize, timeouts: PostTimeouts) -> Result<Bytes, PostError>
 where
     R: http_body::Body<Data = Bytes>,
@@ -70,7 +68,7 @@ where
 }
 
 impl PostError {
-    /// Builds the response to the client. `max` is the size limit that applied to its post.
+    /// `max` is the size limit that applied to the post.
     pub fn response(&self, max: usize) -> Response<Body> {
         let (status, body) = match self {
             Self::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, post_too_long_error_json(max)),

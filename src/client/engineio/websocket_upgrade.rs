@@ -2,7 +2,7 @@
 //! WebSocket only once the client has switched to it.
 //!
 //! ```text
-//! client  2probe ─▶   ◀─ 3probe   (its poll is released, so it can stop polling)   5 ─▶   from here on socketioxide
+//! client  2probe ─▶   ◀─ 3probe   (its poll is released with a noop, so it can stop polling)   5 ─▶   socketioxide
 //! ```
 //!
 //! The probe is optional, because the C# client sends `5` without one and Socket.IO's server accepts that.
@@ -48,8 +48,8 @@ const UPGRADE_PROBE_PING: &[u8] = b"2probe";
 const UPGRADE_PROBE_PONG: &[u8] = b"3probe";
 const UPGRADE_PACKET: &[u8] = b"5";
 
-/// Answers the probe if there is one, and waits for the upgrade packet. Returns the WebSocket as socketioxide expects
-/// it, with both packets still unread.
+/// Answers the probe if there is one, and waits for the upgrade packet. socketioxide insists on handling both packets
+/// itself, so the returned WebSocket replays them, and discards socketioxide's `3probe`.
 ///
 /// # Errors
 /// Fails if the client sends something else, stays silent too long, or disconnects.
@@ -60,7 +60,8 @@ pub(super) async fn wait_for_websocket_upgrade<I>(
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
-    // Polls are numbered. A client that completes none in the second half of the timeout has stopped polling.
+    // The next poll's number grows with each completed poll. If it does not change during the second half of the
+    // timeout, the client has stopped polling.
     let mut next_poll_at_halftime = None;
     let upgrade = timeout(WEBSOCKET_UPGRADE_TIMEOUT, async {
         let first = read_first_packet(&mut io, transport).await?;
@@ -105,7 +106,6 @@ where
     Ok(ProbeReplayingWebSocket::new(io, replayed.into(), pong_bytes_to_discard))
 }
 
-/// Reads the probe or the upgrade packet, unless the session ends first.
 async fn read_first_packet<I: AsyncRead + Unpin>(io: &mut I, transport: &Transport) -> io::Result<&'static [u8]> {
     let read = async {
         let first = read_packet(io, &[UPGRADE_PACKET, UPGRADE_PROBE_PING]).await?;
@@ -153,7 +153,7 @@ async fn read_packet<I: AsyncRead + Unpin>(io: &mut I, expected: &[&'static [u8]
 
         fragment.resize(frame::masked_frame_bytes(payload_bytes), 0);
         io.read_exact(&mut fragment[HEADER_BYTES..]).await?;
-        // Relabel the fragment as a whole text frame, because only those can be unmasked.
+        // Relabel the fragment as a whole text frame, because `unmask_text_frame` accepts nothing else.
         fragment[0] = frame::TEXT_FRAME_FIRST_BYTE;
         packet.extend(frame::unmask_text_frame(&fragment).unwrap_or_default());
         if is_last {

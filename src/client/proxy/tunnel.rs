@@ -46,7 +46,7 @@ const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Makes a connection to a node's peer port.
 pub type DialPeerFn = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<TcpStream>> + Send + Sync>;
 
-/// Like [`DialPeerFn`], but the connection may be a pipe.
+/// Like [`DialPeerFn`], but the connection may be an encrypted pipe.
 pub(crate) type OpenTunnelFn = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<ByteStream>> + Send + Sync>;
 
 pub(super) type PeerHttpTunnel = SendRequest<Full<Bytes>>;
@@ -54,7 +54,7 @@ pub(super) type PeerHttpTunnel = SendRequest<Full<Bytes>>;
 /// Idle tunnels by node, with the time of their last use.
 type IdleTunnels = HashMap<u64, Vec<(PeerHttpTunnel, Instant)>>;
 
-/// Connection pool: opens tunnels, and keeps idle ones. Cheap to clone.
+/// Opens tunnels, and keeps idle ones. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct TunnelPool {
     dial: OpenTunnelFn,
@@ -87,7 +87,6 @@ impl TunnelPool {
         Ok(tunnel)
     }
 
-    /// Returns an idle tunnel to the pool.
     pub fn put_back(&self, to: u64, tunnel: PeerHttpTunnel) {
         let mut idle = self.lock_idle_tunnels();
         let tunnels = idle.entry(to).or_default();

@@ -78,8 +78,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Irreversibly stops all WebSockets, and detaches those without TLS from this process. A WebSocket whose bytes
-    /// cannot be written within `time_max` is left out.
+    /// Irreversibly stops all WebSockets for an upgrade in place, and returns those without TLS, detached from this
+    /// process. A WebSocket whose bytes cannot be written within `time_max` is left out.
     pub(crate) async fn detach_websockets(
         &self,
         time_max: Duration,
@@ -90,7 +90,7 @@ impl Proxy {
         self.0.detached_tx.get_or_init(|| detached_tx);
         // On this signal, each `serve_websocket` stops copying and sends its connections to `detached_tx`.
         self.0.detach_signal.cancel();
-        // The count is too high if a client is leaving right now, in which case the timeout ends the wait.
+        // Fewer than `expected` arrive if a client is leaving right now, in which case the timeout ends the wait.
         _ = timeout(time_max, async {
             while detached.len() < expected {
                 let received = detached_rx.recv_many(&mut detached, expected).await;
@@ -116,7 +116,7 @@ impl Proxy {
             let peer = connection.peer();
             let to = in_flight.target_node;
             let id = in_flight.session_id();
-            // An error means that it is too late to detach, and both connections are closed.
+            // If `detach_websockets` has stopped waiting, this fails and closes both connections.
             _ = detached_tx.send(DetachedProxiedWebSocket { client, peer, tunnel, to, id });
         }
     }

@@ -4,7 +4,7 @@
 //! * The handle is cheap to clone, outlives the connection, and never keeps the descriptor open.
 //! * No byte goes out after `cut`, no matter who writes.
 //! * `closed` completes however the connection ends, and stays complete.
-//! * A connection that was detached for another process is never shut down by this one.
+//! * This process never shuts down a connection that it has *detached* for the new process in an upgrade in place.
 
 mod pause_and_detach;
 
@@ -157,9 +157,9 @@ impl Connection {
     }
 
     /// Closes the connection once all accepted bytes are written. A WebSocket also gets a close frame (1012) if its
-    /// client needs one (`library_quirks`). The call then waits for the peer to close too, and discards whatever it
-    /// sends meanwhile, since that could not be answered. The connection is cut after [`GRACEFUL_CLOSE_TIMEOUT`], or if
-    /// this future is dropped.
+    /// client needs one (`library_quirks`). The call then waits for the peer to close too, and discards whatever the
+    /// peer sends meanwhile, since that could not be answered. The connection is cut after [`GRACEFUL_CLOSE_TIMEOUT`],
+    /// or if this future is dropped.
     pub async fn close_gracefully(&self) {
         let needs_frame = self.transport().is_some_and(|transport| transport.outbound_editor().needs_close_frame());
         let close_frame: &[u8] = if needs_frame { &CLOSE_RESTART_FRAME } else { &[] };
@@ -250,12 +250,10 @@ impl Connection {
         self.0.peer
     }
 
-    /// True once this connection is a WebSocket.
     pub fn is_upgraded(&self) -> bool {
         self.transport().is_some()
     }
 
-    /// Time since the last byte came from the client.
     pub fn silent_for(&self) -> Duration {
         self.0.opened.elapsed().saturating_sub(Duration::from_millis(self.0.last_read_ms.load(Relaxed)))
     }

@@ -9,7 +9,6 @@ use crate::{packet::polling_body, workarounds::preframed_events::BurstQueue};
 /// Maximum number of packets in a poll response. python-engineio discards any response that has more.
 const POLL_PACKETS_MAX: usize = 16;
 
-/// Why a poll, post or upgrade is not accepted.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::client) enum PollingError {
     Ended,
@@ -17,7 +16,7 @@ pub(in crate::client) enum PollingError {
     Overlapping,
     /// The transport is now a WebSocket.
     Upgraded,
-    /// The session is moving to the successor.
+    /// The session is moving to the new process in an upgrade in place.
     Paused,
 }
 
@@ -66,7 +65,6 @@ impl Transport {
         now
     }
 
-    /// Takes the packets left over from the last poll.
     pub(in crate::client) fn take_backlog(&self) -> Option<Bytes> {
         let backlog = std::mem::take(&mut self.lock().backlog);
         self.0.progress.notify_waiters();

@@ -46,8 +46,8 @@ pub struct ClientStream {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// A write that waits for earlier [commits](crate::client::pending_work_tracker::ClientAppWork::commits)
-/// to reach the Raft log.
+/// A write that waits until earlier changes to the client's sockets are in the Raft log, so that no packet overtakes
+/// them (see [`commits`](crate::client::pending_work_tracker::ClientAppWork::commits)).
 struct WriteAwaitingCommit {
     offered_bytes: usize,
     committed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
@@ -216,7 +216,8 @@ impl AsyncWrite for ClientStream {
 
 impl Drop for ClientStream {
     fn drop(&mut self) {
-        // Recorded before the cut, which closes the transport, so that a refused frame can be told from a lost link.
+        // Recorded before the cut closes the transport. `Transport::report_if_malformed` uses this flag to tell a
+        // refused frame from a lost link.
         if let Some(transport) = self.connection.transport() {
             transport.0.was_dropped_open.store(!transport.is_closed(), Release);
         }

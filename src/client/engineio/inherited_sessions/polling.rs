@@ -27,14 +27,12 @@ use crate::{
     },
 };
 
-/// A polling session that the predecessor opened.
 pub(crate) struct InheritedPollingSession {
     /// The session id in the client's requests.
     pub secret: Sid,
     pub client: SocketAddr,
     /// Packets that the client has not polled yet, as one body.
     pub unpolled: String,
-    /// Namespaces that the client is in.
     pub namespaces: Vec<String>,
     /// The request that opened the session.
     pub request: Request<()>,
@@ -50,9 +48,11 @@ where
     pub(crate) fn take_unpolled_packets(&self, transport: &Transport) -> Option<String> {
         let mut engine = self.inner.clone();
         let internal = transport.socketioxide_sid()?;
-        // The poll completes at once if there are any packets. `unconstrained` keeps tokio's budget from deferring it.
+        // Poll socketioxide without waiting: the poll completes at once if any packets are queued. `unconstrained`
+        // keeps tokio's budget from deferring it.
         let poll = synthetic_polling_request(Method::GET, internal, Bytes::new());
         let polled = unconstrained(send_to_socketioxide(&mut engine, poll)).now_or_never();
+        // The backlog holds older packets, which did not fit into the client's last poll.
         let backlog = transport.take_backlog().unwrap_or_default();
         let queued = match polled {
             Some(result) => result.ok()?,
@@ -65,7 +65,8 @@ where
         if has_ended { None } else { String::from_utf8(body).ok() }
     }
 
-    /// Restores the session. Calls `on_registered` as soon as requests can find it; they wait until this returns.
+    /// Restores the session. Calls `on_registered` as soon as requests can find the session. Those requests then wait
+    /// until it is restored.
     ///
     /// # Errors
     /// Fails if the session has ended, or the CONNECT replies time out.
@@ -102,7 +103,7 @@ where
         // Open a session in socketioxide, and register it under the client's id.
         request.extensions_mut().insert(TransportGuard::new(transport.clone()));
         let open = send_to_socketioxide(&mut self.inner, request.map(|()| Full::default())).await?;
-        // Only the id in the OPEN packet is needed.
+        // Only socketioxide's id is needed, so the rewritten OPEN packet is discarded.
         let (internal, _) =
             rewrite_open_packet(&open, self.max_payload, |sid| sid.to_string()).ok_or_else(session_ended_error)?;
         transport.register_inherited_ids(PollingIds { secret, internal });
@@ -118,13 +119,13 @@ where
         send_to_socketioxide(&mut self.inner, synthetic_polling_request(Method::POST, internal, connects.into()))
             .await?;
 
-        // An empty body would count as one packet.
+        // The unpolled packets count towards the client's send queue. An empty body would count as one packet.
         let unpolled_bytes =
             if unpolled.is_empty() { 0 } else { polling_body::body_size_as_frames(unpolled.as_bytes()) };
         transport.add_queued_bytes(unpolled_bytes);
 
-        // Poll until every CONNECT has its reply. The editor blanks the replies, because the client is already
-        // connected. Events that come with them join the backlog, after the predecessor's packets.
+        // Poll until every CONNECT has its reply. The outbound editor blanks the replies, because the client is already
+        // connected. The client's next polls get the predecessor's packets, and then any events that came meanwhile.
         let mut bodies = vec![unpolled.into_bytes()];
         while editor.has_pending_edits() {
             let body =

@@ -1,7 +1,7 @@
 //! The reading side of a client's stream, which filters inbound frames and applies rate limits and pauses.
 //!
-//! A packet is *early* if it arrives during a pause, or before the CONNECT reply for its namespace. The filter holds it
-//! back, with everything after it.
+//! A packet is *early* if it arrives during a pause for an upgrade in place, or before the CONNECT reply for its
+//! namespace. The filter holds an early packet back, with everything after it.
 
 use std::{
     io,
@@ -45,6 +45,7 @@ impl ClientStream {
         }
     }
 
+    /// Reads unfiltered bytes, as far as the connection's phase allows.
     fn poll_read_socket(&self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             // The phase may have changed while the task slept.
@@ -105,8 +106,8 @@ impl ClientStream {
         Poll::Pending
     }
 
-    /// Lets the [`Connection`](super::Connection) wake the reading task. Must be called before the task checks the
-    /// phase and sleeps, or it could miss a change.
+    /// Lets the [`Connection`](super::Connection) wake the reading task. The task must check the phase after this call
+    /// and before it sleeps, or it could miss a change.
     fn register_waker(&self, cx: &Context<'_>) {
         if let Some(transport) = self.connection.transport() {
             transport.0.reader_waker.register(cx.waker());
@@ -165,10 +166,10 @@ impl ClientStream {
         }
     }
 
-    /// Filters the held bytes again until the packet is no longer early, and buffers what passes. A change of phase
-    /// also ends the wait.
+    /// Waits until the held packet is no longer early or the phase changes, and buffers what the filter releases.
     fn poll_release_early_packet(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.register_waker(cx);
+        // Without new input, the filter examines the bytes that it holds again.
         self.buffered = self.process_incoming(&[]).unwrap_or_default();
         let is_still_held = self.incoming.holds_early_packet() && self.buffered.is_empty();
         if is_still_held && self.phase() == ConnectionPhase::Open { Poll::Pending } else { Poll::Ready(()) }
