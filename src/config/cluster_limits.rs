@@ -10,7 +10,7 @@ use moim_raft::{
 
 use super::{
     Config, FullConfig,
-    keys::{FULL_KEYS, FullKey, Role},
+    keys::{FULL_KEYS, Role},
     value,
 };
 
@@ -19,12 +19,14 @@ const GRACE_SETTING: &str = "history.grace";
 
 /// Yields each limit with its setting's name, sorted by limit.
 fn cluster_limits() -> impl Iterator<Item = (&'static str, Limit)> {
-    let limit_of = |key: &FullKey| {
-        key.roles()
-            .iter()
-            .find_map(|role| if let Role::ClusterLimit(limit) = role { Some((key.name, *limit)) } else { None })
-    };
-    let mut limits: Vec<_> = FULL_KEYS.iter().filter_map(limit_of).collect();
+    let mut limits = Vec::new();
+    for key in FULL_KEYS {
+        let limit = key.roles().iter().find_map(|role| match role {
+            Role::ClusterLimit(limit) => Some(*limit),
+            _ => None,
+        });
+        limits.extend(limit.map(|limit| (key.name, limit)));
+    }
     limits.sort_by_key(|(_, limit)| *limit);
     limits.into_iter()
 }
@@ -190,7 +192,8 @@ mod tests {
         assert_eq!(config.limit_differences(&defaults, &same), Vec::<String>::new());
 
         let other_limits = Limits { history_ttl_ms: 60_000, history_bytes: 1 << 20, ..Limits::from_fn(|_| 10) };
-        let all_different = schedule(other_limits, 10);
+        let other_grace_ms = 10;
+        let all_different = schedule(other_limits, other_grace_ms);
         let differences = config.limit_differences(&defaults, &all_different);
         assert_eq!(differences.len(), limit_keys().count(), "{differences:?}");
         assert_eq!(

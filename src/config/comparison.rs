@@ -52,9 +52,9 @@ pub(crate) fn setting_changes(
     now: &FullConfig,
     next: &BTreeMap<String, String>,
     next_given: &[String],
-    connections: usize,
+    needed_connections: usize,
 ) -> Vec<SettingChange> {
-    let effects = effects_of_changes(now, &FullConfig::read_known(next), connections);
+    let effects = effects_of_changes(now, &FullConfig::read_known(next), needed_connections);
     let change = |(name, value): (&String, &String)| match keys::find_full(name) {
         Ok(key) => {
             let current = (key.show)(now);
@@ -111,7 +111,13 @@ mod tests {
     fn each_setting_declares_whether_it_is_a_rule() {
         for key in FULL_KEYS {
             assert_ne!(key.has_role(Role::Rule), key.has_role(Role::NoRule), "{}", key.name);
-            assert!(!key.has_role(Role::Broadcast) || (key.kind != "URL" && !names_files(key)), "{}", key.name);
+        }
+    }
+
+    #[test]
+    fn urls_and_file_names_are_never_broadcast() {
+        for key in FULL_KEYS.iter().filter(|key| key.has_role(Role::Broadcast)) {
+            assert!(key.kind != "URL" && !names_files(key), "{}", key.name);
         }
     }
 

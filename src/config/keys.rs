@@ -154,7 +154,8 @@ fn most_similar_name<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) 
     let last_segment = |text: &str| text.rsplit('.').next().unwrap_or_default().to_string();
     let distance = |one: &str, other: &str| levenshtein(&one.to_lowercase(), &other.to_lowercase());
     let closest = candidates.min_by_key(|candidate| {
-        let in_other_section = 1 + distance(&last_segment(name), &last_segment(candidate));
+        let wrong_section_penalty = 1;
+        let in_other_section = wrong_section_penalty + distance(&last_segment(name), &last_segment(candidate));
         distance(name, candidate).min(in_other_section)
     });
     closest.unwrap_or_default()

@@ -132,9 +132,9 @@ pub fn is_cluster_limit(setting: &str) -> bool {
 
 /// Returns warnings about the cluster's limits. `plans` holds the plan of each node in the deploy, by node id.
 pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
-    // Take the cluster's state from a plan that lists the voters, which those of older versions do not.
-    let Some(cluster) = plans.values().max_by_key(|plan| plan.voters.len()) else { return Vec::new() };
-    let voters_after_deploy: Vec<_> = cluster
+    // Every plan describes the cluster too. Prefer a plan that lists the voters, which older versions omit.
+    let Some(fullest_plan) = plans.values().max_by_key(|plan| plan.voters.len()) else { return Vec::new() };
+    let voters_after_deploy: Vec<_> = fullest_plan
         .voters
         .iter()
         .map(|(id, currently_requested)| match plans.get(id.as_str()) {
@@ -142,15 +142,16 @@ pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
             None => currently_requested.as_ref().map(NamedLimits::settings),
         })
         .collect();
-    let current = cluster.current_schedule();
-    let after_deploy = current.with_voters(&voters_after_deploy, cluster.waited_ms);
+    let current = fullest_plan.current_schedule();
+    let now_ms = fullest_plan.waited_ms;
+    let after_deploy = current.with_voters(&voters_after_deploy, now_ms);
     let after_grace = after_deploy.after_fall();
 
     let mut warnings = Vec::new();
     warnings.extend(LimitFalls::cancelled(&current, &after_deploy).map(|falls| falls.list("no longer falls")));
     warnings.extend(LimitFalls::between(&current, &after_deploy).map(|falls| falls.warning("with this deploy")));
     if let (Some(falls), Some(deadline)) = (LimitFalls::pending(&after_deploy), after_deploy.deadline()) {
-        warnings.push(falls.pending_warning(deadline.saturating_sub(cluster.waited_ms)));
+        warnings.push(falls.pending_warning(deadline.saturating_sub(now_ms)));
     }
     for (id, plan) in plans {
         let node_warnings =
@@ -191,11 +192,11 @@ fn removal_warnings(after_grace: &LimitSchedule, id: &str, plan: &LimitPlan) -> 
 fn possible_fall_warning(after_grace: &LimitSchedule, plan: &LimitPlan) -> Option<String> {
     let current = plan.current_schedule();
     let if_all_agree = plan.schedule_if_all_agree();
-    let wanted = if_all_agree.after_fall();
-    // `after_grace` includes the falls that this deploy causes anyway. Those have their own warning.
-    let awaits_agreement = |key| wanted.get(key) < after_grace.get(key);
+    let requested = if_all_agree.after_fall();
+    // Falls that this deploy causes anyway are already in `after_grace`, and have their own warning.
+    let awaits_agreement = |key| requested.get(key) < after_grace.get(key);
     let with_possible_falls =
-        LimitSchedule::from_fn(|key| if awaits_agreement(key) { wanted.get(key) } else { current.get(key) });
+        LimitSchedule::from_fn(|key| if awaits_agreement(key) { requested.get(key) } else { current.get(key) });
     let when = match if_all_agree.grace_ms.max(after_grace.grace_ms) {
         0 => "as soon as all voters have these settings".to_owned(),
         grace_ms => format!("{} after all voters have these settings", show_value(LimitKey::Grace, grace_ms)),

@@ -94,21 +94,22 @@ impl Settings {
     }
 
     fn apply_toml(mut self, path: &str, text: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Self, Problem> {
-        let at = |offset: usize| format!("{path}:{}", line_column(text, offset));
+        let location_of = |offset: usize| format!("{path}:{}", line_column(text, offset));
         let table = DeTable::parse(text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);
-            Problem::new(format!("{}: {}{}", at(offset), error.message(), smart_punctuation_hint(text, offset)))
+            let hint = smart_punctuation_hint(text, offset);
+            Problem::new(format!("{}: {}{hint}", location_of(offset), error.message()))
         })?;
         let mut entries = Vec::new();
         collect_toml_entries("", table.get_ref(), &mut entries);
         for TomlEntry { name, name_offset, value } in entries.into_iter().filter(|entry| is_wanted(&entry.name)) {
             let key = keys::find_full(&name).map_err(|near| {
                 let hint = unknown_name_hint(&name, &near);
-                Problem::new(format!("{}: unknown setting \"{name}\"; {hint}", at(name_offset)))
+                Problem::new(format!("{}: unknown setting \"{name}\"; {hint}", location_of(name_offset)))
             })?;
             let flag_text = toml_value_to_flag_text(key, value)
-                .map_err(|why| Problem::new(format!("{}: {name}: {why}", at(name_offset))))?;
-            let location = at(value.span().start);
+                .map_err(|why| Problem::new(format!("{}: {name}: {why}", location_of(name_offset))))?;
+            let location = location_of(value.span().start);
             let error_prefix = format!("{location}: {name}");
             if value.get_ref().is_array() {
                 // Inside a real array, brackets can only be part of a name.
@@ -206,7 +207,8 @@ impl Settings {
     /// rules that depend on where a value came from: one for an empty `join`, and one for an unset `origins`.
     pub(crate) fn into_unchecked(mut self) -> Result<FullConfig, Problem> {
         self.refuse_empty_join()?;
-        if self.config.auth == Some(Auth::Hook) && !self.origins.contains_key("origins") {
+        let is_origins_setting_given = self.origin("origins").is_some();
+        if self.config.auth == Some(Auth::Hook) && !is_origins_setting_given {
             // The backend identifies clients by cookies, which browsers send from pages of any origin, so by default
             // only the server's own pages may connect.
             self.config.origins.clear();

@@ -138,27 +138,46 @@ fn later_sources_override_earlier_ones() {
 }
 
 #[test]
-fn settings_of_a_backend_are_never_dropped() {
+fn plain_config_refuses_backend_settings_instead_of_dropping_them() {
     assert!(base_settings().finish().unwrap_err().to_string().contains("cannot use backend.url"));
+}
+
+#[test]
+fn backend_settings_round_trip_through_their_written_form() {
     let (config, _) = base_settings().explain_full().unwrap();
     assert_eq!(FullConfig::read_back(&config.written()), Ok(config));
 }
 
+fn config_error_for_file(text: &str) -> String {
+    Settings::default().file("moim.toml", text).err().expect("must be refused").to_string()
+}
+
 #[test]
 fn unknown_key_error_has_its_location_and_a_suggestion() {
-    let wrong = |text: &str| Settings::default().file("moim.toml", text).err().expect("must be refused").to_string();
-    let error = wrong("name = \"a\"\n\n[drain]\n  windw = \"3s\"\n");
+    let error = config_error_for_file("name = \"a\"\n\n[drain]\n  windw = \"3s\"\n");
     assert_eq!(error, "moim.toml:4:3: unknown setting \"drain.windw\"; did you mean \"drain.window\"?");
-    let error = wrong("[drains]\nwindow = \"3s\"\n");
-    assert!(error.contains("did you mean \"drain.window\""), "{error}");
-    let error = wrong("[drain]\nwindow = \"soon\"\n");
+    for (text, suggestion) in [
+        ("[drains]\nwindow = \"3s\"\n", "did you mean \"drain.window\""),
+        ("AUTH = \"open\"", "did you mean \"auth\"?"),
+        ("[workers]\nhistory.ttl = \"1d\"", "\"history.ttl\"? Its line must be above the first"),
+        ("[log]\nlevel = \"debug\"", "did you mean \"log.filter\"?"),
+    ] {
+        let error = config_error_for_file(text);
+        assert!(error.contains(suggestion), "{error}");
+    }
+}
+
+#[test]
+fn invalid_value_in_a_file_is_explained() {
+    let error = config_error_for_file("[drain]\nwindow = \"soon\"\n");
     assert!(error.starts_with("moim.toml:2:10: drain.window: \"soon\" is not a duration"), "{error}");
-    let error = wrong("[drain\n");
+    assert!(config_error_for_file("expect = true").contains("expected N, found boolean"));
+}
+
+#[test]
+fn toml_syntax_error_has_its_line() {
+    let error = config_error_for_file("[drain\n");
     assert!(error.starts_with("moim.toml:1:"), "{error}");
-    assert!(wrong("AUTH = \"open\"").contains("did you mean \"auth\"?"));
-    assert!(wrong("expect = true").contains("expected N, found boolean"));
-    assert!(wrong("[workers]\nhistory.ttl = \"1d\"").contains("\"history.ttl\"? Its line must be above the first"));
-    assert!(wrong("[log]\nlevel = \"debug\"").contains("did you mean \"log.filter\"?"));
 }
 
 #[test]
@@ -277,29 +296,45 @@ fn invalid_proxy_and_tls_settings_are_refused() {
 }
 
 #[test]
-fn out_of_range_settings_are_refused() {
+fn text_limit_cannot_exceed_what_the_log_accepts() {
     let text = |size| [("limits.text", size), ("limits.queue-bytes", "4MiB")];
     let longest = value::bytes::show(&moim_raft::propose::TEXT_BYTES_MAX);
     assert!(config_from_flags(text(&longest)).is_ok());
     assert!(config_error_for_flags(text("1MiB")).contains(&longest));
+}
+
+#[test]
+fn zero_timeout_is_refused() {
     for key in ["node.timeout", "ping.interval", "ping.timeout"] {
         assert!(config_error_for_flags([(key, "0s")]).contains(&format!("{key} must be longer than 0s")), "{key}");
         assert!(config_from_flags([(key, "1ms")]).is_ok(), "{key}");
     }
+}
+
+#[test]
+fn zero_sessions_per_user_is_refused() {
     assert!(config_error_for_flags([("limits.sessions-per-user", "0")]).contains("nobody could connect"));
+}
+
+#[test]
+fn malformed_namespace_list_is_refused() {
     for namespaces in ["chat", "/t/{", "/t/{a},/t/{b}", ","] {
         assert!(config_error_for_flags([("namespaces", namespaces)]).starts_with("namespaces"), "{namespaces}");
     }
+}
+
+#[test]
+fn out_of_range_disk_thresholds_are_refused() {
     assert!(config_error_for_flags([("disk.warn", "95%")]).contains("disk.stop (90%)"));
     assert!(config_error_for_flags([("disk.stop", "100")]).contains("10% to 99%"));
 }
 
 #[test]
 fn typographic_quotes_and_spaces_get_a_hint() {
-    let file = |text| Settings::default().file("moim.toml", text).map(|_| ()).expect_err("wrong").to_string();
-    assert!(file("\n[log]\nfilter = \u{201c}info\u{201d}").ends_with("curly quotes, write straight ones (\")"));
-    assert!(file("name\u{a0}= \"a\"").ends_with("no-break space, write an ordinary one"));
-    assert!(!file("name = a").contains("this line"));
+    let curly_quotes = config_error_for_file("\n[log]\nfilter = \u{201c}info\u{201d}");
+    assert!(curly_quotes.ends_with("curly quotes, write straight ones (\")"));
+    assert!(config_error_for_file("name\u{a0}= \"a\"").ends_with("no-break space, write an ordinary one"));
+    assert!(!config_error_for_file("name = a").contains("this line"));
 }
 
 #[test]
@@ -439,7 +474,7 @@ fn admin_variable_meant_for_the_cli_is_ignored() {
         assert_eq!(admin(cli_target).as_deref(), Ok("127.0.0.1:3100"), "{cli_target}");
     }
     assert_eq!(admin("127.0.0.1:3105").as_deref(), Ok("127.0.0.1:3105"));
-    assert!(admin("127.0.0.1:310O").is_err());
+    assert!(admin("127.0.0.1:310O").is_err(), "a typo (the letter O) is refused rather than ignored");
 }
 
 #[test]
@@ -502,7 +537,7 @@ fn peer_tls_needs_certificate_key_and_cluster_secret() {
     assert!(config_error_for_flags([("peer-tls.cert", "a"), ("peer-tls.key", "a")]).contains("--cluster-secret-file"));
 }
 
-fn with_flag(name: &str, text: &str) -> Result<Config, Problem> {
+fn unchecked_config_with_flag(name: &str, text: &str) -> Result<Config, Problem> {
     Settings::default().flags([(keys::find(name).expect("a key"), text.to_owned())])?.into_unchecked()?.into_base()
 }
 
@@ -521,12 +556,16 @@ fn values_are_accepted_as_people_type_them() {
         ("rights.rooms", "[a],[b]", "[a],[b]"),
         ("rights.rooms", "[a b],", "[a b]"),
     ] {
-        assert_eq!(with_flag(name, typed).expect(typed).written()[name], meant);
+        assert_eq!(unchecked_config_with_flag(name, typed).expect(typed).written()[name], meant);
     }
+}
+
+#[test]
+fn invalid_listen_addresses_are_refused() {
     for typed in ["", "70000", "localhost", "::1", "chat.example:3000"] {
-        assert!(with_flag("client", typed).is_err(), "{typed}");
+        assert!(unchecked_config_with_flag("client", typed).is_err(), "{typed}");
     }
-    assert!(with_flag("admin", ":3100").is_err());
+    assert!(unchecked_config_with_flag("admin", ":3100").is_err(), "only the client address may have an empty host");
 }
 
 #[test]
@@ -534,7 +573,7 @@ fn list_in_brackets_is_refused_from_every_source() {
     for key in KEYS.iter().filter(|key| key.many) {
         for typed in ["[a b-*]", r#"["a", "b-*"]"#, "[a,b-*]"] {
             let problems = [
-                with_flag(key.name, typed).err(),
+                unchecked_config_with_flag(key.name, typed).err(),
                 Settings::default().environment([(key.variable(), typed.to_owned())]).err(),
                 Settings::default().file("moim.toml", &format!("{} = '{typed}'", key.name)).err(),
             ];
@@ -543,7 +582,7 @@ fn list_in_brackets_is_refused_from_every_source() {
             }
         }
     }
-    assert!(with_flag("rights.namespaces", "[]").is_err(), "an empty list would allow all");
+    assert!(unchecked_config_with_flag("rights.namespaces", "[]").is_err(), "an empty list would allow all");
 }
 
 #[test]
@@ -555,7 +594,7 @@ fn name_in_brackets_is_kept_in_an_array_and_in_an_upgrade() {
 
 #[test]
 fn one_word_in_brackets_is_a_name_with_a_warning() {
-    let config = with_flag("rights.rooms", "[ops]").expect("valid");
+    let config = unchecked_config_with_flag("rights.rooms", "[ops]").expect("valid");
     assert_eq!(config.rights.rooms, ["[ops]"]);
     assert!(config.warnings().concat().contains("the brackets of [ops]"));
 }

@@ -35,7 +35,8 @@ impl Config {
         }
         for key in KEYS.iter().filter(|key| key.many) {
             let list = (key.show)(self);
-            if list.starts_with('[') && list.ends_with(']') && !list.contains(',') {
+            let is_one_name_in_brackets = list.starts_with('[') && list.ends_with(']') && !list.contains(',');
+            if is_one_name_in_brackets {
                 warnings.push(format!(
                     "{}: the brackets of {list} are part of the name; remove them if they were meant as a list",
                     key.name

@@ -32,14 +32,15 @@ pub mod duration {
         let mut rest = text.trim();
         let mut sum = None;
         while !rest.is_empty() {
-            let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-            let tail = tail.trim_start();
-            let (name, tail) = tail.split_at(tail.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(tail.len()));
+            let (number, after_number) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+            let after_number = after_number.trim_start();
+            let name_length = after_number.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after_number.len());
+            let (name, after_unit) = after_number.split_at(name_length);
             let mut units = DURATION_UNITS.iter().chain([&WEEK_UNIT]);
             let unit = units.find(|unit| unit.symbol == name || unit.words.contains(&name))?;
             let part_ms = number.parse::<u64>().ok()?.checked_mul(unit.ms)?;
             sum = Some(part_ms.checked_add(sum.unwrap_or(0))?);
-            rest = tail.trim_start();
+            rest = after_unit.trim_start();
         }
         sum
     }
@@ -214,14 +215,14 @@ pub mod public_address {
 /// addresses, are removed.
 pub mod host_port {
     pub fn parse(text: &str) -> Result<Option<String>, String> {
-        if text.is_empty() { Ok(None) } else { check_host_port(text).map(Some) }
+        if text.is_empty() { Ok(None) } else { parse_host_port(text).map(Some) }
     }
 
     pub fn show(value: &Option<String>) -> String {
         value.clone().unwrap_or_default()
     }
 
-    pub(super) fn check_host_port(text: &str) -> Result<String, String> {
+    pub(super) fn parse_host_port(text: &str) -> Result<String, String> {
         let address = text.split_once("://").map_or(text, |(_, rest)| rest).trim_end_matches('/');
         let is_host = |host: &str| !host.is_empty() && !host.contains(|c: char| c == '/' || c.is_whitespace());
         let parts = address.rsplit_once(':');
@@ -235,7 +236,7 @@ pub mod host_port {
 
 pub mod host_ports {
     pub fn parse(text: &str) -> Result<Vec<String>, String> {
-        super::list::parse(text)?.iter().map(|item| super::host_port::check_host_port(item)).collect()
+        super::list::parse(text)?.iter().map(|item| super::host_port::parse_host_port(item)).collect()
     }
 
     pub fn show(value: &[String]) -> String {

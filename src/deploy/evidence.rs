@@ -167,21 +167,21 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
         !self.served.is_empty()
     }
 
-    /// Returns the refused users if they are the majority and number at least `min`. `excused` is the number of
-    /// acquittals that name no user, so that many arbitrary users are left out.
-    pub fn refused_majority(&self, min: usize, excused: usize) -> Option<RefusedUsers<Cause>> {
+    /// Returns the refused users if they are the majority and number at least `min`. An old node may report how many
+    /// users it refused, but not which. Each of these `unnamed_acquittals` leaves out one arbitrary user.
+    pub fn refused_majority(&self, min: usize, unnamed_acquittals: usize) -> Option<RefusedUsers<Cause>> {
         let counted = self.refused.iter().filter_map(|(user, refusal)| match refusal {
             Refusal::Counted(cause) => Some((user.clone(), *cause)),
             Refusal::Acquitted => None,
         });
-        let (refused, causes): (Vec<_>, Vec<_>) = counted.skip(excused).unzip();
+        let (refused, causes): (Vec<_>, Vec<_>) = counted.skip(unnamed_acquittals).unzip();
         if self.is_proven() || refused.len() < min || refused.len() <= self.served.len() {
             return None;
         }
         let frequency = |cause: &&Cause| causes.iter().filter(|other| other == cause).count();
         let candidates = causes.iter().take(CAUSE_CANDIDATES_MAX);
-        let cause = *candidates.max_by_key(frequency)?;
-        Some(RefusedUsers { refused, served: self.served.len(), cause })
+        let most_frequent = *candidates.max_by_key(frequency)?;
+        Some(RefusedUsers { refused, served: self.served.len(), cause: most_frequent })
     }
 
     /// Users who were refused in the last minute and have not been served since.

@@ -144,12 +144,12 @@ impl Gate {
         self.history.assume_planned_restarts(now);
     }
 
-    /// Judges `now`, the cluster's current status. `at` is the time since any fixed moment.
-    pub fn judge(&mut self, now: &Cluster, step: Step, at: Duration) -> Decision {
+    /// Judges `now`, the cluster's current status. `time` is measured from any fixed moment.
+    pub fn judge(&mut self, now: &Cluster, step: Step, time: Duration) -> Decision {
         let now = &self.forget_down_learners(now, step);
         self.history.observe(now);
         let objections = self.find_objections(now, step);
-        self.decide(&objections, at)
+        self.decide(&objections, time)
     }
 
     fn find_objections(&self, now: &Cluster, step: Step) -> Vec<Objection> {
@@ -168,7 +168,7 @@ impl Gate {
         objections
     }
 
-    fn decide(&mut self, objections: &[Objection], at: Duration) -> Decision {
+    fn decide(&mut self, objections: &[Objection], time: Duration) -> Decision {
         self.objected_since.retain(|key, _| objections.iter().any(|objection| objection.key == *key));
 
         let mut stopping = Vec::new();
@@ -176,9 +176,9 @@ impl Gate {
         for objection in objections {
             let is_doubt = objection.kind == ObjectionKind::Doubt;
             let start_times = if is_doubt { &mut self.doubted_at } else { &mut self.objected_since };
-            let since = *start_times.entry(objection.key.clone()).or_insert(at);
+            let since = *start_times.entry(objection.key.clone()).or_insert(time);
             let has_grace = self.history.before.is_some() || objection.kind == ObjectionKind::BrokenLink;
-            if has_grace && at.saturating_sub(since) < objection.grace {
+            if has_grace && time.saturating_sub(since) < objection.grace {
                 waiting.push(objection);
             } else if !is_doubt {
                 stopping.push(objection);

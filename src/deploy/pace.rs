@@ -136,11 +136,10 @@ impl Pace {
             if time_left.is_zero() {
                 return Closes { count: remaining, limit: Limit::Deadline };
             }
-            let needed_rate = (remaining as f64 - self.credit) / time_left.as_secs_f64();
-            let candidate_threshold = self.rate_max.min(needed_rate * FORCING_THRESHOLD_FACTOR);
-            let forcing_threshold = *self.forcing_threshold.get_or_insert(candidate_threshold);
-            if needed_rate > forcing_threshold && needed_rate > rate {
-                rate = needed_rate;
+            if let Some(forced_rate) = self.rate_forced_by_deadline(remaining, time_left)
+                && forced_rate > rate
+            {
+                rate = forced_rate;
                 limit = Limit::Deadline;
             }
         }
@@ -149,6 +148,14 @@ impl Pace {
         let count = (self.credit as usize).min(remaining);
         self.credit = self.credit.fract();
         Closes { count, limit }
+    }
+
+    /// The rate needed to meet the deadline, if it exceeds the forcing threshold. The first call fixes the threshold.
+    fn rate_forced_by_deadline(&mut self, remaining: usize, time_left: Duration) -> Option<f64> {
+        let needed_rate = (remaining as f64 - self.credit) / time_left.as_secs_f64();
+        let initial_threshold = self.rate_max.min(needed_rate * FORCING_THRESHOLD_FACTOR);
+        let forcing_threshold = *self.forcing_threshold.get_or_insert(initial_threshold);
+        (needed_rate > forcing_threshold).then_some(needed_rate)
     }
 
     /// Starts or ends a pause. A backlog that stays steady during a pause becomes the baseline.

@@ -133,8 +133,7 @@ impl Judge {
         }
     }
 
-    /// The serving nodes whose rules or binary this node was meant to replace.
-    fn old_nodes<'a>(&self, own: &ServiceStatus, others: &'a [OtherNode]) -> Vec<&'a OtherNode> {
+    fn healthy_old_nodes<'a>(&self, own: &ServiceStatus, others: &'a [OtherNode]) -> Vec<&'a OtherNode> {
         let is_old =
             |other: &&OtherNode| other.may_decide_otherwise(own) && self.old_deploys.contains(&deploy_of(other));
         others.iter().filter(is_old).filter(|old| !old.is_faulty()).collect()
@@ -142,7 +141,7 @@ impl Judge {
 
     /// The usual handshake of the busiest old node, unless all old nodes together have only one client.
     fn usual_handshake<'a>(&self, own: &ServiceStatus, others: &'a [OtherNode]) -> Option<&'a UsualHandshake> {
-        let old = self.old_nodes(own, others);
+        let old = self.healthy_old_nodes(own, others);
         let busiest = old.iter().max_by_key(|old| old.sockets)?;
         let handshake = busiest.baseline.as_ref()?.handshake.as_ref()?;
         let sockets: usize = old.iter().map(|node| node.sockets).sum();
@@ -152,7 +151,7 @@ impl Judge {
     /// Updates the evidence, and returns the first verdict that it supports.
     pub fn verdict(&mut self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
         self.restart_evidence_if_rules_changed(own);
-        self.drop_disproved_inherited_verdict(own);
+        self.drop_inherited_verdict_if_cleared(own);
 
         // The CLI must not take a successor process for healthy just because it has not heard from its peers yet.
         let awaits_peers = others.is_empty() && !own.is_only_member;
@@ -160,7 +159,7 @@ impl Judge {
             return self.inherited_verdict(own, until);
         }
 
-        let old = self.old_nodes(own.service, others);
+        let old = self.healthy_old_nodes(own.service, others);
         // Run every check, because they update the evidence and this judge's state.
         let verdicts = [
             judge_certificate(own, others),
@@ -180,7 +179,7 @@ impl Judge {
         }
     }
 
-    fn drop_disproved_inherited_verdict(&mut self, own: &OwnNode) {
+    fn drop_inherited_verdict_if_cleared(&mut self, own: &OwnNode) {
         self.inherited.take_if(|inherited| match inherited.until {
             Proof::Admission => own.evidence.connects.has_served_anybody(),
             Proof::Message => own.evidence.messages.has_served_anybody(),
@@ -219,7 +218,7 @@ impl Judge {
         if own.evidence.connects.has_served_anybody() {
             return None;
         }
-        judge_early_refusals(own, old).or_else(|| self.inherited_verdict(own, Proof::Admission))
+        judge_node_without_users(own, old).or_else(|| self.inherited_verdict(own, Proof::Admission))
     }
 
     /// Judges even an unchanged node, against its seniors, because the rules omit the backend's credentials.
@@ -239,8 +238,8 @@ impl Judge {
         if !own.is_only_member && !seniors.iter().any(accepts_messages) {
             return None;
         }
-        let excused = 0;
-        let refused = own.evidence.messages.refused_majority(REFUSALS_MIN, excused);
+        let unnamed_acquittals = 0;
+        let refused = own.evidence.messages.refused_majority(REFUSALS_MIN, unnamed_acquittals);
         refused.map(DeployVerdict::RefusesMessages).or_else(|| self.inherited_verdict(own, Proof::Message))
     }
 
@@ -265,9 +264,9 @@ impl Judge {
 
 /// Judges a changed node that has admitted no user by its unanswered CONNECTs.
 ///
-/// An old node without a baseline cannot tell which clients are its users. Next to such a node every refusal counts
-/// too, but only if the settings changed along with the version.
-fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<DeployVerdict> {
+/// An old node without a baseline cannot report which clients are its users. If its settings differ from this node's,
+/// all refusals that settings can cause count too.
+fn judge_node_without_users(own: &OwnNode, old: &[&OtherNode]) -> Option<DeployVerdict> {
     let counts_refusals = old.iter().any(|node| node.baseline.is_none() && node.has_other_settings);
     let may_be_caused_by_settings = |label: &str| match ClientCause::from_label(label) {
         Some(cause) => !matches!(cause.class(), CauseClass::Unrelated | CauseClass::NoResponse),

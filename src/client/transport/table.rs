@@ -222,9 +222,9 @@ impl TransportTables {
         self.by_secret.insert(ids.secret, (ids.internal, transport));
     }
 
-    pub fn remove(&mut self, id: u64, ids: Option<PollingIds>) {
-        self.all.remove(&id);
-        if let Some(ids) = ids {
+    pub fn remove(&mut self, transport_id: u64, polling_ids: Option<PollingIds>) {
+        self.all.remove(&transport_id);
+        if let Some(ids) = polling_ids {
             self.by_secret.remove(&ids.secret);
         }
     }

@@ -31,11 +31,11 @@ impl MaybeTlsSocket {
     ///
     /// # Errors
     /// Fails if the client disconnects, or does not speak TLS correctly.
-    pub async fn accept_tls(tcp: TcpStream, mut read: &[u8], config: Arc<ServerConfig>) -> io::Result<Self> {
+    pub async fn accept_tls(tcp: TcpStream, mut already_read: &[u8], config: Arc<ServerConfig>) -> io::Result<Self> {
         let tcp = ByteStream::Tcp(tcp);
         let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
-        while !read.is_empty() {
-            tls.read_tls(&mut read)?;
+        while !already_read.is_empty() {
+            tls.read_tls(&mut already_read)?;
             process_tls_records(&mut tls, &tcp)?;
         }
         loop {
@@ -90,7 +90,7 @@ impl MaybeTlsSocket {
         // Write one record at a time, so that at most one is buffered here.
         flush_tls_records(&mut tls, &self.io)?;
         let taken = tls.writer().write(&bytes[..bytes.len().min(TLS_RECORD_BYTES)])?;
-        try_send_tls_records(&mut tls, &self.io)?;
+        flush_tls_records_until_blocked(&mut tls, &self.io)?;
         Ok(taken)
     }
 
@@ -117,12 +117,12 @@ impl MaybeTlsSocket {
 fn process_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
     let processed = tls.process_new_packets();
     // Send the response, or an alert with the error.
-    try_send_tls_records(tls, tcp)?;
+    flush_tls_records_until_blocked(tls, tcp)?;
     processed.map(|_| ()).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
 /// Like [`flush_tls_records`], but succeeds if the kernel's buffer is full. The rest goes out with the next write.
-fn try_send_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
+fn flush_tls_records_until_blocked(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
     match flush_tls_records(tls, tcp) {
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
         flushed => flushed,

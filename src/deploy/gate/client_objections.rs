@@ -36,7 +36,7 @@ pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
     // Without a history, it is unknown which nodes were restarted, so all are treated as if they were.
     let restarted: Vec<_> =
         now.nodes.iter().filter(|node| history.before.is_none() || history.is_restarted(node)).collect();
-    let mut objections: Vec<_> = restarted.iter().filter_map(|node| verdict(now, node)).collect();
+    let mut objections: Vec<_> = restarted.iter().filter_map(|node| verdict_objection(now, node)).collect();
     if objections.is_empty() {
         objections.extend(refused_sessions(history, &restarted, step));
     }
@@ -55,14 +55,14 @@ pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
 pub fn find_for_node(history: &History, now: &Cluster, id: &str, step: Step) -> Vec<Objection> {
     let Some(node) = now.node_by_id(id) else { return Vec::new() };
     if step.phase != Phase::BeforeUpgrade {
-        return verdict(now, node).into_iter().chain(unreached(history, now, node)).collect();
+        return verdict_objection(now, node).into_iter().chain(unreached(history, now, node)).collect();
     }
     // Ignore the other nodes' verdicts if this one is not serving, because the upgrade is the remedy.
     if !node.is_serving() {
         return last_admitting_node(now, step).into_iter().collect();
     }
     let others = now.nodes.iter().filter(|other| other.id != id);
-    others.filter_map(|other| verdict(now, other)).chain(last_admitting_node(now, step)).collect()
+    others.filter_map(|other| verdict_objection(now, other)).chain(last_admitting_node(now, step)).collect()
 }
 
 fn refusal(key: String, why: String, grace: Duration) -> Objection {
@@ -73,8 +73,7 @@ fn doubt(key: String, why: String, grace: Duration) -> Objection {
     Objection { key, why, grace, kind: ObjectionKind::Doubt }
 }
 
-/// Objects if a node's verdict on itself is that it fails users.
-fn verdict(now: &Cluster, node: &Member) -> Option<Objection> {
+fn verdict_objection(now: &Cluster, node: &Member) -> Option<Objection> {
     let why = match node.problem(problem_kind::REFUSALS) {
         Some(verdict) => &verdict.why,
         // If the status came through a node of an earlier version, only the reason for the withdrawal is left.
@@ -91,12 +90,12 @@ fn refused_sessions(history: &History, restarted: &[&Member], step: Step) -> Opt
     let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).collect();
     let old: Vec<_> = history.old_processes().map(|node| node.service.as_ref()).collect();
     let has_old_nodes_left = restarted.len() < old.len();
-    let has_half_returned = step.moves.returned * 2 >= step.moves.moved;
-    if has_old_nodes_left || has_half_returned {
+    let has_at_least_half_returned = step.moves.returned * 2 >= step.moves.moved;
+    if has_old_nodes_left || has_at_least_half_returned {
         return None;
     }
-    let proven = find_new_refusals(&new, &old).into_iter().find(|refusals| refusals.evidence == Evidence::Proven)?;
-    Some(refusal("sessions".to_owned(), format!("on the restarted nodes, {proven}"), Duration::ZERO))
+    let finding = find_new_refusals(&new, &old).into_iter().find(|finding| finding.evidence == Evidence::Proven)?;
+    Some(refusal("sessions".to_owned(), format!("on the restarted nodes, {finding}"), Duration::ZERO))
 }
 
 /// Objects if nobody has reached a restarted node's client port, although the other nodes are reached.
@@ -154,8 +153,9 @@ fn untried_rules(history: &History, restarted: &[&Member], step: Step) -> Option
     }
 
     let is_untried = |accepted: fn(&ServiceStatus) -> u64| {
-        let sum = |nodes: &[&ServiceStatus]| nodes.iter().map(|node| accepted(node)).sum::<u64>();
-        sum(&new) < sum(&old).min(TRIAL_SAMPLE_MIN)
+        let total_accepted = |nodes: &[&ServiceStatus]| nodes.iter().map(|node| accepted(node)).sum::<u64>();
+        let required_sample = total_accepted(&old).min(TRIAL_SAMPLE_MIN);
+        total_accepted(&new) < required_sample
     };
     let has_little_traffic =
         is_untried(|service| service.recent.clients.accepted) || is_untried(|service| service.recent.events.accepted);
@@ -180,14 +180,14 @@ fn last_admitting_node(now: &Cluster, step: Step) -> Option<Objection> {
     }
     let node = now.node_by_id(step.node?)?;
     let service = node.service.as_ref().filter(|service| service.can_admit())?;
-    let is_worse = |other: &ServiceStatus| {
-        // A hook that fails for a node with the same rules would fail for this one too.
+    let admits_worse = |other: &ServiceStatus| {
+        // If the other node has the same rules and only its auth hook fails, the hook would fail for `node` too.
         let shares_failure =
             other.rules == service.rules && other.problems.iter().all(|problem| problem.kind == problem_kind::HOOK);
         !other.can_admit() && !shares_failure
     };
     let mut others = now.nodes.iter().filter(|other| other.id != node.id);
-    let is_last = others.all(|other| other.service.as_ref().is_some_and(is_worse));
+    let is_last = others.all(|other| other.service.as_ref().is_some_and(admits_worse));
     let why = format!("{} is the only node that can admit clients: see moim status", node.name);
     is_last.then(|| refusal(why.clone(), why, Duration::ZERO))
 }
@@ -223,13 +223,13 @@ fn has_changed(history: &History, node: &Member) -> bool {
 fn accounts_for_moved_clients(node: &Member, step: Step) -> bool {
     let StepMoves { moved, returned, elapsed, .. } = step.moves;
     let Some(service) = &node.service else { return returned > 0 };
-    let is_a_quarter_of_moved = |refused: u64| refused * 4 >= moved;
+    let is_at_least_quarter_of_moved = |refused: u64| refused * 4 >= moved;
     if step.node == Some(&node.id) {
         // Without a balancer, clients retry the node that they were moved from, which refuses them.
-        is_a_quarter_of_moved(service.recent.clients.refused_for(ClientCause::NotReady.as_str()))
+        is_at_least_quarter_of_moved(service.recent.clients.refused_for(ClientCause::NotReady.as_str()))
     } else {
         // Clients do reach this node if it has refused their expired sessions, or admitted anyone during the step.
-        is_a_quarter_of_moved(service.recent.sessions.refused_for(ClientCause::Expired.as_str()))
+        is_at_least_quarter_of_moved(service.recent.sessions.refused_for(ClientCause::Expired.as_str()))
             || has_admitted_within(service, elapsed)
     }
 }

@@ -84,12 +84,12 @@ fn unavailability(history: &History, now: &Cluster, node: &Member, step: Step) -
 
     let is_before_restart = !matches!(step.phase, Phase::Watch | Phase::End);
     if is_before_restart
-        && let Some(next) = step.node.and_then(|id| now.node_by_id(id))
-        && next.id != node.id
+        && let Some(to_stop) = step.node.and_then(|id| now.node_by_id(id))
+        && to_stop.id != node.id
         && node.is_voter
-        && would_lose_quorum(now, next)
+        && would_lose_quorum(now, to_stop)
     {
-        why = format!("{why}, so stopping {} would lose the quorum", next.name);
+        why = format!("{why}, so stopping {} would lose the quorum", to_stop.name);
     }
 
     Some(match node.condition {

@@ -40,23 +40,23 @@ impl GateRunner {
         Ok(self.gate.as_mut().ok_or("no deploy has begun")?)
     }
 
-    fn change(&mut self, name: &str, change: impl Fn(&mut Value)) {
+    fn change_nodes(&mut self, name: &str, change: impl Fn(&mut Value)) {
         self.nodes.iter_mut().filter(|node| name == "*" || node["id"] == name).for_each(change);
     }
 
     fn set(&mut self, name: &str, fields: &[Argument]) {
         for Argument { key, value, .. } in fields {
-            let value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
+            let value = serde_json::from_str(value).unwrap_or_else(|_| Value::String(value.clone()));
             let path = || key.iter().flat_map(|key| key.split('.'));
-            self.change(name, |node| {
+            self.change_nodes(name, |node| {
                 let field = path().fold(node, |parent, segment| &mut parent[segment]);
                 *field = value.clone();
             });
         }
     }
 
-    fn start_again(&mut self, name: &str) {
-        self.change(name, |node| {
+    fn restart_process(&mut self, name: &str) {
+        self.change_nodes(name, |node| {
             node["incarnation"] = json!(node["incarnation"].as_u64().map(|last| last + 1));
             node["service"] = json!({ "rules": node["service"]["rules"].as_str().unwrap_or("old") });
             node["ready"] = json!(true);
@@ -119,12 +119,12 @@ impl goldenscript::Runner for GateRunner {
                 self.gate = Some(Gate::for_one_node(self.status()?, name, options.contains(&"allow_refusals")));
             }
             ("restart", [name]) => {
-                self.start_again(name);
+                self.restart_process(name);
                 self.set(name, &command.args[1..]);
                 let status = self.status()?;
                 self.gate()?.record_restart(status.node_by_id(name).ok_or("no such node")?);
             }
-            ("crash", [name]) => self.start_again(name),
+            ("crash", [name]) => self.restart_process(name),
             ("assume_planned", []) => {
                 let status = self.status()?;
                 self.gate()?.assume_planned_restarts(&status);
@@ -133,7 +133,7 @@ impl goldenscript::Runner for GateRunner {
             ("problem", [name, kind, options @ ..]) => {
                 let problem =
                     json!({ "kind": kind, "why": format!("{kind} fails"), "admits_nobody": !options.is_empty() });
-                self.change(name, |node| node["service"]["problems"] = json!([problem]));
+                self.change_nodes(name, |node| node["service"]["problems"] = json!([problem]));
             }
             ("after", [seconds]) => self.now += Duration::from_secs(seconds.parse()?),
             ("ask", _) => return self.ask(command),

@@ -92,7 +92,7 @@ async fn nothing_is_sent_after_a_cut() {
     stream.write_all(b"before").await.unwrap();
     let connection = stream.connection();
     connection.cut();
-    connection.cut();
+    connection.cut(); // A second cut must be harmless.
     assert!(connection.is_closed());
     stream.write_all(b"after").await.unwrap();
     stream.flush().await.unwrap();
@@ -102,10 +102,12 @@ async fn nothing_is_sent_after_a_cut() {
     assert_eq!(seen, b"before");
 }
 
+const HANDSHAKE_RESPONSE: &[u8] = b"101";
+
 async fn pair_with_held_response() -> (ClientStream, TcpStream) {
     let (mut stream, client, _) = websocket_pair().await;
     stream.connection().hold_handshake_response();
-    stream.write_all(b"101").await.unwrap();
+    stream.write_all(HANDSHAKE_RESPONSE).await.unwrap();
     stream.flush().await.unwrap();
     (stream, client)
 }
@@ -140,12 +142,13 @@ async fn handshake_response_is_sent_with_the_first_frame() {
     stream.write_all(&text_frame(b"0{}")).await.unwrap();
     let connection = stream.connection();
     let ((), seen) = tokio::join!(connection.close_gracefully(), receive_until_closed(stream, client));
-    assert_eq!(seen, [b"101", &text_frame(b"0{}")[..]].concat());
+    assert_eq!(seen, [HANDSHAKE_RESPONSE, &text_frame(b"0{}")[..]].concat());
 }
 
 #[tokio::test]
 async fn a_cut_wakes_a_reader_and_a_writer_that_wait() {
     const CHUNK_BYTES: usize = 1 << 16;
+    const BYTES_BEFORE_CUT: usize = 1 << 20;
     let (stream, _client, _) = websocket_pair().await;
     let connection = stream.connection();
     let (mut reads, mut writes) = tokio::io::split(stream);
@@ -159,7 +162,7 @@ async fn a_cut_wakes_a_reader_and_a_writer_that_wait() {
             if writes.flush().await.is_err() || connection.is_closed() {
                 return connection;
             }
-            if written > 1 << 20 {
+            if written > BYTES_BEFORE_CUT {
                 let connection = connection.clone();
                 tokio::spawn(async move { connection.cut() });
             }
@@ -170,7 +173,7 @@ async fn a_cut_wakes_a_reader_and_a_writer_that_wait() {
 }
 
 #[tokio::test]
-async fn graceful_close_writes_accepted_bytes_and_then_1012() {
+async fn graceful_close_writes_accepted_bytes_and_then_the_close_frame() {
     let (mut stream, mut client, transport) = websocket_pair().await;
     transport.outbound_editor().set_needs_close_frame(true);
     let connection = stream.connection();
@@ -210,7 +213,7 @@ async fn read_until_detached(stream: &mut ClientStream, transport: &Transport) -
         }
     };
     tokio::select! {
-        read = stream.read_u8() => panic!("it reads {read:?} while it is paused"),
+        read = stream.read_u8() => panic!("the paused stream read {read:?}"),
         detached = detach => detached,
     }
 }
@@ -223,7 +226,8 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let mut attachment = masked_text_frame(b"bytes");
     attachment[0] = BINARY_FRAME_FIRST_BYTE;
     let later_events = [masked_text_frame(br#"42["a"]"#), masked_text_frame(br#"42["b"]"#)].concat();
-    let (sent_before_detach, sent_after_detach) = later_events.split_at(10);
+    let inside_first_event = 10;
+    let (sent_before_detach, sent_after_detach) = later_events.split_at(inside_first_event);
 
     // The predecessor finishes reading the event and its attachment, and then detaches.
     client.write_all(&event).await.unwrap();
@@ -243,13 +247,13 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     // The successor takes over, and reads the rest once it has resumed.
     let transport = Transports::default().open_for_test();
     let socket = MaybeTlsSocket::plain(TcpStream::from_std(tcp).unwrap());
-    let connects = Bytes::from(masked_text_frame(b"40"));
+    let connect = Bytes::from(masked_text_frame(b"40"));
     let peer = connection.peer();
     let unread = sent_before_detach.to_vec();
-    let mut stream = ClientStream::from_inherited(socket, peer, connects.clone(), unread, None).unwrap();
+    let mut stream = ClientStream::from_inherited(socket, peer, connect.clone(), unread, None).unwrap();
     let connection = stream.connection();
     assert!(transport.attach_websocket(&connection, peer, NOT_PROXIED));
-    expect_stream_bytes(&mut stream, &connects).await;
+    expect_stream_bytes(&mut stream, &connect).await;
     client.write_all(sent_after_detach).await.unwrap();
     let early = tokio::time::timeout(std::time::Duration::from_millis(20), stream.read_u8()).await;
     assert!(early.is_err(), "nothing may be read before the CONNECT has a reply");
@@ -259,7 +263,7 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     drop(stream);
     let mut seen = Vec::new();
     client.read_to_end(&mut seen).await.unwrap();
-    assert_eq!(seen, [text_frame(b"43[]"), text_frame(b"42[3]")].concat());
+    assert_eq!(seen, [text_frame(b"43[]"), text_frame(b"42[3]")].concat(), "one frame from each process");
 }
 
 #[tokio::test]
@@ -269,7 +273,7 @@ async fn resumed_connection_delivers_the_held_bytes() {
     connection.pause_reading();
     client.write_all(&masked_text_frame(br#"42["a"]"#)).await.unwrap();
     tokio::select! {
-        read = stream.read_u8() => panic!("it reads {read:?} while it is paused"),
+        read = stream.read_u8() => panic!("the paused stream read {read:?}"),
         () = transport.0.progress.notified() => {}
     }
     assert!(connection.is_paused());
