@@ -206,7 +206,7 @@ impl Drain {
 pub struct History {
     pub size: usize,
     pub ttl: Duration,
-    /// Follows `size` unless it is set: see [`Config::history_bytes`].
+    /// Read it through [`Config::history_bytes`], which derives it from `size` unless it was set.
     pub bytes: usize,
 }
 
@@ -262,8 +262,8 @@ pub struct Limits {
     pub handshakes: usize,
     /// Maximum events per second and connection. A faster client is throttled, and eventually gets `rate_limited`.
     pub events: usize,
-    /// Maximum bytes per second and connection. A faster client is throttled, as is a user who reads stored data faster
-    /// than both four times this rate and 32 MiB per second.
+    /// Maximum bytes per second and connection. A faster client is throttled. A user may read stored data at four times
+    /// this rate, or at 32 MiB per second if that is more.
     pub bytes: usize,
     /// How many bytes a user may add to the state per hour. Further additions fail with `rate_limited`.
     pub history_per_user: usize,
@@ -373,7 +373,7 @@ impl Config {
     }
 
     /// How long the log keeps a broadcast: a lost connection can go unnoticed for a whole ping cycle, and its session
-    /// stays recoverable after that.
+    /// then stays recoverable for `session.ttl`.
     pub(crate) fn broadcast_retention(&self) -> Duration {
         self.ping.interval + self.ping.timeout + self.session.ttl
     }

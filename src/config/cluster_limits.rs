@@ -17,7 +17,6 @@ use super::{
 /// The delay before a lower history limit takes effect. The cluster shares it too, although it is not a [`Limit`].
 const GRACE_SETTING: &str = "history.grace";
 
-/// Yields each limit with its setting's name, sorted by limit.
 fn cluster_limits() -> impl Iterator<Item = (&'static str, Limit)> {
     let mut limits = Vec::new();
     for key in FULL_KEYS {
@@ -31,7 +30,7 @@ fn cluster_limits() -> impl Iterator<Item = (&'static str, Limit)> {
     limits.into_iter()
 }
 
-/// Yields every value that the voters agree on, with its setting's name.
+/// Yields every value that the voters agree on (the limits and the grace period), with its setting's name.
 pub(crate) fn limit_keys() -> impl Iterator<Item = (&'static str, LimitKey)> {
     let limits = cluster_limits().map(|(name, limit)| (name, LimitKey::Limit(limit)));
     limits.chain([(GRACE_SETTING, LimitKey::Grace)])
@@ -134,7 +133,6 @@ fn millis(time: Duration) -> u64 {
     time.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
-/// Like [`show_limit`], but also handles the grace period.
 pub(super) fn show_value(key: LimitKey, number: u64) -> String {
     match key {
         LimitKey::Limit(limit) => show_limit(limit, number),

@@ -1,4 +1,4 @@
-//! Compares the settings of two processes, such as before and after an upgrade, and formats them without secrets.
+//! Compares the settings of two processes, by a fingerprint or by a list of changes that shows no secrets.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ fn names_files(key: &FullKey) -> bool {
 }
 
 /// Lists the settings that differ between `now` and `next`, which is another binary's [`FullConfig::written`] output.
-/// `next_given` names its non-default settings. `connections` is the capacity that the node's clients need.
+/// `next_given` names that binary's non-default settings. `needed_connections` is for the node's current clients.
 pub(crate) fn setting_changes(
     now: &FullConfig,
     next: &BTreeMap<String, String>,
@@ -65,7 +65,7 @@ pub(crate) fn setting_changes(
                 open_connections: Some(effects.get(key.name).copied().unwrap_or(OpenConnections::Stay)),
             })
         }
-        // This version cannot know whether the value is a secret.
+        // This version does not know the setting, so it omits the value, which could be a secret.
         Err(_) => next_given.contains(name).then(|| SettingChange { setting: name.clone(), ..Default::default() }),
     };
     next.iter().filter_map(change).collect()
@@ -137,6 +137,7 @@ mod tests {
         let keys = format!("https://login.example/secret,{pasted}");
         let mut next =
             with(&[("hook.url", "https://app.example/secret"), ("jwt.keys", &keys), ("can", "none")]).written();
+        // Two settings that only a later version knows.
         next.extend(["later.given", "later.default"].map(|name| (name.to_owned(), "secret".to_owned())));
         let changes = setting_changes(&now, &next, &["later.given".to_owned()], 0);
         let names: Vec<_> = changes.iter().map(|change| change.setting.as_str()).collect();

@@ -76,7 +76,6 @@ impl FullConfig {
         }
     }
 
-    /// Checks that the settings are consistent with each other.
     pub(crate) fn check(&self) -> Result<(), Problem> {
         self.check_take_votes()?;
         self.base.check(self.take_votes)?;

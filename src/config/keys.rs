@@ -30,10 +30,10 @@ pub struct Key<C = Config> {
 /// One setting of a [`FullConfig`].
 pub type FullKey = Key<FullConfig>;
 
-/// How other code treats a setting. A setting's first role is always `Rule` or `NoRule`.
+/// How other code treats a setting. Every setting has either `Rule` or `NoRule`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The setting can decide whether a client or event is accepted. A node with a different value counts as changed.
+    /// The setting can decide whether a client or event is accepted. In a deploy, a new value marks a node as changed.
     Rule,
     /// The setting varies between nodes, or never decides whether a client or event is accepted.
     NoRule,
@@ -108,7 +108,7 @@ pub fn find(name: &str) -> Result<&'static Key, String> {
     find_setting_or_suggest(KEYS, name, str::to_owned)
 }
 
-/// Like [`find`], but searches all settings.
+/// Like [`find`], but searches [`FULL_KEYS`].
 pub fn find_full(name: &str) -> Result<&'static FullKey, String> {
     find_setting_or_suggest(FULL_KEYS, name, str::to_owned)
 }
@@ -199,7 +199,7 @@ macro_rules! keys {
     };
 }
 
-// Each row reads: name = default, field as format placeholder, effect on open connections, roles: help;
+// Each row reads: "name" = "default", field as format "PLACEHOLDER", effect on open connections, Role + Role: "help";
 // The format is a module in `value`. Rows in `only_in_full_config` have no field in `Config`.
 keys! { in_config {
     "name" = "", name as name "NAME", Stay, NoRule + SetByDev: "Unique node name [default: the host name, plus the client port unless it is 3000]";

@@ -1,7 +1,8 @@
 //! Predicts how a deploy changes the cluster-wide limits, such as `history.size`, using the leader's own rule.
 //!
-//! A limit is lowered (it *falls*) only when every voter asks for that, and a history limit then waits for
-//! `history.grace`. A [`LimitSchedule`] holds the values in force and the fall that is pending.
+//! A limit is lowered (it *falls*) only when every voter requests that, and a history limit then waits for
+//! `history.grace`. A [`LimitSchedule`] holds the values in force and the fall that is pending. Each node in the deploy
+//! reports a [`LimitPlan`], and [`forecast_limits`] combines the plans into warnings.
 
 use std::collections::BTreeMap;
 
@@ -105,8 +106,8 @@ impl LimitPlan {
         self.current_schedule().with_voters(&[Some(self.next.settings())], self.waited_ms)
     }
 
-    /// Corrects a list of changes that came from comparing settings files: each limit starts from the value in force,
-    /// and limits that change although the files are equal are added.
+    /// Corrects changes that came from comparing settings files. Each limit's entry is replaced by one that goes from
+    /// the value in force to the eventual value. A limit that changes although the files are equal gets an entry too.
     pub(crate) fn correct_changes(&self, changes: &mut Vec<SettingChange>) {
         let eventual = self.schedule_if_all_agree().after_fall();
         for (name, key) in limit_keys() {
@@ -165,7 +166,7 @@ pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
     warnings
 }
 
-/// Warns about each limit that this node no longer sets, because removing a setting does not restore its default.
+/// Warns about each limit that node `id` no longer sets, because removing a setting does not restore its default.
 fn removal_warnings(after_grace: &LimitSchedule, id: &str, plan: &LimitPlan) -> Vec<String> {
     let defaults = unset_values(after_grace);
     let currently_requested = plan.voters.get(id).and_then(Option::as_ref);

@@ -47,7 +47,7 @@ pub enum Origin {
 
 /// Each setting and its origin, in table order.
 pub type Origins = Vec<(&'static Key, Origin)>;
-/// Like [`Origins`], but for all settings.
+/// Like [`Origins`], but for a [`FullConfig`].
 pub type FullOrigins = Vec<(&'static FullKey, Origin)>;
 
 impl fmt::Display for Origin {
@@ -65,6 +65,7 @@ impl fmt::Display for Origin {
 #[derive(Default)]
 pub struct Settings {
     config: FullConfig,
+    /// The source that last set each setting. Unrelated to the `origins` setting, which lists browser origins.
     origins: BTreeMap<&'static str, Origin>,
 }
 
@@ -112,7 +113,7 @@ impl Settings {
             let location = location_of(value.span().start);
             let error_prefix = format!("{location}: {name}");
             if value.get_ref().is_array() {
-                // Inside a real array, brackets can only be part of a name.
+                // Inside a TOML array, brackets can only be part of a name.
                 keys::apply_setting(&mut self.config, key, &flag_text, &error_prefix)?;
             } else {
                 apply_checking_brackets(&mut self.config, key, &flag_text, &error_prefix)?;
@@ -156,7 +157,7 @@ impl Settings {
         Ok(self)
     }
 
-    /// Like [`Settings::flags`], but for all settings.
+    /// Like [`Settings::flags`], but for a [`FullConfig`].
     pub fn full_flags(mut self, given: impl IntoIterator<Item = (&'static FullKey, String)>) -> Result<Self, Problem> {
         self.origins.extend(apply_flags(&mut self.config, given)?);
         Ok(self)
@@ -171,7 +172,6 @@ impl Settings {
         self.environment(utf8)
     }
 
-    /// The source that last set this setting, if any.
     pub(crate) fn origin(&self, name: &str) -> Option<&Origin> {
         self.origins.get(name)
     }
@@ -204,7 +204,7 @@ impl Settings {
     }
 
     /// Returns the settings without filling in derived defaults or checking their consistency. It only applies the two
-    /// rules that depend on where a value came from: one for an empty `join`, and one for an unset `origins`.
+    /// rules that depend on a value's source, which concern the `join` and `origins` settings.
     pub(crate) fn into_unchecked(mut self) -> Result<FullConfig, Problem> {
         self.refuse_empty_join()?;
         let is_origins_setting_given = self.origin("origins").is_some();
@@ -296,7 +296,7 @@ fn toml_value_to_flag_text(key: &FullKey, value: &TomlValue<'_>) -> Result<Strin
     }
 }
 
-/// Returns a hint for an unknown setting. `near` is the most similar name.
+/// `near` is the most similar name. A valid name written below a section header gets a hint of its own.
 fn unknown_name_hint(name: &str, near: &str) -> String {
     match name.split_once('.').filter(|(_, rest)| keys::find_full(rest).is_ok()) {
         Some((_, meant)) => format!("did you mean \"{meant}\"? Its line must be above the first [section] header"),
@@ -304,7 +304,7 @@ fn unknown_name_hint(name: &str, near: &str) -> String {
     }
 }
 
-/// Returns a hint if the line contains typographic characters, as inserted by word processors.
+/// Word processors insert these characters.
 fn smart_punctuation_hint(text: &str, offset: usize) -> &'static str {
     let line_index = text.get(..offset).unwrap_or(text).matches('\n').count();
     let line = text.lines().nth(line_index).unwrap_or_default();
@@ -325,13 +325,14 @@ fn line_column(text: &str, offset: usize) -> String {
     format!("{line}:{column}")
 }
 
-/// Variables that are not settings. The first names the settings file, the next three are for scripts and container
-/// files, and the rest are for commands and workers.
 const NON_SETTING_ENV_VARS: [&str; 11] = [
+    // Names the settings file.
     "MOIM_CONFIG",
+    // For scripts and container files.
     "MOIM_BIN",
     "MOIM_VERSION",
     "MOIM_COMMIT",
+    // For commands and workers.
     "MOIM_NODES",
     "MOIM_PROGRAM",
     "MOIM_ENABLED",

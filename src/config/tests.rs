@@ -224,6 +224,7 @@ fn quotes_and_line_ends_are_stripped_from_variables() {
 
 #[test]
 fn conflicting_timeouts_are_refused_with_a_remedy() {
+    // The defaults are node.isolation = 10s, drain.delay = 1s and drain.deadline = 30s.
     assert!(config_error_for_flags([("session.ttl", "29s")]).contains("set it to 30s or more"));
     assert!(config_from_flags([("session.ttl", "30s")]).is_ok());
     assert!(config_error_for_flags([("node.timeout", "10s")]).contains("node.isolation"));
@@ -339,7 +340,7 @@ fn typographic_quotes_and_spaces_get_a_hint() {
 
 #[test]
 fn events_that_moim_or_socket_io_sends_are_not_relayed() {
-    // Names starting with `moim:` were reserved later, and a cluster that relays one must still start.
+    // These `moim:` names were reserved only in later versions, so a cluster that relays them must still start.
     assert!(config_from_flags([("relay", "cursor,reaction,enter,deleted,moim:error,moim:members,moim:token")]).is_ok());
     for taken in ["ready", "joined", "moim:drain", "disconnect", "message", "history", "typing"] {
         assert!(

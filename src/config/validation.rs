@@ -146,6 +146,7 @@ impl Config {
                 expect == 1 || !self.join.is_empty(),
                 format!("--expect {expect} needs --join with the peer addresses of the {expect} nodes"),
             )?;
+            // The join list need not include this node.
             ensure(
                 self.join.is_empty() || expect <= self.join.len() + 1,
                 format!("--expect {expect} cannot be met: --join lists only {}; list all nodes", self.join.len()),
@@ -338,7 +339,8 @@ impl Config {
 }
 
 impl FullConfig {
-    /// Replaceable machines must never form a cluster: if all were lost, their successors would serve an empty chat.
+    /// A `node.take-votes` node must never form a cluster: if all such nodes were lost, their replacements would serve
+    /// an empty chat.
     pub(super) fn check_take_votes(&self) -> Result<(), Problem> {
         if !self.take_votes {
             return Ok(());

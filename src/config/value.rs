@@ -55,7 +55,7 @@ pub mod duration {
     }
 }
 
-/// A number of bytes: `4MiB`, `64KiB`, `4MB` (a million each), `100B` or `100`.
+/// A number of bytes: `4MiB`, `64KiB`, `4MB` (4,000,000), `100B` or `100`.
 pub mod bytes {
     const BINARY_SIZE_UNITS: [(&str, usize); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
     /// These are parsed but never shown.
@@ -362,7 +362,7 @@ pub mod abilities {
 
 /// A log filter in tracing's syntax: `info`, or `warn,moim=debug`.
 pub mod log_filter {
-    /// Level names from other software. tracing would take such a word for a module name, and log nothing else.
+    /// Level names from other software. tracing would take such a word for a module name, and log only that module.
     const LOG_LEVEL_SYNONYMS: [(&str, &str); 8] = [
         ("warning", "warn"),
         ("err", "error"),

@@ -1,5 +1,5 @@
 //! Records which users this process has served and refused. The deploy [verdict](super::verdict) counts users, never
-//! attempts.
+//! attempts. It *acquits* a refusal that turns out not to be this node's fault.
 //!
 //! Refusals are recorded only for *known users*: those with a session, a validly signed token, or credentials that some
 //! node has admitted.
@@ -32,10 +32,10 @@ pub struct Evidence {
     pub admitted_credentials: VecDeque<Fingerprint>,
     /// Credentials that other nodes have admitted.
     pub admitted_elsewhere: BTreeSet<Fingerprint>,
-    /// The kinds of tokens that this process has refused.
+    /// The kinds of tokens (issuer and audience) that this process has refused.
     pub refused_token_kinds: BTreeSet<Fingerprint>,
-    /// True if clients inherited from the previous process must reconnect. Until then they have their old rights, and
-    /// prove nothing.
+    /// True if clients inherited from the previous process must reconnect. Until then they have their old rights, so
+    /// serving them says nothing about the new settings.
     pub inherited_rights_are_stale: bool,
 }
 
@@ -99,14 +99,14 @@ impl MessageCause {
 pub struct UserOutcomes<Cause> {
     served: BTreeSet<User>,
     refused: BTreeMap<User, Refusal<Cause>>,
-    /// When each user was last refused. Other nodes need this even after this one has proven itself.
+    /// When each user was last refused. Other nodes need this even after this process has proven itself.
     recent_refusals: BTreeMap<User, Instant>,
 }
 
 enum Refusal<Cause> {
-    /// It counts against this node. Holds the most recent cause.
+    /// Counts against this node. Holds the most recent cause.
     Counted(Cause),
-    /// It no longer counts against this node, and neither do the user's later refusals.
+    /// Neither this refusal nor the user's later ones count against this node.
     Acquitted,
 }
 
@@ -146,7 +146,6 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
         }
     }
 
-    /// Stops counting the selected refusals against this node.
     pub fn acquit(&mut self, is_selected: impl Fn(&User, Cause) -> bool) {
         for (user, refusal) in &mut self.refused {
             if let Refusal::Counted(cause) = *refusal
@@ -157,7 +156,7 @@ impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
         }
     }
 
-    /// Forgets who was served and refused, because the rules that decided it no longer apply.
+    /// Forgets who was served and refused, once the deploy is complete or the node's settings have changed.
     pub fn restart(&mut self) {
         self.served.clear();
         self.refused.clear();

@@ -45,7 +45,7 @@ pub enum Phase {
     /// The node is drained and about to be stopped.
     BeforeStop,
     BeforeUpgrade,
-    /// The node is back.
+    /// The node is back from its restart.
     Watch,
     /// The last node is back, or someone else is restarting the nodes.
     End,
@@ -73,7 +73,7 @@ pub struct StepMoves {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
     Continue,
-    /// Something may be wrong, but may also pass. The deploy waits and asks again.
+    /// Something may be wrong, but it may be transient. The deploy waits and asks again.
     Wait(String),
     Stop {
         why: String,
@@ -98,7 +98,7 @@ enum ObjectionKind {
     Fault,
     /// Like `Fault`, unless the operator has allowed refusals.
     Refusal,
-    /// Like `Fault`, but the grace period applies even outside a deploy.
+    /// Like `Fault`, but the grace period applies even to a gate without a `before` state.
     BrokenLink,
     /// There is too little evidence. The deploy waits for more once, and continues after the grace period.
     Doubt,
@@ -116,15 +116,14 @@ pub struct Gate {
 }
 
 impl Step<'_> {
-    /// A step that concerns no single node.
     pub fn of_cluster(phase: Phase) -> Self {
         Self { phase, node: None, moves: StepMoves::default() }
     }
 }
 
 impl Gate {
-    /// Creates a gate for a deploy that starts from `before`. Without it, every problem counts as new, and only a
-    /// broken link has a grace period.
+    /// Creates a gate for a deploy that starts from `before`. If that is `None`, every problem counts as new, and only
+    /// a broken link between nodes has a grace period.
     pub fn new(before: Option<Cluster>, allows_refusals: bool) -> Self {
         let history = History::new(before);
         Self { history, allows_refusals, only_node: None, objected_since: BTreeMap::new(), doubted_at: BTreeMap::new() }
@@ -198,8 +197,8 @@ impl Gate {
         }
     }
 
-    /// Removes learners that are down from the history, and returns `now` without them. A learner is kept if this
-    /// deploy may be the cause.
+    /// Forgets the learners that are down, and returns `now` without them. A learner is kept if the deploy has touched
+    /// it, and so may have brought it down.
     fn forget_down_learners(&mut self, now: &Cluster, step: Step) -> Cluster {
         let is_ignored = |node: &Member| node.is_down_learner() && !self.history.is_touched(node, step);
         let (ignored, nodes): (Vec<_>, Vec<_>) = now.nodes.iter().cloned().partition(is_ignored);

@@ -3,8 +3,8 @@
 //!
 //! A client that is still on a draining node is served well, but one that waits for its CONNECT reply is not. The
 //! signal is therefore the *backlog*: the nodes' connects in progress, above their *baseline*. A busy processor, a slow
-//! log and a slow hook or middleware all raise it. A client that returns late or never does not, and neither does a
-//! node that reports nothing.
+//! log and a slow hook or middleware all raise it. Clients that return late or never add nothing to it, and neither do
+//! nodes that send no report.
 //!
 //! The baseline stands for connects that the drain did not cause, such as new visitors or bots that a middleware never
 //! admits. It is the lowest count so far. It rises if a pause does not change the backlog, so other clients cannot
@@ -17,11 +17,10 @@
 //! slow start: the rate doubles each second ─▶ backlog: no closes, the rate falls ─▶ the rate rises slowly ─▶ backlog …
 //! ```
 //!
-//! The closes also load this node. If it falls behind, its clients do not even reach the other nodes and no backlog
-//! shows, but its steps run late, which also lowers the rate.
+//! The closes also load this node. If it falls behind, its clients do not even reach the other nodes, so no backlog
+//! shows. Its calls to [`Pace::step`] then run late, which also lowers the rate.
 //!
-//! The window caps the rate. A deadline overrides the backlog early enough that the last clients do not leave in a
-//! burst.
+//! The window caps the rate. A deadline *forces* closes despite a backlog, early enough to avoid a final burst.
 //!
 //! This module does no I/O and reads no clock. The scripts in `tests/scripts/pace` are its specification.
 
@@ -35,11 +34,11 @@ use moim_raft::NodeId;
 /// Closes pause above this backlog. `tests/clients/bench/large_roll.mjs` bounds it from both sides: a larger value
 /// slows other clients' acks too much, and a smaller one makes the roll take too long.
 const BACKLOG_MAX: usize = 24;
-/// Extra backlog allowed, in standard deviations of the baseline. This spans its lowest to its highest count.
+/// Extra backlog allowed, in standard deviations. The baseline is the lowest count, and noise spans about this many.
 const BASELINE_DEVIATIONS: usize = 5;
 /// A backlog that stays unchanged for this long during a pause becomes the baseline.
 const STEADY_BACKLOG_TIME: Duration = Duration::from_secs(5);
-/// Closes per second at the start. Late steps keep at least this rate, because an always-busy node must drain too.
+/// Closes per second at the start. Late steps lower the rate only to this, because an always-busy node must drain too.
 const INITIAL_RATE: f64 = 50.0;
 /// Closes per second after a long pause.
 const RATE_MIN: f64 = 5.0;
@@ -65,18 +64,16 @@ pub struct Pace {
     rate: f64,
     /// The rate doubles until it reaches this: half of the rate that last caused a backlog.
     slow_start_threshold: f64,
-    /// The deadline forces the pace once the remaining clients need more than this rate. It is fixed in the first step
-    /// that has a deadline.
+    /// The deadline forces closes once the remaining clients need more than this rate.
     forcing_threshold: Option<f64>,
     /// Closes that the rate has allowed but that have not been made yet.
     credit: f64,
-    /// `Some` while closes are paused. Holds the count that a later one is compared with to detect a steady backlog.
+    /// `Some` while closes are paused. Holds an earlier count, for detecting a steady backlog.
     pause: Option<Sample>,
     last_step: Duration,
     nodes: BTreeMap<NodeId, NodeLoad>,
 }
 
-/// A number of connects in progress.
 #[derive(Clone, Copy)]
 struct Sample {
     at: Duration,
@@ -117,7 +114,7 @@ impl Pace {
         }
     }
 
-    /// Records the number of connects that a node has in progress, and lowers its baseline to match.
+    /// Records a node's connects in progress. Its baseline drops to that count if the count is lower.
     pub fn record(&mut self, node: NodeId, connects: usize, at: Duration) {
         let baseline = self.nodes.get(&node).map_or(connects, |load| load.baseline.min(connects));
         self.nodes.insert(node, NodeLoad { report: Sample { at, connects }, baseline });

@@ -1,8 +1,8 @@
 //! A node's verdict on itself: does it fail users that the old nodes serve? Both readiness and the deploy gate use it.
 //!
 //! A node's *rules* are the keys and settings that admit clients. An *old node* runs the rules or binary that this one
-//! replaces, and reports whom it has refused in its *baseline*. A *senior node* is any node that started before this
-//! one, even with the same rules and binary.
+//! replaces, which makes this one a *changed node*. A *senior node* is any node that started before this one, even with
+//! the same rules and binary. Each node reports whom it has refused in its *baseline*, which early versions lack.
 //!
 //! The verdict never asks why a client was refused, or which setting changed. The client runs the experiment instead: a
 //! changed node disconnects a known user that it refuses, so the user retries on an old node. If that node also refuses
@@ -57,8 +57,8 @@ pub enum DeployVerdict {
     Inherited(InheritedVerdict),
 }
 
-/// A verdict carried across an upgrade in place that changed nothing. The node has lost the clients that could prove it
-/// again.
+/// A verdict carried across an upgrade in place that changed nothing. The new process could not reach it again, because
+/// the refused clients have left.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InheritedVerdict {
     rules: String,
@@ -80,7 +80,7 @@ pub struct OwnNode<'a> {
     pub evidence: &'a mut Evidence,
     /// Client outcomes since the node started.
     pub clients: Outcomes,
-    /// The usual handshake properties that were never admitted, each with its number of refusals.
+    /// Properties of most of the old nodes' handshakes that this node has never admitted, with their refusal counts.
     pub refused_handshakes: Vec<(HandshakeProperty, u64)>,
     pub certificate: Option<&'a CertificateSummary>,
     /// True if the node has worker namespaces but no ready worker.
@@ -90,11 +90,10 @@ pub struct OwnNode<'a> {
     pub is_only_member: bool,
 }
 
-/// Reaches the verdict, and keeps the state that it needs between reports.
 #[derive(Default)]
 pub struct Judge {
-    /// The rules and binaries of nodes that started before this one. A node that restarts unchanged is still an old
-    /// node. `None` stands for a version that reports neither.
+    /// The rules and binaries of the old nodes. They identify an old node even after it restarts unchanged. `None`
+    /// stands for a version that reports neither.
     old_deploys: BTreeSet<Option<DeployId>>,
     /// This node's rules when the evidence began. Reloading keys changes them.
     evidence_rules: Option<String>,
@@ -153,7 +152,7 @@ impl Judge {
         self.restart_evidence_if_rules_changed(own);
         self.drop_inherited_verdict_if_cleared(own);
 
-        // The CLI must not take a successor process for healthy just because it has not heard from its peers yet.
+        // A new process keeps its inherited verdict until it hears from a peer, or the CLI would take it for healthy.
         let awaits_peers = others.is_empty() && !own.is_only_member;
         if awaits_peers && let Some(InheritedVerdict { until, .. }) = self.inherited {
             return self.inherited_verdict(own, until);
@@ -262,7 +261,7 @@ impl Judge {
     }
 }
 
-/// Judges a changed node that has admitted no user by its unanswered CONNECTs.
+/// Judges a changed node that has admitted no user. Normally, only CONNECTs that got no reply count.
 ///
 /// An old node without a baseline cannot report which clients are its users. If its settings differ from this node's,
 /// all refusals that settings can cause count too.
@@ -312,8 +311,8 @@ impl DeployVerdict {
         }
     }
 
-    /// The verdict that the next process inherits from a node with the status `own`. `None` if it can reach that
-    /// verdict without any client.
+    /// The verdict that the next process inherits from a node with the status `own`. `None` if that process can reach
+    /// the verdict again without any client.
     pub fn for_successor(&self, own: &ServiceStatus) -> Option<InheritedVerdict> {
         let until = match self {
             Self::RefusesUsers(_) | Self::RefusesHandshakes(_) | Self::AdmitsNobody { .. } => Proof::Admission,

@@ -1,5 +1,6 @@
-//! The table of this node's transports (Engine.IO sessions), with an index of the polling ids that later requests use.
-//! It also tracks connects and WebSocket upgrades in progress, and limits the polling sessions without a namespace.
+//! The table of this node's transports (Engine.IO sessions), with an index of the secret ids in polling requests.
+//! It also tracks connects and WebSocket upgrades in progress, and limits *pending* sessions: polling sessions that
+//! have no namespace yet.
 //!
 //! Invariant: a transport leaves the table when it ends, so there are never more transports than sessions.
 
@@ -24,7 +25,7 @@ use crate::{
     workarounds::dynamic_namespaces::DynamicNamespaces,
 };
 
-/// Maximum number of polling sessions that have no namespace yet. Enough for half a node's clients to arrive at once.
+/// Enough for half a node's clients to arrive at once.
 const PENDING_POLLING_SESSIONS_MAX: usize = 10_000;
 /// How long a connect may count as in progress. Bots that a middleware never responds to would otherwise pile up and
 /// look like a growing backlog.
@@ -34,7 +35,7 @@ const CONNECT_COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(in crate::client) enum InitialTransport {
     WebSocket,
     Polling,
-    /// The session was opened by the predecessor.
+    /// The previous process opened the session, before an upgrade in place.
     Inherited,
 }
 
@@ -55,12 +56,11 @@ const POLLING_INDEX: usize = 1;
 #[derive(Clone, Default)]
 pub struct Transports {
     tables: Arc<Mutex<TransportTables>>,
-    /// Upgrades to a WebSocket that are in progress.
     upgrades: TaskTracker,
     /// WebSockets that a polling client has offered but not switched to yet. One may outlive its transport.
     probes: JobTracker,
     rates: ClientRateLimits,
-    /// Limits the polling sessions that have no namespace yet, since they have no connection to count against a limit.
+    /// Pending sessions need their own quota, since they have no connection to count against a limit.
     pending_quota: PendingSessionQuota,
     /// One token for each handshake that waits for admission, and for each CONNECT that waits for its reply.
     connects: TaskTracker,
@@ -82,7 +82,7 @@ pub(super) struct TransportTables {
     opened: [u64; 2],
     pub malformed_packets: Option<IntCounter>,
     pub all: HashMap<u64, Transport>,
-    /// When each client that is not yet admitted or refused sent its first CONNECT.
+    /// When each client that is not yet admitted or refused sent its first CONNECT, by transport id.
     pub arrivals: BTreeMap<u64, Instant>,
     /// Maps the secret id of each session that began with long-polling to socketioxide's internal id and the transport.
     by_secret: HashMap<Sid, (Sid, Transport)>,
@@ -98,7 +98,6 @@ impl Transports {
         self
     }
 
-    /// Opens a transport for a client at `peer`, whose packets may have up to `packet_max` bytes.
     pub(in crate::client) fn open(
         &self,
         initial: InitialTransport,
@@ -139,23 +138,21 @@ impl Transports {
         self.connects.len()
     }
 
-    /// Acquires a permit for a session that begins with long-polling. `None` if the quota has none for this client.
+    /// Acquires a permit for a pending session. `None` if the quota has none for this client.
     pub(in crate::client) fn try_admit_polling(&self, client: IpAddr) -> Option<QuotaPermit> {
         self.pending_quota.0.try_acquire(client)
     }
 
-    /// Opens a transport without a client, for tests of the layers above that only need something to cut.
     #[cfg(test)]
     pub fn open_for_test(&self) -> Transport {
         self.open(InitialTransport::WebSocket, ([127, 0, 0, 1], 1).into(), usize::MAX, Arc::new(|_| {}))
     }
 
-    /// Looks up a polling session by its secret id. Returns socketioxide's internal id and the transport.
+    /// Returns socketioxide's internal id and the transport.
     pub(in crate::client) fn find_polling_session(&self, secret: Sid) -> Option<(Sid, Transport)> {
         self.lock().by_secret.get(&secret).cloned()
     }
 
-    /// All open transports, for a drain.
     pub fn all(&self) -> Vec<Transport> {
         self.lock().all.values().cloned().collect()
     }
@@ -184,7 +181,7 @@ impl Transports {
         self.lock().all.values().filter(|transport| transport.is_proxied()).count()
     }
 
-    /// Runs an upgrade as a task, which ends with its connection.
+    /// The task ends with its connection.
     pub(in crate::client) fn spawn_websocket_upgrade(&self, upgrade: impl Future<Output = ()> + Send + 'static) {
         self.upgrades.spawn(upgrade);
     }

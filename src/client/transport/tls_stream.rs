@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rustls::{ServerConfig, ServerConnection};
 use tokio::{io::ReadBuf, net::TcpStream};
 
-/// How many bytes are encrypted at once: the payload of one TLS record.
+/// The payload of one TLS record.
 const TLS_RECORD_BYTES: usize = 16 << 10;
 
 pub(in crate::client) struct MaybeTlsSocket {
@@ -27,7 +27,7 @@ impl MaybeTlsSocket {
         Self { io: io.into(), tls: None }
     }
 
-    /// Performs the TLS handshake. `read` holds the bytes already read from the connection.
+    /// Performs the TLS handshake, starting with the bytes that were `already_read` from the connection.
     ///
     /// # Errors
     /// Fails if the client disconnects, or does not speak TLS correctly.
@@ -38,6 +38,7 @@ impl MaybeTlsSocket {
             tls.read_tls(&mut already_read)?;
             process_tls_records(&mut tls, &tcp)?;
         }
+        // Send all pending records, and then read the client's next ones, until the handshake is complete.
         loop {
             match flush_tls_records(&mut tls, &tcp) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => tcp.writable().await?,
@@ -57,7 +58,6 @@ impl MaybeTlsSocket {
         Ok(Self { io: tcp, tls: Some(Box::new(Mutex::new(tls))) })
     }
 
-    /// True if the connection has no TLS, so the kernel sees the same bytes as the layers above.
     pub fn is_plain(&self) -> bool {
         self.tls.is_none()
     }
@@ -75,6 +75,7 @@ impl MaybeTlsSocket {
                 // Many clients close without TLS's `close_notify`. The layers above notice if that truncates data,
                 // because frames and bodies have lengths.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
+                // No plaintext is buffered, so read more records below.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
@@ -129,7 +130,6 @@ fn flush_tls_records_until_blocked(tls: &mut ServerConnection, tcp: &ByteStream)
     }
 }
 
-/// Passes the encrypted bytes to the kernel.
 fn flush_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
     while tls.wants_write() {
         tls.write_tls(&mut TcpIoForRustls(tcp))?;

@@ -1,7 +1,8 @@
 //! The deploy gate's objections about clients: restarted nodes refuse them or cannot be reached, or moved clients do
 //! not return.
 //!
-//! An *objection* stops the deploy unless it clears within its grace period. A *doubt* only delays it.
+//! An *objection* stops the deploy unless it clears within its grace period. A *doubt* only delays it. A *verdict* is a
+//! node's own finding that it fails users (see `deploy::verdict`).
 
 use std::time::Duration;
 
@@ -85,7 +86,7 @@ fn verdict_objection(now: &Cluster, node: &Member) -> Option<Objection> {
     Some(refusal(format!("{}/verdict", node.id), format!("on {}, {why}", node.name), grace))
 }
 
-/// Objects if the last step's clients are refused. No node can reach a verdict then, because no old node is left.
+/// Objects if the clients moved in the final step are refused. With no old node left, no node can reach a verdict.
 fn refused_sessions(history: &History, restarted: &[&Member], step: Step) -> Option<Objection> {
     let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).collect();
     let old: Vec<_> = history.old_processes().map(|node| node.service.as_ref()).collect();
@@ -173,7 +174,6 @@ fn untried_rules(history: &History, restarted: &[&Member], step: Step) -> Option
     Some(doubt(key, "few clients have tried the new settings yet".to_owned(), FIRST_TRAFFIC_GRACE))
 }
 
-/// Objects to touching the only node that can admit clients.
 fn last_admitting_node(now: &Cluster, step: Step) -> Option<Objection> {
     if !matches!(step.phase, Phase::BeforeDrain | Phase::BeforeUpgrade) || now.nodes.len() <= 1 {
         return None;
@@ -219,7 +219,7 @@ fn has_changed(history: &History, node: &Member) -> bool {
     })
 }
 
-/// True if this node's status suggests that the moved clients have not simply failed to reach the cluster.
+/// True if this node's status explains where the moved clients went, so that the balancer need not be at fault.
 fn accounts_for_moved_clients(node: &Member, step: Step) -> bool {
     let StepMoves { moved, returned, elapsed, .. } = step.moves;
     let Some(service) = &node.service else { return returned > 0 };

@@ -1,6 +1,7 @@
 //! The deploy gate's objections about the nodes themselves: quorum, readiness, unplanned restarts and new problems.
 //!
-//! A node's *rules* are the keys and settings that admit clients.
+//! A node's *rules* are the keys and settings that admit clients. Its `service` is `None` if its version is too old to
+//! report one. Throughout, `before` is a node's state when the deploy began.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::observe::service::{LINK_GRACE, ServiceProblem, problem_kind};
 
 /// For states that an election or a busy machine can also cause: no leader, no response, not ready, or behind.
 const TRANSIENT_GRACE: Duration = Duration::from_secs(10);
-/// For a node that was declared down. The node that reported this may not know of its return yet.
+/// For a node that was declared down, because the reporting node may not have noticed its return yet.
 const DOWN_GRACE: Duration = Duration::from_millis(500);
 /// How long a deploy waits for an unresponsive learner before continuing without it.
 const SILENT_LEARNER_GRACE: Duration = Duration::from_secs(1);
@@ -65,7 +66,7 @@ fn unplanned_restart(history: &History, node: &Member) -> Option<Objection> {
     has_restarted.then(|| fault(node, "restart", why, Duration::ZERO))
 }
 
-/// Objects to a node that could not take over the work of the next one.
+/// Objects to a node that could not take over the work of the node that the deploy stops.
 fn unavailability(history: &History, now: &Cluster, node: &Member, step: Step) -> Option<Objection> {
     let name = &node.name;
     let is_drained_by_step = matches!(step.phase, Phase::Draining | Phase::BeforeStop) && step.node == Some(&node.id);
@@ -118,7 +119,8 @@ fn counts_against_deploy(history: &History, now: &Cluster, node: &Member, proble
     if kind == problem_kind::REFUSALS {
         return false;
     }
-    // A failing webhook loses nothing, and mixed versions cause the same warning.
+    // A failing webhook loses no events, and mixed versions raise the same warning. It therefore counts only if there
+    // is an earlier state to compare with, and the node reports the problem in its `service`.
     if kind == problem_kind::WEBHOOK && (history.before.is_none() || node.service.is_none()) {
         return false;
     }
@@ -132,7 +134,6 @@ fn counts_against_deploy(history: &History, now: &Cluster, node: &Member, proble
     !existed_before(history, before, kind) || is_from_earlier_run(history, now, node, before, kind)
 }
 
-/// `before` is the node's state when the deploy began.
 fn existed_before(history: &History, before: &Member, kind: &str) -> bool {
     let mut old_nodes = history.nodes_at_beginning().iter();
     let is_application_failure = [problem_kind::HOOK, problem_kind::BACKEND, problem_kind::WEBHOOK].contains(&kind);
@@ -140,15 +141,15 @@ fn existed_before(history: &History, before: &Member, kind: &str) -> bool {
         return old_nodes.any(|other| other.id == before.id && other.problem(kind).is_some());
     }
 
-    // A node notices an application failure only when it sends a request, so nodes with the same rules count as
-    // witnesses.
+    // A node notices that the application fails only when it sends a request. The failure therefore also existed if
+    // another node with the same or unknown rules saw it.
     let is_witness =
         |other: &Member| other.rules() == before.rules() || other.rules().is_none() || before.rules().is_none();
     let fails_often = |other: &Member| other.service.as_ref().is_some_and(|service| service.fails_often(kind));
     old_nodes.any(|other| is_witness(other) && (other.problem(kind).is_some() || fails_often(other)))
 }
 
-/// True if an earlier run of this deploy gave the node this problem, and this run would spread it to healthy nodes.
+/// True if an earlier, unfinished run of the deploy gave the node this problem, and this run would spread it.
 fn is_from_earlier_run(history: &History, now: &Cluster, node: &Member, before: &Member, kind: &str) -> bool {
     if !history.is_restarted(node) || node.rules().is_none() || before.problem(kind).is_none() {
         return false;
@@ -158,10 +159,10 @@ fn is_from_earlier_run(history: &History, now: &Cluster, node: &Member, before: 
         |other: &&Member| !history.is_restarted(other) && other.problem(kind).is_none() && other.rules().is_some();
     let mut healthy_old_nodes = now.nodes.iter().filter(is_healthy_old_node);
     if kind == problem_kind::KEYS {
-        // Whatever their rules, they are healthy only because they fetched their keys earlier.
+        // Whatever their rules, the old nodes are healthy only because they fetched their keys earlier.
         return healthy_old_nodes.next().is_some();
     }
-    // They are healthy only because they still have the old rules.
+    // Otherwise, the old nodes must be healthy only because they still have the old rules.
     let had_new_rules_already = node.rules() == before.rules();
     had_new_rules_already && healthy_old_nodes.any(|other| other.rules() != node.rules())
 }

@@ -37,7 +37,7 @@ struct PaceRunner {
     deadline: Option<Duration>,
     remaining_clients: usize,
     return_delay: f64,
-    /// Set by `busy`.
+    /// The N of `busy N`.
     step_stride: u32,
     /// Arrival times of the closed clients that the peer has not admitted yet.
     arrivals: VecDeque<f64>,

@@ -18,7 +18,6 @@ const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
 const MORE_THAN_KERNEL_BUFFERS: usize = 8 << 20;
 const NOT_PROXIED: bool = false;
 
-/// Returns the server's end of a WebSocket, the client's end, and the transport.
 async fn websocket_pair() -> (ClientStream, TcpStream, Transport) {
     let (stream, client) = stream_pair().await;
     let transport = Transports::default().open_for_test();
@@ -112,7 +111,8 @@ async fn pair_with_held_response() -> (ClientStream, TcpStream) {
     (stream, client)
 }
 
-/// Returns all that the client receives. It then closes, and the stream reads that, which completes a graceful close.
+/// Returns all that the client receives. The client then closes its end, and the stream reads the end of its input,
+/// which completes a graceful close.
 async fn receive_until_closed(mut stream: ClientStream, mut client: TcpStream) -> Vec<u8> {
     let mut seen = Vec::new();
     client.read_to_end(&mut seen).await.unwrap();
@@ -153,7 +153,7 @@ async fn a_cut_wakes_a_reader_and_a_writer_that_wait() {
     let connection = stream.connection();
     let (mut reads, mut writes) = tokio::io::split(stream);
     let reader = tokio::spawn(async move { reads.read(&mut [0; 8]).await.unwrap() });
-    // The client reads nothing. After a megabyte, another task cuts the connection.
+    // The client reads nothing, so the writer eventually waits. The cut is spawned, so it runs when the writer yields.
     let writer = tokio::spawn(async move {
         let mut written = 0;
         loop {
@@ -229,7 +229,7 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let inside_first_event = 10;
     let (sent_before_detach, sent_after_detach) = later_events.split_at(inside_first_event);
 
-    // The predecessor finishes reading the event and its attachment, and then detaches.
+    // In an upgrade in place, the old process finishes reading the event and its attachment, and then detaches.
     client.write_all(&event).await.unwrap();
     expect_stream_bytes(&mut stream, &event).await;
     connection.pause_reading();
@@ -244,7 +244,7 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let tcp = std::net::TcpStream::from(detached.stream().tcp().unwrap().as_fd().try_clone_to_owned().unwrap());
     drop((stream, detached));
 
-    // The successor takes over, and reads the rest once it has resumed.
+    // The new process inherits the socket. It reads an injected CONNECT, and the rest only once it has resumed.
     let transport = Transports::default().open_for_test();
     let socket = MaybeTlsSocket::plain(TcpStream::from_std(tcp).unwrap());
     let connect = Bytes::from(masked_text_frame(b"40"));
