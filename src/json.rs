@@ -27,8 +27,8 @@ const NUMBER_DIGITS_MAX: usize = 500;
 const MEMBER_NAME_BYTES_MAX: usize = 10_000;
 /// The largest integer that every JSON library reads exactly.
 pub(crate) const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
-const UNICODE_ESCAPE_LENGTH: usize = 6;
-const SIMPLE_ESCAPE_LENGTH: usize = 2;
+const UNICODE_ESCAPE_LENGTH: usize = r"\u0000".len();
+const SIMPLE_ESCAPE_LENGTH: usize = r"\n".len();
 
 /// The members of a JSON object as raw JSON, in their original order.
 pub struct RawJsonObject<'a>(Vec<(Cow<'a, str>, &'a str)>);
@@ -136,8 +136,7 @@ pub fn is_nested_too_deep(json: &str) -> bool {
         match rest.as_bytes()[at] {
             b'[' | b'{' => depth += 1,
             b'"' => {
-                // Skip the string.
-                rest = push_minified_string(&rest[at + 1..], &mut String::new());
+                rest = skip_string(&rest[at + 1..]);
                 continue;
             }
             _ => depth = depth.saturating_sub(1),
@@ -146,6 +145,10 @@ pub fn is_nested_too_deep(json: &str) -> bool {
         rest = &rest[at + 1..];
     }
     deepest > JSON_DEPTH_MAX
+}
+
+fn skip_string(after_opening_quote: &str) -> &str {
+    push_minified_string(after_opening_quote, &mut String::new())
 }
 
 /// Minifies JSON and replaces each lone surrogate with U+FFFD, as browsers show it, for parsers that reject them.
@@ -427,7 +430,8 @@ mod tests {
     #[test]
     fn nesting_beyond_the_depth_limit_is_detected() {
         let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
-        assert!(!is_nested_too_deep(&nested(JSON_DEPTH_MAX)) && is_nested_too_deep(&nested(JSON_DEPTH_MAX + 1)));
+        assert!(!is_nested_too_deep(&nested(JSON_DEPTH_MAX)));
+        assert!(is_nested_too_deep(&nested(JSON_DEPTH_MAX + 1)));
         assert!(!is_nested_too_deep(&format!("{:?}", "{\"".repeat(99))), "inside of a string");
         assert!(!is_nested_too_deep(&format!("[{}]", "[],".repeat(99))), "beside each other");
     }

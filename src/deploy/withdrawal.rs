@@ -18,9 +18,10 @@ pub fn withdrawal_cause<'a>(id: NodeId, own: &'a ServiceStatus, others: &[OtherN
         return None;
     }
 
-    // A version that reports no status is assumed to do better.
-    let does_better_with_other_rules = |other: &OtherNode, kind: &str| {
-        other.service.as_ref().is_none_or(|service| service.rules != own.rules && !service.fails_often(kind))
+    let does_better_with_other_rules = |other: &OtherNode, kind: &str| match &other.service {
+        Some(service) => service.rules != own.rules && !service.fails_often(kind),
+        // A version that reports no status is assumed to do better.
+        None => true,
     };
     let justifies_withdrawal = |problem: &&ServiceProblem| match problem.certainty {
         Certainty::Certain => !healthy.is_empty(),
@@ -120,17 +121,17 @@ mod tests {
 
     #[test]
     fn failure_that_a_client_may_provoke_counts_only_if_the_rules_differ() {
-        let withdraws_next_to = |other: Value, certainty| {
+        let withdraws_next_to = |other_report: Value, certainty| {
             let hook = ServiceProblem::new(problem_kind::HOOK, String::new());
             let problem = ServiceProblem { admits_nobody: true, certainty, ..hook };
             let own = ServiceStatus { problems: vec![problem], ..ServiceStatus::default() };
-            withdrawal_cause(1, &own, &[node(2, other)]).is_some()
+            withdrawal_cause(1, &own, &[node(2, other_report)]).is_some()
         };
         assert!(!withdraws_next_to(json!({}), Certainty::IfRulesDiffer), "the rules are the same");
-        assert!(withdraws_next_to(json!({ "rules": "old" }), Certainty::IfRulesDiffer));
+        assert!(withdraws_next_to(json!({ "rules": "old" }), Certainty::IfRulesDiffer), "other rules do better");
         assert!(withdraws_next_to(Value::Null, Certainty::IfRulesDiffer), "unreported rules may differ");
         let fails_too = json!({ "rules": "old", "clients": { "accepted": 5, "refused": { "hook": 1 } } });
-        assert!(!withdraws_next_to(fails_too, Certainty::IfRulesDiffer));
-        assert!(!withdraws_next_to(json!({ "rules": "old" }), Certainty::Uncertain));
+        assert!(!withdraws_next_to(fails_too, Certainty::IfRulesDiffer), "the hook fails with the other rules too");
+        assert!(!withdraws_next_to(json!({ "rules": "old" }), Certainty::Uncertain), "the hook has worked before");
     }
 }

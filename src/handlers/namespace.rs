@@ -223,8 +223,7 @@ impl Namespace {
 
     /// The members of a room, sorted by name.
     pub fn members(&self, room: &str) -> Vec<Member> {
-        let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.canonical_room(ns, room)));
-        let Some(room) = room else { return Vec::new() };
+        let Some(room) = self.canonical_room(room) else { return Vec::new() };
         self.collect_members(|state, ns, after| state.members(ns, &room, after, STATE_READ_BATCH_ROWS))
     }
 
@@ -264,8 +263,7 @@ impl Namespace {
     /// A room's newest messages, oldest first, in the form that clients receive. Returns at most `limit` (up to 500),
     /// and only those before the message id `before` if it is given.
     pub fn history(&self, room: &str, before: Option<&str>, limit: usize) -> Vec<serde_json::Value> {
-        let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.canonical_room(ns, room)));
-        let Some(room) = room else { return Vec::new() };
+        let Some(room) = self.canonical_room(room) else { return Vec::new() };
         let before = before.and_then(|id| id.parse::<Position>().ok());
         let limit = limit.clamp(1, STATE_READ_BATCH_ROWS);
         let read = |state: &State, ns: &command::Namespace| {
@@ -279,6 +277,12 @@ impl Namespace {
         messages.filter_map(|message| serde_json::from_str(message.get()).ok()).collect()
     }
 
+    fn canonical_room(&self, name: &str) -> Option<Room> {
+        let room = Room::new(name)?;
+        self.read_state(|state, ns| state.canonical_room(ns, room))
+    }
+
+    /// Returns `None` if the node has not started, or the namespace's name is invalid.
     fn read_state<T>(&self, read: impl FnOnce(&State, &command::Namespace) -> T) -> Option<T> {
         let chat = self.cluster.chat_if_started()?;
         let ns = command::Namespace::new(&self.name)?;

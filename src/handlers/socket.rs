@@ -201,7 +201,8 @@ impl SocketRef {
     }
 
     pub(super) fn selection_context(&self) -> Option<SelectionContext> {
-        Some(SelectionContext { hub: self.handlers.as_ref()?.chat.hub.clone(), _lease: self.socket.extensions.get() })
+        let hub = self.handlers.as_ref()?.chat.hub.clone();
+        Some(SelectionContext { hub, _lease: self.socket.extensions.get() })
     }
 
     /// Sets the ack timeout of the next `emit_with_ack`.

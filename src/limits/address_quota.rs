@@ -71,7 +71,7 @@ impl AddressQuota {
     /// Changes the number of permits, and hands any new ones to waiters. Permits in use stay valid.
     pub(crate) fn resize(&self, size: usize) {
         self.0.state.lock().size = size;
-        while self.0.serve_waiter(self.0.state.lock()) {}
+        while self.0.serve_next_waiter(self.0.state.lock()) {}
     }
 
     /// Returns `None` if no permit is free, or the address has reached its quota.
@@ -126,7 +126,7 @@ impl PermitPool {
     }
 
     /// Gives a free permit to the next waiter. Returns false if there is no permit or no waiter.
-    fn serve_waiter(self: &Arc<Self>, mut state: MutexGuard<PermitPoolState>) -> bool {
+    fn serve_next_waiter(self: &Arc<Self>, mut state: MutexGuard<PermitPoolState>) -> bool {
         if state.in_use >= state.size {
             return false;
         }
@@ -189,7 +189,7 @@ impl Drop for QuotaPermit {
         let mut state = self.pool.state.lock();
         state.in_use -= 1;
         state.update_address(self.address, |entry| entry.held -= 1);
-        self.pool.serve_waiter(state);
+        self.pool.serve_next_waiter(state);
     }
 }
 

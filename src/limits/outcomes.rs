@@ -82,8 +82,13 @@ impl ClientCause {
             Self::NoToken | Self::Malformed | Self::Signature => CauseClass::BadToken,
             Self::Keys | Self::Hook | Self::PingTimeout => CauseClass::NoResponse,
             Self::Application => CauseClass::Application,
-            Self::Tls | Self::ProxyHeader | Self::Origin | Self::AddressLimit => CauseClass::Connection,
-            Self::Namespace | Self::Rights | Self::UserLimit => CauseClass::Connection,
+            Self::Tls
+            | Self::ProxyHeader
+            | Self::Origin
+            | Self::AddressLimit
+            | Self::Namespace
+            | Self::Rights
+            | Self::UserLimit => CauseClass::Connection,
         }
     }
 }
@@ -345,17 +350,25 @@ mod tests {
     fn outcome_is_recent_for_one_window() {
         let counters = OutcomeCounters::default();
         let start = Instant::now();
+        let recent_after = |elapsed: Duration| counters.recent(start + elapsed);
+
         counters.count_refused_client(ClientCause::Issuer);
-        assert_eq!(counters.recent(start + SAMPLE_INTERVAL).clients.refused_for("issuer"), 1);
-        counters.count_admitted_client(true);
-        assert_eq!(counters.recent(start + RECENT_WINDOW).clients.refused_count(), 1);
-        let later = counters.recent(start + RECENT_WINDOW + SAMPLE_INTERVAL);
-        assert_eq!((later.clients, later.sessions.accepted), (Outcomes { accepted: 1, refused: BTreeMap::new() }, 1));
-        assert_eq!(counters.recent(start + RECENT_WINDOW * 2), NodeOutcomes::default());
+        assert_eq!(recent_after(SAMPLE_INTERVAL).clients.refused_for("issuer"), 1);
+
+        let has_session = true;
+        counters.count_admitted_client(has_session);
+        assert_eq!(recent_after(RECENT_WINDOW).clients.refused_count(), 1, "the refusal is still recent");
+
+        let later = recent_after(RECENT_WINDOW + SAMPLE_INTERVAL);
+        let only_admission = Outcomes { accepted: 1, refused: BTreeMap::new() };
+        assert_eq!(later.clients, only_admission, "the first sample with the refusal is now one window old");
+        assert_eq!(later.sessions.accepted, 1);
+
+        assert_eq!(recent_after(RECENT_WINDOW * 2), NodeOutcomes::default(), "the admission has expired too");
     }
 
     #[test]
-    fn code_of_the_backend_adds_no_label() {
+    fn custom_error_code_is_counted_under_the_application_label() {
         let counters = OutcomeCounters::default();
         (0..3).for_each(|_| counters.count_received_event());
         ["muted", "too_large"].into_iter().for_each(|code| counters.count_refused_event(code));

@@ -77,15 +77,14 @@ pub struct Drainer {
 
 enum DrainedClient {
     Local(Transport),
-    /// A WebSocket that this node proxies to another.
-    PassingThrough(ProxiedWebSocket),
+    ProxiedToOtherNode(ProxiedWebSocket),
 }
 
 impl Closable for DrainedClient {
     fn is_closed(&self) -> bool {
         match self {
             Self::Local(transport) => transport.is_closed(),
-            Self::PassingThrough(websocket) => websocket.is_closed(),
+            Self::ProxiedToOtherNode(websocket) => websocket.is_closed(),
         }
     }
 }
@@ -184,8 +183,8 @@ impl Drainer {
                 _ = self.store().propose_and_wait(Command::TakeDrain { force: false }).await;
             }
         };
-        let announced = join(internal::declare_leaving(self.store()), take_token);
-        if tokio::time::timeout(DRAIN_TOKEN_TIMEOUT, announced).await.is_err() {
+        let leaving_and_token = join(internal::declare_leaving(self.store()), take_token);
+        if tokio::time::timeout(DRAIN_TOKEN_TIMEOUT, leaving_and_token).await.is_err() {
             tracing::warn!("the request for the drain token timed out, so this node stops without it");
         }
         if !internal::is_vote_transfer_pending(self.store()) {
@@ -272,9 +271,9 @@ impl Drainer {
     async fn wait_until_isolated(&self) {
         let has_lost_leader =
             || self.health.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
-        let has_given_up =
-            || self.store().has_released_clients(self.store().node()) || self.store().has_yielded_address();
-        let is_isolated = || (has_lost_leader() || has_given_up()) && self.sessions.transports.is_empty();
+        let has_stalled = || self.store().has_released_clients(self.store().node());
+        let is_cut_off = || has_lost_leader() || has_stalled() || self.store().has_yielded_address();
+        let is_isolated = || is_cut_off() && self.sessions.transports.is_empty();
         while !is_isolated() {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
@@ -298,9 +297,11 @@ impl Drainer {
     async fn wait_for_balancers(&self) {
         let config::Drain { delay, window, deadline } = self.settings;
         let detection_time = self.balancers.time_to_detect_unready().min(deadline.saturating_sub(window));
-        let began_within = |time| self.health.draining_since().is_some_and(|since| since.elapsed() < time);
-        while began_within(detection_time) || (began_within(delay) && !self.sessions.transports.is_empty()) {
-            tokio::time::sleep(DRAIN_POLL_INTERVAL.min(delay.max(detection_time))).await;
+        let has_drained_less_than = |time| self.health.draining_since().is_some_and(|since| since.elapsed() < time);
+        let has_clients = || !self.sessions.transports.is_empty();
+        while has_drained_less_than(detection_time) || (has_drained_less_than(delay) && has_clients()) {
+            let longest_wait = delay.max(detection_time);
+            tokio::time::sleep(DRAIN_POLL_INTERVAL.min(longest_wait)).await;
         }
     }
 
@@ -325,10 +326,10 @@ impl Drainer {
         let _closing_guard = self.closing.lock().await;
         let clients = &self.sessions.clients;
         let mut close_tasks = JoinSet::new();
-        let mut begun = HashSet::new();
+        let mut closing_ids = HashSet::new();
         // Each transport is closed once, so that its client is notified only once, however long closing takes.
         let mut begin_close = |transport: Transport| {
-            if begun.insert(transport.id()) {
+            if closing_ids.insert(transport.id()) {
                 let close = self.sessions.close_after_handlers(&self.owners, &transport, self.handler_deadline());
                 close_tasks.spawn(close);
             }
@@ -346,7 +347,7 @@ impl Drainer {
                 match client {
                     _ if client.is_closed() => {}
                     DrainedClient::Local(transport) => begin_close(transport),
-                    DrainedClient::PassingThrough(websocket) => websocket.release(),
+                    DrainedClient::ProxiedToOtherNode(websocket) => websocket.release(),
                 }
             }
         }
@@ -359,7 +360,7 @@ impl Drainer {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
         while close_tasks.join_next().await.is_some() {}
-        self.wait_for_proxied_clients().await;
+        self.release_proxied_clients_until_none_remain().await;
     }
 
     fn clients_in_close_order(&self) -> Vec<DrainedClient> {
@@ -368,16 +369,15 @@ impl Drainer {
         shuffle(&mut transports);
         // Transports that another node proxies to this one come first.
         transports.sort_by_key(|transport| !transport.is_proxied());
-        let passing = self.proxy.websockets();
-        tracing::info!(transports = transports.len(), passing = passing.len(), "moving all clients to other nodes");
-        let passing = passing.into_iter().map(DrainedClient::PassingThrough);
-        passing.chain(transports.into_iter().map(DrainedClient::Local)).collect()
+        let outbound = self.proxy.websockets();
+        tracing::info!(transports = transports.len(), passing = outbound.len(), "moving all clients to other nodes");
+        let outbound = outbound.into_iter().map(DrainedClient::ProxiedToOtherNode);
+        outbound.chain(transports.into_iter().map(DrainedClient::Local)).collect()
     }
 
-    /// Waits until this node proxies no more connections. There is a deadline, because a balancer that notices the
-    /// drain late or never keeps sending them. A WebSocket may stay until `handler_timeout`, so that its handlers on
-    /// the other node can finish.
-    async fn wait_for_proxied_clients(&self) {
+    /// This has a deadline, because a balancer that notices the drain late or never keeps sending connections. A
+    /// WebSocket may stay until `handler_timeout`, so that its handlers on the other node can finish.
+    async fn release_proxied_clients_until_none_remain(&self) {
         let deadline = Instant::now() + self.settings.delay + DRAIN_NOTICE_PERIOD + SOCKET_FLUSH_TIMEOUT;
         let handler_deadline = self.handler_deadline();
         let handlers_may_run =

@@ -61,7 +61,8 @@ pub fn bind_configured_port(name: &str, address: SocketAddr) -> Result<TcpListen
 /// # Errors
 /// The same as for [`bind_configured_port`].
 pub fn check_port_can_be_bound(name: &str, address: SocketAddr, is_ours: bool) -> Result<()> {
-    let port = if is_ours { 0 } else { address.port() };
+    const ANY_FREE_PORT: u16 = 0;
+    let port = if is_ours { ANY_FREE_PORT } else { address.port() };
     let tried = listen_with_retry(SocketAddr::new(address.ip(), port));
     tried.map(drop).map_err(|error| port_open_error(name, address, &error))
 }

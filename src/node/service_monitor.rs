@@ -224,8 +224,8 @@ impl Node {
     }
 
     fn count_clients_without_reply(&self, lacks_worker: bool) {
-        let (timeout, cause) =
-            if lacks_worker { (NO_WORKER_REPLY_TIMEOUT, cause::NO_WORKER) } else { (REPLY_TIMEOUT, cause::NO_REPLY) };
+        let timeout = if lacks_worker { NO_WORKER_REPLY_TIMEOUT } else { REPLY_TIMEOUT };
+        let cause = if lacks_worker { cause::NO_WORKER } else { cause::NO_REPLY };
         let count = self.sessions.transports.take_unsettled_arrivals(timeout);
         // During a drain or without a quorum, any node would leave clients unanswered.
         if count > 0 && self.health.not_ready_causes().is_empty() {
@@ -245,15 +245,15 @@ impl Node {
     }
 
     pub(crate) fn service_problems(&self) -> Vec<ServiceProblem> {
-        let backend = self.chat.hooks.as_ref().and_then(|hooks| hooks.failures.last_failure());
+        let backend_failure = self.chat.hooks.as_ref().and_then(|hooks| hooks.failures.last_failure());
         let warnings = [
-            (problem_kind::BACKEND, backend.filter(|failure| failure.is_repeated()).map(|failure| failure.why)),
+            (problem_kind::BACKEND, backend_failure.filter(|failure| failure.is_repeated()).map(|failure| failure.why)),
             (problem_kind::CLIENT_CERTIFICATE, self.client_tls.as_ref().and_then(PortTls::renewal_warning)),
             (problem_kind::WEBHOOK, self.webhook.failure_warning()),
             (problem_kind::FULL, self.capacity.recent_full_reason(FULL_REPORT_DURATION)),
         ];
         let warnings = warnings.into_iter().filter_map(|(kind, why)| Some(ServiceProblem::new(kind, why?)));
-        let certificates = self.certificates.iter().filter_map(certificate_problem);
+        let certificates = self.certificates.iter().filter_map(expired_certificate_problem);
         let mut problems: Vec<_> = self.authentication_problem().into_iter().collect();
         problems.extend(certificates);
         problems.extend(warnings);
@@ -294,7 +294,7 @@ impl Node {
     }
 }
 
-fn certificate_problem(certificate: &PortCertificateExpiry) -> Option<ServiceProblem> {
+fn expired_certificate_problem(certificate: &PortCertificateExpiry) -> Option<ServiceProblem> {
     if !certificate.expiry.has_expired() {
         return None;
     }

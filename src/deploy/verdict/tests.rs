@@ -60,20 +60,25 @@ fn parse<T: DeserializeOwned>(report: &Value) -> T {
 
 fn users(names: &[&str]) -> Vec<User> {
     let expand = |name: &&str| match name.strip_prefix('*') {
-        Some(count) => (0..count.parse().unwrap()).map(|nth: usize| format!("user{nth}")).collect(),
-        None => vec![name.to_string()],
+        Some(count) => numbered_users("user", count.parse().unwrap()),
+        None => vec![User::new(*name).unwrap()],
     };
-    names.iter().flat_map(expand).map(|name| User::new(&name).unwrap()).collect()
+    names.iter().flat_map(expand).collect()
+}
+
+fn numbered_users(prefix: &str, count: usize) -> Vec<User> {
+    (0..count).map(|nth| User::new(format!("{prefix}{nth}")).unwrap()).collect()
 }
 
 fn other_node(report: &Value) -> OtherNode {
+    // A missing flag reads as `null`. Setting this one, even to false, simulates a release that reports no baseline.
+    let reports_baseline = report["released_with_other_settings"].is_null();
     OtherNode {
         is_older: report["older"] != false,
         sockets: report["sockets"].as_u64().unwrap_or_default() as usize,
         has_worker: report["has_worker"] == true,
         service: Some(parse(report)),
-        // Setting this flag, even to false, makes the node a released version that reports no baseline.
-        baseline: report["released_with_other_settings"].is_null().then(|| parse(report)),
+        baseline: reports_baseline.then(|| parse(report)),
         has_other_settings: report["released_with_other_settings"] == true,
         ..OtherNode::default()
     }
@@ -130,7 +135,7 @@ impl VerdictRunner {
         service
     }
 
-    fn ask(&mut self) -> Option<DeployVerdict> {
+    fn judge_new_node(&mut self) -> Option<DeployVerdict> {
         let responding = [&self.reports["a"], &self.reports["b"]].into_iter().filter(|report| report["down"] != true);
         let others: Vec<_> = responding.map(other_node).collect();
 
@@ -180,8 +185,9 @@ impl goldenscript::Runner for VerdictRunner {
             }
             ("strangers", [cause, count]) => self.count_refusals(cause, count.parse()?),
             ("handshakes", [count]) => {
-                (0..count.parse()?)
-                    .for_each(|_: u64| self.refuse_handshake(&HandshakeProperty::Path(USUAL_PATH.to_owned())));
+                for _ in 0..count.parse::<u64>()? {
+                    self.refuse_handshake(&HandshakeProperty::Path(USUAL_PATH.to_owned()));
+                }
             }
             ("set", [node]) => self.set(node, &command.args[1..]),
             ("after", [seconds]) => {
@@ -193,7 +199,7 @@ impl goldenscript::Runner for VerdictRunner {
                 let inherited = self.last_verdict.as_ref().and_then(|verdict| verdict.for_successor(&self.service()));
                 self.process = Process { judge: Judge { inherited, ..Judge::default() }, ..Process::default() };
             }
-            ("ask", []) => return Ok(self.ask().map_or("passes".to_owned(), |verdict| verdict.to_string())),
+            ("ask", []) => return Ok(self.judge_new_node().map_or("passes".to_owned(), |verdict| verdict.to_string())),
             _ => return Err(format!("unknown command {command:?}").into()),
         }
         Ok(String::new())
@@ -205,11 +211,40 @@ fn verdict_matches_the_golden_scripts() {
     run_golden_scripts("verdict", VerdictRunner::default);
 }
 
+#[derive(Clone, Copy)]
+enum Arrival {
+    StrangerFlood,
+    ForeignHandshake,
+    OutdatedBotWithSignedToken,
+    UserWithExpiredToken,
+    VisitorFromOtherApplication,
+    PossiblyValidUser,
+}
+
+/// A linear congruential generator. Each call returns a number below its argument.
+fn seeded_random(seed: u64) -> impl FnMut(usize) -> usize {
+    let mut state = seed;
+    move |below| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) as usize % below
+    }
+}
+
 /// In a healthy deploy, the balancer may send the changed node any number of strangers, and perhaps no user at all.
 /// Here one outdated bot has a signed token, visitors bring another application's tokens, and some users' tokens have
 /// expired.
 #[test]
 fn strangers_never_cause_a_verdict() {
+    const REGULAR_USERS: usize = 20;
+    const WEIGHTED_ARRIVALS: [Arrival; 7] = [
+        Arrival::StrangerFlood,
+        Arrival::StrangerFlood,
+        Arrival::ForeignHandshake,
+        Arrival::OutdatedBotWithSignedToken,
+        Arrival::UserWithExpiredToken,
+        Arrival::VisitorFromOtherApplication,
+        Arrival::PossiblyValidUser,
+    ];
     const STRANGER_CAUSES: [&str; 9] =
         ["no_token", "malformed", "signature", "expired", "application", "hook", "address_limit", "not_ready", "tls"];
     let foreign_handshakes = [
@@ -217,52 +252,54 @@ fn strangers_never_cause_a_verdict() {
         HandshakeProperty::Origin("https://other.example".to_owned()),
         HandshakeProperty::Namespace("/other".to_owned()),
     ];
-    let all_users = users(&["*41"]);
-    let (regular_users, wrongly_refused_users) = all_users.split_at(20);
+    let all_users = numbered_users("user", 2 * REGULAR_USERS + 1);
+    let (regular_users, wrongly_refused_users) = all_users.split_at(REGULAR_USERS);
     let bot = User::new("bot").unwrap();
     let other_application = Fingerprint(1);
-    let visitors: Vec<_> = (0..1000).map(|nth| User::new(format!("visitor{nth}")).unwrap()).collect();
+    let visitors = numbered_users("visitor", 1000);
 
     for seed in 1..=200_u64 {
-        // A linear congruential generator.
-        let mut state = seed;
-        let mut random = |below: usize| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (state >> 33) as usize % below
-        };
+        let mut random = seeded_random(seed);
         let is_changed = true;
         let mut runner = VerdictRunner::deploy(is_changed);
         runner.reports.get_mut("a").unwrap()["refused_token_kinds"] = json!([other_application]);
-        // The first verdict also starts watching the usual handshake.
-        runner.ask();
+        // Judging once makes the node start counting refusals of the old nodes' usual handshake.
+        runner.judge_new_node();
 
         let gets_users = seed % 2 == 0;
         for second in 0..100 {
             for _ in 0..random(20) {
-                match random(7) {
-                    0 | 1 => {
+                match WEIGHTED_ARRIVALS[random(WEIGHTED_ARRIVALS.len())] {
+                    Arrival::StrangerFlood => {
                         let cause = STRANGER_CAUSES[random(STRANGER_CAUSES.len())];
                         let strangers = 1 << random(20);
                         runner.count_refusals(cause, strangers);
                     }
-                    2 => runner.refuse_handshake(&foreign_handshakes[random(foreign_handshakes.len())]),
-                    3 => runner.refuse(ClientCause::Issuer, &bot, None),
-                    4 => runner.refuse(ClientCause::Expired, &regular_users[random(regular_users.len())], None),
-                    5 => {
+                    Arrival::ForeignHandshake => {
+                        runner.refuse_handshake(&foreign_handshakes[random(foreign_handshakes.len())]);
+                    }
+                    Arrival::OutdatedBotWithSignedToken => runner.refuse(ClientCause::Issuer, &bot, None),
+                    Arrival::UserWithExpiredToken => {
+                        runner.refuse(ClientCause::Expired, &regular_users[random(REGULAR_USERS)], None);
+                    }
+                    Arrival::VisitorFromOtherApplication => {
                         let visitor = &visitors[random(visitors.len())];
                         runner.refuse(ClientCause::Audience, visitor, Some(other_application));
                     }
-                    _ if gets_users && random(20) == 0 => runner.admit(&regular_users[random(regular_users.len())]),
-                    _ => {}
+                    Arrival::PossiblyValidUser => {
+                        if gets_users && random(20) == 0 {
+                            runner.admit(&regular_users[random(REGULAR_USERS)]);
+                        }
+                    }
                 }
             }
-            assert_eq!(runner.ask(), None, "seed {seed}, second {second}");
+            assert_eq!(runner.judge_new_node(), None, "seed {seed}, second {second}");
         }
 
         // The same node still notices when it refuses more real users (21) than it has served (at most 20).
         for user in wrongly_refused_users {
             runner.refuse(ClientCause::Issuer, user, None);
         }
-        assert!(matches!(runner.ask(), Some(DeployVerdict::RefusesUsers(_))), "seed {seed}");
+        assert!(matches!(runner.judge_new_node(), Some(DeployVerdict::RefusesUsers(_))), "seed {seed}");
     }
 }

@@ -15,10 +15,8 @@ use crate::{
     session::Sessions,
 };
 
-/// How often each node is asked for its connects in progress.
-const REPORT_INTERVAL: Duration = Duration::from_millis(50);
-/// How often the waiting clients are scanned for those that have left.
-const SCAN_INTERVAL: Duration = Duration::from_millis(500);
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CLOSED_CLIENT_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
 pub trait Closable {
     fn is_closed(&self) -> bool;
@@ -67,7 +65,7 @@ impl<'a, C: Closable> Pacer<'a, C> {
             began: Instant::now(),
             next_scan: Instant::now(),
             steps,
-            reports: nodes.iter().map(|node| poll_connects(sessions, node.id)).collect(),
+            reports: nodes.iter().map(|node| poll_backlog(sessions, node.id)).collect(),
             has_logged_backlog: false,
             has_logged_deadline: false,
         }
@@ -89,7 +87,7 @@ impl<'a, C: Closable> Pacer<'a, C> {
         let now = Instant::now();
         let mut taken = Vec::new();
         if now >= self.next_scan {
-            self.next_scan = now + SCAN_INTERVAL;
+            self.next_scan = now + CLOSED_CLIENT_SCAN_INTERVAL;
             taken.extend(self.waiting.extract_if(.., |client| client.is_closed()));
         }
         let remaining = self.waiting.len();
@@ -123,8 +121,8 @@ impl<'a, C: Closable> Pacer<'a, C> {
     }
 }
 
-/// Polls a node for its number of connects in progress. Older versions never respond.
-fn poll_connects(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, usize)> {
+/// Older versions never respond, so their stream yields nothing.
+fn poll_backlog(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, usize)> {
     let request = async move || {
         if node == sessions.store.node() {
             return Some(sessions.transports.connects_in_progress());
@@ -136,7 +134,7 @@ fn poll_connects(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, us
     let reports = stream::unfold(first_delay, move |delay| async move {
         sleep(delay).await;
         let report = request().await.map(|connects| (node, connects));
-        Some((report, REPORT_INTERVAL))
+        Some((report, BACKLOG_POLL_INTERVAL))
     });
     reports.filter_map(std::future::ready).boxed()
 }

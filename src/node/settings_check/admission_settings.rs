@@ -100,9 +100,9 @@ impl AccessSettingsChecker {
         let mut differences = self.differences.lock();
         let previous = differences.get(&node);
         let is_repeated = previous.is_some_and(|previous| previous.descriptions == descriptions);
-        let was_logged = is_repeated && previous.is_some_and(|previous| previous.is_repeated);
+        let was_seen_twice_before = is_repeated && previous.is_some_and(|previous| previous.is_repeated);
         let peer = PeerDifferences { descriptions, is_repeated, received_at: Instant::now() };
-        if !was_logged && let Some(warning) = peer.warning(&node) {
+        if !was_seen_twice_before && let Some(warning) = peer.warning(&node) {
             tracing::warn!("{warning}");
         }
         differences.insert(node, peer);

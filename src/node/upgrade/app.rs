@@ -36,8 +36,7 @@ pub struct AppUpgradeState {
     /// `None` if the binary cannot be found.
     pub program: Option<UpgradableProgram>,
     pub inheritance: Option<InheritedState>,
-    /// True if the running node started this process only for the preflight check.
-    is_check: bool,
+    is_preflight_check: bool,
 }
 
 impl AppUpgradeState {
@@ -48,11 +47,11 @@ impl AppUpgradeState {
     /// If the descriptors are not those that a predecessor leaves.
     pub fn from_env(config: &mut FullConfig) -> io::Result<Self> {
         let variable = take_upgrade_variable();
-        // An exec keeps the process id, whereas the check runs in a child. The former thus finds its own id in the
-        // variable, and the latter its parent's.
-        let descriptor = |name: &str| -> Option<RawFd> {
+        // The variable begins with the id of the process being upgraded. That is the successor's own id, because an
+        // exec keeps it. For the preflight check, it is the parent's id.
+        let descriptor = |flag_name: &str| -> Option<RawFd> {
             let flags = variable.strip_prefix(&format!("{} ", process::id()))?;
-            flags.split(' ').find_map(|flag| flag.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
+            flags.split(' ').find_map(|flag| flag.strip_prefix(flag_name)?.strip_prefix('=')?.parse().ok())
         };
         let inheritance = descriptor(TAKE_OVER_FLAG).map(InheritedState::open).transpose()?;
         if let Some(settings) = descriptor(TAKE_OVER_SETTINGS_FLAG) {
@@ -64,13 +63,13 @@ impl AppUpgradeState {
             program.is_app = true;
         }
         SERVERS_IN_PROCESS.fetch_add(1, Relaxed);
-        let is_check = variable == format!("{} {TAKE_OVER_CHECK_FLAG}", parent_id());
-        Ok(Self { program, inheritance, is_check })
+        let is_preflight_check = variable == format!("{} {TAKE_OVER_CHECK_FLAG}", parent_id());
+        Ok(Self { program, inheritance, is_preflight_check })
     }
 
     /// If `is_check` is set, prints this binary's capabilities and exits. Call this after validating the settings.
     pub fn print_capabilities_if_asked(&self, config: &FullConfig, defaults: &ExplicitDefaults) -> io::Result<()> {
-        if self.is_check {
+        if self.is_preflight_check {
             let mut config = config.clone();
             let mut out = io::stdout().lock();
             config.fill_derived_defaults().map_err(io::Error::other)?;
@@ -122,11 +121,11 @@ pub(super) fn parse_app_capabilities(
         return Err(UpgradeRefused::NeedsRestart(why.to_owned()));
     }
     output.stdout = String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or_default().into();
-    let mut next = program_check_and_exec::parse_program_capabilities(&output, level)?;
+    let mut capabilities = program_check_and_exec::parse_program_capabilities(&output, level)?;
     // The `client` setting is neither tested nor compared, because the application may choose its own port.
-    if let Some(settings) = &mut next.settings {
+    if let Some(settings) = &mut capabilities.settings {
         settings.client = node.config.client;
         settings.written.remove("client");
     }
-    Ok(next)
+    Ok(capabilities)
 }

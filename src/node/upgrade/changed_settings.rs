@@ -54,15 +54,15 @@ impl ChangedSettings {
         let effects = effects_of_changes(before, now, connections);
         let must_all_reconnect = effects.values().any(|effect| *effect == OpenConnections::Reconnect);
         // If all clients reconnect anyway, the settings that only affect some of them are not named.
-        let strongest_effect = if must_all_reconnect { OpenConnections::Reconnect } else { OpenConnections::Recheck };
-        let strongest_changes = effects.iter().filter(|(_, effect)| **effect == strongest_effect);
+        let named_effect = if must_all_reconnect { OpenConnections::Reconnect } else { OpenConnections::Recheck };
+        let named_changes = effects.iter().filter(|(_, effect)| **effect == named_effect);
         // A client keeps the ping timing from its handshake, so it must be closed before it misses a ping.
         let ping_deadline =
             if before.ping == now.ping { Duration::MAX } else { (before.ping.interval + before.ping.timeout) / 2 };
         let has_lost_key_url = before.jwt.keys.iter().any(|name| name.contains("://") && !now.jwt.keys.contains(name));
         Self {
             has_changes: !effects.is_empty(),
-            names: strongest_changes.map(|(name, _)| name.to_string()).collect(),
+            names: named_changes.map(|(name, _)| name.to_string()).collect(),
             must_all_reconnect,
             key_removal: has_lost_key_url.then_some(KeyRemoval::WithUrl),
             window: now.drain.window.min(ping_deadline),
@@ -111,8 +111,9 @@ mod tests {
     fn only_the_settings_that_make_clients_reconnect_are_named() {
         let harmless = changes(&[], &[("history.size", "5")]);
         assert!(harmless.has_changes && !harmless.must_all_reconnect && harmless.names.is_empty());
-        assert_eq!(changes(&[], &[("namespaces", "/"), ("history.size", "5")]).names, ["namespaces"]);
-        assert_eq!(changes(&[], &[("namespaces", "/"), ("can", "none")]).names, ["can"]);
+        let namespaces = ("namespaces", "/");
+        assert_eq!(changes(&[], &[namespaces, ("history.size", "5")]).names, ["namespaces"], "it affects some clients");
+        assert_eq!(changes(&[], &[namespaces, ("can", "none")]).names, ["can"], "it makes all clients reconnect");
     }
 
     #[test]
@@ -126,6 +127,7 @@ mod tests {
     fn removed_url_of_keys_is_noticed_and_an_added_one_is_not() {
         let one = [("jwt.keys", "https://a/keys")];
         let both = [("jwt.keys", "https://a/keys,https://b/keys")];
-        assert!(changes(&both, &one).key_removal.is_some() && changes(&one, &both).key_removal.is_none());
+        assert!(changes(&both, &one).key_removal.is_some());
+        assert!(changes(&one, &both).key_removal.is_none());
     }
 }
