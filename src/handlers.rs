@@ -78,7 +78,7 @@ pub struct Handlers {
     app: AppHandlers,
     server_side: ServerSideEmitHandlers,
     cluster: Cluster,
-    /// The handles that `merge` has replaced. The application may still hold any of them.
+    /// The `Cluster` handles that `merge` has replaced. They still get the node, as the application may hold them.
     merged_clusters: Vec<Cluster>,
     /// The name of a state type that was provided twice.
     duplicate_state: Option<&'static str>,
@@ -225,7 +225,8 @@ impl Handlers {
         let new_duplicate = self.app.states.append(app.states);
         self.duplicate_state = new_duplicate.or(self.duplicate_state).or(duplicate_state);
         self.server_side.append(server_side);
-        // Expose the newest `Cluster` handle, because clones of one builder share the first.
+        // Clones of one builder share its `Cluster` handle. Adopt the handle of `others`, so that each clone can get a
+        // separate one by merging its own handlers.
         let previous = std::mem::replace(&mut self.cluster, cluster);
         self.merged_clusters.extend(merged_clusters);
         self.merged_clusters.push(previous);

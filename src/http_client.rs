@@ -41,7 +41,7 @@ pub struct HttpClient {
     direct: PooledHttpsClient<TcpConnector>,
     /// Connections through the proxy that `HTTPS_PROXY` names for this address.
     proxied: Option<PooledHttpsClient<Tunnel<TcpConnector>>>,
-    /// The host to dial. The resolver keeps its address fresh while this is held.
+    /// The host to dial, set only by `from_env`. The resolver keeps its address fresh while this is held.
     host: Option<Host>,
 }
 
@@ -94,7 +94,7 @@ impl HttpClient {
         }
     }
 
-    /// Waits for the host's first lookup, for callers that would rather be late than use a saved address.
+    /// Waits for the host's first DNS lookup. Until then, requests may go to a saved address that is out of date.
     pub(crate) async fn wait_for_first_lookup(&self) {
         if let Some(host) = &self.host {
             host.wait_for_first_lookup().await;
@@ -121,9 +121,8 @@ impl HttpClient {
     pub async fn fetch(&self, request: Request<Full<Bytes>>, bytes_max: usize) -> Result<Response<Bytes>, FetchError> {
         let is_idempotent = request.method() == Method::GET || request.extensions().get::<Idempotent>().is_some();
         let response = match self.send(request.clone()).await {
-            // Retry an idempotent request once, since the server may have closed an idle connection just as it was
-            // written. Other requests are not retried, because they may carry a single-use ticket that the backend has
-            // consumed.
+            // The server may have closed an idle connection just as the request was written, so retry once. A request
+            // that is not idempotent may carry a single-use ticket that the backend has already consumed.
             Err(error) if !error.0.is_connect() && is_idempotent => self.send(request).await,
             response => response,
         };
@@ -141,17 +140,13 @@ impl HttpClient {
     }
 }
 
-/// Why [`HttpClient::fetch`] has no usable response.
 #[derive(Debug)]
 pub struct FetchError {
     /// Never quotes the request.
     pub why: String,
-    /// True if connecting failed.
     pub is_connect: bool,
 }
 
-/// Reads the whole body of a response.
-///
 /// # Errors
 /// If the body is truncated, or exceeds `bytes_max` bytes.
 pub async fn read_whole_response(response: Response<Incoming>, bytes_max: usize) -> Result<Response<Bytes>, String> {
@@ -192,7 +187,6 @@ impl HttpRequestError {
         self.0.is_connect() && self.0.source().is_some_and(|source| source.is::<io::Error>())
     }
 
-    /// True if the server sent something other than HTTP.
     pub fn is_non_http_response(&self) -> bool {
         error_chain(&self.0).any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_parse))
     }

@@ -45,7 +45,6 @@ impl<'a> RawJsonObject<'a> {
         self.0.iter().rev().find(|(key, _)| key == name).map(|(_, json)| *json)
     }
 
-    /// Like `get`, but treats `null` as missing.
     pub fn get_non_null(&self, name: &str) -> Option<&'a str> {
         self.get(name).filter(|json| *json != "null")
     }
@@ -122,7 +121,6 @@ pub fn minify_json(json: &str) -> String {
     minified
 }
 
-/// True if arrays and objects are nested deeper than [`JSON_DEPTH_MAX`].
 pub fn is_nested_too_deep(json: &str) -> bool {
     let opening_brackets = json.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
     if opening_brackets <= JSON_DEPTH_MAX {
@@ -160,7 +158,8 @@ fn is_surrogate(unit: u16) -> bool {
     (0xd800..=0xdfff).contains(&unit)
 }
 
-/// In minified JSON, replaces the escapes of the matching UTF-16 code units with U+FFFD.
+/// In minified JSON, replaces the escapes of the matching UTF-16 code units with U+FFFD. Minifying decodes surrogate
+/// pairs, so any surrogate that is still escaped is a lone one.
 fn replace_code_units(minified: &str, is_replaced: impl Fn(u16) -> bool) -> String {
     let mut replaced = String::with_capacity(minified.len());
     let mut rest = minified;
@@ -203,8 +202,8 @@ pub fn portable_json(json: &str) -> String {
     rename_prototype_members(&replace_rejected_values(&minify_json(json))).into_owned()
 }
 
-/// Like [`portable_json`], for JSON that a backend must store before it is sent more. Also replaces U+0000 with U+FFFD,
-/// because PostgreSQL rejects it.
+/// Like [`portable_json`], but also replaces U+0000 with U+FFFD, because PostgreSQL rejects it. Use it where a backend
+/// must store the JSON before it is sent any more.
 pub fn storable_json(json: &str) -> String {
     portable_json(&replace_code_units(&minify_json(json), |unit| unit == 0))
 }
@@ -293,6 +292,7 @@ fn is_short_number(number: &str) -> bool {
         && exponent.is_ok_and(|exponent| digits.len().saturating_add(exponent) <= NUMBER_DIGITS_MAX)
 }
 
+/// Returns the replacement for a quoted string, or `None` if every parser accepts it.
 fn replace_rejected_string(string: &str, is_name: bool) -> Option<String> {
     let is_long_name = |string: &str| is_name && strip_quotes(string).len() > MEMBER_NAME_BYTES_MAX;
     let may_be_rejected = is_long_name(string) || string.contains(r"\u");
@@ -355,7 +355,7 @@ fn push_minified_escape<'a>(escape: &'a str, minified: &mut String) -> &'a str {
     after
 }
 
-/// The UTF-16 code unit of a six-character escape such as `\u00e9`, or `None` for any other text.
+/// The UTF-16 code unit of a leading escape such as `\u00e9`, or `None` for any other text.
 fn parse_unicode_escape(escape: &str) -> Option<u16> {
     u16::from_str_radix(escape.strip_prefix(r"\u")?.get(..4)?, 16).ok()
 }

@@ -1,4 +1,5 @@
 //! Decides whether a node that cannot serve clients withdraws, i.e. tells load balancers to send new clients elsewhere.
+//! A node is *faulty* if one of its problems `admits_nobody`, and *healthy* otherwise. Either kind can be full.
 //!
 //! Invariants:
 //! - A node withdraws only while another ready node has capacity. A cluster never withdraws as a whole.
@@ -31,14 +32,14 @@ pub fn withdrawal_cause<'a>(id: NodeId, own: &'a ServiceStatus, others: &[OtherN
     own.problems.iter().filter(|problem| problem.admits_nobody).find(justifies_withdrawal)
 }
 
-/// Once the healthy nodes are full, the faulty ones take clients again, except for the one with the highest id.
+/// True if the other ready nodes can take this node's new clients. Once the healthy nodes are full, the faulty ones
+/// take clients again, so only the faulty node with the highest id can be spared.
 fn can_be_spared(id: NodeId, healthy: &[&OtherNode], faulty: &[&OtherNode]) -> bool {
     let has_capacity = |other: &&OtherNode| !other.has_problem(problem_kind::FULL);
     let has_highest_id = faulty.iter().all(|other| other.id < id);
     healthy.iter().any(has_capacity) || (has_highest_id && faulty.iter().any(has_capacity))
 }
 
-/// Explains to the operator why the node `name` has withdrawn.
 pub fn describe_withdrawal(name: &str, own: &ServiceStatus, cause: &ServiceProblem) -> String {
     let why = &cause.why;
     let has_had_clients = || own.last_admission_ms.is_some() || own.recent.events.refused_count() > 0;

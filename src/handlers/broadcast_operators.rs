@@ -24,11 +24,11 @@ use crate::{
 #[derive(Clone)]
 pub struct BroadcastOperators {
     pub(super) inner: operators::BroadcastOperators<PeerAdapter>,
-    /// `None` if converted from socketioxide's type, or made without a session or started node.
+    /// `None` if this was converted from socketioxide's type, its socket has no session, or the node had not started.
     pub(super) context: Option<SelectionContext>,
 }
 
-/// Ties a selection to its node.
+/// What a selection needs from its node. `fetch_sockets_with_data` asks the other nodes through the `hub`.
 #[derive(Clone)]
 pub(super) struct SelectionContext {
     pub hub: Hub,
@@ -148,7 +148,7 @@ impl BroadcastOperators {
         self.inner.fetch_sockets().await
     }
 
-    /// The sockets on all nodes, each with its user, address, rooms and data.
+    /// The selected sockets on all nodes, each with its user, address, rooms and data.
     ///
     /// # Errors
     /// If the request cannot be sent to the other nodes.

@@ -27,6 +27,7 @@ pub struct Cluster(Arc<watch::Sender<AttachedNodeState>>);
 
 #[derive(Default)]
 struct AttachedNodeState {
+    /// Dangling until a node is attached, and again once that node is gone.
     chat: Weak<ChatState>,
     /// Why the node failed, if it has.
     failure: Option<String>,
@@ -156,19 +157,19 @@ impl Cluster {
         self.0.borrow().chat.upgrade().map(Chat)
     }
 
-    /// Like `wait_for_node`, with a timeout.
     pub(crate) async fn wait_for_chat(&self) -> Result<Chat, CallError> {
         let not_running = |_| CallError::transient("this node is not running, or has not joined its cluster yet");
         timeout(NODE_START_TIMEOUT, self.wait_for_node()).await.map_err(not_running)?
     }
 
-    /// Waits until the node has joined its cluster, or has failed.
+    /// Waits, without a timeout, until the node has joined its cluster or has failed.
     async fn wait_for_node(&self) -> Result<Chat, CallError> {
         let mut node = self.0.subscribe();
         loop {
             if let Some(why) = &node.borrow_and_update().failure {
                 return Err(CallError::refused("unavailable", format!("this node has stopped: {why}")));
             }
+            // Without an attached node, this yields `None`, and `select!` then waits only for a change.
             let started = async {
                 let chat = self.chat_if_started()?;
                 chat.store.started().wait_for(|started| *started).await.ok()?;

@@ -22,7 +22,7 @@ use crate::{
     socketio::{PeerAdapter, invalid_name_message},
 };
 
-/// Maximum number of rows per read of the state, because a read blocks the log from being applied.
+/// Maximum number of rows per read of the state, because the log cannot be applied during a read.
 const STATE_READ_BATCH_ROWS: usize = 500;
 
 /// The rooms and users of one namespace, the same on every node. Cheap to clone.

@@ -139,7 +139,8 @@ impl SocketRef {
 
     fn change_rooms(&self, rooms: Vec<Room>, change: RoomChange) {
         let saver = SocketStateSaver::of(self);
-        // Skip a closed socket, because socketioxide would keep its rooms forever. The saver still records the change.
+        // Change the live rooms unless the socket is closed, because socketioxide would then keep them forever. The
+        // saver, which writes the rooms to the socket's session, records the change either way.
         if saver.is_none() || self.connected() {
             match change {
                 RoomChange::Join => self.socket.join(rooms.clone()),
@@ -194,7 +195,8 @@ impl SocketRef {
         self.except_self(self.socket.broadcast())
     }
 
-    /// socketioxide already excludes this socket. If it is closed, this also excludes its client's new socket.
+    /// socketioxide excludes only this connection. Once it is closed, the client may be back on a new socket with the
+    /// same `id`, so that id is excluded too.
     fn except_self(&self, selected: operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
         let inner = if self.connected() { selected } else { selected.except(self.id) };
         BroadcastOperators { inner, context: self.selection_context() }
@@ -227,8 +229,7 @@ impl SocketRef {
 impl From<socketio::SocketRef> for SocketRef {
     fn from(socket: socketio::SocketRef) -> Self {
         let handlers = SocketHandlers::of(&socket);
-        // Fall back to the connection's id if there is no session, or an earlier version gave it an id that is too
-        // long.
+        // Use the connection's id if there is no session, or an earlier version made the session's id too long.
         let id = public_sid(&socket).unwrap_or(socket.id);
         Self { id, socket, handlers }
     }

@@ -43,7 +43,7 @@ impl SocketIo {
         BroadcastOperators { inner: selected, context }
     }
 
-    /// A lease keeps a dynamic namespace alive.
+    /// A lease keeps a dynamic namespace (one that matches a pattern) alive. Dropping the last lease deletes it.
     fn lease(&self, ns: &str) -> Option<NamespaceLease> {
         self.cluster.chat_if_started()?.sessions.transports.dynamic_namespaces.lease(ns)
     }
@@ -57,8 +57,8 @@ impl SocketIo {
     /// Disconnects a namespace's local sockets and deletes it. A namespace that matches a pattern is recreated for its
     /// next client.
     pub fn delete_ns(&self, ns: impl AsRef<str>) {
-        // Hold a lease so that no socket drops the last one: socketioxide closes sockets under the lock that deletion
-        // needs.
+        // Hold a lease, or a closing socket could drop the last one and deadlock: that deletes the namespace, which
+        // needs the lock under which socketioxide is closing the socket.
         let _lease = self.lease(ns.as_ref());
         self.io.delete_ns(ns);
     }

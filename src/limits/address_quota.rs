@@ -32,7 +32,7 @@ struct PermitPoolState {
     by_address: HashMap<IpAddr, AddressPermits>,
     /// The addresses that have waiters, in serving order.
     waiting_addresses: BTreeSet<QueueKey>,
-    /// Counts the waiters so far, to give each a *rank*. The lowest rank is served first.
+    /// Counts the waiters so far. A waiter's *rank* is derived from this count, and the lowest rank is served first.
     arrivals: u64,
 }
 
@@ -44,14 +44,14 @@ struct QueueKey {
     address: IpAddr,
 }
 
-/// How many permits one address holds, and its waiters by rank.
 #[derive(Debug, Default)]
 struct AddressPermits {
     held: usize,
+    /// Keyed by rank.
     waiting: BTreeMap<u64, oneshot::Sender<QuotaPermit>>,
 }
 
-/// A permit of an [`AddressQuota`]. Dropping it releases the permit.
+/// Dropping this returns the permit to its [`AddressQuota`].
 #[derive(Debug)]
 pub struct QuotaPermit {
     pool: Arc<PermitPool>,

@@ -108,7 +108,7 @@ pub(crate) mod cause {
 pub enum CauseClass {
     /// Any other settings or binary would have refused the client too.
     Unrelated,
-    /// The token has a valid signature, which a stranger cannot make.
+    /// The token was refused despite a valid signature, which an outsider cannot forge.
     SignedToken,
     /// There is no token with a valid signature.
     BadToken,
@@ -200,7 +200,7 @@ impl NodeOutcomes {
     }
 }
 
-/// The counters of a node. Cheap to clone.
+/// Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct OutcomeCounters(Arc<OutcomeCountersInner>);
 
@@ -213,7 +213,7 @@ struct OutcomeCountersInner {
     sessions: Mutex<Outcomes>,
     handshakes: HandshakeWatch,
     last_admission: Mutex<Option<Instant>>,
-    /// Earlier totals, oldest first.
+    /// Earlier totals, oldest first. Never empty.
     samples: Mutex<VecDeque<(Instant, NodeOutcomes)>>,
 }
 
@@ -293,7 +293,6 @@ impl OutcomeCounters {
         totals.since(oldest)
     }
 
-    /// The connection attempts since the node started.
     pub(crate) fn client_totals(&self) -> Outcomes {
         Outcomes { accepted: self.0.admitted.get(), refused: counts_by_cause(&self.0.refused_clients) }
     }

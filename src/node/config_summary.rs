@@ -12,6 +12,7 @@ const ADDED_ROOMS: &str = "the rooms to which your backend adds its user";
 /// Returns one line per topic, such as users or rooms. Each begins with its topic and names the relevant settings.
 pub fn config_summary(config: &FullConfig, defaults: &ExplicitDefaults) -> Vec<String> {
     let mut lines = Vec::new();
+    // Without `auth`, the node has no chat.
     if let Some(auth) = config.auth {
         lines.extend([describe_users(config, auth), describe_namespaces(config, auth), describe_rooms(config, auth)]);
         lines.extend(describe_read_only_rooms(config, auth));
@@ -36,8 +37,7 @@ fn describe_users(config: &FullConfig, auth: Auth) -> String {
     format!("Users: {who}.")
 }
 
-/// Describes the clients that fall back to a `[rights]` setting, because their token lacks `claim` or the hook's
-/// response lacks `field`.
+/// Describes the clients that get a `[rights]` setting because their token lacks `claim`, or the hook omits `field`.
 fn clients_without(config: &FullConfig, auth: Auth, claim: &str, field: &str) -> String {
     match auth {
         Auth::Open => "every client".to_owned(),

@@ -1,17 +1,19 @@
-//! Drains a node: takes it out of service without losing an ack. Only one node drains at a time.
+//! Drains a node: takes it out of service without losing an ack. The cluster's single *drain token* lets only one node
+//! drain at a time.
 //!
 //! ```text
 //! not ready ─▶ take the token ─▶ transfer leadership ─▶ wait for balancers (`drain.delay`, or as long as they need)
 //!   ─▶ start rejecting new clients, which were admitted until now
-//!   ─▶ release the requests that this node proxies to others
+//!   ─▶ end the long polls that this node proxies to others
 //!   ─▶ close clients at the `pace`, each once its handlers have returned and its acks are written: first the
-//!      WebSockets that this node proxies, then those proxied by another node, which may be restarted next
+//!      WebSockets that this node proxies, then clients that arrive through another node, which may be restarted next,
+//!      then the rest
 //!   ─▶ wait until the lost sessions are recorded in the log
 //!   ─▶ if stopping: finish the application's remaining handlers and requests, and let a spare take the vote
 //! ```
 //!
-//! A drain requested by an operator is refused if another node holds the cluster's single drain token, or if the quorum
-//! would be lost. A *signal* is never refused: the node drains in the same way, with or without the token.
+//! An operator's drain (`start`) is refused if another node holds the token, or if the quorum would be lost. A shutdown
+//! (`drain_for_shutdown`) is never refused: the node drains in the same way, with or without the token.
 
 pub(super) mod paced_clients;
 
@@ -50,7 +52,6 @@ use crate::{
     },
 };
 
-/// How long a stopping node waits for the drain token before it drains without it.
 const DRAIN_TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -68,7 +69,7 @@ pub struct Drainer {
     pub settings: config::Drain,
     pub tasks: TaskTracker,
     pub routes: AppRouteRequestTracker,
-    /// Held while closing clients, so that a signal during an operator's drain continues it instead of starting anew.
+    /// Held while closing clients, so that a shutdown during an operator's drain continues it instead of restarting it.
     pub(crate) closing: Mutex<()>,
     /// When the node was told to stop. Only a drain for shutdown has a deadline.
     pub(crate) stop_began: OnceLock<Instant>,
@@ -134,14 +135,11 @@ impl Drainer {
         self.tasks.spawn(self.sessions.stopping.clone().run_until_cancelled_owned(work))
     }
 
-    /// Called when the node stops.
     pub async fn join_tasks(&self) {
         self.tasks.close();
         self.tasks.wait().await;
     }
 
-    /// Takes the cluster's single drain token, so that no other node leaves at the same time.
-    ///
     /// # Errors
     /// If another node holds it, or the command cannot be committed.
     pub async fn take_token(&self, force: bool) -> Result<(), DrainRefused> {
@@ -172,7 +170,6 @@ impl Drainer {
         Ok(())
     }
 
-    /// Drains a node that is shutting down, with or without the token.
     pub async fn drain_for_shutdown(&self) {
         self.stop_began.get_or_init(Instant::now);
         self.sessions.told_to_stop.cancel();
@@ -187,6 +184,7 @@ impl Drainer {
         if tokio::time::timeout(DRAIN_TOKEN_TIMEOUT, leaving_and_token).await.is_err() {
             tracing::warn!("the request for the drain token timed out, so this node stops without it");
         }
+        // A spare that takes this node's vote preserves the quorum, so `hand_over_vote` warns later in that case.
         if !internal::is_vote_transfer_pending(self.store()) {
             self.warn_if_stop_ends_quorum();
         }
@@ -260,14 +258,12 @@ impl Drainer {
         self.sessions.hub.work().wait_for_current_jobs().await;
     }
 
-    /// True if an application handler or a request to the application's routes is running.
     pub(crate) fn is_app_work_running(&self) -> bool {
         !self.sessions.hub.work().is_idle() || !self.routes.in_flight.is_idle()
     }
 
-    /// Waits until this node has neither a transport nor a quorum, which makes stopping a whole cluster quick. Nothing
-    /// can reach the log then, and nothing needs to, because the node's next incarnation ends all of its sessions. A
-    /// node that has stalled, or found its address in use by another cluster, counts as having no quorum.
+    /// Waits until this node has neither a transport nor a quorum. The drain can then be skipped, which makes stopping
+    /// a whole cluster quick: nothing can reach the log, and the node's next incarnation ends its sessions anyway.
     async fn wait_until_isolated(&self) {
         let has_lost_leader =
             || self.health.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
@@ -391,7 +387,7 @@ impl Drainer {
     }
 }
 
-/// How soon the last client must get its drain notice in order to be closed by `drain.deadline`.
+/// How long after the stop the last client's close must begin, with its drain notice, to end by `drain.deadline`.
 pub(super) fn last_notice_time(settings: &config::Drain) -> Duration {
     settings.handler_timeout().saturating_sub(DRAIN_NOTICE_PERIOD)
 }

@@ -15,8 +15,8 @@ use socket2::{Domain, Socket, Type};
 
 use crate::config::Config;
 
-/// How many connections may wait to be accepted. When a node goes away, all its clients hit the others at once, and one
-/// that does not fit retries after a second. The system may allow fewer (`net.core.somaxconn`, 4096).
+/// How many connections may wait to be accepted. When a node goes away, all its clients hit the others at once, and a
+/// client that does not fit retries after a second. The system may allow fewer (`net.core.somaxconn`, 4096).
 const LISTEN_BACKLOG: i32 = 4096;
 
 const BIND_RETRY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -55,8 +55,8 @@ pub fn bind_configured_port(name: &str, address: SocketAddr) -> Result<TcpListen
     listen_with_retry(address).map_err(|error| port_open_error(name, address, &error))
 }
 
-/// Checks that the successor can open the port for the setting called `name`. If `is_ours`, this process still holds
-/// that port number, so only the IP address is tested.
+/// Checks that the new process of an upgrade can open the port for the setting called `name`. If `is_ours`, this
+/// process still holds that port number, so only the IP address is tested.
 ///
 /// # Errors
 /// The same as for [`bind_configured_port`].
@@ -104,8 +104,8 @@ pub fn open_ipv6_localhost(client: &tokio::net::TcpListener) -> Option<tokio::ne
     }
 }
 
-/// Opens a port, retrying briefly if it is in use. The previous process may still hold it, as does any process being
-/// spawned until it closes its inherited descriptors.
+/// Opens a port, retrying briefly if it is in use. The previous process may still hold it, and so may a child process
+/// that is being spawned and has not yet closed its inherited descriptors.
 fn listen_with_retry(address: SocketAddr) -> io::Result<TcpListener> {
     let deadline = Instant::now() + BIND_RETRY_TIMEOUT;
     loop {

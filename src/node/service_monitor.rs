@@ -38,15 +38,15 @@ use crate::{
 /// withdrawn node gets no clients and so would never notice that the hook has recovered.
 const HOOK_FAILURE_TTL: Duration = Duration::from_secs(10);
 
-/// How long a node keeps reporting that it was full.
 const FULL_REPORT_DURATION: Duration = Duration::from_secs(5);
 
-/// How often a withdrawn node retries a hook that has never worked. Below [`HOOK_FAILURE_TTL`], so it stays withdrawn.
+/// How often a withdrawn node retries a hook that has never worked. Each retry renews the failure before
+/// [`HOOK_FAILURE_TTL`] ends, so the node stays withdrawn.
 const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A client that has had no CONNECT reply for this long counts as not admitted.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same timeout while no worker is ready. These clients stop counting once one is.
+/// Replaces [`REPLY_TIMEOUT`] while no worker is ready. These clients stop counting once a worker is ready.
 const NO_WORKER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 const HANDSHAKE_SAMPLE_SIZE: usize = 100;
@@ -57,7 +57,7 @@ pub struct ServiceMonitor {
     /// The latest reports from the other nodes. Lock this before `judge`.
     others: Mutex<Vec<OtherNode>>,
     is_only_member: AtomicBool,
-    /// Stays true once set.
+    /// True once any other node's certificate has had the same host name as this node's.
     shares_certificate_name: AtomicBool,
     judge: Mutex<Judge>,
     verdict: Mutex<Option<DeployVerdict>>,
@@ -74,7 +74,7 @@ impl ServiceMonitor {
 }
 
 impl Node {
-    /// This node's report. The caller sets `withdrawn`, because it knows the other reasons for being unready.
+    /// This node's report, with `withdrawn` left false. Only the caller knows the other reasons for being unready.
     pub(crate) fn service_status(&self) -> ServiceStatus {
         let outcomes = &self.sessions.metrics.outcomes;
         let settings = self.service.settings_fingerprint.get_or_init(|| comparison::rules_fingerprint(&self.config));
@@ -107,6 +107,7 @@ impl Node {
         }
     }
 
+    /// The most common handshake in a sample of this node's clients. `None` without clients.
     fn usual_handshake(&self) -> Option<UsualHandshake> {
         let seats = self.sessions.clients.sample_seats(HANDSHAKE_SAMPLE_SIZE);
         let sockets: Vec<_> = seats.iter().filter_map(|seat| seat.socket()).collect();
@@ -156,7 +157,8 @@ impl Node {
         self.service.shares_certificate_name.fetch_or(shares_name, Relaxed);
     }
 
-    /// Updates this node's verdict and readiness, and whether it delays refusals. Call it periodically.
+    /// Updates this node's verdict and readiness, and tells `refusal_delay` whether an old node may admit the clients
+    /// that this node refuses. Call it periodically.
     pub(crate) fn check_service(&self) {
         let others = self.service.others.lock();
         let lacks_worker = self.workers.status().is_some_and(|workers| !workers.has_ready_worker());
@@ -233,7 +235,7 @@ impl Node {
         }
     }
 
-    /// Retries a hook that has never worked, so that a withdrawn node stays withdrawn. Returns once the hook responds.
+    /// Retries the auth hook while the node is withdrawn, until the hook responds for the first time.
     pub(crate) async fn retry_failed_hook(&self) {
         let AuthMode::Hook(hook) = &self.chat.auth.mode else { return };
         while !hook.failures.has_responded() {
@@ -277,6 +279,7 @@ impl Node {
             }),
             AuthMode::Hook(hook) => {
                 let failure = hook.failures.last_failure().filter(|failure| failure.is_repeated())?;
+                // A client's data cannot cause a failure to connect, but may cause any other failure.
                 let certainty = if failure.is_connect {
                     Certainty::Certain
                 } else if hook.failures.has_responded() {

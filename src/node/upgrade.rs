@@ -57,7 +57,6 @@ use tokio_util::task::TaskTracker;
 
 use crate::client::accept::listener::AcceptControl;
 
-/// What a process needs for upgrades in place: its binary, and any state that it inherited.
 pub struct InPlaceUpgradeContext {
     pub program: UpgradableProgram,
     /// Everything that the predecessor left open. `None` after an ordinary start.
@@ -88,7 +87,7 @@ pub(crate) type UpgradeResponder = oneshot::Sender<Result<(), UpgradeRefused>>;
 pub struct InPlaceUpgradeState {
     /// The binary that may replace this process. `None` if this process cannot be replaced.
     program: Option<UpgradableProgram>,
-    /// Locked while an operator waits for the response.
+    /// Locked while an operator waits for the response, so that a second request is refused.
     request_sender: tokio::sync::Mutex<mpsc::Sender<UpgradeResponder>>,
     /// While this is false, new clients wait in the kernel's queue.
     accept_switch: watch::Sender<bool>,
@@ -97,11 +96,10 @@ pub struct InPlaceUpgradeState {
     /// Tells the player to stop after playing this position.
     player_stop_request: watch::Sender<Option<Position>>,
     player_stopped_at: watch::Sender<Option<Position>>,
-    /// True if this process took over another's clients.
     is_successor: bool,
-    /// Set once a successor serves all inherited clients.
+    /// `None` until a successor serves all inherited clients.
     client_impact: watch::Sender<Option<UpgradeClientImpact>>,
-    /// Why this node cannot serve with its new settings.
+    /// Set if a successor cannot serve with its new settings, and must roll back to the predecessor's binary.
     rollback_reason: watch::Sender<Option<String>>,
     next_admin_address: watch::Sender<Option<SocketAddr>>,
 }
@@ -147,7 +145,7 @@ impl InPlaceUpgradeState {
         (state, requests)
     }
 
-    /// Requests an upgrade, and returns once nothing can stop it anymore.
+    /// Requests an upgrade, and returns once it can no longer be refused or undone.
     ///
     /// # Errors
     /// Returns the reason if the upgrade is refused.
@@ -169,12 +167,10 @@ impl InPlaceUpgradeState {
         *self.next_admin_address.borrow()
     }
 
-    /// Waits until a rollback to the predecessor is necessary, and returns the reason.
     pub(crate) async fn wait_for_rollback_reason(&self) -> String {
         wait_for_watch_value(&self.rollback_reason).await
     }
 
-    /// True until all inherited clients are served.
     pub(crate) fn is_resuming_clients(&self) -> bool {
         self.is_successor && self.client_impact.borrow().is_none()
     }
@@ -192,14 +188,12 @@ impl InPlaceUpgradeState {
         });
     }
 
-    /// Waits until all inherited clients are served.
     async fn wait_until_resumed(&self) {
         if self.is_successor {
             _ = wait_for_watch_value(&self.client_impact).await;
         }
     }
 
-    /// The switch that pauses accepting on the client port, and the tracker of new connections.
     pub(crate) fn accept_control(&self) -> AcceptControl {
         AcceptControl { enabled: self.accept_switch.subscribe(), new_connections: self.new_connections.clone() }
     }
@@ -224,7 +218,6 @@ impl InPlaceUpgradeState {
     }
 }
 
-/// Waits until the channel holds a value, and returns it.
 async fn wait_for_watch_value<T: Clone + Default>(value: &watch::Sender<Option<T>>) -> T {
     let result = value.subscribe().wait_for(Option::is_some).await.map(|value| value.clone());
     // This cannot fail, because the caller holds the sender.

@@ -8,7 +8,7 @@
 //! | `store USER…`, `reject CODE USER…` | `new` stores or refuses their messages; the code `backend` is a failure |
 //! | `strangers CAUSE N` | `new` refuses clients that name no user |
 //! | `handshakes N` | `new` refuses handshakes at the usual path |
-//! | `set NODE PATH=VALUE…` | sets a node's report, baseline or `OwnNode`/`OtherNode` flags; `old` is `a` and `b` |
+//! | `set NODE PATH=VALUE…` | sets fields in a node's entry of `VerdictRunner::reports`; `old` is `a` and `b` |
 //! | `after SECONDS` | lets time pass; after a minute, no outcome is recent |
 //! | `reload` | upgrades `new` in place |
 //! | `ask` | prints the verdict of `new` |
@@ -231,8 +231,6 @@ fn seeded_random(seed: u64) -> impl FnMut(usize) -> usize {
 }
 
 /// In a healthy deploy, the balancer may send the changed node any number of strangers, and perhaps no user at all.
-/// Here one outdated bot has a signed token, visitors bring another application's tokens, and some users' tokens have
-/// expired.
 #[test]
 fn strangers_never_cause_a_verdict() {
     const REGULAR_USERS: usize = 20;

@@ -1,4 +1,5 @@
-//! Yields a draining node's clients at the [`Pace`] of the drain, and polls the nodes for the backlog that sets it.
+//! Yields a draining node's clients at the [`Pace`] of the drain. The pace depends on each node's *backlog*, its number
+//! of connects in progress, which this module polls.
 
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ pub fn paced<'a, C: Closable + 'a>(
 
 struct Pacer<'a, C> {
     pace: Pace,
-    /// The clients still to be yielded, in reverse order.
+    /// The clients still to be yielded. The next one is last.
     waiting: Vec<C>,
     began: Instant,
     next_scan: Instant,
@@ -71,7 +72,6 @@ impl<'a, C: Closable> Pacer<'a, C> {
         }
     }
 
-    /// Records reports until the next step is due.
     async fn wait_for_step(&mut self) {
         loop {
             tokio::select! {

@@ -61,7 +61,7 @@ impl AccessSettingsChecker {
             *sent_at = Some(Instant::now());
             let notice =
                 PeerNotice::Access { node: config.name.clone(), settings: comparable_access_settings(config, auth) };
-            // An error means that the lists are too long for a message, in which case they are not compared.
+            // An error means that the settings are too large for a message. They are then not compared.
             hub.tell(TargetNodes::Everywhere, &notice).ok();
         }
     }
@@ -79,7 +79,7 @@ impl AccessSettingsChecker {
         self.differences.lock().iter().filter_map(|(node, peer)| peer.warning(node)).collect()
     }
 
-    /// Compares the settings of another node with this one's. Logs each warning once.
+    /// Compares another node's settings, given as names and values, with this node's. Logs each warning once.
     pub fn compare_with_peer(
         &self,
         config: &FullConfig,

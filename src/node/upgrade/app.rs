@@ -1,7 +1,10 @@
 //! Upgrades in place for an application that embeds moim as a library.
 //!
 //! An application has its own command line, so it gets the upgrade's flags in an environment variable, which is read
-//! when it builds its server. It may open the client port itself afterwards, in which case the inherited one is closed.
+//! when it builds its server. The new binary runs twice: first as a child process, which only prints its capabilities
+//! (the *preflight check*), and then through `exec`, as the successor.
+//!
+//! The application may open the client port itself afterwards, in which case the inherited port is closed.
 
 use std::{
     env,
@@ -31,7 +34,6 @@ pub(super) const UPGRADE_ENV_VAR: &str = "_MOIM_UPGRADE";
 
 static SERVERS_IN_PROCESS: AtomicUsize = AtomicUsize::new(0);
 
-/// The upgrade state of one of an application's servers.
 pub struct AppUpgradeState {
     /// `None` if the binary cannot be found.
     pub program: Option<UpgradableProgram>,
@@ -67,7 +69,7 @@ impl AppUpgradeState {
         Ok(Self { program, inheritance, is_preflight_check })
     }
 
-    /// If `is_check` is set, prints this binary's capabilities and exits. Call this after validating the settings.
+    /// In a preflight check, prints this binary's capabilities and exits. Call this after validating the settings.
     pub fn print_capabilities_if_asked(&self, config: &FullConfig, defaults: &ExplicitDefaults) -> io::Result<()> {
         if self.is_preflight_check {
             let mut config = config.clone();
@@ -97,7 +99,7 @@ impl Drop for AppUpgradeState {
     }
 }
 
-/// Only the first caller gets the value.
+/// Returns an empty string if the variable is unset, or an earlier caller has taken it.
 fn take_upgrade_variable() -> String {
     static WAS_READ: AtomicBool = AtomicBool::new(false);
     let Ok(variable) = env::var(UPGRADE_ENV_VAR) else { return String::new() };
@@ -109,7 +111,7 @@ pub(super) fn has_several_servers() -> bool {
     SERVERS_IN_PROCESS.load(Relaxed) > 1
 }
 
-/// Parses an application's response to the check. It is the last line, because the application may print others first.
+/// Parses the output of a preflight check. Only the last line counts, because the application may print others first.
 pub(super) fn parse_app_capabilities(
     mut output: Output,
     level: Option<Level>,

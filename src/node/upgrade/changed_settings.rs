@@ -25,7 +25,6 @@ pub(super) enum FormerSettings {
     Unknown,
 }
 
-/// How the successor's settings differ from the predecessor's.
 #[derive(Debug, PartialEq)]
 pub(super) struct ChangedSettings {
     pub has_changes: bool,
