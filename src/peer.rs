@@ -164,9 +164,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_that_cannot_be_decoded_is_unknown() {
-        for (request, why) in
-            [(&[1, 99][..], "a later request"), (&[2, 6, 9], "a later format"), (&[1, 6, 9, 9], "too long")]
-        {
+        let unknown_variant = [PEER_MESSAGE_VERSION, 99];
+        let acks_in_later_format = [PEER_MESSAGE_VERSION + 1, 6, 9];
+        let acks_with_extra_byte = [PEER_MESSAGE_VERSION, 6, 9, 9];
+        for (request, why) in [
+            (&unknown_variant[..], "a later request"),
+            (&acks_in_later_format[..], "a later format"),
+            (&acks_with_extra_byte[..], "too long"),
+        ] {
             assert_eq!(decode_peer_message(&mock_current_node(request).await), Some(PeerResponse::Unknown), "{why}");
         }
         assert_eq!(decode_peer_message::<PeerRequest>(&[]), None);

@@ -87,6 +87,10 @@ fn choose_sending_node(state: &State, leader: NodeId) -> Option<NodeId> {
     if subscriptions.contains_key(&leader) { Some(leader) } else { first_live() }
 }
 
+fn has_any_webhook(outbox: &Outbox) -> bool {
+    outbox.bytes_max() > 0
+}
+
 impl Node {
     /// Proposes this node's subscription if it differs from the replicated one. Call it periodically.
     pub(crate) fn declare_webhook(&self) {
@@ -111,19 +115,19 @@ impl Node {
     pub(crate) fn report_webhook_backlog(&self) {
         static DROP_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
         let (outbox, age) = self.webhook_backlog();
-        let dropped_before = self.webhook.last_dropped_total.lock().replace(outbox.dropped);
-        let dropped = dropped_before.map_or(0, |before| outbox.dropped.saturating_sub(before));
+        let previous_total = self.webhook.last_dropped_total.lock().replace(outbox.dropped);
+        let newly_dropped = previous_total.map_or(0, |previous| outbox.dropped.saturating_sub(previous));
         let failure = self.webhook.failure();
-        self.sessions.metrics.backend.record_backlog(&outbox, age, dropped);
+        self.sessions.metrics.backend.record_backlog(&outbox, age, newly_dropped);
         self.sessions.metrics.backend.set_event_failures(failure.as_ref().map_or(0, |failure| failure.event_failures));
-        if dropped > 0 && outbox.bytes_max() > 0 && DROP_LOG_THROTTLE.is_due("") {
+        if newly_dropped > 0 && has_any_webhook(&outbox) && DROP_LOG_THROTTLE.is_due("") {
             tracing::error!("webhook.backlog is full, so its oldest events are dropped. The webhook gets a gap");
         }
         *self.webhook.warning.lock() = self.webhook_warning(&outbox, age, failure);
     }
 
     fn webhook_warning(&self, outbox: &Outbox, age: Duration, failure: Option<WebhookFailure>) -> Option<String> {
-        let is_late = age >= BACKLOG_WARNING_AGE && outbox.bytes_max() > 0;
+        let is_late = age >= BACKLOG_WARNING_AGE && has_any_webhook(outbox);
         let why = if self.webhook.sender.is_none() {
             if !is_late {
                 return None;

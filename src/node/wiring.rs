@@ -45,6 +45,8 @@ use crate::{
     workers::Workers,
 };
 
+/// The value of `StoreConfig::expect` for a node that never forms a cluster.
+const JOIN_ONLY: usize = usize::MAX;
 /// A snapshot is taken after this many log entries, however small, because the log needs 16 bytes of memory for each.
 const ENTRIES_PER_SNAPSHOT: u64 = 1_000_000;
 /// Maximum number of concurrent readers of `/v1/events`. Each holds a connection to the admin port.
@@ -165,10 +167,10 @@ fn new_sessions(config: &FullConfig, store: &Store, handlers: &Handlers, namespa
     }));
     let queue_limit =
         SendQueueLimit { queue_bytes_max: config.limits.queue_bytes, slow: metrics.slow_consumers_counter() };
-    let app = handlers.app_handlers().clone();
+    let app_handlers = handlers.app_handlers().clone();
     let retention = config.broadcast_retention();
-    let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(retention));
-    let hub = Hub::new(store.clone(), queue_limit, namespaces, keeps_events);
+    let retention_of = Box::new(move |ns: &str| app_handlers.for_namespace(ns)?.keeps_events.then_some(retention));
+    let hub = Hub::new(store.clone(), queue_limit, namespaces, retention_of);
     Sessions::new(config, store.clone(), hub, metrics)
 }
 
@@ -271,7 +273,7 @@ pub(crate) fn store_config(
             version: crate::VERSION.to_owned(),
         },
         join: config.join.clone(),
-        expect: config.expect.unwrap_or(usize::MAX),
+        expect: config.expect.unwrap_or(JOIN_ONLY),
         secret,
         certificates,
         limits: config.initial_limits(defaults),

@@ -45,7 +45,7 @@ struct NodeHealthInner {
     /// Set after the leader was silent, until this node has caught up with what was committed meanwhile.
     catching_up: AtomicBool,
     /// True once a decision has found this node ready. From then on, `Cause::NoVote` no longer applies.
-    was_found_ready: AtomicBool,
+    is_past_vote_check: AtomicBool,
     withdrawal: Mutex<Option<String>>,
 }
 
@@ -61,7 +61,7 @@ impl NodeHealth {
             stopping: AtomicBool::new(false),
             serving: AtomicBool::new(false),
             catching_up: AtomicBool::new(false),
-            was_found_ready: AtomicBool::new(false),
+            is_past_vote_check: AtomicBool::new(false),
             withdrawal: Mutex::default(),
         }))
     }
@@ -138,10 +138,10 @@ impl NodeHealth {
         Some(why)
     }
 
-    /// Decides from a fresh sample, and sets `was_found_ready`. `full` is the reason for having no capacity. The caller
-    /// passes it in, because it can cost a system call, and only load balancer readiness needs it.
-    fn decision(&self, full: Option<String>) -> HealthDecision {
-        let NodeHealthInner { store, was_found_ready, .. } = &*self.0;
+    /// Decides from a fresh sample, and updates `is_past_vote_check`. The caller passes in `full_reason`, because it
+    /// can cost a system call, and only load balancers need it.
+    fn decision(&self, full_reason: Option<String>) -> HealthDecision {
+        let NodeHealthInner { store, is_past_vote_check, .. } = &*self.0;
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         let withdrawal = self.0.withdrawal.lock().clone();
         let decision = decide(&Sample {
@@ -155,12 +155,13 @@ impl NodeHealth {
             is_draining: self.is_draining(),
             drain_refuses_clients: is_set(&self.0.drain_refuses_clients),
             is_catching_up: is_set(&self.0.catching_up),
-            no_vote: if is_set(was_found_ready) { None } else { internal::no_vote_reason(store) },
+            no_vote: if is_set(is_past_vote_check) { None } else { internal::no_vote_reason(store) },
             withdrawal,
-            full,
+            full: full_reason,
         });
-        if decision.reasons.iter().all(|reason| reason.cause.is_only_for_balancers()) {
-            was_found_ready.store(true, Ordering::Relaxed);
+        let is_ready = decision.reasons.iter().all(|reason| reason.cause.is_only_for_balancers());
+        if is_ready {
+            is_past_vote_check.store(true, Ordering::Relaxed);
         }
         decision
     }

@@ -342,7 +342,8 @@ impl Metrics {
     pub(crate) fn record_pending_fall(&self, state: &State) {
         let schedule = internal::limit_schedule(state);
         for (name, key) in limit_keys().filter(|(_, key)| LimitKey::DELAYED.contains(key)) {
-            let deadline = schedule.pending_value(key).and(schedule.deadline());
+            let is_pending = schedule.pending_value(key).is_some();
+            let deadline = if is_pending { schedule.deadline() } else { None };
             let seconds = deadline.map_or(0, |deadline| state.time_of_day_at(deadline) / 1000);
             self.limit_falls.with_label_values(&[name]).set(seconds as f64);
         }

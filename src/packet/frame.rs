@@ -101,10 +101,11 @@ pub fn unmask_text_frame(frame: &[u8]) -> Option<Vec<u8>> {
 /// the message. `None` for any other frame, or a payload of 126 bytes or more.
 pub(crate) fn parse_text_fragment_header([first, second]: [u8; 2], begins_message: bool) -> Option<(usize, bool)> {
     let opcode = if begins_message { TEXT_OPCODE } else { CONTINUATION_OPCODE };
-    let length = second.checked_sub(MASK_BIT).filter(|length| *length < LENGTH_IN_16_BITS)?;
+    let is_masked = second & MASK_BIT != 0;
+    let length = second & !MASK_BIT;
     let has_opcode = first & !FIN_BIT == opcode;
     let ends_message = first & FIN_BIT != 0;
-    has_opcode.then_some((length.into(), ends_message))
+    (has_opcode && is_masked && length < LENGTH_IN_16_BITS).then_some((length.into(), ends_message))
 }
 
 pub enum FramedPacket<'a> {
@@ -131,12 +132,13 @@ pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Op
     let mut edited: Option<Vec<u8>> = None;
     let mut start = 0;
     let mut copied_until = 0;
-    while let Some((header, length)) = header_and_frame_lengths(&written[start..]) {
-        let end = start + length;
+    while let Some((header_length, frame_length)) = header_and_frame_lengths(&written[start..]) {
+        let end = start + frame_length;
+        let payload = &written[start + header_length..end];
         let change = match written[start] {
-            TEXT_FRAME_FIRST_BYTE => edit(FramedPacket::Text(&written[start + header..end])),
+            TEXT_FRAME_FIRST_BYTE => edit(FramedPacket::Text(payload)),
             BINARY_FRAME_FIRST_BYTE => edit(FramedPacket::Attachment),
-            CLOSE_FRAME_FIRST_BYTE if length == header => edit(FramedPacket::EmptyCloseFrame),
+            CLOSE_FRAME_FIRST_BYTE if payload.is_empty() => edit(FramedPacket::EmptyCloseFrame),
             _ => None,
         };
         if let Some(change) = change {

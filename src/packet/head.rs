@@ -44,8 +44,8 @@ pub fn is_ack_packet(packet: &[u8]) -> bool {
 /// True if the start of a client's text packet shows that it is neither Socket.IO nor an Engine.IO close, ping, pong or
 /// upgrade.
 pub(crate) fn is_foreign_packet(packet: &[u8]) -> bool {
-    !matches!(packet, [b'1' | b'2' | b'3' | b'5', ..])
-        && SocketIoPacketHead::read(packet) == Err(PacketHeadError::NotSocketIo)
+    let is_engineio_control = matches!(packet, [b'1' | b'2' | b'3' | b'5', ..]);
+    !is_engineio_control && SocketIoPacketHead::read(packet) == Err(PacketHeadError::NotSocketIo)
 }
 
 impl<'a> SocketIoPacketHead<'a> {
@@ -113,15 +113,15 @@ mod tests {
     #[test]
     fn each_part_of_a_head_is_read() {
         let head = |packet: &'static str| SocketIoPacketHead::read(packet.as_bytes());
-        let read = |kind, attachments, ns: &'static str, rest: Option<&'static str>| {
+        let ok = |kind, attachments, ns: &'static str, rest: Option<&'static str>| {
             Ok(SocketIoPacketHead { kind, attachments, ns: ns.as_bytes(), rest: rest.map(str::as_bytes) })
         };
-        assert_eq!(head("452-/g,7[\"hi\"]"), read(PacketKind::Event, 2, "/g", Some("7[\"hi\"]")));
-        assert_eq!(head("42[\"/g,\"]"), read(PacketKind::Event, 0, "/", Some("[\"/g,\"]")));
-        assert_eq!(head("461-7[]"), read(PacketKind::Ack, 1, "/", Some("7[]")));
-        assert_eq!(head("40"), read(PacketKind::Connect, 0, "/", Some("")));
-        assert_eq!(head("41/g"), read(PacketKind::Disconnect, 0, "/g", None));
-        assert_eq!(head("44/g,{}"), read(PacketKind::ConnectError, 0, "/g", Some("{}")));
+        assert_eq!(head("452-/g,7[\"hi\"]"), ok(PacketKind::Event, 2, "/g", Some("7[\"hi\"]")));
+        assert_eq!(head("42[\"/g,\"]"), ok(PacketKind::Event, 0, "/", Some("[\"/g,\"]")));
+        assert_eq!(head("461-7[]"), ok(PacketKind::Ack, 1, "/", Some("7[]")));
+        assert_eq!(head("40"), ok(PacketKind::Connect, 0, "/", Some("")));
+        assert_eq!(head("41/g"), ok(PacketKind::Disconnect, 0, "/g", None));
+        assert_eq!(head("44/g,{}"), ok(PacketKind::ConnectError, 0, "/g", Some("{}")));
     }
 
     #[test]

@@ -46,7 +46,7 @@ pub(super) struct InheritedClientResumer<'a> {
     /// One token for each client in that batch, until it is served again or closed.
     batch: TaskTracker,
     service: ClientPortService,
-    serving: &'a InheritedConnections,
+    client_port: &'a InheritedConnections,
     resumed_tx: mpsc::UnboundedSender<Resumed>,
     resumed_rx: mpsc::UnboundedReceiver<Resumed>,
 }
@@ -68,7 +68,7 @@ impl<'a> InheritedClientResumer<'a> {
         changes: &'a ChangedSettings,
         played: Position,
         service: ClientPortService,
-        serving: &'a InheritedConnections,
+        client_port: &'a InheritedConnections,
     ) -> Self {
         let (resumed_tx, resumed_rx) = mpsc::unbounded_channel();
         Self {
@@ -78,7 +78,7 @@ impl<'a> InheritedClientResumer<'a> {
             barrier: ResumeBarrier::new(),
             batch: TaskTracker::new(),
             service,
-            serving,
+            client_port,
             resumed_tx,
             resumed_rx,
         }
@@ -110,14 +110,14 @@ impl<'a> InheritedClientResumer<'a> {
             let handshake = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
             let service = self.service.clone();
             let registration_guard = registration_guard.clone();
-            let Some(slots) = self.serving.reserve(client.ip()) else { continue };
+            let Some(slots) = self.client_port.reserve(client.ip()) else { continue };
             let serve = async move {
                 let (request, namespaces) = handshake?;
                 let session = InheritedPollingSession { secret, client, unpolled, namespaces, request };
                 let on_registered = || drop(registration_guard);
                 service.take_over_polling(session, slots.address, on_registered).await.map(on_resumed)
             };
-            self.serving.spawn(serve).await;
+            self.client_port.spawn(serve).await;
         }
         drop(registration_guard);
         all_registered.recv().await;
@@ -129,9 +129,11 @@ impl<'a> InheritedClientResumer<'a> {
         clients: impl Iterator<Item = (InheritedStream, WebSocketUpgradeRecord)>,
     ) -> ResumeQueue {
         let paused = clients.filter_map(|(socket, record)| {
-            let slots = match record.relayed_as {
-                Some(_) => self.serving.reserve_for_tunnel(record.client.ip())?,
-                None => self.serving.reserve(record.client.ip())?,
+            let is_proxied_to_this_node = record.relayed_as.is_some();
+            let slots = if is_proxied_to_this_node {
+                self.client_port.reserve_for_tunnel(record.client.ip())?
+            } else {
+                self.client_port.reserve(record.client.ip())?
             };
             Some(PausedWebSocket { socket, record, slots })
         });
@@ -143,10 +145,10 @@ impl<'a> InheritedClientResumer<'a> {
         let mut rooms = ActiveRooms::after(self.played);
         while !queue.is_empty() {
             let receivers = rooms.take_new_receivers(&self.node.store);
-            let has_output = |client: &WebSocketUpgradeRecord| {
+            let may_have_output = |client: &WebSocketUpgradeRecord| {
                 self.is_served_by_app(client) || client.seats.iter().any(|seat| receivers.contains(&seat.holder.sid))
             };
-            for client in queue.next_batch(has_output) {
+            for client in queue.next_batch(may_have_output) {
                 self.resume_websocket(client).await;
             }
             self.finish_batch().await;
@@ -155,8 +157,8 @@ impl<'a> InheritedClientResumer<'a> {
 
     /// True for a client of workers or Rust handlers. It never counts as idle, because its events can bypass the log.
     fn is_served_by_app(&self, client: &WebSocketUpgradeRecord) -> bool {
-        !client.worker_sockets.is_empty()
-            || client.seats.iter().any(|seat| self.node.chat.team.for_namespace(seat.ns.as_str()).is_some())
+        let has_rust_handlers = |ns: &str| self.node.chat.team.for_namespace(ns).is_some();
+        !client.worker_sockets.is_empty() || client.seats.iter().any(|seat| has_rust_handlers(seat.ns.as_str()))
     }
 
     async fn resume_websocket(&self, PausedWebSocket { socket, record, slots }: PausedWebSocket) {
@@ -174,7 +176,7 @@ impl<'a> InheritedClientResumer<'a> {
                 InheritedWebSocket { stream, peer, client, unread, namespaces, request, proxied_id: relayed_as };
             service.take_over_websocket(websocket, slots.capacity, slots.address, on_resumed).await
         };
-        self.serving.spawn(serve).await;
+        self.client_port.spawn(serve).await;
     }
 
     /// Lets the clients of the current batch propose their sessions, and waits until they are served.

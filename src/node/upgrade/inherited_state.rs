@@ -55,7 +55,7 @@ impl InheritedState {
         let former_settings = match rollback_files.as_ref().map(RollbackProgramFiles::read_settings) {
             Some(Ok(settings)) => FormerSettings::Known(Box::new(settings)),
             Some(Err(_)) => FormerSettings::Unknown,
-            None => FormerSettings::Same,
+            None => FormerSettings::Same, // `note_settings_file` may correct this.
         };
         let inheritance =
             Inheritance { record, listener, accepted: Vec::new(), sockets, proxied, rollback_files, former_settings };
@@ -182,11 +182,11 @@ impl Inheritance {
         self.record.former = None;
         self.record.failed = Some(why.to_owned());
         self.record.listener = self.listener.as_ref().map(AsRawFd::as_raw_fd);
-        let mut kept: Vec<_> =
+        let mut kept_fds: Vec<_> =
             self.sockets.iter().chain(self.proxied.streams()).filter_map(InheritedStream::fd).collect();
-        kept.extend(self.listener.as_ref().map(AsFd::as_fd));
+        kept_fds.extend(self.listener.as_ref().map(AsFd::as_fd));
         match self.record.write() {
-            Ok(record) => program.roll_back(rollback_files, &record, &kept),
+            Ok(record) => program.roll_back(rollback_files, &record, &kept_fds),
             Err(error) => error,
         }
     }

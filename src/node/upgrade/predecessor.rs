@@ -22,6 +22,7 @@ use super::{
     preflight::{NOT_REPLACEABLE, run_preflight},
     program_check_and_exec::UpgradableProgram,
     successor_record::RollbackProgramFiles,
+    successor_settings::SuccessorSettings,
 };
 use crate::{
     client::{Transport, pending_work_tracker::JobGuard},
@@ -50,8 +51,7 @@ pub const UPGRADE_START_TIMEOUT: Duration =
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
 const UPGRADE_PEER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const UPGRADE_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How many connections an upgrade may close at once without a warning.
-const UNPACED_CLOSES_MAX: usize = 200;
+const UNPACED_CLOSES_WARNING_THRESHOLD: usize = 200;
 
 /// Waits until an operator requests an upgrade and every client is paused for it. Refuses all requests if no binary can
 /// replace this process.
@@ -94,7 +94,7 @@ pub struct NodePausedForUpgrade<'a> {
     /// This binary and its settings. `None` if the successor is an earlier version that cannot roll back.
     rollback_files: Option<RollbackProgramFiles>,
     /// True if the successor and all other nodes can keep proxied WebSockets and polling sessions.
-    keeps_all_kinds: bool,
+    keeps_proxied_and_polling: bool,
     webhook_pause: Option<JobGuard>,
     /// Set once the upgrade can no longer be undone, after which dropping this value resumes nothing.
     is_final: bool,
@@ -126,12 +126,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         let rollback_files = if next_settings.is_some() { Some(capture_rollback_files(node)?) } else { None };
         take_drain_token(node).await?;
 
-        let has_encrypted_tunnels = node.config.cluster_secret_file.is_some();
-        let successor_keeps_all_kinds = next_settings
-            .as_ref()
-            .is_some_and(|next| next.keeps_all_kinds && (next.keeps_pipes || !has_encrypted_tunnels));
-        let keeps_all_kinds =
-            successor_keeps_all_kinds && node.store.can_park_tunnels(UPGRADE_PEER_REPLY_TIMEOUT).await;
+        let keeps_proxied_and_polling = can_keep_proxied_and_polling(node, next_settings.as_ref()).await;
         // From here on, an early return drops `paused`, undoing the preparations.
         let mut paused = Self {
             node,
@@ -142,7 +137,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             silent_since: SystemTime::now(),
             closed_count: 0,
             rollback_files,
-            keeps_all_kinds,
+            keeps_proxied_and_polling,
             webhook_pause: Some(webhook_pause),
             is_final: false,
         };
@@ -150,10 +145,11 @@ impl<'a> NodePausedForUpgrade<'a> {
         prepare_for_pause(node, deadline).await;
         paused.step_timeout += measure_commit_latency(node).await? * 2;
 
-        // Wait while connections are still accepted, because polling clients need that to get their acks.
-        let mut working = node.sessions.transports.all();
-        working.retain(|transport| !transport.app_work().handlers.is_idle());
-        wait_for_app_work(deadline, join_all(working.iter().map(graceful_close::wait_for_handlers_and_acks))).await?;
+        // Wait for handlers while connections are still accepted, because polling clients need that to get their acks.
+        let mut busy_transports = node.sessions.transports.all();
+        busy_transports.retain(|transport| !transport.app_work().handlers.is_idle());
+        let handlers_and_acks = join_all(busy_transports.iter().map(graceful_close::wait_for_handlers_and_acks));
+        wait_for_app_work(deadline, handlers_and_acks).await?;
 
         node.upgrade.accept_switch.send_replace(false);
         paused.wait_for_connects().await;
@@ -194,8 +190,8 @@ impl<'a> NodePausedForUpgrade<'a> {
         loop {
             // The client port may still accept one more connection.
             sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
-            let have_transports = upgrade.new_connections.is_empty() && !sessions.transports.has_websocket_probes();
-            let are_settled = || have_transports && !sessions.transports.all().iter().any(is_connecting);
+            let all_have_transports = upgrade.new_connections.is_empty() && !sessions.transports.has_websocket_probes();
+            let are_settled = || all_have_transports && !sessions.transports.all().iter().any(is_connecting);
             if Instant::now() > deadline || are_settled() {
                 return;
             }
@@ -208,17 +204,17 @@ impl<'a> NodePausedForUpgrade<'a> {
         let mut closing = Vec::new();
         for transport in sessions.transports.all() {
             let client = sessions.clients.of(&transport);
-            match ClientKeptInUpgrade::new(owners, &client, self.keeps_all_kinds) {
+            match ClientKeptInUpgrade::new(owners, &client, self.keeps_proxied_and_polling) {
                 Some(kept) => self.clients.push(kept),
                 None => closing.push(close_unkept_client(owners, client, self.step_timeout, deadline)),
             }
         }
 
         let unkept_proxied_count =
-            || if self.keeps_all_kinds { proxy.tls_websocket_count() } else { proxy.websocket_count() };
+            || if self.keeps_proxied_and_polling { proxy.tls_websocket_count() } else { proxy.websocket_count() };
         self.closed_count = closing.len() + unkept_proxied_count();
         // These closes cannot be paced: the node stays ready, so the clients would return before it is replaced.
-        if self.closed_count > UNPACED_CLOSES_MAX {
+        if self.closed_count > UNPACED_CLOSES_WARNING_THRESHOLD {
             tracing::warn!(
                 connections = self.closed_count,
                 "an upgrade in place cannot keep these connections, and closes them all at once. The usual causes are \
@@ -227,10 +223,11 @@ impl<'a> NodePausedForUpgrade<'a> {
         }
 
         let close_proxied = async {
-            if self.keeps_all_kinds {
+            if self.keeps_proxied_and_polling {
                 proxy.drain_non_inheritable().await;
             } else {
-                proxy.drain(iter::repeat_with(Instant::now)).await;
+                let all_at_once = iter::repeat_with(Instant::now);
+                proxy.drain(all_at_once).await;
             }
             while unkept_proxied_count() > 0 {
                 sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
@@ -291,6 +288,13 @@ impl Drop for NodePausedForUpgrade<'_> {
 fn capture_rollback_files(node: &Node) -> Result<RollbackProgramFiles, UpgradeRefused> {
     RollbackProgramFiles::current(&node.config)
         .map_err(|error| UpgradeRefused::NotNow(format!("a rollback cannot be prepared: {error}")))
+}
+
+async fn can_keep_proxied_and_polling(node: &Node, next_settings: Option<&SuccessorSettings>) -> bool {
+    let has_encrypted_tunnels = node.config.cluster_secret_file.is_some();
+    let successor_keeps_them =
+        next_settings.is_some_and(|next| next.keeps_all_kinds && (next.keeps_pipes || !has_encrypted_tunnels));
+    successor_keeps_them && node.store.can_park_tunnels(UPGRADE_PEER_REPLY_TIMEOUT).await
 }
 
 /// Does the store's slow work while clients are still served, and lets their pending events finish by `deadline`.

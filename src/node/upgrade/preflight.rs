@@ -107,6 +107,14 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
         Err(refused) => return Err(refused),
     };
 
+    Ok(plan_from_capabilities(node, program, capabilities).await)
+}
+
+async fn plan_from_capabilities(
+    node: &Node,
+    program: &UpgradableProgram,
+    capabilities: ProgramCapabilities,
+) -> FullNodePlan {
     let needs_restart = program.check_can_take_over(&capabilities).err().map(|refused| refused.to_string());
     let ProgramCapabilities { version, build, levels, settings, limits, warnings, .. } = capabilities;
     // Depending on its version, the binary reports all settings, only a few such as its addresses, or none.
@@ -137,13 +145,15 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
         let limits = limits.unwrap_or_else(|| NamedLimits::of(&next.limit_settings(&ExplicitDefaults::default())));
         plan.set_limits(plan_limits(node, limits));
     }
-    Ok(plan)
+    plan
 }
 
 fn connections_needed_now(node: &Node) -> usize {
     let [websockets, polling] = node.sessions.transports.counts().open.map(|count| count as usize);
-    let direct = websockets.saturating_sub(node.sessions.transports.proxied_count());
-    needed_connections(direct + node.proxy.websocket_count(), polling)
+    let proxied_to_this_node = node.sessions.transports.proxied_count();
+    let direct = websockets.saturating_sub(proxied_to_this_node);
+    let proxied_to_other_nodes = node.proxy.websocket_count();
+    needed_connections(direct + proxied_to_other_nodes, polling)
 }
 
 /// Returns why clients would reject the next certificate. Only the CLI refuses it, because it knows the intent.
@@ -158,12 +168,13 @@ fn plan_limits(Node { store, .. }: &Node, next: NamedLimits) -> LimitPlan {
     let now = store.time();
     store.read(|state| {
         let schedule = internal::limit_schedule(state);
-        let waited_ms =
+        // A fall is a lowering of limits, which takes effect only after a grace period.
+        let grace_elapsed_ms =
             PendingFallStatus::of(state, now).map_or(0, |fall| schedule.grace_ms.saturating_sub(fall.in_ms));
-        let declared = voters
+        let limits_by_voter = voters
             .iter()
             .map(|id| (id.to_string(), internal::declared_settings(state, *id).as_ref().map(NamedLimits::of)));
-        LimitPlan::new(&schedule, waited_ms, declared.collect(), next)
+        LimitPlan::new(&schedule, grace_elapsed_ms, limits_by_voter.collect(), next)
     })
 }
 

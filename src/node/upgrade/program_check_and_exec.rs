@@ -131,7 +131,8 @@ impl UpgradableProgram {
             logical_current_dir()?.join(invoked_as)
         };
         let is_take_over_flag = |argument: &OsString| argument.to_string_lossy().starts_with(TAKE_OVER_FLAG);
-        Ok(Self { path, arguments: arguments.filter(|argument| !is_take_over_flag(argument)).collect(), is_app: false })
+        let arguments = arguments.filter(|argument| !is_take_over_flag(argument)).collect();
+        Ok(Self { path, arguments, is_app: false })
     }
 
     pub fn into_path(self) -> PathBuf {
@@ -160,7 +161,7 @@ impl UpgradableProgram {
                 Err(UpgradeRefused::NotNow(format!("does not respond within {} s", SUCCESSOR_CHECK_TIMEOUT.as_secs())))
             }
         };
-        result.map_err(|refused| self.with_path(refused))
+        result.map_err(|refused| self.prefix_reason_with_path(refused))
     }
 
     /// Checks that a binary with these capabilities can take over from this process, on this system.
@@ -169,7 +170,7 @@ impl UpgradableProgram {
             let why = format!("an upgrade in place needs memfd_create and /proc, which fail on this system: {error}");
             UpgradeRefused::NeedsRestart(why)
         })?;
-        next.check_formats().map_err(|refused| self.with_path(refused))
+        next.check_formats().map_err(|refused| self.prefix_reason_with_path(refused))
     }
 
     /// Asks the binary on disk for its version, which an earlier release's check does not report.
@@ -183,7 +184,7 @@ impl UpgradableProgram {
         Some(str::from_utf8(&output.stdout).ok()?.trim().strip_prefix("moim ")?.to_owned())
     }
 
-    fn with_path(&self, refused: UpgradeRefused) -> UpgradeRefused {
+    fn prefix_reason_with_path(&self, refused: UpgradeRefused) -> UpgradeRefused {
         let prefixed = |why| format!("{} {why}", self.path.display());
         match refused {
             UpgradeRefused::Settings(why) => UpgradeRefused::Settings(prefixed(why)),
@@ -249,11 +250,11 @@ fn clear_cloexec<'a>(kept: impl Iterator<Item = BorrowedFd<'a>>) -> io::Result<(
 /// Returns the working directory as the shell names it, without resolving symlinks, because one may point to a new
 /// release by the time of an upgrade.
 fn logical_current_dir() -> io::Result<PathBuf> {
-    let id = |directory: &Path| directory.metadata().map(|directory| (directory.dev(), directory.ino())).ok();
+    let inode_of = |directory: &Path| directory.metadata().map(|metadata| (metadata.dev(), metadata.ino())).ok();
     if let Some(pwd) = std::env::var_os("PWD").map(PathBuf::from)
         && pwd.is_absolute()
-        && id(&pwd).is_some()
-        && id(&pwd) == id(Path::new("."))
+        && inode_of(&pwd).is_some()
+        && inode_of(&pwd) == inode_of(Path::new("."))
     {
         return Ok(pwd);
     }

@@ -79,12 +79,12 @@ impl DetachedProxyState {
     /// Detaches the proxied WebSockets from this process. Then parks their tunnels, and the `inbound` ones that lead to
     /// this node's own sessions. Each of the two steps times out after `within`.
     pub async fn detach(node: &Node, inbound: Vec<&ByteStream>, within: Duration) -> Self {
-        let count = node.proxy.websocket_count();
+        let count_before = node.proxy.websocket_count();
         let websockets = node.proxy.detach_websockets(within).await;
         let outbound = websockets.iter().map(|websocket| &websocket.tunnel);
         let streams: Vec<_> = inbound.into_iter().chain(outbound).collect();
         let tunnels = node.store.park_streams(&streams, within).await;
-        Self { closed: count.saturating_sub(websockets.len()), websockets, tunnels }
+        Self { closed: count_before.saturating_sub(websockets.len()), websockets, tunnels }
     }
 
     pub fn to_upgrade_record(&self) -> ProxyUpgradeRecord {
@@ -160,9 +160,9 @@ impl InheritedProxyState {
     }
 
     /// Reserves the slots of all WebSockets, so that new clients cannot displace them.
-    pub fn reserve(self, serving: &InheritedConnections) -> ReservedProxyState {
+    pub fn reserve(self, client_port: &InheritedConnections) -> ReservedProxyState {
         let websockets = self.websockets.into_iter().filter_map(|websocket| {
-            let slots = serving.reserve(websocket.record.peer.ip())?;
+            let slots = client_port.reserve(websocket.record.peer.ip())?;
             Some((websocket, slots))
         });
         ReservedProxyState { websockets: websockets.collect(), tunnels: self.tunnels }
@@ -180,7 +180,7 @@ impl ReservedProxyState {
     pub async fn resume(
         self,
         node: &Node,
-        serving: &InheritedConnections,
+        client_port: &InheritedConnections,
         idle_start: impl Future<Output = ()> + Send,
     ) -> (Vec<ResumedClient>, usize) {
         let (resumed_tx, mut resumed_rx) = mpsc::unbounded_channel();
@@ -205,20 +205,30 @@ impl ReservedProxyState {
                 let proxying = proxy.serve_inherited_websocket(websocket, slots.capacity);
                 cancellation.run_until_cancelled(proxying).await.unwrap_or(Ok(()))
             };
-            serving.spawn(serve).await;
+            client_port.spawn(serve).await;
         }
         drop(resumed_tx);
 
-        let tunnel_count = self.tunnels.len();
-        let to_parked_stream =
-            |InheritedTunnel { id, node, end }| Some(ParkedStream { id, node, end: end.into_byte_stream().ok()? });
-        let parked: Vec<_> = self.tunnels.into_iter().filter_map(to_parked_stream).collect();
-        let unusable = tunnel_count - parked.len();
-        let errors = node.store.resume_streams(parked, outbound_tunnels, idle_start).await;
-        errors.iter().for_each(|error| log_dropped_connection(error));
-        let lost = unusable + errors.len();
+        let lost_tunnels = resume_tunnels(node, self.tunnels, outbound_tunnels, idle_start).await;
 
         let resumed = stream::poll_fn(|context| resumed_rx.poll_recv(context)).collect().await;
-        (resumed, lost)
+        (resumed, lost_tunnels)
     }
+}
+
+/// Returns how many tunnels were lost. `outbound` lists those that this node opened.
+async fn resume_tunnels(
+    node: &Node,
+    tunnels: Vec<InheritedTunnel>,
+    outbound: HashSet<TunnelId>,
+    idle_start: impl Future<Output = ()> + Send,
+) -> usize {
+    let tunnel_count = tunnels.len();
+    let to_parked_stream =
+        |InheritedTunnel { id, node, end }| Some(ParkedStream { id, node, end: end.into_byte_stream().ok()? });
+    let parked: Vec<_> = tunnels.into_iter().filter_map(to_parked_stream).collect();
+    let unusable = tunnel_count - parked.len();
+    let errors = node.store.resume_streams(parked, outbound, idle_start).await;
+    errors.iter().for_each(|error| log_dropped_connection(error));
+    unusable + errors.len()
 }

@@ -57,8 +57,9 @@ impl ResumeQueue {
         };
         let mut batch: Vec<_> = self.paused.extract_if(.., is_waiting).collect();
         let left_for_later = self.paused.len().saturating_sub(self.idle_per_batch);
-        // The first batch has waited through the whole pause, so idle clients join it only if it is also the last.
-        if !self.is_first_batch || left_for_later == 0 {
+        // Idle clients would delay the first batch, whose clients have already waited through the whole pause.
+        let is_last_batch = left_for_later == 0;
+        if !self.is_first_batch || is_last_batch {
             batch.extend(self.paused.drain(left_for_later..));
         }
         self.is_first_batch = false;

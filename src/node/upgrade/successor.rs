@@ -36,7 +36,7 @@ pub(crate) async fn resume_inherited_clients(
     node: &Node,
     state: InheritedState,
     service: ClientPortService,
-    serving: InheritedConnections,
+    client_port: InheritedConnections,
 ) {
     let has_rejoined = timeout(UPGRADE_REJOIN_TIMEOUT, wait_until_rejoined(node)).await.is_ok();
     if !has_rejoined && let Some(why) = state.read(|inheritance| rollback_reason(node, inheritance)) {
@@ -63,13 +63,14 @@ pub(crate) async fn resume_inherited_clients(
 
     let silent_since = inheritance.record.silent_since;
     let failed = inheritance.record.failed.take();
-    let inherited_clients = inheritance.client_count();
-    let resumed = resume_clients(node, inheritance, &changes, service, &serving).await;
+    let inherited_count = inheritance.client_count();
+    let resumed = resume_clients(node, inheritance, &changes, service, &client_port).await;
+    let were_some_not_kept = resumed.kept < inherited_count;
     let impact = UpgradeClientImpact {
         kept: resumed.kept,
         closed: clients_before_upgrade - resumed.kept,
         leaving: resumed.leaving.len(),
-        changed: if resumed.kept < inherited_clients { changes.names.clone() } else { Vec::new() },
+        changed: if were_some_not_kept { changes.names.clone() } else { Vec::new() },
         #[expect(clippy::disallowed_methods, reason = "measures the silence of an upgrade, which is only shown")]
         silence_ms: silent_since.elapsed().unwrap_or_default().as_millis() as u64,
         failed,
@@ -116,12 +117,12 @@ async fn resume_clients(
     Inheritance { record, sockets, proxied, .. }: Inheritance,
     changes: &ChangedSettings,
     service: ClientPortService,
-    serving: &InheritedConnections,
+    client_port: &InheritedConnections,
 ) -> ResumedClients {
-    let proxied = proxied.reserve(serving);
+    let proxied = proxied.reserve(client_port);
     let own_batches_finished = CancellationToken::new();
     let own_clients = async {
-        let mut resumer = InheritedClientResumer::new(node, changes, record.played, service, serving);
+        let mut resumer = InheritedClientResumer::new(node, changes, record.played, service, client_port);
         // Polling sessions go first, because their requests are waiting at the port and must find them.
         resumer.resume_polling(record.polling).await;
         let websockets = resumer.queue_websockets(sockets.into_iter().zip(record.clients));
@@ -143,7 +144,7 @@ async fn resume_clients(
     // The handshakes of idle tunnels would compete with this node's own clients for the CPU.
     let idle_start = timeout(IDLE_TUNNELS_DELAY_MAX, own_batches_finished.cancelled()).map(drop);
     let (mut resumed, (proxied_clients, lost_tunnels)) =
-        tokio::join!(own_clients, proxied.resume(node, serving, idle_start));
+        tokio::join!(own_clients, proxied.resume(node, client_port, idle_start));
 
     if changes.must_all_reconnect {
         resumed.leaving.extend(proxied_clients);

@@ -178,8 +178,9 @@ fn memory_file() -> io::Result<File> {
 pub fn adopt_inherited_socket(fd: RawFd) -> io::Result<OwnedFd> {
     // SAFETY: The borrow ends with the call, which fails if the descriptor is not open.
     let stat = (fd >= 0).then(|| fstat(unsafe { BorrowedFd::borrow_raw(fd) })).transpose()?;
-    // The link in `/proc` would show the same, but takes ten times as long to read.
-    adopt_open_fd(fd, stat.is_some_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Socket))
+    // `descriptor_target` would also identify a socket, but takes ten times as long as `fstat`.
+    let is_socket = stat.is_some_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Socket);
+    adopt_open_fd(fd, is_socket)
 }
 
 /// Takes ownership of an inherited file whose path contains `name`.

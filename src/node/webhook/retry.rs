@@ -26,8 +26,15 @@ pub(super) enum FailureKind {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Failed {
     Nothing,
-    OnlyLargerBatches,
+    OnlyBatchesOfSeveralEvents,
     SingleEvent,
+}
+
+/// The event that is being sent alone, and how often it has failed.
+#[derive(Clone, Copy)]
+struct SuspectEvent {
+    id: EventId,
+    failures: u32,
 }
 
 /// Tracks the failures since the last delivery, and adapts the batch size. That way, a backend that cannot take a whole
@@ -36,13 +43,12 @@ pub(super) struct RetryPolicy {
     events_max: usize,
     delay: Duration,
     failed: Failed,
-    /// The event that is being sent alone, and how often it has failed.
-    single_event: Option<(EventId, u32)>,
+    suspect: Option<SuspectEvent>,
 }
 
 impl Default for RetryPolicy {
     fn default() -> Self {
-        Self { events_max: BATCH_EVENTS_MAX, delay: RETRY_DELAY_MIN, failed: Failed::Nothing, single_event: None }
+        Self { events_max: BATCH_EVENTS_MAX, delay: RETRY_DELAY_MIN, failed: Failed::Nothing, suspect: None }
     }
 }
 
@@ -56,33 +62,33 @@ impl RetryPolicy {
             // If even a single event failed, the size was not the cause.
             BATCH_EVENTS_MAX
         } else {
-            (self.events_max + self.events_max / 16 + 1).min(BATCH_EVENTS_MAX)
+            let growth = self.events_max / 16 + 1;
+            (self.events_max + growth).min(BATCH_EVENTS_MAX)
         };
         *self = Self { events_max, ..Self::default() };
     }
 
-    /// Records the failure of a batch of `events` events that ends with `last`, and returns the backoff. The batch is
-    /// halved if it is too large, or if it is not the first to fail.
-    pub fn record_failure(&mut self, kind: FailureKind, events: usize, last: EventId) -> Duration {
+    /// Records the failure of a batch that ends with the event `last`, and returns the backoff. The batch is halved if
+    /// it is too large, or if this is not the first failure since the last delivery.
+    pub fn record_failure(&mut self, kind: FailureKind, batch_len: usize, last: EventId) -> Duration {
         if kind == FailureKind::Unrelated {
             return self.advance_backoff();
         }
-        if events == 1 {
+        if batch_len == 1 {
             self.failed = Failed::SingleEvent;
-            self.single_event = Some((last, self.failures_of(last).saturating_add(1)));
+            self.suspect = Some(SuspectEvent { id: last, failures: self.failures_of(last).saturating_add(1) });
             return self.advance_backoff();
         }
 
-        self.single_event = None;
-        let is_first_failure = self.failed == Failed::Nothing;
-        if is_first_failure {
-            self.failed = Failed::OnlyLargerBatches;
-        }
-        if is_first_failure && kind != FailureKind::TooLarge {
-            return self.advance_backoff();
+        self.suspect = None;
+        if self.failed == Failed::Nothing {
+            self.failed = Failed::OnlyBatchesOfSeveralEvents;
+            if kind != FailureKind::TooLarge {
+                return self.advance_backoff();
+            }
         }
         // A smaller batch is a new request, so its backoff starts over.
-        self.events_max = events / 2;
+        self.events_max = batch_len / 2;
         self.delay = RETRY_DELAY_MIN;
         self.delay
     }
@@ -99,7 +105,7 @@ impl RetryPolicy {
     }
 
     fn failures_of(&self, event: EventId) -> u32 {
-        self.single_event.filter(|(id, _)| *id == event).map_or(0, |(_, failures)| failures)
+        self.suspect.filter(|suspect| suspect.id == event).map_or(0, |suspect| suspect.failures)
     }
 }
 
@@ -122,6 +128,8 @@ mod tests {
     use super::{FailureKind::*, *};
 
     const EVENT: EventId = EventId { position: Position(7), index: 0 };
+    /// The first failure keeps the batch size, and eight more halve it from 500 to 1.
+    const FAILURES_UNTIL_ALONE: usize = 9;
 
     /// Fails a full batch once for each of `kinds`. Returns the next batch size and the backoff in ms after each.
     fn fail(policy: &mut RetryPolicy, kinds: &[FailureKind]) -> Vec<(usize, u128)> {
@@ -144,8 +152,7 @@ mod tests {
     #[test]
     fn an_event_is_reported_after_three_failures_alone() {
         let mut policy = RetryPolicy::default();
-        // Nine failures shrink the batch to one event, which then fails twice.
-        assert_eq!(fail(&mut policy, &[Other; 9 + 2]).last(), Some(&(1, 500)));
+        assert_eq!(fail(&mut policy, &[Other; FAILURES_UNTIL_ALONE + 2]).last(), Some(&(1, 500)));
         assert_eq!(policy.repeated_failures_of(EVENT), None);
 
         // An event may crash the backend, which then refuses connections for a while.
@@ -159,7 +166,7 @@ mod tests {
     #[test]
     fn a_delivery_clears_the_blame_and_restores_the_batch_size() {
         let mut policy = RetryPolicy::default();
-        fail(&mut policy, &[Other; 15]);
+        fail(&mut policy, &[Other; FAILURES_UNTIL_ALONE + 6]);
         fail(&mut policy, &[Unrelated]);
         assert_eq!((policy.repeated_failures_of(EVENT), policy.events_max()), (Some(6), 1));
         policy.record_delivery();
@@ -169,7 +176,7 @@ mod tests {
     #[test]
     fn unrelated_failures_after_a_delivery_only_lengthen_the_backoff() {
         let mut policy = RetryPolicy::default();
-        fail(&mut policy, &[Other; 15]);
+        fail(&mut policy, &[Other; FAILURES_UNTIL_ALONE + 6]);
         policy.record_delivery();
         assert_eq!(fail(&mut policy, &[Unrelated; 20]).last(), Some(&(500, 10_000)));
         assert_eq!(policy.repeated_failures_of(EVENT), None);

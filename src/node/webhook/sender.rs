@@ -144,15 +144,11 @@ impl WebhookSender {
             if !node.may_send_webhook() {
                 return None;
             }
-            let response = self.post(node, batch).await;
-            let retry_after =
-                response.as_ref().ok().and_then(|response| response.headers().get(header::RETRY_AFTER)?.to_str().ok());
-            let (cause, kind) = match &response {
+            let result = self.post(node, batch).await;
+            let retry_after = result.as_ref().ok().and_then(retry_after_header);
+            let (cause, kind) = match &result {
                 Ok(response) if response.status().is_success() => {
-                    let was_failing = self.failure.lock().take().is_some();
-                    if was_failing && self.log_throttle.is_due("recovered") {
-                        tracing::info!("webhook.url is receiving events again");
-                    }
+                    self.report_success();
                     retry.record_delivery();
                     return Some(in_flight);
                 }
@@ -174,6 +170,13 @@ impl WebhookSender {
             if must_split || batch.is_outdated(&node.store) {
                 return None;
             }
+        }
+    }
+
+    fn report_success(&self) {
+        let was_failing = self.failure.lock().take().is_some();
+        if was_failing && self.log_throttle.is_due("recovered") {
+            tracing::info!("webhook.url is receiving events again");
         }
     }
 
@@ -200,6 +203,10 @@ impl WebhookSender {
         node.sessions.metrics.backend.record_request(BackendRequestKind::Webhook, outcome, began.elapsed());
         response
     }
+}
+
+fn retry_after_header(response: &Response<Bytes>) -> Option<&str> {
+    response.headers().get(header::RETRY_AFTER)?.to_str().ok()
 }
 
 fn failure_kind(status: StatusCode, retry_after: Option<&str>) -> FailureKind {

@@ -149,16 +149,19 @@ impl Sample {
             add(Cause::Stalled, stall_text());
         }
 
-        if !status.waiting.is_empty() {
-            add(Cause::Forming, status.waiting.clone());
+        // Each of these is an explanation, or empty if there is none.
+        let StoreStatus { waiting: why_no_cluster, entering: why_not_started, elsewhere: why_elsewhere, .. } = status;
+        if !why_no_cluster.is_empty() {
+            add(Cause::Forming, why_no_cluster.clone());
         } else if !status.started || !self.is_serving {
-            add(Cause::Starting, not_ready_starting_text(&status.entering));
+            add(Cause::Starting, not_ready_starting_text(why_not_started));
         }
-        if !status.elsewhere.is_empty() {
-            add(Cause::Elsewhere, status.elsewhere.clone());
+        if !why_elsewhere.is_empty() {
+            add(Cause::Elsewhere, why_elsewhere.clone());
         }
 
-        if status.silent_for.is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT.min(self.isolation)) {
+        let silence_max = READY_WITHOUT_LEADER_TIMEOUT.min(self.isolation);
+        if status.silent_for.is_none_or(|silent| silent >= silence_max) {
             add(Cause::Isolated, not_ready_isolated_text(status.silent_for, status.refused.as_deref()));
         } else if self.is_catching_up {
             add(Cause::Behind, "this node was cut off, and does not know yet what was committed meanwhile".to_owned());

@@ -158,10 +158,10 @@ impl Gauges {
             problems,
         } = now;
         let set = |gauge: &IntGauge, value: u64| gauge.set(value.try_into().unwrap_or(i64::MAX));
-        let raise = |counter: &IntCounter, to: u64| counter.inc_by(to.saturating_sub(counter.get()));
+        let raise_to = |counter: &IntCounter, total: u64| counter.inc_by(total.saturating_sub(counter.get()));
 
         for (index, transport) in TRANSPORT_LABELS.iter().enumerate() {
-            raise(&self.opened.with_label_values(&[*transport]), clients.opened[index]);
+            raise_to(&self.opened.with_label_values(&[*transport]), clients.opened[index]);
             set(&self.connections.with_label_values(&[*transport]), clients.open[index]);
         }
         for PortCertificateExpiry { port, expiry } in certificates {
@@ -179,8 +179,8 @@ impl Gauges {
             self.stall.with_label_values(&[cause.as_str(), ""]);
         }
         if let Some(Stall { cause, age, peers, .. }) = stall {
-            let empty_label = peers.is_empty().then_some("");
-            for peer in peers.iter().map(String::as_str).chain(empty_label) {
+            let no_peer = peers.is_empty().then_some("");
+            for peer in peers.iter().map(String::as_str).chain(no_peer) {
                 set(&self.stall.with_label_values(&[cause.as_str(), peer]), age.as_secs());
             }
         }
@@ -204,7 +204,7 @@ impl Gauges {
         set(&self.disk_files, store_gauges.disk_files);
         set(&self.disk_free_files, store_gauges.disk_free_files);
         set(&self.last_backup, last_backup_at.unwrap_or_default() / 1000);
-        raise(&self.bus_dropped, *bus_dropped);
-        raise(&self.starts, *starts);
+        raise_to(&self.bus_dropped, *bus_dropped);
+        raise_to(&self.starts, *starts);
     }
 }

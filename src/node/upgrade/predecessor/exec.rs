@@ -47,9 +47,9 @@ impl PendingUpgradeExec {
         let rollback_fds = self.rollback_files.iter().flat_map(|files| [files.program.as_fd(), files.settings.as_fd()]);
         let streams = self.connections.iter().map(DetachedConnection::stream).chain(self.proxied.streams());
         let client_fds = streams.filter_map(ByteStream::tcp).map(AsFd::as_fd);
-        let kept: Vec<_> = client_fds.chain([self.listener.as_fd()]).chain(rollback_fds).collect();
+        let kept_fds: Vec<_> = client_fds.chain([self.listener.as_fd()]).chain(rollback_fds).collect();
         match self.record.write() {
-            Ok(record) => self.program.exec_successor(&record, &kept),
+            Ok(record) => self.program.exec_successor(&record, &kept_fds),
             Err(error) => error,
         }
     }
@@ -61,9 +61,10 @@ impl NodePausedForUpgrade<'_> {
         self.is_final = true;
         let Node { store, upgrade, owners, workers, .. } = self.node;
         workers.pause_links().await;
-        let player_stop = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
+        let played_and_online = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
+        let has_player_stopped = played_and_online.is_some();
         // Clients can only resume from a known position, so all of them are cut if the player did not stop in time.
-        let can_be_kept = |client: &&ClientKeptInUpgrade| client.is_paused && player_stop.is_some();
+        let can_be_kept = |client: &&ClientKeptInUpgrade| client.is_paused && has_player_stopped;
         self.clients.iter().filter(|client| !can_be_kept(client)).for_each(|client| client.transport().cut());
 
         let detaching =
@@ -84,29 +85,29 @@ impl NodePausedForUpgrade<'_> {
 
         // A WebSocket probe that began since the clients were paused would be lost with this process.
         self.node.sessions.transports.wait_for_websocket_probes().await;
-        let kept = websockets.len() + polling.len();
-        let tunneled = connections.iter().zip(&websockets).filter(|(_, record)| record.relayed_as.is_some());
-        let proxied = if self.keeps_all_kinds {
-            DetachedProxyState::detach(
-                self.node,
-                tunneled.map(|(connection, _)| connection.stream()).collect(),
-                self.step_timeout + UPGRADE_PEER_REPLY_TIMEOUT,
-            )
-            .await
+        let kept_count = websockets.len() + polling.len();
+        let proxied = if self.keeps_proxied_and_polling {
+            let inbound_tunnels = connections
+                .iter()
+                .zip(&websockets)
+                .filter(|(_, record)| record.relayed_as.is_some())
+                .map(|(connection, _)| connection.stream())
+                .collect();
+            DetachedProxyState::detach(self.node, inbound_tunnels, self.step_timeout + UPGRADE_PEER_REPLY_TIMEOUT).await
         } else {
             DetachedProxyState::default()
         };
 
-        tracing::info!(clients = kept, "upgrading in place: the new binary is taking over the clients");
-        let (played, online) = player_stop.unwrap_or_default();
-        let lost = self.clients.len() - kept;
+        tracing::info!(clients = kept_count, "upgrading in place: the new binary is taking over the clients");
+        let (played, online) = played_and_online.unwrap_or_default();
+        let lost_count = self.clients.len() - kept_count;
         let admitted_credentials = self.node.sessions.evidence.lock().admitted_credentials.clone();
         let record = Box::new(UpgradeRecord {
             version: successor_record::UPGRADE_RECORD_VERSION,
             played,
             online,
             silent_since: self.silent_since,
-            closed: self.closed_count + lost + proxied.closed,
+            closed: self.closed_count + lost_count + proxied.closed,
             listener: Some(self.listener.as_raw_fd()),
             clients: websockets,
             polling,

@@ -55,7 +55,8 @@ fn healthy() -> Sample {
 /// Applies these comma-separated conditions to a healthy node.
 fn sample_with(conditions: &str) -> Sample {
     let mut sample = healthy();
-    let divergence = |wrong| Some(Divergence { index: 7, hashes: [].into(), wrong: [wrong].into() });
+    let divergence_of = |node| Some(Divergence { index: 7, hashes: [].into(), wrong: [node].into() });
+    let own_id = sample.status.node;
     for condition in conditions.split(", ") {
         let Sample { status, progress, .. } = &mut sample;
         match condition {
@@ -91,8 +92,8 @@ fn sample_with(conditions: &str) -> Sample {
             "stalled for long" => progress.service = ServiceLevel::Release,
             "flapping" => progress.cut_off_for = ISOLATION,
             "wrong clock" => status.clock_off_ms = Some(-CLOCK_SKEW_MAX_MS - 1),
-            "diverged" => status.diverged = divergence(1),
-            "another diverged" => status.diverged = divergence(2),
+            "diverged" => status.diverged = divergence_of(own_id),
+            "another diverged" => status.diverged = divergence_of(own_id + 1),
             "full disk" => status.disk_full = Some("no space".to_owned()),
             "vote needed" => sample.no_vote = Some("a voter is down".to_owned()),
             "withdrawn" => sample.withdrawal = Some("no keys".to_owned()),
