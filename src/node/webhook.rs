@@ -58,7 +58,8 @@ impl Webhook {
         sender.run(node).await;
     }
 
-    /// Waits for the batch in flight, and sends no more until the guard is dropped, so a planned stop repeats none.
+    /// Waits for the batch in flight, and sends no more until the guard is dropped, so that a planned stop causes no
+    /// duplicates.
     pub async fn pause(&self, within: Duration) -> JobGuard {
         let pause = self.pauses.begin();
         _ = timeout(within, self.in_flight.wait_until_idle()).await;
@@ -162,7 +163,7 @@ impl Node {
         chosen == Some(self.store.node()) && self.webhook.pauses.is_idle() && !has_stopped
     }
 
-    /// True if no reachable node has a batch in flight, and this node has applied their acks.
+    /// True if no reachable node has a batch in flight, and this node has applied the acks of earlier batches.
     async fn has_previous_sender_finished(&self) -> bool {
         let others = self.sessions.hub.others().into_iter();
         let request = PeerRequest::WebhookInFlight;

@@ -237,7 +237,7 @@ fn new_proxy(sessions: Arc<Sessions>, owners: Owners, handler_timeout: Duration)
     };
 
     let store = sessions.store.clone();
-    // A stalled node that has released its clients counts as down, because its disconnect may be stuck in the tunnel.
+    // A stalled node that has released its clients counts as down, because their disconnects may be stuck in tunnels.
     let is_up = move |node| {
         store.read(|state| state.node(node)).is_some_and(|node| node.live) && !store.has_released_clients(node)
     };

@@ -1,5 +1,6 @@
 //! Tracks whether this node should receive clients, and if not, why. This module holds the node's phase and samples its
-//! state; the rules are in `decision`.
+//! state; the rules are in `decision`. Load balancers get a stricter answer than other callers: for them, a healthy
+//! node is also not ready while it is full or withdrawn.
 
 mod decision;
 
@@ -114,8 +115,7 @@ impl NodeHealth {
         self.0.withdrawal.lock().clone().map(|why| NotReadyReason { word: Cause::CannotAdmit.word(), why })
     }
 
-    /// All reasons why load balancers should send no clients, most important first. This includes being full or
-    /// withdrawn, although such a node is healthy.
+    /// All reasons why load balancers should send no clients, most important first.
     pub fn balancer_unready_reasons(&self) -> Vec<NotReadyReason> {
         with_words(self.decision(self.0.capacity.full_reason()).reasons)
     }
@@ -175,7 +175,7 @@ impl NodeHealth {
             let is_leader_silent =
                 self.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
             if is_leader_silent {
-                // A node that is still starting is unready anyway.
+                // A node that is still starting needs no flag, because it is unready anyway.
                 catching_up.store(self.was_ever_ready(), Ordering::Relaxed);
             } else if catching_up.load(Ordering::Relaxed)
                 && self.0.store.linearizable().await.is_ok()
@@ -196,7 +196,6 @@ impl NodeHealth {
         }
     }
 
-    /// True if the cluster counts this incarnation of the node as live.
     fn is_live_in_cluster(&self) -> bool {
         let store = &self.0.store;
         let stored = store.read(|state| state.node(store.node()));

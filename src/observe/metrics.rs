@@ -41,7 +41,6 @@ use crate::{
 /// Buckets for durations, from half a millisecond to half a minute.
 const DURATION_BUCKETS: [f64; 15] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
-/// Buckets for commands per batch, up to the largest batch.
 const BATCH_SIZE_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0];
 
 /// Why a session was without a connection.
@@ -339,6 +338,7 @@ impl Metrics {
         }
     }
 
+    /// Records when each history limit will be lowered, or 0 if no lower value is pending.
     pub(crate) fn record_pending_fall(&self, state: &State) {
         let schedule = internal::limit_schedule(state);
         for (name, key) in limit_keys().filter(|(_, key)| LimitKey::DELAYED.contains(key)) {
@@ -356,7 +356,7 @@ impl Metrics {
     /// Counts new elections and snapshots. Called periodically.
     pub fn count_store_status_changes(&self, status: &StoreStatus) {
         self.elections.update(status.term, |terms| terms);
-        // A higher index is one new snapshot, however far it has moved. Adding 1 lets index 0 be a baseline.
+        // A higher index counts as one snapshot. The index is shifted by 1, because `update` takes 0 for "no baseline".
         self.snapshots.update(status.snapshot + 1, |_| 1);
     }
 
@@ -383,7 +383,6 @@ impl Metrics {
         (self.slowest_commit.get(), self.slowest_sync.get())
     }
 
-    /// Number of sessions that could not be recovered, for any cause.
     pub fn refused_replay_count(&self) -> u64 {
         REPLAY_REFUSAL_LABELS.iter().map(|cause| self.replays_refused.with_label_values(&[*cause]).get()).sum()
     }

@@ -12,13 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::outcomes::NodeOutcomes;
 
-/// Prefix of a withdrawn node's reason. An earlier version passes on only that reason, and reports the node as ready.
+/// Prefix of a withdrawn node's reason. It identifies a withdrawal in reports passed on by an earlier version, which
+/// keeps only the reason and calls the node ready.
 pub const WITHDRAWAL_TEXT: &str = "this node admits nobody";
 
 /// How long a broken link is tolerated, because a node is ready before all others have probed it.
 pub(crate) const LINK_GRACE: Duration = Duration::from_secs(6);
 
-/// A dependency counts as failing if one in this many requests has failed.
+/// A dependency counts as failing if it causes one refusal for this many accepted requests.
 const FAILING_SHARE_DIVISOR: u64 = 10;
 
 /// A node's report on how it serves clients. The counts cover the last minute.
@@ -96,7 +97,6 @@ pub mod problem_kind {
 }
 
 impl ServiceProblem {
-    /// Creates a problem that does not stop the node from admitting clients.
     pub fn new(kind: &str, why: String) -> Self {
         Self { kind: kind.to_owned(), why, ..Self::default() }
     }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 /// A close frame with code 1012, "service restart", which tells the client to reconnect.
 pub const CLOSE_RESTART_FRAME: [u8; 4] = [CLOSE_FRAME_FIRST_BYTE, 0x02, 0x03, 0xf4];
 
-/// The reason given for rejecting a packet of more than `max` bytes.
 pub fn packet_too_large_reason(max: usize) -> String {
     format!("Payload too large: at most {max} bytes")
 }
@@ -58,7 +57,6 @@ pub fn text_frame(payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Appends the header of a text frame whose payload has this length.
 pub(crate) fn write_text_frame_header(frames: &mut Vec<u8>, length: u16) {
     frames.push(TEXT_FRAME_FIRST_BYTE);
     match length {
@@ -129,6 +127,7 @@ pub enum PacketEdit {
 /// `written` must begin at a frame boundary. This walks from frame to frame, so that bytes inside a message are never
 /// mistaken for a frame.
 pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
+    // Allocated at the first change. It then holds the output for `written[..copied_until]`.
     let mut edited: Option<Vec<u8>> = None;
     let mut start = 0;
     let mut copied_until = 0;

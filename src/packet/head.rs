@@ -78,7 +78,6 @@ impl<'a> SocketIoPacketHead<'a> {
     }
 }
 
-/// Parses the number of attachments and the dash after it.
 fn parse_attachment_count(rest: &[u8]) -> Result<(usize, &[u8]), PacketHeadError> {
     let digits = rest.iter().position(|byte| !byte.is_ascii_digit()).ok_or(PacketHeadError::Incomplete)?;
     let number = std::str::from_utf8(&rest[..digits]).ok().and_then(|digits| digits.parse().ok());

@@ -1,5 +1,5 @@
-//! Resumes the clients inherited in an upgrade in place, except WebSockets that this node proxies to another one. Each
-//! counts against the connection limits.
+//! Resumes the clients inherited in an upgrade in place, except WebSockets that this node proxies to another node. A
+//! client that exceeds the connection limits is closed.
 //!
 //! A client is resumed by repeating its handshake with its inherited seats attached. Clients are resumed in batches,
 //! whose sessions are proposed together to save commits. Polling sessions join the first batch of WebSockets.
@@ -41,9 +41,9 @@ pub(super) struct InheritedClientResumer<'a> {
     changes: &'a ChangedSettings,
     /// The clients have received everything up to this position.
     played: Position,
-    /// Keeps the clients of the current batch from proposing their sessions until all of them are ready to.
+    /// Keeps the clients of the current batch from proposing their sessions until all of them are ready.
     barrier: ResumeBarrier,
-    /// One token for each client in that batch, until it is served again or closed.
+    /// Has one token for each client in the current batch, until that client is served again or closed.
     batch: TaskTracker,
     service: ClientPortService,
     client_port: &'a InheritedConnections,
@@ -53,6 +53,7 @@ pub(super) struct InheritedClientResumer<'a> {
 
 enum Resumed {
     Kept,
+    /// The client is served for now, but has to reconnect because of the new settings.
     Leaving(ResumedClient),
 }
 
@@ -84,8 +85,8 @@ impl<'a> InheritedClientResumer<'a> {
         }
     }
 
-    /// Adds a client to the current batch, and checks it against the new settings. Returns the function to call when it
-    /// is served again, or `None` if one of its namespaces has lost its owner, so that it cannot be served at all.
+    /// Adds a client to the current batch. Returns the function to call once the client is served again, or `None` if
+    /// one of its namespaces has lost its owner.
     fn add_to_batch(&self, seats: &[SeatRecord]) -> Option<impl FnOnce(Transport) + use<>> {
         let must_reconnect = self.changes.must_reconnect(self.node, seats);
         let resumed_tx = self.resumed_tx.clone();
@@ -93,7 +94,6 @@ impl<'a> InheritedClientResumer<'a> {
         let on_resumed = move |transport| {
             let resumed =
                 if must_reconnect { Resumed::Leaving(ResumedClient::Local(transport)) } else { Resumed::Kept };
-            // An error means that nobody is waiting for the result anymore.
             _ = resumed_tx.send(resumed);
             drop(token);
         };
@@ -140,7 +140,6 @@ impl<'a> InheritedClientResumer<'a> {
         ResumeQueue::new(paused.collect())
     }
 
-    /// Starts resuming WebSockets, one batch after another.
     pub async fn resume_websockets(&mut self, mut queue: ResumeQueue) {
         let mut rooms = ActiveRooms::after(self.played);
         while !queue.is_empty() {

@@ -28,9 +28,9 @@ pub struct InheritedState(Arc<Mutex<Option<Inheritance>>>);
 
 pub(super) struct Inheritance {
     pub record: UpgradeRecord,
-    /// The client port. `None` if it was closed because the new settings change its address.
+    /// Listens on the client port. `None` once it was closed, so that the port can be opened anew.
     listener: Option<TcpListener>,
-    /// Connections that were waiting on the client port when it was closed.
+    /// Connections that were waiting on the listener when it was closed.
     accepted: Vec<std::net::TcpStream>,
     /// The clients' open, paused connections, in the same order as in the record.
     pub sockets: Vec<InheritedStream>,
@@ -72,8 +72,8 @@ impl InheritedState {
         self.0.lock().take()
     }
 
-    /// Marks the predecessor's settings as unknown if its version did not pass them on, and the settings file changed
-    /// while it ran. Otherwise such a predecessor is assumed to have had the same settings.
+    /// A predecessor that did not pass on its settings is assumed to have had the current ones. This marks them as
+    /// unknown instead if the settings `file` changed while the predecessor ran.
     pub fn note_settings_file(&self, file: &Path) {
         let mut inner = self.0.lock();
         if let Some(inner) = inner.as_mut()
@@ -85,8 +85,8 @@ impl InheritedState {
         }
     }
 
-    /// Returns a duplicate of the inherited client port if it is bound to `address`. Otherwise closes it, because the
-    /// new one may use the same port number.
+    /// Returns a duplicate of the inherited listener if it is bound to `address`. Otherwise closes it, because a
+    /// listener on `address` may need the same port number.
     pub(crate) fn client_listener_at(&self, address: SocketAddr) -> Option<TcpListener> {
         let mut inner = self.0.lock();
         let listener = &mut inner.as_mut()?.listener;
@@ -99,7 +99,7 @@ impl InheritedState {
         listener.as_ref()?.try_clone().ok()
     }
 
-    /// Closes the client port so that it can be reopened, keeping the connections that are waiting on it.
+    /// Closes the listener so that its port can be reopened, keeping the connections that are waiting on it.
     pub(crate) fn close_listener(&self) {
         let mut inner = self.0.lock();
         let Some(Inheritance { listener, accepted, .. }) = inner.as_mut() else { return };
@@ -118,7 +118,6 @@ impl InheritedState {
             .collect()
     }
 
-    /// Restores the links to workers, and the state of their clients.
     pub(crate) fn restore_workers(&self, node: &Node) {
         let inner = self.0.lock();
         let tables = inner.as_ref().and_then(|inner| inner.record.workers.as_ref());
@@ -164,6 +163,7 @@ impl Inheritance {
     }
 
     pub fn changed_settings(&self, node: &Node) -> ChangedSettings {
+        // A client that another node proxies to this node counts against that other node's capacity.
         let direct = self.record.clients.iter().filter(|client| client.relayed_as.is_none()).count();
         let connections = needed_connections(direct + self.proxied.websocket_count(), self.record.polling.len());
         ChangedSettings::new(&self.former_settings, &node.config, connections)
@@ -176,9 +176,9 @@ impl Inheritance {
         self.proxied = InheritedProxyState::default();
     }
 
-    /// Replaces this process with the predecessor, which gets all connections back. Returns only if that fails.
     fn exec_predecessor(mut self, program: &UpgradableProgram, why: &str) -> io::Error {
         let Some(rollback_files) = &self.rollback_files else { return no_predecessor_error() };
+        // The predecessor gets no binary to roll back to, and learns from `failed` that this is a rollback.
         self.record.former = None;
         self.record.failed = Some(why.to_owned());
         self.record.listener = self.listener.as_ref().map(AsRawFd::as_raw_fd);

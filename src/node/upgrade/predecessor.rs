@@ -37,9 +37,9 @@ use crate::{
 const PENDING_CONNECTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for committing one command. With a slower log, the clients would be paused for too long.
 const UPGRADE_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a checkpoint before the pause, which shortens the one during it. Writing continues after the timeout.
+/// Timeout for a checkpoint before the pause, which leaves less to write at shutdown. Writing continues afterwards.
 const EARLY_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long each client has for each step, plus twice the measured commit latency.
+/// How long a client has for each step of being paused. Twice the measured commit latency is added to this.
 const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for the application's handlers and requests. The operator and new clients wait meanwhile.
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
@@ -89,6 +89,7 @@ pub struct NodePausedForUpgrade<'a> {
     listener: Arc<TcpListener>,
     clients: Vec<ClientKeptInUpgrade>,
     step_timeout: Duration,
+    /// When this node stopped reading from its clients.
     silent_since: SystemTime,
     closed_count: usize,
     /// This binary and its settings. `None` if the successor is an earlier version that cannot roll back.
@@ -101,8 +102,8 @@ pub struct NodePausedForUpgrade<'a> {
 }
 
 impl<'a> NodePausedForUpgrade<'a> {
-    /// # Errors
-    /// If the node cannot be upgraded now. Its clients are then served as before.
+    /// Runs the checks, lets the application's work finish, and pauses the clients. After an error, the clients are
+    /// served as before.
     #[expect(clippy::disallowed_methods, reason = "measures the silence of an upgrade, which is only shown")]
     async fn begin(
         node: &'a Node,
@@ -174,7 +175,7 @@ impl<'a> NodePausedForUpgrade<'a> {
     }
 
     /// True if no client could be paused, and at least one timed out. Clients that are still connecting do not count:
-    /// one that waits for a worker or hook is late on any machine, and this upgrade may be the fix.
+    /// a client that waits for a worker or hook is late on any machine, and this upgrade may be the fix.
     fn is_too_slow(&self) -> bool {
         let any_paused = self.clients.iter().any(|client| client.is_paused);
         let any_late = self.clients.iter().any(|client| client.is_late && !client.transport().is_connecting());
@@ -188,7 +189,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         let is_connecting = |transport: &Transport| transport.is_websocket() && !sessions.clients.contains(transport);
         let deadline = Instant::now() + PENDING_CONNECTS_TIMEOUT;
         loop {
-            // The client port may still accept one more connection.
+            // Sleep first, because the client port may still accept one more connection.
             sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
             let all_have_transports = upgrade.new_connections.is_empty() && !sessions.transports.has_websocket_probes();
             let are_settled = || all_have_transports && !sessions.transports.all().iter().any(is_connecting);
@@ -210,6 +211,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             }
         }
 
+        // A WebSocket that this node encrypts is never kept, because its TLS keys are lost with the process.
         let unkept_proxied_count =
             || if self.keeps_proxied_and_polling { proxy.tls_websocket_count() } else { proxy.websocket_count() };
         self.closed_count = closing.len() + unkept_proxied_count();
@@ -243,10 +245,10 @@ impl<'a> NodePausedForUpgrade<'a> {
         let step_timeout = self.step_timeout;
         join_all(self.clients.iter_mut().map(|client| client.stop_reading(step_timeout))).await;
         if let Some(hooks) = &chat.hooks {
-            // Queued events may start their hook requests until the cutoff. Then the requests in flight have to finish.
-            // Events that are still queued fail without a request, which the last wait allows for.
+            // Queued events may start their hook requests until the cutoff that `prepare_for_pause` has set.
             _ = timeout_at(hooks.cutoff().unwrap_or(deadline), hooks.queued.wait_until_idle()).await;
             wait_for_app_work(deadline, hooks.in_flight.wait_until_idle()).await?;
+            // Give the events that are still queued time to fail, which they do without a request.
             _ = timeout(step_timeout, hooks.queued.wait_until_idle()).await;
         }
         join_all(self.clients.iter_mut().map(|client| client.pause(&sessions.clients, owners, step_timeout))).await;
@@ -304,8 +306,8 @@ async fn prepare_for_pause(node: &Node, deadline: Instant) {
     _ = timeout(EARLY_CHECKPOINT_TIMEOUT, node.store.checkpoint()).await;
     node.chat.growth.set_log_rate_suspended(true);
     if let Some(hooks) = &node.chat.hooks {
-        // No hook request starts after the cutoff. One that starts just before it still meets the deadline, unless
-        // `hook.timeout` is long.
+        // No hook request starts after the cutoff. The margin lets a request that starts just before it meet the
+        // deadline, unless `hook.timeout` is long.
         let margin = (hooks.timeout() + CLIENT_PAUSE_STEP_TIMEOUT).min(APP_WORK_TIMEOUT / 2);
         hooks.set_cutoff(Some(deadline - margin));
     }

@@ -83,21 +83,21 @@ impl FullNodePlan {
     }
 }
 
-/// Runs the preflight, and returns the plan. `in_place` is true for an upgrade in place.
+/// Runs the preflight, and returns the plan for an upgrade in place if `in_place` is set, or else for a restart.
 ///
 /// # Errors
 /// If the binary on disk could not run this node.
 pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, UpgradeRefused> {
     let Some(program) = &node.upgrade.program else { return Ok(restart_only_plan(NOT_REPLACEABLE.to_owned())) };
-    // The check would run the application, which may do anything before it builds its server.
+    // The check would run the application that embeds moim, which may do anything before it builds its server.
     if program.is_app && !in_place {
         let why = "an application is not checked before a restart".to_owned();
         return Ok(NodePlan { unknown: Some(why), ..NodePlan::default() }.into());
     }
     let capabilities = match run_preflight(node, program, in_place).await {
         Ok(capabilities) => capabilities,
-        // For moim's own binary, this refusal means that it lacks the check. Only one release does, and it predates the
-        // `DEPLOY_RECORD` level, so not even a restart would work once the cluster has reached that level.
+        // From moim's own binary, `NeedsRestart` means that it lacks the check flag. The only such release predates
+        // the `DEPLOY_RECORD` level, so not even a restart would work once the cluster has reached that level.
         Err(UpgradeRefused::NeedsRestart(why))
             if !program.is_app && node.store.cluster_supports(level::DEPLOY_RECORD) =>
         {
@@ -156,7 +156,7 @@ fn connections_needed_now(node: &Node) -> usize {
     needed_connections(direct + proxied_to_other_nodes, polling)
 }
 
-/// Returns why clients would reject the next certificate. Only the CLI refuses it, because it knows the intent.
+/// Returns why clients would reject the next certificate. The CLI, which knows the operator's intent, may refuse it.
 fn certificate_flaw(node: &Node, next: &FullConfig) -> Option<String> {
     let Ok(Some(next_tls)) = next.tls.open("tls") else { return None };
     let current_tls = node.client_tls.as_ref()?;

@@ -1,5 +1,5 @@
 //! For an upgrade in place: finds this process's binary on disk, checks that its new version can take over, and execs
-//! it.
+//! it. In a rollback, execs the previous binary instead.
 
 use std::{
     ffi::OsString,
@@ -46,11 +46,11 @@ const SUCCESSOR_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct UpgradableProgram {
     path: PathBuf,
     arguments: Vec<OsString>,
-    /// True for an [application](super::app).
+    /// True for an [application](super::app) that embeds moim as a library.
     pub(super) is_app: bool,
 }
 
-/// The formats and levels that a binary supports. The predecessor compares them with its own before it is replaced.
+/// A binary's response to `TAKE_OVER_CHECK_FLAG`: the formats and levels that it supports, and its settings.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramCapabilities {
     /// Version of the [record](successor_record).
@@ -118,9 +118,6 @@ impl ProgramCapabilities {
 impl UpgradableProgram {
     /// Finds the binary by the path that it was invoked with, so that a symlink or a replaced file leads to the new
     /// version. Must be called before the working directory changes.
-    ///
-    /// # Errors
-    /// If the binary cannot be found.
     pub fn of_this_process() -> io::Result<Self> {
         let mut arguments = std::env::args_os();
         let invoked_as = PathBuf::from(arguments.next().unwrap_or_default());
@@ -130,6 +127,7 @@ impl UpgradableProgram {
         } else {
             logical_current_dir()?.join(invoked_as)
         };
+        // All three flags begin like this one. They were meant for this start only.
         let is_take_over_flag = |argument: &OsString| argument.to_string_lossy().starts_with(TAKE_OVER_FLAG);
         let arguments = arguments.filter(|argument| !is_take_over_flag(argument)).collect();
         Ok(Self { path, arguments, is_app: false })
@@ -140,9 +138,6 @@ impl UpgradableProgram {
     }
 
     /// Checks that the binary on disk starts with the current settings, and understands data at the cluster's `level`.
-    ///
-    /// # Errors
-    /// Returns the reason if it cannot.
     pub(super) async fn check_new_version(
         &self,
         node: &Node,
@@ -206,8 +201,8 @@ impl UpgradableProgram {
         exec(Path::new("/proc/self/exe"))
     }
 
-    /// Rolls back: replaces this process with the `predecessor`'s binary and settings. Both are descriptors, which stay
-    /// open like those in `kept`. Returns only if that fails.
+    /// Replaces this process with the `predecessor`'s binary and settings, keeping the descriptors in `kept` open.
+    /// Returns only if that fails.
     pub(super) fn roll_back(
         &self,
         predecessor: &RollbackProgramFiles,
@@ -261,7 +256,6 @@ fn logical_current_dir() -> io::Result<PathBuf> {
     std::env::current_dir()
 }
 
-/// Parses the new binary's response to [`TAKE_OVER_CHECK_FLAG`].
 pub(super) fn parse_program_capabilities(
     output: &Output,
     level: Option<Level>,

@@ -1,8 +1,8 @@
 //! Carries proxied WebSockets through an upgrade in place of either the proxying node or the session's node.
 //!
 //! A *tunnel* connects the two nodes. The session's node keeps it like any client's connection. The proxying node keeps
-//! both the client's connection and the tunnel. If the tunnel is encrypted, both have the store *park* it for the
-//! successor to resume.
+//! both the client's connection and the tunnel. An encrypted tunnel is used through an in-memory *pipe*, and cannot
+//! survive an exec. The store therefore *parks* it, and the successor reconnects it.
 
 use std::{
     collections::HashSet,
@@ -45,8 +45,9 @@ struct ProxiedSocketUpgradeRecord {
     client: StreamRecord,
     peer: SocketAddr,
     tunnel: StreamRecord,
-    /// The session's node. `id` is the session's Engine.IO id.
+    /// The session's node.
     to: u64,
+    /// The session's Engine.IO id.
     id: String,
 }
 
@@ -57,7 +58,7 @@ struct TunnelUpgradeRecord {
     end: TunnelEndRecord,
 }
 
-/// A tunnel's end of its local connection.
+/// A parked tunnel's end of the local connection between it and its WebSocket.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum TunnelEndRecord {

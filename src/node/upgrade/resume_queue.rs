@@ -51,6 +51,7 @@ impl ResumeQueue {
 
     /// Takes all clients that have input or output, followed by some idle ones.
     pub fn next_batch(&mut self, has_output: impl Fn(&WebSocketUpgradeRecord) -> bool) -> Vec<PausedWebSocket> {
+        // There is one flag for each client, in the order in which `extract_if` visits them.
         let mut readable = are_readable(self.paused.iter().map(|client| &client.socket)).into_iter();
         let is_waiting = |client: &mut PausedWebSocket| {
             readable.next() == Some(true) || !client.record.unread.is_empty() || has_output(&client.record)
@@ -97,7 +98,6 @@ impl ActiveRooms {
     }
 }
 
-/// The room that this event is delivered to, if any.
 fn notified_room(event: &ClusterEventKind) -> Option<(&Namespace, &Room)> {
     match event {
         ClusterEventKind::Entry { ns, room, .. } | ClusterEventKind::Changed { ns, room, .. } => Some((ns, room)),

@@ -23,8 +23,8 @@ use crate::{
 
 /// If this node takes longer to rejoin its cluster, its clients are disconnected and recover on other nodes.
 const UPGRADE_REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long idle tunnels wait for this node's own clients to go first. Earlier versions close a tunnel ten seconds
-/// after it was parked.
+/// How long the idle [tunnels](super::proxied_websockets) wait for this node's own clients to be resumed. Earlier
+/// versions close a tunnel ten seconds after it was parked.
 const IDLE_TUNNELS_DELAY_MAX: Duration = Duration::from_secs(2);
 const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Causes of unreadiness that come from a setting (`join`, `disk.stop`), so that waiting does not help.
@@ -53,7 +53,6 @@ pub(crate) async fn resume_inherited_clients(
     }
 
     let changes = inheritance.changed_settings(node);
-    // Restore the evidence for the deploy checks.
     {
         let mut evidence = node.sessions.evidence.lock();
         evidence.inherited_rights_are_stale = changes.must_all_reconnect;
@@ -77,6 +76,7 @@ pub(crate) async fn resume_inherited_clients(
     };
     log_impact(&impact);
     node.upgrade.client_impact.send_replace(Some(impact));
+    // This does not wait. It starts the timeout for the workers to resume their links.
     node.workers.await_paused_links();
     close_leaving_clients(node, resumed.leaving, &changes, || node.upgrade.count_client_as_left()).await;
 }
@@ -103,7 +103,7 @@ fn rollback_reason(node: &Node, inheritance: &Inheritance) -> Option<String> {
     if may_raise_level || !inheritance.changed_settings(node).has_changes {
         return None;
     }
-    // If the cluster still lists this node's old name or address, the new settings are to blame for any cause.
+    // If the cluster still lists this node's old name or address, every cause of unreadiness justifies a rollback.
     let own_entry = status.peers.iter().find(|(id, _)| *id == status.node);
     let has_stale_entry =
         own_entry.is_some_and(|(_, registered)| registered != moim_raft::internal::own_peer(&node.store));
@@ -111,7 +111,6 @@ fn rollback_reason(node: &Node, inheritance: &Inheritance) -> Option<String> {
     reasons.find(|reason| has_stale_entry || UNREADY_BY_SETTINGS.contains(&reason.cause)).map(|reason| reason.why)
 }
 
-/// Resumes this node's own clients, and concurrently the WebSockets that it proxies.
 async fn resume_clients(
     node: &Node,
     Inheritance { record, sockets, proxied, .. }: Inheritance,

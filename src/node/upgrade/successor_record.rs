@@ -2,6 +2,7 @@
 //!
 //! The record is an in-memory file, whose descriptor the successor gets as an argument. Nobody else can read it, which
 //! matters because it holds the clients' headers and `auth`, and the Engine.IO ids of those that poll or are proxied.
+//! For a rollback, the predecessor also leaves its binary and its settings.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -37,7 +38,7 @@ pub struct UpgradeRecord {
     pub version: u32,
     /// The clients have received everything up to this position.
     pub played: Position,
-    /// Users that were online at that position. Empty if the replay is enough.
+    /// Users that were online at that position. Empty if the replay includes presence changes.
     pub online: OnlineUsers,
     /// When the predecessor stopped reading from its clients.
     pub silent_since: SystemTime,
@@ -93,10 +94,7 @@ impl UpgradeRecord {
         Ok(file)
     }
 
-    /// Takes ownership of `fd`, and reads the record in it.
-    ///
-    /// # Errors
-    /// If the descriptor does not belong to a record, or the record has another format.
+    /// Takes ownership of `fd`, and reads the record in it. Fails if the record has another version.
     pub fn read(fd: RawFd) -> io::Result<Self> {
         let mut file = File::from(adopt_inherited_fd(fd, MEMFD_NAME)?);
         file.seek(SeekFrom::Start(0))?;
@@ -128,7 +126,6 @@ impl RollbackProgramFiles {
         PredecessorFds { program: self.program.as_raw_fd(), settings: self.settings.as_raw_fd() }
     }
 
-    /// Takes ownership of the descriptors in the record.
     pub fn adopt(PredecessorFds { program, settings }: PredecessorFds) -> io::Result<Self> {
         let any_path = "/";
         Ok(Self {
@@ -152,10 +149,7 @@ fn read_written_settings(file: OwnedFd) -> io::Result<BTreeMap<String, String>> 
     Ok(serde_json::from_reader(io::BufReader::new(file))?)
 }
 
-/// Checks that this system can pass a record from one binary to the next.
-///
-/// # Errors
-/// If it lacks in-memory files or `/proc`.
+/// Checks that this system has in-memory files and `/proc`, which are needed to pass a record.
 pub fn check_system_support() -> io::Result<()> {
     let file = memory_file()?;
     descriptor_target(file.as_raw_fd()).map(drop)

@@ -60,12 +60,10 @@ impl SuccessorSettings {
         }
     }
 
-    /// Validates these settings on this node. With `in_place`, key URLs must also respond, because an upgrade must not
-    /// replace a process that has its keys with one that has none. A restart may be necessary whether the login service
-    /// responds or not.
+    /// Checks that this node could run with these settings. The error names the setting at fault.
     ///
-    /// # Errors
-    /// If the node could not run with them. The reason names the setting.
+    /// With `in_place`, the URLs in `jwt.keys` must also respond, so that a process that has its keys is not replaced
+    /// by one that has none. A restart skips this check, because it may be necessary even while those URLs are down.
     pub async fn validate(&self, node: &Node, in_place: bool) -> Result<(), UpgradeRefused> {
         let refused =
             |why: &str| UpgradeRefused::Settings(format!("with its new settings this node could not continue: {why}"));
@@ -108,7 +106,7 @@ impl SuccessorSettings {
 
     /// Checks that no expired certificate would replace a valid one. Returns the peer certificates if they change.
     fn check_certificates(&self, node: &Node, next: &Config) -> Result<Option<Certificates>, String> {
-        // A version that reports no settings keeps its certificates, although `next` has the defaults.
+        // If the binary reported no settings, `next` holds only defaults. Assume that the certificates stay the same.
         if self.written.is_empty() {
             return Ok(None);
         }

@@ -26,7 +26,6 @@ use crate::{
     observe::metrics::{BackendOutcome, BackendRequestKind},
 };
 
-/// How often a node checks whether it may send.
 const WEBHOOK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum interval between batches that are not full, because each batch costs a commit.
 const BATCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -72,7 +71,6 @@ impl WebhookFailure {
 }
 
 impl WebhookSender {
-    /// Returns `None` if no webhook is configured.
     pub fn open(
         FullConfig { webhook, .. }: &FullConfig,
         credentials: &BackendCredentials,
@@ -99,7 +97,7 @@ impl WebhookSender {
 
     /// Sends batches whenever this node may. Never returns.
     pub async fn run(&self, node: &Node) {
-        // A different server at a stale address might otherwise acknowledge the backlog.
+        // Wait for DNS, because a different server at a stale address might otherwise acknowledge the backlog.
         self.endpoint.client.wait_for_first_lookup().await;
         loop {
             if node.may_send_webhook() && node.has_previous_sender_finished().await {
@@ -110,7 +108,7 @@ impl WebhookSender {
         }
     }
 
-    /// Returns when this node may no longer send, or an ack fails to commit, after which the batch is sent again.
+    /// Returns when this node may no longer send, or when an ack fails to commit. An unacknowledged batch is resent.
     async fn send_batches(&self, node: &Node) {
         let mut new_events = node.store.events().subscribe();
         let mut retry = RetryPolicy::default();
@@ -138,8 +136,8 @@ impl WebhookSender {
     /// `None` if the batch has to be split or reread, or another node has taken over.
     async fn deliver(&self, node: &Node, batch: &WebhookBatch, retry: &mut RetryPolicy) -> Option<JobGuard> {
         loop {
-            // The job begins before the check. A pause or a new sender therefore either sees the job and waits for it,
-            // or came first, and makes the check fail.
+            // Count the batch as in flight before checking. A pause or a new sender that comes later then waits for the
+            // batch, and if either came earlier, the check fails.
             let in_flight = node.webhook.in_flight.begin();
             if !node.may_send_webhook() {
                 return None;

@@ -3,13 +3,13 @@
 //! Invariants:
 //! - A node that cannot keep its guarantees (not in a cluster, without a quorum, behind, draining) is not ready, and
 //!   gives the reason.
-//! - A node that is not ready admits no new clients, because it could not serve them. A drain is the exception:
-//!   balancers send clients until they notice it, and the node can still serve them.
+//! - A node that is not ready admits no new clients, because it could not serve them. There are exceptions (see
+//!   `refuses_clients_for`), such as a drain: balancers send clients until they notice it, and the node can serve them.
 //! - A node that cannot serve for a lasting reason also releases its clients, unless the other nodes are no better off.
 //! - A node that admits nobody [withdraws](crate::observe::service): it is not ready for balancers, but keeps its
 //!   clients and its vote.
 //! - A rolling replacement of machines takes "ready" to mean that the next one may be stopped, so a new node is not
-//!   ready until the cluster can afford that. This check stops once the node has been ready.
+//!   ready until the cluster can afford that (`Cause::NoVote`). This check stops once the node has been ready.
 //! - A node that was cut off is not ready until it has everything that was committed meanwhile. Its peers may have
 //!   declared it down, in which case it has to start again.
 
@@ -25,7 +25,6 @@ use moim_raft::{
     },
 };
 
-/// A snapshot of everything that the decision depends on.
 pub struct Sample {
     pub status: StoreStatus,
     pub progress: Progress,
@@ -38,7 +37,7 @@ pub struct Sample {
     pub is_draining: bool,
     pub drain_refuses_clients: bool,
     pub is_catching_up: bool,
-    /// Why the cluster cannot afford to lose a voter yet. Only set until this node has been ready once.
+    /// Why the cluster cannot afford to lose a voter yet.
     pub no_vote: Option<String>,
     pub withdrawal: Option<String>,
     /// Why the node has no capacity for another connection.
@@ -224,7 +223,7 @@ impl Sample {
         }
     }
 
-    /// How long this node's batch has been failing to reach the log, unless commits are slow on every node.
+    /// How long this node's proposals have been failing to reach the log, unless commits are slow on every node.
     fn stuck_for(&self) -> Option<Duration> {
         if self.progress.is_cluster_slow { None } else { self.status.stuck_for }
     }

@@ -173,7 +173,7 @@ impl Gauges {
             set(&self.problems.with_label_values(&[kind]), u64::from(has_problem));
         }
 
-        // Reset first, to remove the series of peers whose link works again.
+        // Reset first, to remove the series of peers whose link works again. Each cause keeps a series without a peer.
         self.stall.reset();
         for cause in StallCause::ALL {
             self.stall.with_label_values(&[cause.as_str(), ""]);

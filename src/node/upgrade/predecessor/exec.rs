@@ -83,7 +83,7 @@ impl NodePausedForUpgrade<'_> {
         }
         let worker_tables = workers.export_tables();
 
-        // A WebSocket probe that began since the clients were paused would be lost with this process.
+        // Let polling clients finish switching to a WebSocket, because its probe would be lost with this process.
         self.node.sessions.transports.wait_for_websocket_probes().await;
         let kept_count = websockets.len() + polling.len();
         let proxied = if self.keeps_proxied_and_polling {

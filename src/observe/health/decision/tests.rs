@@ -104,7 +104,8 @@ fn sample_with(conditions: &str) -> Sample {
     sample
 }
 
-/// Each case lists the conditions, the resulting service, and the words of `/readyz`.
+/// Each case lists the conditions, the resulting service with its cause, and the words of `/readyz`. "admit" means that
+/// the node admits clients although it is not ready.
 const CASES: &[(&str, &str, &str)] = &[
     ("election", "ready", ""),
     ("another diverged", "ready", ""),
