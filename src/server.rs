@@ -126,14 +126,14 @@ impl Server {
     /// it.
     async fn run_and_handle_failure(
         self,
-        client: Result<std::net::TcpListener, Error>,
+        client_listener: Result<std::net::TcpListener, Error>,
         app: Option<Router>,
     ) -> Result<(), Error> {
         let handlers = self.handlers.clone();
         let upgrade = self.upgrade.clone();
         let run = async {
             log::init_default_subscriber(&self.config.log, std::io::stderr).map_err(Error::Settings)?;
-            self.run_node(client?, app).await
+            self.run_node(client_listener?, app).await
         };
         run.await.inspect_err(|error| {
             // Log it too, because a task that runs the server may drop the error.
@@ -146,7 +146,7 @@ impl Server {
     async fn run_node(self, client: std::net::TcpListener, app: Option<Router>) -> Result<(), Error> {
         let Self { mut config, defaults, handlers, loaded, admin, peer, shutdown, program, upgrade, .. } = self;
         config.fill_derived_defaults()?;
-        let (shutdown, hurry): (BoxFuture<()>, BoxFuture<()>) = match shutdown {
+        let (shutdown, second_signal): (BoxFuture<()>, BoxFuture<()>) = match shutdown {
             Some(shutdown) => (shutdown, Box::pin(std::future::pending())),
             None => {
                 let Signals { stop, hurry } = Signals::catch()?;
@@ -164,9 +164,10 @@ impl Server {
             program,
             from_predecessor: upgrade.inheritance.clone(),
         };
-        match launcher.run(shutdown, hurry).await {
+        match launcher.run(shutdown, second_signal).await {
             Ok(Ended::Upgrade(pending)) => {
-                Err(Error::Failed(format!("the new binary could not be started: {}", pending.exec_successor())))
+                let exec_error = pending.exec_successor();
+                Err(Error::Failed(format!("the new binary could not be started: {exec_error}")))
             }
             Ok(Ended::Exit(ExitReason::Shutdown)) => Ok(()),
             Ok(Ended::Exit(ExitReason::Removed)) => Err(Error::Removed),
@@ -179,8 +180,7 @@ impl Server {
     }
 }
 
-/// Opens the port in the setting called `name`. Every failure is reported as [`Error::Settings`].
-fn open_port(name: &str, address: SocketAddr) -> Result<std::net::TcpListener, Error> {
-    ports::bind_configured_port(name, address)
+fn open_port(setting: &str, address: SocketAddr) -> Result<std::net::TcpListener, Error> {
+    ports::bind_configured_port(setting, address)
         .map_err(|error| Error::Settings(app_config::rewrite_flags_as_fields(error.why())))
 }

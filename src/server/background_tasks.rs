@@ -73,14 +73,14 @@ impl Node {
             }
         };
         let never_cancelled = CancellationToken::new();
-        let losses = self.sessions.losses.run(&self.store, &never_cancelled);
-        let marks = self.chat.marks.run(&self.store);
+        let session_losses = self.sessions.losses.run(&self.store, &never_cancelled);
+        let read_marks = self.chat.marks.run(&self.store);
         let timeline = admin::record_cluster_timeline(&self);
         let key_changes = async { tokio::join!(self.chat.auth.watch(), self.chat.close_clients_on_key_removal()) };
         // `FuturesUnordered` polls only the futures that were woken. `join!` would poll all of them for each command.
         let periodic = FuturesUnordered::from_iter([
-            losses.boxed(),
-            marks.boxed(),
+            session_losses.boxed(),
+            read_marks.boxed(),
             self.health.watch_leader_silence().boxed(),
             self.run_maintenance().boxed(),
             self.retry_failed_hook().boxed(),

@@ -126,13 +126,13 @@ impl Builder {
     /// `history.ttl` can be reset to it. Otherwise such a field keeps the cluster's value, unless the environment sets
     /// it.
     pub fn explicit_defaults(self) -> Self {
-        let is_given = |name: &str| match name {
+        let is_explicit = |setting: &str| match setting {
             // This limit keeps following `history.size`.
             "history.bytes" => false,
             "origins" => self.defaults.has_origins,
             _ => true,
         };
-        Self { defaults: ExplicitDefaults::of(&self.config, is_given), ..self }
+        Self { defaults: ExplicitDefaults::of(&self.config, is_explicit), ..self }
     }
 
     fn map_handlers(self, add: impl FnOnce(Handlers) -> Handlers) -> Self {
@@ -156,7 +156,8 @@ impl Builder {
             config.check_for_app()?;
             let loaded = LoadedSettings::new(&config, &handlers)?;
             upgrade.print_capabilities_if_asked(&config, &defaults)?;
-            let client = if config.client.port() == 0 { Some(open_port("client", config.client)?) } else { None };
+            let os_chooses_client_port = config.client.port() == 0;
+            let client = if os_chooses_client_port { Some(open_port("client", config.client)?) } else { None };
             let admin = open_port("admin", config.admin)?;
             let peer = open_port("peer", config.peer)?;
             Ok(SettingsAndPorts { loaded, client, admin, peer })

@@ -116,8 +116,8 @@ struct RunningNode {
     node: Arc<Node>,
     store_runtime: StoreRuntime,
     tasks: NodeTasks,
-    /// The task that runs the player. It finishes only with an error.
-    serving: AbortOnDropHandle<Error>,
+    /// Finishes only with an error.
+    player_task: AbortOnDropHandle<Error>,
     upgrade_requests: mpsc::Receiver<UpgradeResponder>,
     listener: Weak<TcpListener>,
     service: service::ClientPortService,
@@ -150,8 +150,9 @@ impl NodeLauncher {
 impl RunningNode {
     /// Serves until an upgrade, a shutdown or a failure, and then stops the node's parts.
     async fn run(self, mut shutdown: BoxFuture<'static, ()>, hurry: BoxFuture<'static, ()>) -> Result<Ended> {
-        let Self { node, store_runtime, tasks, mut serving, upgrade_requests, listener, service, inheritance } = self;
-        // A task that reads a damaged checkpoint panics, and the store knows why.
+        let Self { node, store_runtime, tasks, mut player_task, upgrade_requests, listener, service, inheritance } =
+            self;
+        // Reading a damaged checkpoint makes a task panic. The store's error then explains more than the panic does.
         let panic_cause =
             |panic| node.store.wait_for_fatal_error().now_or_never().unwrap_or_else(|| Error::fatal(panic));
 
@@ -161,7 +162,7 @@ impl RunningNode {
             }
             error = node.store.wait_for_fatal_error() => store_error_to_exit(error),
             why = node.upgrade.wait_for_rollback_reason() => Err(Error::fatal(why)),
-            error = &mut serving => Err(error.unwrap_or_else(panic_cause)),
+            error = &mut player_task => Err(error.unwrap_or_else(panic_cause)),
             // The node keeps serving during the drain, so it can still fail.
             () = &mut shutdown => tokio::select! {
                 _webhook_pause = drain_with_deadline(&node) => {
@@ -176,7 +177,7 @@ impl RunningNode {
                     Ok(Ended::Exit(ExitReason::Shutdown))
                 }
                 error = node.store.wait_for_fatal_error() => store_error_to_exit(error),
-                error = &mut serving => Err(error.unwrap_or_else(panic_cause)),
+                error = &mut player_task => Err(error.unwrap_or_else(panic_cause)),
             },
         };
 
@@ -204,9 +205,9 @@ impl RunningNode {
         node.proxy.close().await;
         node.drain.join_tasks().await;
         let store_closed = node.store.close().await;
-        if !serving.is_finished() {
-            serving.abort();
-            _ = serving.await;
+        if !player_task.is_finished() {
+            player_task.abort();
+            _ = player_task.await;
         }
         node.sessions.transports.dynamic_namespaces.remove_patterns();
         drop(store_runtime);

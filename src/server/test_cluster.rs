@@ -37,7 +37,12 @@ struct TestNode {
     addresses: Addresses,
     cluster: Cluster,
     /// `None` once the node has been stopped.
-    running: Option<(DropGuard, JoinHandle<Result<(), Error>>)>,
+    running: Option<NodeTask>,
+}
+
+struct NodeTask {
+    shutdown_on_drop: DropGuard,
+    task: JoinHandle<Result<(), Error>>,
 }
 
 impl TestCluster {
@@ -76,7 +81,7 @@ impl TestCluster {
         let built = built.collect::<Result<Vec<_>, Error>>()?;
         let peers: Vec<String> = built.iter().map(|(server, _)| server.addresses().peer.to_string()).collect();
         let nodes: Vec<TestNode> =
-            built.into_iter().map(|(server, directory)| TestNode::run(server, directory, &peers)).collect();
+            built.into_iter().map(|(server, directory)| TestNode::spawn(server, directory, &peers)).collect();
 
         let all_started = try_join_all(nodes.iter().map(|node| node.cluster.try_started()));
         let started = timeout(TEST_CLUSTER_START_TIMEOUT, all_started).await;
@@ -122,7 +127,7 @@ impl TestCluster {
 }
 
 impl TestNode {
-    fn run(mut server: Server, directory: TempDir, peers: &[String]) -> Self {
+    fn spawn(mut server: Server, directory: TempDir, peers: &[String]) -> Self {
         server.config.join = peers.to_vec();
         server.config.expect = Some(peers.len());
         let addresses = server.addresses();
@@ -133,12 +138,12 @@ impl TestNode {
             let _directory = directory;
             server.run().await
         });
-        Self { addresses, cluster, running: Some((stop.drop_guard(), task)) }
+        Self { addresses, cluster, running: Some(NodeTask { shutdown_on_drop: stop.drop_guard(), task }) }
     }
 
     async fn stop(&mut self) -> Result<(), Error> {
-        let Some((stop, task)) = self.running.take() else { return Ok(()) };
-        drop(stop);
+        let Some(NodeTask { shutdown_on_drop, task }) = self.running.take() else { return Ok(()) };
+        drop(shutdown_on_drop);
         task.await.unwrap_or_else(|panic| Err(Error::Failed(panic.to_string())))
     }
 }

@@ -55,8 +55,8 @@ pub struct Connect {
 
 #[derive(PartialEq, Eq)]
 pub enum ConnectReply {
-    /// The sid, plus this secret if the client supports recovery.
-    WithPid(String),
+    /// The sid, and the session's secret (its `pid`), which only a client that supports recovery is sent.
+    Sent { pid: String },
     /// No reply, because the connection was inherited in an upgrade in place.
     Suppressed,
 }
@@ -87,13 +87,13 @@ impl Sessions {
     /// Sets an admitted client's reply and initial offset, and records the admission unless the client was inherited.
     pub fn prepare_connect_reply(&self, connect: &Connect, attached: &AttachedSeat, reply: &ConnectReply) {
         let AttachedSeat { seat, received_up_to, .. } = attached;
-        if seat.wants_offsets() {
+        if supports_recovery(attached) {
             connect.transport.set_initial_offset(seat.ns.as_str(), &self.encoder.offset(*received_up_to));
         }
         match reply {
-            ConnectReply::WithPid(pid) => {
+            ConnectReply::Sent { pid } => {
                 self.record_admission(connect, attached);
-                connect.set_reply(&seat.holder.sid, seat.wants_offsets().then_some(pid));
+                connect.set_reply(&seat.holder.sid, supports_recovery(attached).then_some(pid));
             }
             ConnectReply::Suppressed => connect.substitute_reply(Vec::new()),
         }
@@ -103,7 +103,7 @@ impl Sessions {
         let has_resumed = attached.transport_loss.is_some();
         self.metrics.outcomes.count_admitted_client(has_resumed);
         // A client without recovery will name no session when it returns, so it is recognised by its credentials.
-        if !attached.seat.wants_offsets() {
+        if !supports_recovery(attached) {
             self.evidence.lock().record_credentials(connect.credentials);
         }
         // This origin works, so stop counting its refusals. A stranger may still be refused with it, because whether an
@@ -118,6 +118,10 @@ impl Sessions {
         let transport = service::transport_of_socket(&socket)?;
         Some(SocketSink::new(&self.hub, socket, transport)?.with_limit(self.limits.queue_bytes_max))
     }
+}
+
+fn supports_recovery(attached: &AttachedSeat) -> bool {
+    attached.seat.wants_offsets()
 }
 
 /// The connect middleware of every served namespace.
@@ -146,9 +150,10 @@ pub(super) async fn run_connect_middleware(
     } else {
         connect.transport.settle_arrival();
     }
-    // The CONNECT stays pending until socketioxide's task ends.
-    let pending_work = connect.transport.app_work().commits.begin();
-    connect_task_end::drop_after_current_poll(pending_work);
+    // The client must not get its reply before socketioxide's task ends, or its next CONNECT could be ignored. A job in
+    // `commits` holds back the client's output. The task never suspends after this middleware, so it ends in this poll.
+    let output_hold = connect.transport.app_work().commits.begin();
+    connect_task_end::drop_after_current_poll(output_hold);
     result
 }
 

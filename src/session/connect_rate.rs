@@ -121,7 +121,7 @@ mod tests {
 
         assert!((0..99).all(|_| returning() == Some(0)), "returning clients have their own burst of 100");
         assert_eq!(returning(), Some(10));
-        assert_eq!(new(), Some(1040), "this is client 204");
+        assert_eq!(new(), Some(1040), "this is client 204, which is 104 beyond the burst");
 
         for _ in 0..1000 {
             new();

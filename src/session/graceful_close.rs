@@ -73,7 +73,7 @@ impl Sessions {
         let client = self.clients.of(transport);
         let without_session = client.seats.iter().filter(|seat| seat.is_live() && !self.has_session(seat)).count();
         self.moved_without_session.fetch_add(without_session as u64, Relaxed);
-        notify_and_close(owners.clone(), client, deadline)
+        drain_client(owners.clone(), client, deadline)
     }
 
     /// Tells the deploy record that these seats are about to be closed.
@@ -91,7 +91,7 @@ impl Sessions {
     }
 }
 
-async fn notify_and_close(owners: Owners, client: Client, deadline: Instant) {
+async fn drain_client(owners: Owners, client: Client, deadline: Instant) {
     // Only a live seat receives the drain notice, and a seat goes live shortly after its CONNECT reply.
     _ = timeout_at(deadline.min(Instant::now() + SOCKET_FLUSH_TIMEOUT), client.wait_for_replay_ends()).await;
     let transport = &client.transport;
@@ -105,7 +105,7 @@ async fn notify_and_close(owners: Owners, client: Client, deadline: Instant) {
         }
     }
     owners.finish_events(transport, deadline).await;
-    let _permits = flush_acks_and_packets(&client, SOCKET_FLUSH_TIMEOUT).await;
+    let _command_permits = flush_acks_and_packets(&client, SOCKET_FLUSH_TIMEOUT).await;
     transport.close_gracefully().await;
 }
 
@@ -117,13 +117,13 @@ async fn notify_polling_client(client: &Client) {
     transport.wait_for_poll(transport.next_poll_to_respond()).await;
     let poll_with_notice = transport.next_poll_to_respond();
     write_drain_notice(client, DRAIN_NOTICE_PERIOD);
-    transport.wait_for_poll(poll_with_notice + 1).await;
+    let poll_after_notice = poll_with_notice + 1;
+    transport.wait_for_poll(poll_after_notice).await;
 }
 
-/// Closes one transport once its commands are acked and its pending packets are written. Unlike in a drain, the client
-/// is not served after the notice, because its token may no longer be valid.
-pub async fn flush_and_close_transport(client: Client) {
-    let _permits = send_drain_notice(&client, SOCKET_FLUSH_TIMEOUT).await;
+/// Unlike in a drain, the client is not served after the notice, because its token may no longer be valid.
+pub async fn notify_flush_and_close(client: Client) {
+    let _command_permits = notify_and_flush(&client, SOCKET_FLUSH_TIMEOUT).await;
     client.transport.close_gracefully().await;
 }
 
@@ -140,8 +140,8 @@ pub async fn close_without_notice(client: Client) {
     client.transport.close_gracefully().await;
 }
 
-/// Marks a client as closing, tells it to reconnect, and calls [`flush_acks_and_packets`].
-pub async fn send_drain_notice(client: &Client, flush_timeout: Duration) -> Vec<OwnedSemaphorePermit> {
+/// Leaves the close to the caller, who must hold the permits from [`flush_acks_and_packets`] until then.
+pub async fn notify_and_flush(client: &Client, flush_timeout: Duration) -> Vec<OwnedSemaphorePermit> {
     client.transport.app_work().mark_closing();
     write_drain_notice(client, IMMEDIATE_NOTICE_PERIOD);
     flush_acks_and_packets(client, flush_timeout).await

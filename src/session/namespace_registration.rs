@@ -78,8 +78,8 @@ pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &Sock
             transports.track_connect(connect).await
         }
     };
-    let attach = move |SocketExtractor(socket)| owner_for_handler.clone().attach_socket(socket);
-    let register = move |io: &SocketIo, ns: &str| io.ns(ns.to_owned(), attach.clone().with(middleware.clone()));
+    let handler = move |SocketExtractor(socket)| owner_for_handler.clone().attach_socket(socket);
+    let register = move |io: &SocketIo, ns: &str| io.ns(ns.to_owned(), handler.clone().with(middleware.clone()));
 
     if is_namespace_pattern(ns) {
         return sessions.transports.dynamic_namespaces.add_pattern(ns, PatternFactory { io: io.clone(), register });
@@ -101,12 +101,12 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
         async move { Err::<(), _>(refuse_unserved_connect(&sessions, &socket, auth.ok()).await) }
     };
 
-    let handler = async |_: SocketRef| {};
+    let unreachable_handler = async |_: SocketRef| {};
     if !sessions.hub.serves(MAIN_NAMESPACE) {
-        io.ns(MAIN_NAMESPACE, handler.with(middleware.clone()));
+        io.ns(MAIN_NAMESPACE, unreachable_handler.with(middleware.clone()));
     }
     // This pattern matches everything but "/".
-    if let Err(error) = io.dyn_ns("/{*unserved}", handler.with(middleware)) {
+    if let Err(error) = io.dyn_ns("/{*unserved}", unreachable_handler.with(middleware)) {
         tracing::debug!(%error, "the fallback for unserved namespaces is not registered");
     }
 }
@@ -124,7 +124,8 @@ async fn refuse_unserved_connect(sessions: &Sessions, socket: &SocketRef, auth: 
 
     let refusal = match sessions.throttle_unserved_connect(transport.client_address().ip()).await {
         Ok(_permit) => {
-            let is_served_elsewhere = Namespace::new(ns).is_some() && sessions.hub.is_served_elsewhere(ns).await;
+            let is_valid_name = Namespace::new(ns).is_some();
+            let is_served_elsewhere = is_valid_name && sessions.hub.is_served_elsewhere(ns).await;
             if is_served_elsewhere { ConnectRefusal::Cut } else { refusal_if_unserved }
         }
         Err(throttled) => throttled,

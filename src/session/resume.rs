@@ -31,6 +31,7 @@ use crate::client::Transport;
 
 /// How many times to try resuming a session. An attempt fails if another connection resumes it first.
 pub const RESUME_ATTEMPTS_MAX: usize = 8;
+const BEFORE_FIRST_EVENT: Position = Position(0);
 
 /// What the namespace's owner contributes to one client's recovery.
 pub trait Recovery: Send + Sync {
@@ -145,7 +146,7 @@ impl Sessions {
     fn position_of_client(&self, request: &ResumeRequest<'_>) -> Option<Position> {
         match request.offset {
             Some(offset) => self.encoder.position(offset),
-            None => Some(Position(0)),
+            None => Some(BEFORE_FIRST_EVENT),
         }
     }
 
@@ -227,7 +228,7 @@ impl Sessions {
         &self,
         owner: &impl Recovery,
         seat: &Arc<Seat>,
-        before: &Session,
+        session_before_resume: &Session,
         offset: Position,
     ) -> Result<Option<AttachedSeat>, TransientFailure> {
         match owner.replay(seat, offset).await {
@@ -236,7 +237,7 @@ impl Sessions {
                 received_up_to: offset,
                 replay,
                 transport_loss: None,
-                last_node: Some(before.node),
+                last_node: Some(session_before_resume.node),
             })),
             Err(ReplayFailure::Incomplete(why)) => {
                 self.record_refused_replay(seat, why);

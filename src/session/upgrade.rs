@@ -46,11 +46,11 @@ impl ClientKeptInUpgrade {
     pub fn new(owners: &Owners, client: &Client, keeps_all_kinds: bool) -> Option<Self> {
         let transport = &client.transport;
         let websocket = transport.websocket();
-        let can_move = match &websocket {
+        let is_transport_inheritable = match &websocket {
             Some(websocket) => websocket.is_unencrypted() && (keeps_all_kinds || !transport.is_proxied()),
             None => keeps_all_kinds && transport.polling_secret().is_some(),
         };
-        let is_kept = can_move && owners.can_keep(client);
+        let is_kept = is_transport_inheritable && owners.can_keep(client);
         is_kept.then(|| Self {
             client: client.clone(),
             websocket,
@@ -143,16 +143,19 @@ impl ClientKeptInUpgrade {
     /// `request` is the HTTP request that opened the transport.
     async fn detach_transport(
         &self,
-        request: &Parts,
+        opening_request: &Parts,
         records: Vec<SeatRecord>,
         service: &ClientPortService,
     ) -> Option<DetachedClient> {
         let (seats, worker_sockets) = SeatRecord::split(records);
         let to_text = |value: &http::HeaderValue| std::str::from_utf8(value.as_bytes()).ok().map(str::to_owned);
-        let headers =
-            request.headers.iter().filter_map(|(name, value)| Some((name.to_string(), to_text(value)?))).collect();
+        let headers = opening_request
+            .headers
+            .iter()
+            .filter_map(|(name, value)| Some((name.to_string(), to_text(value)?)))
+            .collect();
         let client = self.transport().client_address();
-        let uri = request.uri.to_string();
+        let uri = opening_request.uri.to_string();
 
         let Some(connection) = &self.websocket else {
             self.transport().app_work().commits.wait_for_current_jobs().await;
@@ -206,10 +209,10 @@ pub async fn close_unkept_client(owners: &Owners, client: Client, step_timeout: 
     let transport = client.transport.clone();
     owners.finish_events(&transport, deadline).await;
     if transport.is_websocket() {
-        _ = timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, graceful_close::flush_and_close_transport(client)).await;
+        _ = timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, graceful_close::notify_flush_and_close(client)).await;
         transport.cut();
     } else {
-        let _permits = graceful_close::send_drain_notice(&client, step_timeout.min(UNKEPT_CLIENT_CLOSE_TIMEOUT)).await;
+        let _permits = graceful_close::notify_and_flush(&client, step_timeout.min(UNKEPT_CLIENT_CLOSE_TIMEOUT)).await;
         transport.cut();
     }
 }

@@ -178,8 +178,8 @@ impl CoreAdapter<Emitter> for PeerAdapter {
 
     async fn del_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), PeerSendError> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
-        // Select first, because the selection may depend on the rooms being left.
         let ns = self.ns();
+        // Select first, because the selection may depend on the rooms being left.
         let to = self.selection_for_peers(&opts);
         let names = room_names(&rooms);
         let targets = self.target_nodes(&opts);
@@ -315,8 +315,8 @@ impl PeerAdapter {
         self.local.disconnect_socket(opts)
     }
 
-    fn describe_sockets(&self, sids: &[String]) -> Vec<SocketDescription> {
-        let described = sids.iter().filter_map(|sid| {
+    fn describe_sockets(&self, public_sids: &[String]) -> Vec<SocketDescription> {
+        let described = public_sids.iter().filter_map(|sid| {
             let socket = self.ids.internal_socket_id(sid.parse().ok()?)?;
             let saver = self.state_savers(vec![socket]).pop()?;
             Some(SocketDescription {

@@ -249,12 +249,12 @@ impl SocketSink {
     /// Like [`SocketSink::send_large_ack`], with further capacity for the `waiting` bytes deferred behind the ack.
     pub fn send_large_ack_ahead_of(
         &self,
-        waiting: usize,
+        waiting_bytes: usize,
         ack: AckHandle,
         data: &RawValue,
     ) -> Result<(), SocketSinkError> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
-        self.enqueue(bytes, bytes + waiting, || write_ack(ack, data))
+        self.enqueue(bytes, bytes + waiting_bytes, || write_ack(ack, data))
     }
 
     /// The ack's size on a WebSocket, or `None` if the client did not request one.

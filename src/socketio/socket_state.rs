@@ -246,10 +246,11 @@ impl SocketStateSaver {
         let transport = self.transport.clone();
         // This job holds back the client's output until the change is committed.
         let job = self.transport.app_work().commits.begin();
-        let misses_broadcasts = overflows && self.keeps_events;
-        // A refusal needs no handling, because the session has ended or moved, and its seat with it.
+        let would_miss_broadcasts = overflows && self.keeps_events;
+        // Cut the transport if the proposal fails. A command that is committed but refused needs no handling, because
+        // the session has then ended or moved, and its seat with it.
         let ticket = Ticket::new(move |outcome| {
-            if outcome.is_err() || misses_broadcasts {
+            if outcome.is_err() || would_miss_broadcasts {
                 transport.cut();
             }
             drop(job);

@@ -76,8 +76,8 @@ impl CertificateSummary {
     pub fn flaw_compared_to(&self, accepted: &Self, compares_names: bool) -> Option<CertificateFlaw> {
         // A self-signed certificate is often a placeholder, whose names a trusted one need not keep.
         let replaces_placeholder = self.is_trusted && accepted.is_self_signed;
-        let lacks_names = compares_names && !replaces_placeholder && !self.shares_name_with(accepted);
-        if lacks_names && let Some(name) = accepted.names.first() {
+        let has_unrelated_names = compares_names && !replaces_placeholder && !self.shares_name_with(accepted);
+        if has_unrelated_names && let Some(name) = accepted.names.first() {
             return Some(CertificateFlaw::OtherName(name.clone()));
         }
         if self.is_trusted {
@@ -190,11 +190,11 @@ mod tests {
         let flaw = |name, issuer, chain| summary(name, issuer, chain).flaw_compared_to(&accepted, COMPARE_NAMES);
         let with_middle = [&middle];
         let with_other = [&other];
-        assert_eq!(flaw("chat.example", Some(&middle), &with_middle), None);
-        assert_eq!(flaw("*.example", Some(&other), &with_other), None);
-        assert_eq!(flaw("Chat.Example", Some(&root), &[]), None);
+        assert_eq!(flaw("chat.example", Some(&middle), &with_middle), None, "a plain renewal");
+        assert_eq!(flaw("*.example", Some(&other), &with_other), None, "a wildcard, from another intermediate");
+        assert_eq!(flaw("Chat.Example", Some(&root), &[]), None, "case is ignored, and the root needs no chain");
         assert_eq!(flaw("chat.example", Some(&middle), &[]), Some(MissingChain));
-        assert_eq!(flaw("chat.example", Some(&middle), &with_other), Some(MissingChain));
+        assert_eq!(flaw("chat.example", Some(&middle), &with_other), Some(MissingChain), "the wrong intermediate");
         assert_eq!(flaw("chat.example", None, &[]), Some(SelfSigned));
         for name in ["shop.example", "*.chat.example", "10.0.0.1"] {
             assert_eq!(flaw(name, Some(&middle), &with_middle), Some(OtherName("chat.example".to_owned())));
@@ -216,6 +216,7 @@ mod tests {
         let trusted = CertificateSummary { is_trusted: true, ..private.clone() };
         assert_eq!(private.flaw_compared_to(&trusted, COMPARE_NAMES), Some(Untrusted));
         assert_eq!(trusted.flaw_compared_to(&private, COMPARE_NAMES), None);
-        assert_eq!(trusted.flaw_compared_to(&summary("localhost", None, &[]), COMPARE_NAMES), None);
+        let placeholder = summary("localhost", None, &[]);
+        assert_eq!(trusted.flaw_compared_to(&placeholder, COMPARE_NAMES), None);
     }
 }

@@ -114,7 +114,7 @@ impl Workers {
             ConnectDecision::Accept(seat) => {
                 let attached = recovered.unwrap_or_else(|| AttachedSeat::without_replay(seat));
                 self.sessions.evidence.lock().connects.record_served(&attached.seat.user);
-                self.prepare_socket(connect, id, attached, &ConnectReply::WithPid(pid));
+                self.prepare_socket(connect, id, attached, &ConnectReply::Sent { pid });
                 Ok(())
             }
             ConnectDecision::Refuse(error) => Err(self.refuse_with_error(connect, client, &error)),

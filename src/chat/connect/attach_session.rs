@@ -95,7 +95,7 @@ impl Chat {
                     self.release_seat(seat);
                     return Err(failure);
                 }
-                let reply = ConnectReply::WithPid(client.pid.clone().unwrap_or_default());
+                let reply = ConnectReply::Sent { pid: client.pid.clone().unwrap_or_default() };
                 Ok(SessionAwaitingSocket { attached, reply, former: FormerSession::None })
             }
             ResumeOutcome::NotResumed => {
@@ -165,7 +165,7 @@ impl Chat {
                     self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 }
                 let attached = AttachedSeat::without_replay(seat);
-                Ok(SessionAwaitingSocket { attached, reply: ConnectReply::WithPid(pid), former: FormerSession::None })
+                Ok(SessionAwaitingSocket { attached, reply: ConnectReply::Sent { pid }, former: FormerSession::None })
             }
             Reply::Refused(Refusal::TooManySessions) => Err(AttachError::TooManySessions),
             Reply::Refused(Refusal::Banned) => Err(AttachError::Banned(self.ban_reason(&client.user))),

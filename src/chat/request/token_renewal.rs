@@ -29,7 +29,7 @@ impl Chat {
                 self.auth.may_have_lost_key(seat.signing_key(), seat.expires(), Some(KeyRemoval::FromFile))
             };
             let revoked = self.sessions.clients.all().into_iter().filter(|client| client.seats.iter().any(is_revoked));
-            let closing: Vec<_> = revoked.map(graceful_close::flush_and_close_transport).collect();
+            let closing: Vec<_> = revoked.map(graceful_close::notify_flush_and_close).collect();
             tracing::info!(clients = closing.len(), "a key was removed from jwt.keys: its clients have to reconnect");
             join_all(closing).await;
         }
@@ -81,7 +81,7 @@ impl EventWorker {
     pub(super) async fn close_connection(&self) {
         if let Some(transport) = self.seat.transport() {
             tracing::debug!(peer = %transport.client_address(), "a client's token has expired: it has to reconnect");
-            graceful_close::flush_and_close_transport(self.chat.sessions.clients.of(&transport)).await;
+            graceful_close::notify_flush_and_close(self.chat.sessions.clients.of(&transport)).await;
         }
     }
 }

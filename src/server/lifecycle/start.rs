@@ -57,9 +57,9 @@ impl NodeLauncher {
 
         let peer_certificates = tls.peer.as_ref().map(PeerTls::certificates).unwrap_or_default();
         let peer_address = advertised_peer_address(&config).await?;
-        let config_of_store = store_config(&config, &defaults, peer_address, secret, peer_certificates);
+        let store_config = store_config(&config, &defaults, peer_address, secret, peer_certificates);
         let options = StoreOptions { limits: Some(config.limit_settings(&defaults)), takes_votes: config.take_votes };
-        let opening = StoreRuntime::open_store(config_of_store, options, ports.peer);
+        let opening = StoreRuntime::open_store(store_config, options, ports.peer);
         let (store_runtime, store, Feeds { plays, bus, tunnels }) =
             systemd::extend_systemd_timeout_while(opening).await?;
         // Log only now that the store is open, so that a refused start logs nothing but the reason.
@@ -112,9 +112,9 @@ impl NodeLauncher {
         // The player needs a task of its own, because the caller may drive this future with `block_on`. The player
         // would then run outside the worker threads, and waking each socket would also have to wake a thread.
         let player = node.clone().run_player_and_tasks(plays, bus, io);
-        let serving = AbortOnDropHandle::new(tokio::spawn(player));
+        let player_task = AbortOnDropHandle::new(tokio::spawn(player));
         notify_systemd(NotifyState::Ready);
-        Ok(RunningNode { node, store_runtime, tasks, serving, upgrade_requests, listener, service, inheritance })
+        Ok(RunningNode { node, store_runtime, tasks, player_task, upgrade_requests, listener, service, inheritance })
     }
 }
 

@@ -27,13 +27,12 @@ use crate::{
 
 const SECRET: &str = "a secret of more than thirty-two bytes";
 const RELAYED_EVENT: &str = "cursor";
-const BUDGET_BYTES: usize = 32 << 10;
+const STORAGE_BUDGET_BYTES: usize = 32 << 10;
 const TEXT_BYTES: usize = 4 << 10;
 const JSON_QUOTES_BYTES: usize = 2;
 const HISTORY_SIZE: usize = 20;
 const TABS: usize = 4;
-/// Events that each tab sends at once, without waiting for an ack.
-const BURST: usize = 60;
+const EVENTS_PER_BURST: usize = 60;
 /// An ack up to this size may just be echoing its request, so it need not be charged as a read.
 const SMALL_ACK_BYTES: usize = 1024;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,7 +54,7 @@ impl Nodes {
         let mut config =
             Config { auth: Some(Auth::Jwt), user_info: Some("info".to_owned()), can, relay, ..Config::default() };
         config.jwt.keys = vec![keys.path().display().to_string()];
-        config.limits.history_per_user = BUDGET_BYTES;
+        config.limits.history_per_user = STORAGE_BUDGET_BYTES;
         config.limits.text = TEXT_BYTES;
         config.history.size = HISTORY_SIZE as _;
         // The clients never send pongs, and read only while waiting for an ack.
@@ -118,9 +117,13 @@ impl Tab {
         self.next_packet("431").await
     }
 
+    async fn next_ack_body(&mut self) -> Value {
+        serde_json::from_str::<Value>(&self.next_ack().await).unwrap()[0].take()
+    }
+
     async fn request(&mut self, event: &str, payload: Value) -> Value {
         self.emit(event, payload).await;
-        serde_json::from_str::<Value>(&self.next_ack().await).unwrap()[0].take()
+        self.next_ack_body().await
     }
 
     async fn request_ok(&mut self, event: &str, payload: Value) -> Value {
@@ -151,10 +154,13 @@ fn longest_text(prefix: usize) -> String {
 /// An event's example payload as JSON. A bare string stands for a room.
 fn example_of(kind: EventKind) -> Value {
     let quote_key = |word: &str| word.strip_suffix(':').map_or(word.to_owned(), |key| format!("\"{key}\":"));
-    match kind.spec().example.split(' ').map(quote_key).collect::<Vec<_>>().join(" ") {
-        json if json.is_empty() => json!({}),
-        json if json.starts_with('"') => json!({ "room": "" }),
-        json => serde_json::from_str(&json).unwrap_or_else(|why| panic!("the example of {kind:?}: {why}")),
+    let example = kind.spec().example.split(' ').map(quote_key).collect::<Vec<_>>().join(" ");
+    if example.is_empty() {
+        json!({})
+    } else if example.starts_with('"') {
+        json!({ "room": "" })
+    } else {
+        serde_json::from_str(&example).unwrap_or_else(|why| panic!("the example of {kind:?}: {why}"))
     }
 }
 
@@ -164,7 +170,7 @@ struct Flooder {
     user: String,
     /// A room filled with the user's one-character messages, and their ids.
     room: String,
-    ids: Vec<Value>,
+    message_ids: Vec<Value>,
     sent: Cell<usize>,
 }
 
@@ -174,7 +180,7 @@ impl Flooder {
         let [user, room] = ["user", "room"].map(|what| padded(format!("{what} {kind:?}"), NAME_BYTES_MAX));
         let mut tabs = join_all((0..TABS).map(|_| nodes.connect(0, &user))).await;
         let tab = &mut tabs[0];
-        let mut ids = Vec::new();
+        let mut message_ids = Vec::new();
         tab.request_ok("join", json!(room)).await;
         tab.request_ok("join", json!("hall")).await;
         tab.request_ok("message", json!({ "to": "partner", "text": longest_text(0) })).await;
@@ -182,9 +188,9 @@ impl Flooder {
             tab.emit("message", json!({ "room": room, "text": "x" })).await;
         }
         for _ in 0..HISTORY_SIZE {
-            ids.push(serde_json::from_str::<Value>(&tab.next_ack().await).unwrap()[0]["id"].take());
+            message_ids.push(tab.next_ack_body().await["id"].take());
         }
-        (Self { kind, user, room, ids, sent: Cell::new(0) }, tabs)
+        (Self { kind, user, room, message_ids, sent: Cell::new(0) }, tabs)
     }
 
     /// Sends the example with every field at its maximum size, alternating between existing and new rooms and users.
@@ -198,7 +204,7 @@ impl Flooder {
                 "room" if refers_to_message => json!(self.room),
                 "room" => json!([&self.room, "hall", &new_name][n % 3]),
                 "to" => json!(["partner", &new_name][n % 2]),
-                "id" => self.ids[n % HISTORY_SIZE].clone(),
+                "id" => self.message_ids[n % HISTORY_SIZE].clone(),
                 "text" => json!(longest_text(n)),
                 "emoji" => json!(padded(n, EMOJI_BYTES_MAX)),
                 "limit" => json!(1000),
@@ -207,8 +213,9 @@ impl Flooder {
                 _ => continue,
             };
         }
-        // Add the options that no example has. Other events ignore unknown options, but a message would store them.
-        if payload.get("text").is_some() {
+        // Add costly options that no example has. A message would store unknown options, so it gets only a `mid`.
+        let is_message = payload.get("text").is_some();
+        if is_message {
             payload["mid"] = json!(padded(n, MID_CHARS_MAX));
         } else {
             payload["details"] = json!(true);
@@ -225,11 +232,11 @@ impl Flooder {
         let floods = join_all(tabs.iter_mut().map(async |tab| {
             let mut acks = Vec::new();
             while !is_served.get() {
-                for _ in 0..BURST {
+                for _ in 0..EVENTS_PER_BURST {
                     self.emit_expensive(tab).await;
                 }
                 has_begun.notify_one();
-                for _ in 0..BURST {
+                for _ in 0..EVENTS_PER_BURST {
                     acks.push(tab.next_ack().await);
                 }
             }
@@ -279,8 +286,8 @@ async fn no_event_lets_one_user_use_up_a_node() {
 
         // No slack is needed: `prepare` used more of the budget than the overdraft and the last command can add.
         let growth = nodes.state_bytes().await.saturating_sub(size_before);
-        let refilled = BUDGET_BYTES * began.elapsed().as_secs() as usize / SECONDS_PER_HOUR;
-        assert!(growth <= BUDGET_BYTES + refilled, "{kind:?} has stored {growth} bytes");
+        let refilled = STORAGE_BUDGET_BYTES * began.elapsed().as_secs() as usize / SECONDS_PER_HOUR;
+        assert!(growth <= STORAGE_BUDGET_BYTES + refilled, "{kind:?} has stored {growth} bytes");
 
         let received: usize = acks.iter().map(|ack| ack.len().saturating_sub(SMALL_ACK_BYTES)).sum();
         let charged = budget.read_total() - read_before;
@@ -339,7 +346,9 @@ async fn exhausted_budget_holds_on_another_node_and_allows_undoing() {
 async fn a_connect_is_charged_for_the_rooms_of_its_user() {
     let nodes = Nodes::start(1).await;
     let user = User::new("eve").unwrap();
-    let grants = (0..132).map(|n| {
+    let free_rooms = 32;
+    let charged_rooms = 100;
+    let grants = (0..free_rooms + charged_rooms).map(|n: u64| {
         let ns = Namespace::new("/").unwrap();
         let room = Room::new(n.to_string()).unwrap();
         nodes.chat.store.propose_and_wait(Command::Grant { ns, user: user.clone(), room })
@@ -347,5 +356,5 @@ async fn a_connect_is_charged_for_the_rooms_of_its_user() {
     assert!(join_all(grants).await.iter().all(Result::is_ok));
     let budget = nodes.chat.budget_of(&user);
     nodes.connect(0, "eve").await;
-    assert!(budget.read_total() >= 200 << 10, "each of the 100 rooms beyond the 32 free ones costs 2 KiB");
+    assert!(budget.read_total() >= charged_rooms * 2048, "each room beyond the free ones costs 2 KiB");
 }

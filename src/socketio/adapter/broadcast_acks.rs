@@ -82,19 +82,16 @@ impl AckCollectors {
         let Some(AckCollector { mut acks, .. }) = collector else { return PeerResponse::Unknown };
 
         let mut received = Vec::new();
-        let mut next = timeout(ACK_LONG_POLL_TIMEOUT, acks.next()).await;
+        let mut next = timeout(ACK_LONG_POLL_TIMEOUT, acks.next()).await.ok();
         // Only the first ack is awaited.
         let has_more = loop {
-            match next {
-                Err(_elapsed) => break true,
-                Ok(None) => break false,
-                Ok(Some((sid, result))) => received.push((sid.to_string(), AckOutcome::from(result))),
-            }
+            let Some(ack_or_end) = next else { break true };
+            let Some((sid, result)) = ack_or_end else { break false };
+            received.push((sid.to_string(), AckOutcome::from(result)));
             if received.len() == ACKS_PER_RESPONSE_MAX {
                 break true;
             }
-            let Some(already_arrived) = acks.next().now_or_never() else { break true };
-            next = Ok(already_arrived);
+            next = acks.next().now_or_never();
         };
 
         if has_more {
