@@ -122,8 +122,7 @@ impl Server {
         tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(self.run())
     }
 
-    /// Runs the node. If it fails, logs the error, rolls back an upgrade if possible, and notifies anyone waiting for
-    /// it.
+    /// If the node fails, logs the error, rolls back an upgrade if possible, and notifies anyone waiting for the node.
     async fn run_and_handle_failure(
         self,
         client_listener: Result<std::net::TcpListener, Error>,

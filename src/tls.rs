@@ -4,7 +4,8 @@
 //! Invariants:
 //! - A new certificate applies only to new connections.
 //! - The old certificate stays in use if the new files are unusable, or their certificate has expired.
-//! - On the client port, it also stays in use if clients would reject the new one, but only until it expires.
+//! - On the client port, a *renewal guard* also *holds back* a new certificate that clients would reject, but only
+//!   until the old one expires.
 
 pub(crate) mod acceptance;
 pub mod certificate;
@@ -36,7 +37,6 @@ use rustls::{
 pub use crate::aliases::tls::*;
 
 const CERT_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How often to repeat the warning about an expired or expiring certificate.
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 /// Who verifies a port's certificate, as named in warnings.
 const PORT_CERT_VERIFIERS_TEXT: &str = "browsers";
@@ -102,7 +102,6 @@ impl PortTls {
         })
     }
 
-    /// Holds back renewals that clients would reject.
     pub(crate) fn with_renewal_guard(self) -> Self {
         self.resolver.renewal_guard.get_or_init(|| Mutex::new(RenewalGuard::new(&self.certificates())));
         self
@@ -128,7 +127,6 @@ impl PortTls {
         guard.lock().flaw_of(&next)
     }
 
-    /// Returns a warning while the certificate in the files is held back.
     pub(crate) fn renewal_warning(&self) -> Option<String> {
         let (_, flaw) = self.renewal_guard()?.lock().held_back.clone()?;
         Some(format!("{}; the old certificate stays in use", self.describe_flaw(&flaw)))
@@ -231,7 +229,7 @@ fn watched_files_as_pem(watcher: &FileWatcher, contents: &[FileReadResult]) -> R
     files.map(|(file, content)| pem(content).map_err(|why| format!("{}: {why}", redacted_path(file)))).collect()
 }
 
-/// Parses a certificate chain from `contents[0]` and its key from `contents[1]`.
+/// `contents` holds the text of the `cert` and `key` files, in that order. The paths are only for error messages.
 fn parse_certified_key(cert: &Path, key: &Path, contents: &[String]) -> Result<Arc<CertifiedKey>, String> {
     let [chain_pem, key_pem, ..] = contents else { return Err("a certificate needs its key".to_owned()) };
 

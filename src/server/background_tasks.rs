@@ -22,7 +22,6 @@ use crate::{
     socketio::SocketIo,
 };
 
-/// How often seats, settings and the drain token are checked.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to wait for a new cluster to agree on its [level](moim_raft::level). The leader cannot set one until every
 /// node has started at least once.
@@ -38,7 +37,7 @@ impl Node {
         }
     }
 
-    /// Waits until the node has joined its cluster, then runs the player and the background tasks until an error.
+    /// Waits until the node has joined its cluster, starts serving clients, and runs the tasks until an error.
     pub(super) async fn run_player_and_tasks(
         self: Arc<Self>,
         plays: mpsc::Receiver<Play>,
@@ -51,7 +50,7 @@ impl Node {
             self.sessions.encoder.set_cluster_id(&cluster);
         }
 
-        // The hub lets the application reach the server for as long as this function runs.
+        // The hub keeps only a weak reference, so the application can reach the server until this function returns.
         let io = Arc::new(io);
         self.sessions.hub.belongs_to(&io);
         if let Err(why) = self.register_namespaces(&io) {
@@ -119,7 +118,6 @@ impl Node {
         }
     }
 
-    /// Runs the periodic checks. Never returns.
     pub(super) async fn run_maintenance(&self) {
         let mut ticker = Ticker::new(MAINTENANCE_INTERVAL);
         let mut has_released_clients = false;
@@ -162,7 +160,7 @@ impl Node {
         }
     }
 
-    /// Checks one batch of seats. `unchecked` holds the rest of the current pass.
+    /// Checks the next batch of `unchecked`, which is refilled with all seats once it is empty.
     fn evict_abandoned_seats(&self, unchecked: &mut Vec<Sid>) {
         for seat in self.chat.seats.next_abandoned(unchecked) {
             self.chat.release_seat(&seat);
@@ -180,14 +178,15 @@ impl Node {
         }
     }
 
-    /// Releases the cluster's single drain token if this node took it before a restart, and is now ready again.
+    /// A node must hold the cluster's single token to drain. Releases it once this node has restarted and is ready.
     fn release_drain_token(&self) {
         let Some(held) = self.store.read(|state| state.drain_token()) else { return };
         let is_from_before_restart = held.node == self.store.node() && held.incarnation < self.store.incarnation();
         if !is_from_before_restart {
             return;
         }
-        // The next node must not be replaced while tunnels to it are parked or clients are moving.
+        // The next node must not be replaced while this node's upgrade in place still has tunnels to that node parked,
+        // or clients to move.
         let is_upgrading = self.upgrade.is_resuming_clients() || self.upgrade.has_leaving_clients();
         if self.health.not_ready_reasons().is_empty() && !is_upgrading {
             // Fencing: the command names the token that was read, because an operator may since have requested another

@@ -126,7 +126,6 @@ struct RunningNode {
 }
 
 impl NodeLauncher {
-    /// Runs the node until `shutdown`, then drains and stops it. `hurry` cuts the drain short.
     pub fn run(
         self,
         shutdown: BoxFuture<'static, ()>,
@@ -181,6 +180,7 @@ impl RunningNode {
             },
         };
 
+        // Whatever the outcome, stop the node's parts in reverse order.
         drop(service);
         node.health.set_stopping();
         // systemd kills a process that reports `Stopping`, even if it then execs another binary.
@@ -227,7 +227,7 @@ impl RunningNode {
     }
 }
 
-/// Moves all clients and the vote to other nodes, and pauses the webhook, within `drain.deadline`.
+/// Moves all clients and the vote to other nodes within `drain.deadline`. The returned guard keeps the webhook paused.
 async fn drain_with_deadline(node: &Node) -> JobGuard {
     let began = Instant::now();
     if timeout(node.config.drain.deadline, node.drain.drain_for_shutdown()).await.is_err() {

@@ -62,12 +62,10 @@ pub enum ConnectReply {
 }
 
 impl Connect {
-    /// Replaces socketioxide's reply with one that carries this sid and secret.
     pub fn set_reply(&self, sid: &Sid, pid: Option<&str>) {
         self.substitute_reply(connect_reply::build_connect_reply(self.socket.ns(), sid.as_str(), pid));
     }
 
-    /// Logs a failure, and returns the refusal that makes the client retry.
     pub fn refuse_for_now(&self, failure: TransientFailure) -> ConnectRefusal {
         tracing::debug!(
             peer = %self.transport.client_address(),
@@ -106,8 +104,9 @@ impl Sessions {
         if !supports_recovery(attached) {
             self.evidence.lock().record_credentials(connect.credentials);
         }
-        // This origin works, so stop counting its refusals. A stranger may still be refused with it, because whether an
-        // origin is the server's own depends on the request.
+        // Refusals of the clients' usual origin count as evidence of a bad deploy. This admission proves that the
+        // origin works, so stop counting them. Otherwise strangers could add to the count: whether an origin is the
+        // server's own depends on the request, so another request from the same origin may still be refused.
         if let Some(origin) = origin_of(&connect.socket.req_parts().headers) {
             self.metrics.outcomes.handshakes().dismiss(&HandshakeProperty::Origin(origin));
         }
@@ -140,6 +139,7 @@ pub(super) async fn run_connect_middleware(
     let result = match InheritedSeats::take(&connect.socket) {
         Some(seat) => continue_inherited_seat(owner, &connect, seat).await,
         None => {
+            // An arrival that is never settled below is counted as a client that was neither admitted nor refused.
             connect.transport.record_arrival();
             owner.admit(&connect, auth).await
         }

@@ -42,7 +42,7 @@ impl ConnectLimiter {
     }
 }
 
-/// Maximum number of CONNECTs to unserved namespaces that may be waiting or in progress.
+/// Counts those that are waiting or in progress.
 const UNSERVED_CONNECTS_MAX: usize = 64;
 
 /// Rate-limits CONNECTs to namespaces that this node does not serve, because each triggers a query to the other nodes.
@@ -71,8 +71,6 @@ impl Sessions {
         Ok(permit)
     }
 
-    /// Waits until one more client may connect.
-    ///
     /// # Errors
     /// If too many clients are waiting.
     pub(crate) async fn throttle_connect(&self, pid: Option<PidHash>) -> Result<(), ConnectRefusal> {

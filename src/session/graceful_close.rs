@@ -1,8 +1,10 @@
 //! Closes a client's transport gracefully, so that the client reconnects and loses no acks.
 //!
-//! A drain waits for the client's handlers, sends the `moim:drain` notice, serves the client a little longer, and then
-//! flushes and closes ([`Sessions::close_after_handlers`]). [`flush_and_close_transport`] skips the handlers and the
-//! extra time, and [`close_without_notice`] only writes the pending output.
+//! There are three ways to close, from slowest to fastest:
+//! - [`Sessions::close_after_handlers`], for a drain, waits for the client's handlers, sends the `moim:drain` notice,
+//!   serves the client a little longer, and flushes its acks and packets.
+//! - [`notify_flush_and_close`] sends the notice and flushes immediately.
+//! - [`close_without_notice`] only writes the pending output.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -50,8 +52,8 @@ pub async fn wait_for_handlers_and_acks(transport: &Transport) {
 }
 
 impl Sessions {
-    /// Closes one transport as a drain would, although this process is not draining: either the node that proxies it
-    /// is, or an upgrade in place changed the settings. Its sessions count as moved by the deploy.
+    /// Calls [`Self::close_after_handlers`] although this process is not draining: either the node that proxies the
+    /// transport is, or an upgrade in place changed the settings. The sessions count as moved by the deploy.
     pub fn move_client(
         &self,
         owners: &Owners,
@@ -62,8 +64,7 @@ impl Sessions {
         self.close_after_handlers(owners, transport, deadline)
     }
 
-    /// Closes one transport once the application has handled its events, or at the deadline. Any handlers still running
-    /// then continue without their client.
+    /// Handlers that are still running at the deadline continue without their client.
     pub fn close_after_handlers(
         &self,
         owners: &Owners,
@@ -104,6 +105,7 @@ async fn drain_client(owners: Owners, client: Client, deadline: Instant) {
             _ = timeout(SOCKET_FLUSH_TIMEOUT, notify_polling_client(&client)).await;
         }
     }
+    // Wait for the events that arrived in the meantime. This also stops new events that request an ack.
     owners.finish_events(transport, deadline).await;
     let _command_permits = flush_acks_and_packets(&client, SOCKET_FLUSH_TIMEOUT).await;
     transport.close_gracefully().await;
@@ -113,7 +115,8 @@ async fn drain_client(owners: Owners, client: Client, deadline: Instant) {
 /// only the next can report the close. Events that the client sends in between would otherwise be lost.
 async fn notify_polling_client(client: &Client) {
     let transport = &client.transport;
-    // Send no notice to a client that has stopped polling, or the flush would wait for it in vain.
+    // Wait for a poll first. If the client has stopped polling, the caller's timeout ends this function here. A notice
+    // that nobody polls would make the later flush wait in vain.
     transport.wait_for_poll(transport.next_poll_to_respond()).await;
     let poll_with_notice = transport.next_poll_to_respond();
     write_drain_notice(client, DRAIN_NOTICE_PERIOD);
@@ -127,8 +130,7 @@ pub async fn notify_flush_and_close(client: Client) {
     client.transport.close_gracefully().await;
 }
 
-/// Flushes and closes one transport, for a reason other than a planned shutdown. The client reconnects, unless it was
-/// disconnected from its namespaces.
+/// For reasons other than a planned shutdown. The client reconnects, unless it was disconnected from its namespaces.
 pub async fn close_without_notice(client: Client) {
     let flush = async {
         client.wait_for_replay_ends().await;
@@ -154,9 +156,9 @@ fn write_drain_notice(client: &Client, notice_period: Duration) {
     }
 }
 
-/// Waits until a client's commands are acked and its pending packets are written. Hold the permits until the transport
-/// is closed, so that every started command has been acked. Commands that are waiting for a permit still run after the
-/// close, without an ack.
+/// Waits until a client's commands are acked and its pending packets are written. Returns permits that keep its further
+/// commands from starting. Hold them until the transport is closed, so that every started command has been acked. The
+/// blocked commands still run after the close, without an ack.
 async fn flush_acks_and_packets(client: &Client, flush_timeout: Duration) -> Vec<OwnedSemaphorePermit> {
     let Client { transport, seats } = client;
     let mut permits = Vec::new();

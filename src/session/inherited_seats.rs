@@ -1,5 +1,5 @@
 //! The records of clients and seats that a process hands to its successor in an upgrade in place. The format is shared
-//! with other versions.
+//! with other versions. The successor makes up a CONNECT for each seat, which finds its record in [`InheritedSeats`].
 
 use std::{
     net::SocketAddr,
@@ -27,7 +27,7 @@ use crate::{
 pub struct WebSocketUpgradeRecord {
     /// The connection's descriptor, unless `pipe` is set.
     pub fd: RawFd,
-    /// The tunnel whose pipe carries the connection.
+    /// Set if the connection is an in-process pipe to a tunnel from another node, rather than a socket.
     #[serde(default)]
     pub(crate) pipe: Option<TunnelId>,
     /// The connection's peer, and the client's address. They differ behind a balancer.

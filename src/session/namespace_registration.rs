@@ -37,7 +37,7 @@ impl FromConnectParts<PeerAdapter> for SocketExtractor {
     }
 }
 
-/// Creates and deletes the namespaces that match a pattern. `register` adds one to the server.
+/// Creates and deletes the namespaces that match a pattern.
 struct PatternFactory<F> {
     io: SocketIo,
     register: F,

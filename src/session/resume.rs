@@ -68,7 +68,7 @@ pub enum ResumeOutcome {
 }
 
 pub enum ReplayFailure {
-    /// Events are missing. Holds the metric's label.
+    /// Events are missing. Holds the reason, which labels a metric.
     Incomplete(&'static str),
     Transient(TransientFailure),
 }
@@ -105,8 +105,8 @@ impl Sessions {
     ) -> Result<ResumeOutcome, TransientFailure> {
         for attempt in 0..RESUME_ATTEMPTS_MAX {
             let Some(session) = self.find_session(&request).await? else { return Ok(ResumeOutcome::NotResumed) };
-            // If the session is still attached to this same transport, the client left the namespace and is
-            // reconnecting before the close was applied. On later attempts, such a seat belongs to this very CONNECT.
+            // If this same transport still has the session's seat, the client left the namespace and is re-entering it
+            // before the close was applied. On later attempts, that seat would have been created for this CONNECT.
             if attempt == 0 && self.clients.of(request.transport).has_session(&session.epoch()) {
                 return Ok(ResumeOutcome::NotResumed);
             }
@@ -150,7 +150,7 @@ impl Sessions {
         }
     }
 
-    /// Finds the session of a seat that this process inherited in an upgrade in place.
+    /// Finds the session of a seat inherited in an upgrade in place.
     pub fn inherited_session(&self, epoch: &SessionEpoch, transport: &Transport) -> Result<Session, TransientFailure> {
         let session = self.store.read(|state| state.session(&epoch.sid)).filter(|session| session.epoch() == *epoch);
         let session = session.ok_or(TransientFailure("another node has its session, or it has ended"))?;
@@ -222,8 +222,7 @@ impl Sessions {
         Ok(session)
     }
 
-    /// Builds a resumed seat's replay, or returns `None` if it would be incomplete. `before` is the session as it was
-    /// before it was attached here.
+    /// Builds a resumed seat's replay, or returns `None` if it would be incomplete.
     async fn collect_missed_events(
         &self,
         owner: &impl Recovery,

@@ -5,7 +5,9 @@
 //! `Resume` for this node. It writes to the seat from the next position on. A worker's new socket is seated earlier,
 //! because it may never have a session.
 //!
-//! A seat also orders its socket's acks, counts the client's unprocessed events, and holds its token's details.
+//! A seat also orders its socket's acks, counts the client's unprocessed events, and stores its token's details.
+//!
+//! A seat is first *waiting*, then *live* once its socket is attached and its replay is written, and finally *gone*.
 //!
 //! Invariants:
 //! - Packets reach the socket in the order they were written to the seat. They are queued until the socket is attached
@@ -46,7 +48,7 @@ use crate::{
     socketio::{AckHandle, EncodedEvent, SocketRef, SocketSink, adapter::PacketType, socket_disconnect},
 };
 
-/// Maximum number of commands in flight per socket. Further ones wait in the socket's event queue (backpressure).
+/// Beyond this, a socket's commands wait in its event queue (backpressure).
 const COMMANDS_IN_FLIGHT_MAX: u32 = 512;
 /// Maximum size of a socket's backlog: the client's events that have not been processed yet.
 pub(crate) const EVENT_QUEUE_BYTES_MAX: usize = 8 << 20;
@@ -56,7 +58,7 @@ enum SeatPacket {
     Event(EventEncodings),
     /// An event or ack that is not in the log, written unchanged.
     Unlogged(EncodedEvent, PacketType),
-    /// A `moim:offset`, which is dropped if a new seat's client turns out to have disabled recovery.
+    /// A `moim:offset` event, which only advances the client's offset. A client without recovery is not sent it.
     Offset(EncodedEvent),
     Ack(AckHandle, Box<RawValue>),
     Disconnect,
@@ -79,7 +81,7 @@ enum SeatStage {
     Waiting {
         queue: VecDeque<SeatPacket>,
         bytes: usize,
-        /// Set by [`Seat::claim`].
+        /// True once a task has undertaken to attach the socket: see [`Seat::claim`].
         claimed: bool,
     },
     Live(LiveSeatSocket),
@@ -88,18 +90,18 @@ enum SeatStage {
 
 struct LiveSeatSocket {
     sink: SocketSink,
-    /// Events held briefly for batching. They are written before the next packet, which preserves the order.
+    /// Events *held* briefly for batching. They are written before the next packet, which preserves the order.
     batched_events: Vec<EncodedEvent>,
     /// The index of the `moim:offset` in `batched_events`. A later one replaces it.
     batched_offset: Option<usize>,
     /// The newest held reaction to each message, written after `batched_events`.
     merged_reactions: Vec<(Position, EncodedEvent)>,
-    /// `Some` while the seat is paused.
+    /// `Some` while the seat is paused: see `pause`.
     deferred: Option<Box<DeferredPackets>>,
 }
 
 pub struct Seat {
-    /// The session's sid and generation. It is not in the log if the socket belongs to a worker without recovery.
+    /// The session's epoch. A worker's socket without recovery has one too, although the log does not know it.
     pub holder: SessionEpoch,
     pub ns: Namespace,
     pub user: User,
@@ -137,7 +139,6 @@ pub struct SeatBounds {
     pub slow: IntCounter,
 }
 
-/// The seat limits that differ between owners.
 #[derive(Clone, Copy)]
 pub(crate) struct SeatPolicy {
     /// How many bytes may be queued until the seat is live.
@@ -149,7 +150,7 @@ pub(crate) struct SeatPolicy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeatWriteOutcome {
     Unchanged,
-    /// This packet made the queue more than half full.
+    /// This packet made the transport's send queue more than half full.
     HalfFull,
     /// The seat has started holding events, so [`Seat::flush`] must be called soon.
     Held,
@@ -200,7 +201,7 @@ impl Seat {
         Self { policy, ..self }
     }
 
-    /// Sets the transport and whether the client wants offsets, and labels the transport's log lines with the user.
+    /// Also labels the transport's log lines with the user.
     pub fn bind_transport(&self, transport: &Transport, wants_offsets: bool) {
         self.set_wants_offsets(wants_offsets);
         transport.set_user(self.user.as_str());
@@ -211,7 +212,6 @@ impl Seat {
         self.wants_offsets.store(wants_offsets, Ordering::Relaxed);
     }
 
-    /// Sets the transport, which is cut when the seat is evicted.
     pub(crate) fn set_transport(&self, transport: &Transport) {
         *self.transport.lock() = Some(transport.clone());
         // An eviction before this call had no transport to cut. A disconnected client still needs its transport, to
@@ -244,7 +244,7 @@ impl Seat {
         *self.user_info.lock() = info.filter(|info| *info != "null").map(Box::from);
     }
 
-    /// Adds an incoming event to the backlog. Returns the backlog's new size in bytes.
+    /// Adds an incoming event to the backlog, and returns its new size.
     pub fn begin_event(&self, bytes: usize) -> usize {
         self.backlog_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes
     }
@@ -282,7 +282,7 @@ impl Seat {
         if self.wants_offsets() { &event.with_offset } else { &event.plain }
     }
 
-    /// Waits until half of the queue is free again, or the transport is closed.
+    /// Waits until the seat is not paused and the transport's send queue is half empty, or the transport is closed.
     pub async fn wait_for_capacity(&self) {
         self.wait_for_pause_end().await;
         if let Some(transport) = self.transport() {
@@ -300,7 +300,7 @@ impl Seat {
         AckOrderSlot { number: self.acks.lock().reserve_slot(), permit }
     }
 
-    /// Acks a command as soon as all earlier ones are acked, which is immediately for a played command.
+    /// Writes the ack once all earlier slots are acked. Commands are played in order, so a played one never waits.
     pub fn ack_command(&self, slot: AckOrderSlot, ack: AckHandle, body: Box<RawValue>) {
         let mut acks = self.acks.lock();
         let due = acks.fill_slot(slot.number, PendingAck { ack, body, permit: slot.permit });

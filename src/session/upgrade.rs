@@ -1,5 +1,6 @@
 //! The old process's side of an upgrade in place, for one client: pause it, then detach its connection so that the new
 //! process can inherit it. The steps are `stop_reading`, `pause`, and either `detach` or, to call it off, `resume`.
+//! A client that cannot be kept is closed by [`close_unkept_client`].
 
 use std::{os::fd::RawFd, time::Duration};
 
@@ -23,7 +24,6 @@ use crate::{
     socketio::service::ClientPortService,
 };
 
-/// How long a client that cannot be kept has to receive its pending output.
 pub const UNKEPT_CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const NO_FD: RawFd = -1;
 
@@ -42,7 +42,7 @@ pub struct ClientKeptInUpgrade {
 }
 
 impl ClientKeptInUpgrade {
-    /// Returns `None` if the client cannot be kept. `keeps_all_kinds` also allows proxied WebSockets and long-polling.
+    /// Returns `None` if the client cannot be kept. Proxied WebSockets and long-polling need `keeps_all_kinds`.
     pub fn new(owners: &Owners, client: &Client, keeps_all_kinds: bool) -> Option<Self> {
         let transport = &client.transport;
         let websocket = transport.websocket();
@@ -91,7 +91,8 @@ impl ClientKeptInUpgrade {
         let acked = async {
             transport.wait_until(|| seats.iter().all(|seat| seat.is_idle())).await;
             for seat in seats {
-                // A late client's CONNECT may still be waiting for its worker, and would hold up all other clients.
+                // If `stop_reading` timed out, a CONNECT may still be waiting for its worker. Waiting for that seat to
+                // go live would hold up all other clients.
                 if !self.is_late {
                     seat.wait_for_replay_end().await;
                 }
@@ -112,7 +113,7 @@ impl ClientKeptInUpgrade {
         }
     }
 
-    /// Detaches the client from this process. Returns `None` if that fails or times out.
+    /// Returns `None` if detaching fails or times out.
     pub async fn detach(
         &self,
         owners: &Owners,
@@ -140,7 +141,6 @@ impl ClientKeptInUpgrade {
         Some(detached)
     }
 
-    /// `request` is the HTTP request that opened the transport.
     async fn detach_transport(
         &self,
         opening_request: &Parts,
@@ -158,6 +158,7 @@ impl ClientKeptInUpgrade {
         let uri = opening_request.uri.to_string();
 
         let Some(connection) = &self.websocket else {
+            // A pending commit holds back output, which would be missing from the unpolled packets.
             self.transport().app_work().commits.wait_for_current_jobs().await;
             let secret = self.transport().polling_secret()?;
             let unpolled = service.take_unpolled_packets(self.transport())?;
@@ -185,7 +186,6 @@ impl ClientKeptInUpgrade {
         Some(DetachedClient::WebSocket(detached, record))
     }
 
-    /// Waits until all output has left this process, then detaches the connection.
     async fn flush_and_detach(&self, connection: &Connection) -> Option<DetachedConnection> {
         self.client.wait_until_written().await.ok()?;
         let mut detached = None;

@@ -3,17 +3,17 @@
 //!
 //! | call | sent to other nodes | notes |
 //! |---|---|---|
-//! | `emit` | on the bus, or through the log | see `broadcast` |
+//! | `emit` | on the bus (one-way notices), or through the log | see `broadcast` |
 //! | `join`, `leave`, `disconnect` | as a request | returns once all responding nodes have done it |
 //! | `fetch_sockets`, `rooms` | as a request | silently omits nodes that do not respond in time |
 //! | `emit_with_ack` | as a request; the acks are then polled | see `broadcast_acks` |
 //!
 //! Invariants:
 //! - No caller waits longer than [`PEER_TIMEOUT`] for an unresponsive node.
-//! - `fetch_sockets` and acks identify sockets by their public sids, because socketioxide's id changes with each
-//!   connection and means nothing on another node. The node that holds a socket translates its sid
-//!   (`workarounds::public_socket_ids`). Each socket is in a room named after its public sid. A remote socket is looked
-//!   up in the replicated state, so its sid stays valid when its client changes nodes.
+//! - `fetch_sockets` and acks identify a socket by its *public sid*, the id of its session, because socketioxide's id
+//!   changes with each connection and means nothing on another node. The node that holds a socket translates between
+//!   the two (`workarounds::public_socket_ids`). Each socket is also in a room named after its public sid.
+//! - A public sid stays valid when its client changes nodes, because the node is looked up in the replicated state.
 //!
 //! The rooms in this module are socketioxide's. Each is known only to the nodes of its sockets, and is saved with their
 //! sessions (`socket_state`). Chat rooms are separate, and live in the log.
@@ -242,7 +242,6 @@ impl PeerAdapter {
         self.send_packet_to_local_socket(socket, PacketType::Event(None), event)
     }
 
-    /// Like [`Self::send_to_local_socket`], for a packet of any type.
     pub(crate) fn send_packet_to_local_socket(
         &self,
         socket: &SocketRef,
@@ -291,7 +290,6 @@ impl PeerAdapter {
         self.ids.filter_map_values(sockets, |socket| socket.saver.clone())
     }
 
-    /// Adds the selected local sockets to rooms or removes them, and saves the change with their sessions.
     fn join_or_leave_local(&self, opts: BroadcastOptions, rooms: Vec<Room>, change: RoomChange) {
         let opts = self.local_broadcast_options(opts);
         let savers = self.state_savers(self.local.sockets(opts.clone()));
@@ -339,6 +337,7 @@ impl PeerAdapter {
         Ok(self.local.broadcast(packet, opts)?)
     }
 
+    /// Counts the packet against the send queue of each selected transport, and cuts those whose queue is full.
     fn charge_queue_limits(&self, packet: &Packet, opts: &BroadcastOptions) {
         if let Some(limit) = self.hub.queue_limit() {
             limit.count_packet_or_cut(packet, &self.transports_of_sockets(self.local.sockets(opts.clone())));

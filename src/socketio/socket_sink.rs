@@ -44,7 +44,7 @@ pub struct EncodedEvent {
 #[derive(Clone, Debug)]
 enum EventOrigin {
     Server,
-    /// A handler's broadcast. It is never part of a burst, and may exceed the queue's limit if it is large.
+    /// A handler's broadcast. It is never framed together with other events, and may exceed the queue's limit if large.
     Broadcast {
         attachments: Arc<VecDeque<Bytes>>,
     },
@@ -193,7 +193,7 @@ impl SocketSink {
         self.send_packet(event, PacketType::Event(None), 0)
     }
 
-    /// Like [`SocketSink::send_event`], for any packet type. The queue gains `extra_capacity` until it is empty.
+    /// Queues a packet of any type. The queue's limit is raised by `extra_capacity` until the queue is next empty.
     pub(crate) fn send_packet(
         &self,
         event: &EncodedEvent,
@@ -246,7 +246,7 @@ impl SocketSink {
         self.send_large_ack_ahead_of(0, ack, data)
     }
 
-    /// Like [`SocketSink::send_large_ack`], with further capacity for the `waiting` bytes deferred behind the ack.
+    /// Like [`SocketSink::send_large_ack`], with further capacity for the packets that are waiting to follow the ack.
     pub fn send_large_ack_ahead_of(
         &self,
         waiting_bytes: usize,
@@ -344,7 +344,7 @@ impl SocketSink {
         // Count the bytes first, because the packet may be written and subtracted before this task continues.
         self.transport.add_queued_bytes(bytes);
         emit().map_err(|error| match error {
-            // The client may have left only this namespace, so the transport can still be open. If it left at this very
+            // The client may have left only this namespace, so undo the count on its transport. If it left at this very
             // moment, the packet may have been queued anyway, and the count is too low until the queue next empties.
             SocketError::Closed => {
                 self.transport.subtract_queued_bytes(bytes);
@@ -355,8 +355,8 @@ impl SocketSink {
     }
 }
 
-/// Queues a [marker](flush_marker), which counts as a pending edit on the transport until all earlier packets are
-/// written.
+/// Queues a [marker](flush_marker) that the transport removes from its output. Until then the marker is a pending edit,
+/// so waiting for the transport's edits waits for all earlier packets.
 ///
 /// # Errors
 /// If the client is polling or has left.

@@ -61,7 +61,7 @@ pub struct SocketStateSaver {
     epoch: SessionEpoch,
     pub user: User,
     pub transport: Transport,
-    /// True if the socket's broadcasts come from the log, so that it receives them only for saved rooms.
+    /// True if the namespace stores its broadcasts. The socket then receives them only for its saved rooms.
     keeps_events: bool,
     /// Locked from a change until its proposal, so that changes reach the log in order.
     state: Mutex<SavedSocketState>,
@@ -131,7 +131,6 @@ impl SocketStateSaver {
         self.save_data(&mut state);
     }
 
-    /// Calls [`save_changes`](Self::save_changes) if the socket is connected.
     pub fn save_changes_of<A: Adapter>(socket: &Socket<A>) {
         if let Some(saver) = Self::of(socket) {
             // Read the rooms first, because socketioxide marks a socket as closed before it removes its rooms.

@@ -30,7 +30,7 @@ pub struct CertificateSummary {
     /// True if the chain leads to an authority that this machine trusts.
     pub is_trusted: bool,
     pub is_self_signed: bool,
-    /// Hash of the name of the authority that a client must already know.
+    /// Hash of the name of the last issuer in the chain, which a client must already know.
     pub anchor: String,
     /// Hashes of the names of the authorities between the certificate and the anchor.
     pub intermediates: Vec<String>,
@@ -38,7 +38,7 @@ pub struct CertificateSummary {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum CertificateFlaw {
-    /// The certificate lacks this name, which the accepted one has.
+    /// The accepted certificate is valid for this name, and the new one is not.
     OtherName(String),
     SelfSigned,
     MissingChain,
@@ -72,7 +72,7 @@ impl CertificateSummary {
         }
     }
 
-    /// Why clients that accept `accepted` would reject this certificate.
+    /// Why clients that accept `accepted` would reject `self`.
     pub fn flaw_compared_to(&self, accepted: &Self, compares_names: bool) -> Option<CertificateFlaw> {
         // A self-signed certificate is often a placeholder, whose names a trusted one need not keep.
         let replaces_placeholder = self.is_trusted && accepted.is_self_signed;
@@ -86,7 +86,7 @@ impl CertificateSummary {
         if self.is_self_signed && !accepted.is_self_signed {
             return Some(CertificateFlaw::SelfSigned);
         }
-        // This chain stops at an authority that the accepted chain supplies, so clients need not know it.
+        // This chain ends at an authority that the accepted chain included, so clients may not know that authority.
         if accepted.intermediates.contains(&self.anchor) {
             return Some(CertificateFlaw::MissingChain);
         }
@@ -171,7 +171,7 @@ mod tests {
         }
     }
 
-    /// A certificate for `name` from `issuer`, in a file that also contains `chain`.
+    /// Without an `issuer`, the certificate is self-signed. Its file also contains `chain`.
     fn summary(name: &str, issuer: Option<&Authority>, chain: &[&Authority]) -> CertificateSummary {
         let params = CertificateParams::new([name.to_owned()]).unwrap();
         let key = KeyPair::generate().unwrap();

@@ -1,7 +1,5 @@
-//! Tests that a single user cannot exhaust a node, whichever event it floods it with.
-//!
-//! The payloads are built from the examples in the table of client events, so a new event is covered as soon as it has
-//! a row.
+//! Tests that one user cannot exhaust a node with any event, because `chat::budget` limits what each user stores and
+//! reads. The payloads are built from the examples in the table of client events, so new events are covered too.
 
 use std::{
     cell::Cell,
@@ -151,7 +149,7 @@ fn longest_text(prefix: usize) -> String {
     padded(prefix, TEXT_BYTES - JSON_QUOTES_BYTES)
 }
 
-/// An event's example payload as JSON. A bare string stands for a room.
+/// Converts an event's example from JavaScript to JSON. A bare string stands for a room.
 fn example_of(kind: EventKind) -> Value {
     let quote_key = |word: &str| word.strip_suffix(':').map_or(word.to_owned(), |key| format!("\"{key}\":"));
     let example = kind.spec().example.split(' ').map(quote_key).collect::<Vec<_>>().join(" ");
@@ -164,11 +162,10 @@ fn example_of(kind: EventKind) -> Value {
     }
 }
 
-/// A user who floods the node with one kind of event.
 struct Flooder {
     kind: EventKind,
     user: String,
-    /// A room filled with the user's one-character messages, and their ids.
+    /// A room filled with the user's one-character messages.
     room: String,
     message_ids: Vec<Value>,
     sent: Cell<usize>,
@@ -284,7 +281,7 @@ async fn no_event_lets_one_user_use_up_a_node() {
         let acks = flooder.flood(&mut tabs, &mut bystander).await;
         assert!(acks.iter().any(|ack| ack.contains("\"ok\":true")), "{kind:?} is always refused: {}", acks[0]);
 
-        // No slack is needed: `prepare` used more of the budget than the overdraft and the last command can add.
+        // A user can overshoot the budget by an eighth plus one command, but `prepare` already spent more than that.
         let growth = nodes.state_bytes().await.saturating_sub(size_before);
         let refilled = STORAGE_BUDGET_BYTES * began.elapsed().as_secs() as usize / SECONDS_PER_HOUR;
         assert!(growth <= STORAGE_BUDGET_BYTES + refilled, "{kind:?} has stored {growth} bytes");
@@ -301,7 +298,8 @@ async fn no_event_lets_one_user_use_up_a_node() {
     }
 }
 
-/// Joins rooms until the user's budget is spent. Leaving them stores rows too, which also uses up the overdraft.
+/// Joins rooms until the user's budget is spent, and then leaves them. Leaving stores rows too, which spends the extra
+/// eighth by which some commands may exceed the budget.
 async fn exhaust_budget(tab: &mut Tab) {
     let mut rooms = Vec::new();
     loop {

@@ -1,7 +1,10 @@
 //! The methods that write events and acks to a seat, a socket's outgoing queue.
 //!
-//! A live seat sends a packet immediately, or *holds* an event briefly for a batch. A paused seat *defers* packets,
-//! and one that still waits for its socket or replay queues them.
+//! A live seat sends a packet immediately, or *holds* an event briefly for a batch. A paused seat (see `pause`)
+//! *defers* packets, and a seat that still waits for its socket or replay queues them.
+//!
+//! The `write_*` and `batch_*` methods lock the seat and choose among these. The `send_*` methods pass packets to a
+//! live seat's socket.
 
 use std::sync::atomic::Ordering;
 
@@ -27,7 +30,7 @@ impl Seat {
         self.write(SeatPacket::Event(event.clone()))
     }
 
-    /// Writes an event that is not a log entry. It is ordered with the other packets, but never replayed.
+    /// An unlogged event is ordered with the other packets, but never replayed.
     pub fn write_unlogged(&self, event: &EncodedEvent) -> Result<SeatWriteOutcome, SeatGone> {
         self.write_packet(event, PacketType::Event(None))
     }
@@ -54,7 +57,6 @@ impl Seat {
         }
     }
 
-    /// Like [`Seat::write_unlogged`], but the event may be held briefly for a batch.
     pub fn batch_unlogged(&self, event: &EncodedEvent) -> Result<SeatWriteOutcome, SeatGone> {
         match self.hold_event(event) {
             Some(outcome) => Ok(outcome),
@@ -80,7 +82,7 @@ impl Seat {
         self.write(SeatPacket::Offset(offset.with_offset.clone()))
     }
 
-    /// Adds an event to the batch. Returns `None` if the seat is not live, is paused, or its batch is full.
+    /// Returns `None` if the event cannot be held, and must be written instead.
     fn hold_event(&self, event: &EncodedEvent) -> Option<SeatWriteOutcome> {
         let SeatStage::Live(live) = &mut *self.stage.lock() else { return None };
         if live.is_paused() || live.batched_events.len() >= SEAT_BATCHED_EVENTS_MAX {
@@ -135,7 +137,6 @@ impl Seat {
         }
     }
 
-    /// Writes an event that is not in the log, or drops it if the seat is not live.
     pub fn write_best_effort_event(&self, event: &EncodedEvent) {
         // An error can be ignored, because the socket is then closed anyway.
         if self.is_live() {
@@ -156,7 +157,7 @@ impl Seat {
         self.write_held_then_packet(Some(packet), &mut BurstCache::default())
     }
 
-    /// Sends, defers or queues a packet, depending on the stage. Without a packet, it only sends the held events.
+    /// Without a packet, this only sends the held events.
     fn write_held_then_packet(
         &self,
         packet: Option<SeatPacket>,
@@ -213,7 +214,7 @@ impl Seat {
         self.send_packet_with_extra_capacity(sink, packet, 0)
     }
 
-    /// Sends a packet. The socket's queue may exceed its limit by `extra` bytes, until it is empty again.
+    /// The socket's queue may exceed its limit by `extra` bytes, until it is empty again.
     pub(super) fn send_packet_with_extra_capacity(
         &self,
         sink: &SocketSink,
@@ -240,7 +241,7 @@ impl Seat {
         }
     }
 
-    /// Cuts the transport and logs why. The client cannot be notified, because it is not reading.
+    /// The client cannot be notified, because it is not reading.
     fn cut_slow_client(&self, why: &str) -> SeatGone {
         self.bounds.slow.inc();
         self.cut_transport();

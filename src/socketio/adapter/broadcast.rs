@@ -1,4 +1,4 @@
-//! Sends a handler's broadcast to all nodes: over the bus, or through the log if its namespace stores events.
+//! Sends a handler's broadcast to all nodes: as a one-way notice, or through the log if its namespace stores events.
 //!
 //! A broadcast that cannot reach the other nodes is not delivered locally either. The reason is logged, because
 //! handlers usually drop the error.
@@ -32,10 +32,11 @@ impl PeerAdapter {
         opts: BroadcastOptions,
     ) -> Result<(), BroadcastError> {
         let Some(store) = self.hub.store() else { return self.broadcast_local(packet, opts) };
-        // A mistargeted broadcast is still sent. It is reported as an error afterwards.
+        // A broadcast that names a chat room by mistake is still sent. The error is reported afterwards.
         let mistargeted_room = self.find_mistargeted_chat_room(store, &opts);
         match self.stored_broadcast_command(store, &packet, &opts) {
             Some(command) => {
+                // Every node delivers it when it plays the command, including this one.
                 store.propose_and_wait(command).await.map_err(|why| self.report_broadcast_failure(why.why()))?;
             }
             None => {
@@ -101,7 +102,7 @@ impl PeerAdapter {
         store.bus_broadcast(only_node, &notice).map_err(|why| PeerSendError(why.why().to_owned()))
     }
 
-    /// If a broadcast reaches nobody, finds a chat room among its targets. Chat rooms are kept apart from
+    /// If a broadcast reaches nobody, finds a chat room that the handler probably meant. Chat rooms are kept apart from
     /// socketioxide's rooms because clients can join them freely, and could otherwise listen in on any handler.
     fn find_mistargeted_chat_room(&self, store: &Store, opts: &BroadcastOptions) -> Option<String> {
         // Below this level, the replicated state does not know the sockets' rooms.

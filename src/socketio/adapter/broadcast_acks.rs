@@ -30,12 +30,10 @@ use crate::{
     socketio::{Hub, PeerAdapter, TargetNodes},
 };
 
-/// A poll is answered after this long even if no ack has arrived.
 const ACK_LONG_POLL_TIMEOUT: Duration = Duration::from_millis(200);
 const ACKS_PER_RESPONSE_MAX: usize = 256;
 /// Maximum number of broadcasts that a node collects acks for. Further ones are not sent to its sockets.
 const ACK_COLLECTORS_MAX: usize = 4096;
-/// A collector expires if it is not polled for this long.
 const ACK_COLLECTOR_TTL: Duration = Duration::from_secs(10);
 
 type BoxAckStream = BoxStream<'static, (Sid, Result<Value, AckError>)>;
@@ -50,6 +48,7 @@ struct AckCollectorTable {
     by_id: HashMap<u64, AckCollector>,
 }
 
+/// Node B's side of one broadcast. It expires unless it is polled.
 struct AckCollector {
     acks: BoxAckStream,
     expires_at: Instant,
@@ -76,8 +75,7 @@ impl AckCollectors {
 
     /// Returns the acks that have arrived since the last poll.
     pub async fn next_batch(&self, id: u64) -> PeerResponse {
-        // Take the stream out of the table while reading it. If the request is cancelled, it is dropped with this
-        // future.
+        // The stream leaves the table while it is read, so a cancelled request drops it.
         let collector = self.0.lock().by_id.remove(&id);
         let Some(AckCollector { mut acks, .. }) = collector else { return PeerResponse::Unknown };
 
@@ -135,6 +133,7 @@ impl PeerAdapter {
     }
 }
 
+/// Node A's side of one broadcast.
 struct RemoteAckPoller {
     hub: Hub,
     node: NodeId,

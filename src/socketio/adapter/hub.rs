@@ -1,4 +1,7 @@
 //! The hub holds this node's adapters, one per namespace, and connects them to their counterparts on other nodes.
+//!
+//! It sends *notices*, which may be lost ([`Hub::tell`]), and *requests*, which get responses ([`Hub::ask_within`]). It
+//! also registers sockets under their [public sids](super::public_sid), and tracks their lifetimes and handlers.
 
 mod incoming_requests;
 
@@ -88,7 +91,6 @@ impl Hub {
         self.0.served.contains(ns)
     }
 
-    /// See [`ServedNamespaces::matching_pattern`].
     pub(crate) fn namespace_pattern_of(&self, ns: &str) -> Option<&str> {
         self.0.served.matching_pattern(ns)
     }
@@ -112,7 +114,7 @@ impl Hub {
         let registered = RegisteredSocket { transport: transport.clone(), saver: SocketStateSaver::of(socket) };
         adapter.ids.register(socket, public, registered);
         // Registering put the socket into its sid's room. If the namespace was deleted and recreated since the socket
-        // connected, that room belongs to the old adapter, and this one does not see it.
+        // connected, that room belongs to the old adapter, and the new adapter does not have it.
         adapter.local.socket_rooms(socket.id).contains(public.as_str())
     }
 
@@ -131,7 +133,6 @@ impl Hub {
         sent.map_err(|e| PeerSendError(e.to_string()))
     }
 
-    /// [`Hub::ask_within`] with [`PEER_TIMEOUT`].
     pub(super) async fn request_from_nodes(
         &self,
         targets: TargetNodes,
@@ -202,7 +203,6 @@ impl Hub {
         self.0.store.as_ref()
     }
 
-    /// How long a namespace's broadcasts are stored, or `None` if they are not.
     pub fn keeps_events(&self, ns: &str) -> Option<Duration> {
         self.0.event_retention.as_ref()?(ns)
     }
@@ -240,7 +240,7 @@ impl Hub {
         self.0.adapters.lock().insert(adapter.local.path().clone(), Arc::downgrade(adapter));
     }
 
-    /// Does nothing if another adapter has replaced this one.
+    /// Does nothing if a newer adapter has taken over the namespace.
     pub(super) fn remove_adapter(&self, adapter: &PeerAdapter) {
         let mut adapters = self.0.adapters.lock();
         if adapters.get(adapter.local.path()).is_some_and(|current| std::ptr::eq(current.as_ptr(), adapter)) {
