@@ -123,7 +123,8 @@ impl Workers {
 
     /// Runs the router's periodic checks. Returns only if workers are disabled.
     pub async fn run(&self) {
-        let [mut tick, mut heartbeat] = [TICK_INTERVAL, HEARTBEAT_INTERVAL].map(Ticker::new);
+        let mut tick = Ticker::new(TICK_INTERVAL);
+        let mut heartbeat = Ticker::new(HEARTBEAT_INTERVAL);
         while self.is_enabled() {
             tokio::select! {
                 _ = tick.tick() => self.router().tick(),

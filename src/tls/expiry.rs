@@ -17,6 +17,13 @@ struct ValidityPeriod {
     end: SystemTime,
 }
 
+impl ValidityPeriod {
+    fn of_certificate(der: &[u8]) -> Option<Self> {
+        let (begin, end) = Certificate::from_der(der)?.validity()?;
+        Some(Self { begin, end })
+    }
+}
+
 /// The validity of a port's current certificate. Clones share it.
 #[derive(Clone, Debug)]
 pub struct CertificateExpiry {
@@ -53,8 +60,7 @@ impl CertificateExpiry {
         install: impl FnOnce() -> Result<(), String>,
         now: SystemTime,
     ) -> Result<(), String> {
-        let next = Certificate::from_der(certificate).and_then(|certificate| certificate.validity());
-        let next = next.map(|(begin, end)| ValidityPeriod { begin, end });
+        let next = ValidityPeriod::of_certificate(certificate);
         let mut current = self.current.lock();
         let is_current_valid = current.is_some_and(|period| now < period.end);
         let has_next_expired = next.is_some_and(|period| period.end <= now);
@@ -108,9 +114,7 @@ impl CertificateExpiry {
 
 #[expect(clippy::disallowed_methods, reason = "a certificate expires by the wall clock")]
 pub(super) fn has_expired(certificate: &[u8]) -> bool {
-    Certificate::from_der(certificate)
-        .and_then(|certificate| certificate.validity())
-        .is_some_and(|(_, end)| end <= SystemTime::now())
+    ValidityPeriod::of_certificate(certificate).is_some_and(|period| period.end <= SystemTime::now())
 }
 
 fn format_duration(time: Duration) -> String {
@@ -131,11 +135,10 @@ mod tests {
     const CERT_FILE_NAME: &str = "cert.pem";
     const DAY: Duration = Duration::from_secs(86_400);
 
-    /// A certificate that is valid from January 1 of the year `begin` to January 1 of `end`.
-    fn test_certificate(begin: i32, end: i32) -> Vec<u8> {
+    fn test_certificate(begin_year: i32, end_year: i32) -> Vec<u8> {
         let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
-        params.not_before = date_time_ymd(begin, 1, 1);
-        params.not_after = date_time_ymd(end, 1, 1);
+        params.not_before = date_time_ymd(begin_year, 1, 1);
+        params.not_after = date_time_ymd(end_year, 1, 1);
         params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec()
     }
 
@@ -157,7 +160,7 @@ mod tests {
         let ValidityPeriod { begin, .. } = expiry.current.lock().unwrap();
         assert_eq!(end.duration_since(begin).unwrap(), DAY * 365);
         let warning = |now| expiry.warning_at(now);
-        assert_eq!(warning(end - DAY * 40), None);
+        assert_eq!(warning(end - DAY * 40), None, "more than a tenth of the 365 days is left");
         assert_eq!(
             warning(end - DAY * 30).unwrap(),
             "the certificate expires in 30 days: renew it, or browsers will refuse it"
@@ -186,7 +189,7 @@ mod tests {
         );
         assert_eq!(expiry.expires_at(), Some(end), "neither failed renewal is recorded");
 
-        renew(&until_2021, end + DAY).expect("neither is valid");
+        renew(&until_2021, end + DAY).expect("the current certificate has expired too");
         renew(&until_2040, end + DAY).unwrap();
         assert!(expiry.expires_at().unwrap() > end);
     }

@@ -54,9 +54,9 @@ async fn serve_client_library_file(Path(name): Path<String>, request: Request) -
     };
     let sends_gzip = matches!(file, ClientLibraryFile::Gzipped(_)) && accepts_gzip(request.headers());
     let etag = if sends_gzip { GZIP_ETAG } else { PLAIN_ETAG };
-    let kind = if name.ends_with(".map") { "application/json" } else { "application/javascript" };
+    let media_type = if name.ends_with(".map") { "application/json" } else { "application/javascript" };
     let headers = [
-        (header::CONTENT_TYPE, format!("{kind}; charset=utf-8")),
+        (header::CONTENT_TYPE, format!("{media_type}; charset=utf-8")),
         (header::CACHE_CONTROL, "public, max-age=0".to_owned()),
         (header::ETAG, etag.to_owned()),
         (header::VARY, "Accept-Encoding".to_owned()),
@@ -97,8 +97,7 @@ mod tests {
 
     use super::*;
 
-    /// The files of the published package, with their SHA-256.
-    const CLIENT_LIBRARY_SHA256S: [(&str, &str); 8] = [
+    const PUBLISHED_SHA256S: [(&str, &str); 8] = [
         ("socket.io.js", "e135466dffd976ef028000a211a6dfd4dda0f5a91af760f122585131f4ee9936"),
         ("socket.io.js.map", "cfce7ead20857eec01b8174c8428fe5cb57e767afdd23f0b880e0ca2ff37424c"),
         ("socket.io.min.js", "d5d79a35039e860b32bdef4795528b05c2f788d4b2d9dacc913120e2878f7b3f"),
@@ -125,17 +124,23 @@ mod tests {
 
     #[tokio::test]
     async fn socket_io_client_files_are_served_as_published() {
-        for (name, digest) in CLIENT_LIBRARY_SHA256S {
+        for (name, digest) in PUBLISHED_SHA256S {
             let (status, headers, plain) = request_client_library_file(Method::GET, name, &[]).await;
             assert_eq!(status, StatusCode::OK);
-            let kind = if name.ends_with("map") { "application/json" } else { "application/javascript" };
-            assert_eq!(headers[header::CONTENT_TYPE], format!("{kind}; charset=utf-8"));
+            let media_type = if name.ends_with("map") { "application/json" } else { "application/javascript" };
+            assert_eq!(headers[header::CONTENT_TYPE], format!("{media_type}; charset=utf-8"));
             assert_eq!(
                 Sha256::digest(&plain).iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
                 digest,
                 "{name}"
             );
+        }
+    }
 
+    #[tokio::test]
+    async fn client_that_accepts_gzip_gets_the_compressed_file() {
+        for (name, _) in PUBLISHED_SHA256S {
+            let (_, _, plain) = request_client_library_file(Method::GET, name, &[]).await;
             let (_, headers, body) =
                 request_client_library_file(Method::GET, name, &[(header::ACCEPT_ENCODING, "br, gzip;q=0.8")]).await;
             match headers.get(header::CONTENT_ENCODING) {
@@ -143,9 +148,15 @@ mod tests {
                     assert!(encoding == "gzip" && gunzip(&body) == plain && body.len() < plain.len() / 2);
                     assert_eq!(headers[header::ETAG], GZIP_ETAG);
                 }
-                None => assert!(name == "socket.io.min.js" && body == plain),
+                None => assert!(name == "socket.io.min.js" && body == plain, "only one file is stored uncompressed"),
             }
+        }
+    }
 
+    #[tokio::test]
+    async fn head_response_has_the_length_but_no_body() {
+        for (name, _) in PUBLISHED_SHA256S {
+            let (_, _, plain) = request_client_library_file(Method::GET, name, &[]).await;
             let (status, headers, body) = request_client_library_file(Method::HEAD, name, &[]).await;
             assert_eq!((status, body.len()), (StatusCode::OK, 0));
             assert_eq!(headers[header::CONTENT_LENGTH], plain.len().to_string());

@@ -57,23 +57,25 @@ impl ConnectTracker {
         };
         let mut namespaces = self.lock();
         let index = namespaces.iter().position(|each| *each.name == *ns);
-        match (kind, index) {
-            (PacketKind::Connect, Some(index)) => {
-                let is_whole_packet = head.len() < CONNECT_PACKET_SCAN_BYTES;
-                is_whole_packet && namespaces[index].pending_connect.as_deref() == Some(head)
+        if kind == PacketKind::Disconnect {
+            if let Some(index) = index {
+                namespaces.swap_remove(index);
             }
-            (PacketKind::Connect, None) => {
+            return true;
+        }
+
+        match index {
+            Some(index) => {
+                let is_whole_packet = head.len() < CONNECT_PACKET_SCAN_BYTES;
+                let repeats_pending_connect = namespaces[index].pending_connect.as_deref() == Some(head);
+                is_whole_packet && repeats_pending_connect
+            }
+            None => {
                 // Grow by one, because most clients use a single namespace.
                 namespaces.reserve_exact(1);
                 namespaces.push(NamespaceConnectState { name: ns.into(), pending_connect: Some(head.into()) });
                 namespaces.len() <= NAMESPACES_PER_TRANSPORT_MAX
             }
-            // A DISCONNECT.
-            (_, Some(index)) => {
-                namespaces.swap_remove(index);
-                true
-            }
-            (_, None) => true,
         }
     }
 
@@ -159,8 +161,10 @@ mod tests {
         tracker.record_outbound(b"40/g,{\"sid\":1}");
         assert!(!tracker.has_pending_connect());
 
-        assert_ends_transport(&tracker, &["40{\"user\":1}", "40/g", "40/g,x", "40/,"]);
-        assert_accepted(&tracker, &["40/gg,"]);
+        let connects_to_connected_namespaces = ["40{\"user\":1}", "40/g", "40/g,x", "40/,"];
+        assert_ends_transport(&tracker, &connects_to_connected_namespaces);
+        let connect_to_new_namespace = "40/gg,";
+        assert_accepted(&tracker, &[connect_to_new_namespace]);
     }
 
     #[test]
@@ -172,7 +176,8 @@ mod tests {
         // The client leaves (`41`), first after a reply and then before one.
         assert_accepted(&tracker, &["41/g,", "40/g,1", "41/g", "41/other", "40/g,2"]);
 
-        tracker.record_outbound(b"44/g,{\"message\":\"unauthorized\"}");
+        let refusal = b"44/g,{\"message\":\"unauthorized\"}";
+        tracker.record_outbound(refusal);
         assert_accepted(&tracker, &["40/g,3"]);
         tracker.record_outbound(b"40/g,{}");
 

@@ -101,10 +101,9 @@ mod tests {
 
     use super::*;
 
-    /// The names of the namespaces that exist.
-    type Existing = Arc<Mutex<BTreeSet<String>>>;
+    type ExistingNamespaces = Arc<Mutex<BTreeSet<String>>>;
 
-    impl NamespaceFactory for Existing {
+    impl NamespaceFactory for ExistingNamespaces {
         fn create(&self, ns: &str) -> bool {
             self.lock().insert(ns.to_owned())
         }
@@ -114,9 +113,9 @@ mod tests {
         }
     }
 
-    fn tenants() -> (DynamicNamespaces, Existing) {
+    fn tenants() -> (DynamicNamespaces, ExistingNamespaces) {
         let namespaces = DynamicNamespaces::default();
-        let existing = Existing::default();
+        let existing = ExistingNamespaces::default();
         namespaces.add_pattern("/t/{tenant}", existing.clone()).unwrap();
         (namespaces, existing)
     }
@@ -124,7 +123,8 @@ mod tests {
     #[test]
     fn namespace_ends_with_its_last_lease() {
         let (namespaces, existing) = tenants();
-        let [first, second] = [(); 2].map(|()| namespaces.lease("/t/a").unwrap());
+        let first = namespaces.lease("/t/a").unwrap();
+        let second = namespaces.lease("/t/a").unwrap();
         drop(first);
         assert_eq!((existing.lock().len(), namespaces.count()), (1, 1));
         drop(second);

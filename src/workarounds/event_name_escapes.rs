@@ -87,9 +87,9 @@ fn plan_event_rewrite(packet: &[u8], after_namespace: &[u8]) -> Result<EventName
     match ParsedEventName::read(from_name) {
         ParsedEventName::Readable => Ok(EventNameRewrite::Unchanged),
         ParsedEventName::Incomplete if !is_at_scan_limit(packet) => Err(NeedsMoreBytes),
-        ParsedEventName::Rewritable { bytes, text } => {
+        ParsedEventName::Rewritable { name_len, text } => {
             let replacement = [before_bracket, b"[\"", text.as_bytes(), b"\""].concat();
-            Ok(EventNameRewrite::Replace { bytes: name_start + bytes, replacement })
+            Ok(EventNameRewrite::Replace { bytes: name_start + name_len, replacement })
         }
         // The mark is inserted as the name, and the client's name becomes the first argument.
         ParsedEventName::Incomplete | ParsedEventName::Unreadable => {
@@ -127,8 +127,8 @@ pub(super) fn skip_while(rest: &[u8], predicate: impl Fn(&u8) -> bool) -> Result
 enum ParsedEventName {
     /// socketioxide can read it.
     Readable,
-    /// The name takes `bytes` bytes and stands for `text`, which needs no escape.
-    Rewritable { bytes: usize, text: String },
+    /// The name takes `name_len` bytes and stands for `text`, which needs no escape.
+    Rewritable { name_len: usize, text: String },
     /// The name cannot be written as a string without an escape.
     Unreadable,
     /// The name does not end within the given bytes.
@@ -142,8 +142,8 @@ impl ParsedEventName {
             b'"' => Self::read_string(json),
             b'-' | b'0'..=b'9' => match skip_while(json, |byte| b"+-.0123456789Ee".contains(byte)) {
                 Ok(rest) => {
-                    let bytes = json.len() - rest.len();
-                    Self::Rewritable { bytes, text: String::from_utf8_lossy(&json[..bytes]).into_owned() }
+                    let name_len = json.len() - rest.len();
+                    Self::Rewritable { name_len, text: String::from_utf8_lossy(&json[..name_len]).into_owned() }
                 }
                 Err(NeedsMoreBytes) => Self::Incomplete,
             },
@@ -166,7 +166,8 @@ impl ParsedEventName {
             return Self::Incomplete;
         }
 
-        if json[1] == ESCAPED_EVENT_NAME_MARK as u8 {
+        let begins_with_mark = json[1] == ESCAPED_EVENT_NAME_MARK as u8;
+        if begins_with_mark {
             return Self::Unreadable;
         }
         if !has_escape {
@@ -174,7 +175,7 @@ impl ParsedEventName {
         }
         let needs_escape = |c: char| matches!(c, '"' | '\\' | ESCAPED_EVENT_NAME_MARK | '\0'..' ');
         match serde_json::from_slice::<String>(&json[..=end]) {
-            Ok(text) if !text.contains(needs_escape) => Self::Rewritable { bytes: end + 1, text },
+            Ok(text) if !text.contains(needs_escape) => Self::Rewritable { name_len: end + 1, text },
             // For example, a lone surrogate (half of an emoji).
             _ => Self::Unreadable,
         }
@@ -274,10 +275,10 @@ mod tests {
     #[test]
     fn rewrite_is_decided_as_soon_as_the_name_is_complete() {
         let packet = r#"4510-/group-chat,17["\ubc18",1]"#;
-        let end = packet.find(",1]").unwrap();
+        let name_end = packet.find(",1]").unwrap();
         for length in 0..packet.len() {
-            let is_short = plan_name_rewrite(&packet.as_bytes()[..length]) == EventNameRewrite::Incomplete;
-            assert_eq!(is_short, length < end, "{}", &packet[..length]);
+            let is_incomplete = plan_name_rewrite(&packet.as_bytes()[..length]) == EventNameRewrite::Incomplete;
+            assert_eq!(is_incomplete, length < name_end, "{}", &packet[..length]);
         }
         assert_eq!(plan_name_rewrite(b"40"), EventNameRewrite::Unchanged);
     }
@@ -287,10 +288,8 @@ mod tests {
         let name = format!("42[\"{}", "\\u0061".repeat(NAME_SCAN_BYTES));
         let namespace = format!("42/{}", "x".repeat(NAME_SCAN_BYTES));
         assert_eq!(plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES - 1]), EventNameRewrite::Incomplete);
-        assert!(matches!(
-            plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES]),
-            EventNameRewrite::Replace { bytes: 3, .. }
-        ));
+        let at_limit = plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES]);
+        assert!(matches!(at_limit, EventNameRewrite::Replace { bytes: 3, .. }), "the mark is inserted after `42[`");
         assert_eq!(plan_name_rewrite(&namespace.as_bytes()[..NAME_SCAN_BYTES]), EventNameRewrite::Unchanged);
     }
 }

@@ -55,9 +55,9 @@ pub struct InboundFrameFilter {
     frame: Option<ClientFrame>,
     /// Length of the latest packet so far, with its attachments.
     packet_bytes: u64,
-    packets: usize,
-    /// Acks begun that `take_ack_count` has not returned yet.
-    acks: usize,
+    unreported_packets: usize,
+    /// Includes an ack that has begun but is not complete yet.
+    unreported_acks: usize,
     /// True if the client does not speak WebSocket. Bytes then pass unchanged, and tungstenite closes the connection.
     is_malformed: bool,
     /// True if the held bytes begin with a packet that arrived too early.
@@ -122,11 +122,11 @@ impl InboundFrameFilter {
         let held = std::mem::take(&mut self.held);
         let joined;
         let mut edited = if held.is_empty() {
-            EditBuffer { bytes: new, copied: 0, copy: None }
+            EditBuffer::copy_on_write(new)
         } else {
             // The caller has only the new bytes, so it needs a copy even if nothing is replaced.
             joined = [held.as_slice(), new].concat();
-            EditBuffer { bytes: &joined, copied: 0, copy: Some(Vec::new()) }
+            EditBuffer::always_copy(&joined)
         };
         let bytes = edited.bytes;
 
@@ -165,12 +165,12 @@ impl InboundFrameFilter {
     }
 
     pub fn take_packet_count(&mut self) -> usize {
-        std::mem::take(&mut self.packets)
+        std::mem::take(&mut self.unreported_packets)
     }
 
     /// Number of acks that have arrived whole since the last call.
     pub fn take_ack_count(&mut self) -> usize {
-        if self.is_between_packets() { std::mem::take(&mut self.acks) } else { 0 }
+        if self.is_between_packets() { std::mem::take(&mut self.unreported_acks) } else { 0 }
     }
 
     pub fn holds_early_packet(&self) -> bool {
@@ -221,7 +221,7 @@ impl InboundFrameFilter {
             self.record_data_frame(&frame, peeked);
             // A text frame begins a packet. Attachments and continuations add to the latest one.
             let earlier_bytes = if is_text { 0 } else { self.packet_bytes };
-            self.set_packet_bytes(earlier_bytes.saturating_add(frame.remaining), packet_max)?;
+            self.record_and_check_packet_size(earlier_bytes.saturating_add(frame.remaining), packet_max)?;
         }
 
         let needs_splitting = frame.remaining > FORWARDED_FRAME_BYTES_MAX as u64;
@@ -251,15 +251,14 @@ impl InboundFrameFilter {
         loop {
             let (mut frame, header_len) = ClientFrame::parse(&bytes[at..])?;
             if !frame.is_data() {
-                let end =
-                    usize::try_from(frame.remaining).ok().and_then(|payload| payload.checked_add(at + header_len));
-                let end = end.ok_or(ReadStopReason::Malformed)?;
+                let payload_len = usize::try_from(frame.remaining).map_err(|_| ReadStopReason::Malformed)?;
+                let end = payload_len.checked_add(at + header_len).ok_or(ReadStopReason::Malformed)?;
                 control_frames.extend(bytes.get(at..end).ok_or(ReadStopReason::Incomplete)?);
                 at = end;
                 continue;
             }
             message_bytes = message_bytes.saturating_add(frame.remaining);
-            self.set_packet_bytes(message_bytes, packet_max)?;
+            self.record_and_check_packet_size(message_bytes, packet_max)?;
             at += header_len;
             at += frame.unmask_into(&bytes[at..], &mut unmasked);
             let is_whole_message = frame.remaining == 0 && frame.header.is_final;
@@ -309,14 +308,14 @@ impl InboundFrameFilter {
     }
 
     fn record_packet_start(&mut self, head: &[u8]) {
-        self.packets += 1;
+        self.unreported_packets += 1;
         if is_ack_packet(head) {
-            self.acks += 1;
+            self.unreported_acks += 1;
         }
         self.attachments_left = attachment_count(head);
     }
 
-    fn set_packet_bytes(&mut self, packet_bytes: u64, packet_max: u64) -> Result<(), ReadStopReason> {
+    fn record_and_check_packet_size(&mut self, packet_bytes: u64, packet_max: u64) -> Result<(), ReadStopReason> {
         self.packet_bytes = packet_bytes;
         if packet_bytes > packet_max { Err(ReadStopReason::TooLong) } else { Ok(()) }
     }
@@ -334,17 +333,25 @@ fn is_packet_head_sufficient(head: &[u8]) -> bool {
 /// A copy-on-write buffer: the bytes are copied only if a range of them is replaced.
 struct EditBuffer<'a> {
     bytes: &'a [u8],
-    copied: usize,
+    copied_until: usize,
     copy: Option<Vec<u8>>,
 }
 
-impl EditBuffer<'_> {
+impl<'a> EditBuffer<'a> {
+    fn copy_on_write(bytes: &'a [u8]) -> Self {
+        Self { bytes, copied_until: 0, copy: None }
+    }
+
+    fn always_copy(bytes: &'a [u8]) -> Self {
+        Self { bytes, copied_until: 0, copy: Some(Vec::new()) }
+    }
+
     /// Replaces a range of bytes, which must come after all ranges that were replaced before.
     fn replace(&mut self, range: Range<usize>, with: &[u8]) {
         let copy = self.copy.get_or_insert_default();
-        copy.extend(&self.bytes[self.copied..range.start]);
+        copy.extend(&self.bytes[self.copied_until..range.start]);
         copy.extend(with);
-        self.copied = range.end;
+        self.copied_until = range.end;
     }
 
     fn insert(&mut self, at: usize, bytes: &[u8]) {
@@ -357,7 +364,7 @@ impl EditBuffer<'_> {
 
     fn finish(self) -> Option<Vec<u8>> {
         let mut copy = self.copy?;
-        copy.extend(&self.bytes[self.copied..]);
+        copy.extend(&self.bytes[self.copied_until..]);
         Some(copy)
     }
 }

@@ -96,8 +96,8 @@ impl OutboundEditor {
     pub fn edit_frames(&self, frames: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
         let has_pending_edits = self.has_pending_edits();
         frame::edit_framed_packets(frames, |packet| match packet {
-            FramedPacket::Text(CLOSE_PACKET) => Some(PacketEdit::Replace(Vec::new())),
-            FramedPacket::EmptyCloseFrame => (!self.needs_close_frame()).then(|| PacketEdit::Replace(Vec::new())),
+            FramedPacket::Text(CLOSE_PACKET) => Some(remove_packet()),
+            FramedPacket::EmptyCloseFrame => (!self.needs_close_frame()).then(remove_packet),
             FramedPacket::Text(text) if let Some(number) = preframed_events::parse_burst_placeholder(text) => {
                 Some(self.expand_burst(number))
             }
@@ -128,7 +128,8 @@ impl OutboundEditor {
     }
 
     fn expand_burst(&self, number: u64) -> PacketEdit {
-        let Some(burst) = self.bursts.remove(number) else { return PacketEdit::Replace(Vec::new()) };
+        let Some(burst) = self.bursts.remove(number) else { return remove_packet() };
+        // The offset tracker does not see the burst's packets, so give it the last one that carries an offset.
         if let Some(packet) = burst.last_offset_packet() {
             self.offsets.record_packet(packet);
         }
@@ -153,6 +154,10 @@ impl OutboundEditor {
     }
 }
 
+fn remove_packet() -> PacketEdit {
+    PacketEdit::Replace(Vec::new())
+}
+
 /// Removes the close packet that socketioxide puts into the response to a poll. `None` if the body has no other packet.
 pub fn strip_close_packet(body: Bytes) -> Option<Bytes> {
     if polling_body::body_packets(&body).all(|packet| packet != CLOSE_PACKET) {
@@ -165,11 +170,11 @@ pub fn strip_close_packet(body: Bytes) -> Option<Bytes> {
 
 /// Rewrites socketioxide's OPEN packet to carry the id `name(id)` and our `max_payload`, leaving the other fields
 /// alone. Returns the original id and the new packet, or `None` if this is not an OPEN packet.
-pub fn rewrite_open_packet(body: &[u8], max_payload: usize, name: impl Fn(Sid) -> String) -> Option<(Sid, Vec<u8>)> {
+pub fn rewrite_open_packet(body: &[u8], max_payload: usize, new_id: impl Fn(Sid) -> String) -> Option<(Sid, Vec<u8>)> {
     let mut packet: Value = serde_json::from_slice(body.strip_prefix(b"0")?).ok()?;
     let sid: Sid = packet.get("sid")?.as_str()?.parse().ok()?;
     let fields = packet.as_object_mut()?;
-    fields.insert("sid".to_owned(), name(sid).into());
+    fields.insert("sid".to_owned(), new_id(sid).into());
     fields.insert("maxPayload".to_owned(), max_payload.into());
     Some((sid, format!("0{packet}").into_bytes()))
 }

@@ -122,11 +122,13 @@ impl BurstQueue {
 }
 
 pub fn parse_burst_placeholder(packet: &[u8]) -> Option<u64> {
-    let packet = packet
-        .strip_suffix(BURST_PLACEHOLDER_SUFFIX.as_bytes())
-        .filter(|start| start.last().is_some_and(u8::is_ascii_digit))?;
-    let head = SocketIoPacketHead::read(packet).ok().filter(|head| head.kind == PacketKind::Event)?;
-    std::str::from_utf8(head.rest?.strip_prefix(b"[")?).ok()?.parse().ok()
+    let before_suffix = packet.strip_suffix(BURST_PLACEHOLDER_SUFFIX.as_bytes())?;
+    if !before_suffix.last()?.is_ascii_digit() {
+        return None;
+    }
+    let head = SocketIoPacketHead::read(before_suffix).ok().filter(|head| head.kind == PacketKind::Event)?;
+    let digits = head.rest?.strip_prefix(b"[")?;
+    std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -164,7 +166,7 @@ mod tests {
             &format!("42/g,{long}"),
             r#"42/g,["online",{}]"#,
             r#"42/g,["hi","you"]"#,
-            r#"42/g,["moim:offset","m2" ]"#,
+            r#"42/g,["moim:offset","m2" ]"#, // Restores the burst's last offset.
             r#"42/g,["left",{}]"#,
         ];
         assert_eq!(written, Some(text_frames(&wanted)));

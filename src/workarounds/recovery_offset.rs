@@ -47,8 +47,13 @@ pub struct OffsetTracker(Mutex<OffsetTrackerState>);
 struct OffsetTrackerState {
     /// Only the namespaces where the client can recover.
     namespaces: Vec<NamespaceRecoveryOffset>,
-    /// How many attachments are still to be written, and the packet to send after the last one.
-    after_attachments: Option<(usize, Vec<u8>)>,
+    deferred: Option<DeferredOffsetPacket>,
+}
+
+/// A `moim:offset` packet that must wait until all attachments of the preceding event are written.
+struct DeferredOffsetPacket {
+    attachments_left: usize,
+    packet: Vec<u8>,
 }
 
 struct NamespaceRecoveryOffset {
@@ -97,16 +102,15 @@ impl OffsetTracker {
         if attachments == 0 {
             return Some(restoring_packet);
         }
-        state.after_attachments = Some((attachments, restoring_packet));
+        state.deferred = Some(DeferredOffsetPacket { attachments_left: attachments, packet: restoring_packet });
         None
     }
 
     /// Records an attachment that is written to the client. Returns the packet that must follow it, if any.
     pub fn record_attachment(&self) -> Option<Vec<u8>> {
         let mut state = self.0.lock();
-        let (remaining, _) = state.after_attachments.as_mut()?;
-        *remaining -= 1;
-        state.after_attachments.take_if(|(remaining, _)| *remaining == 0).map(|(_, next)| next)
+        state.deferred.as_mut()?.attachments_left -= 1;
+        state.deferred.take_if(|deferred| deferred.attachments_left == 0).map(|deferred| deferred.packet)
     }
 }
 
@@ -147,10 +151,12 @@ mod tests {
             appended_offset_packets(&[r#"42["hi","you"]"#, r#"42["hi"]"#, r#"42["hi","m1.a.7"]"#]),
             vec![main; 3]
         );
-        assert_eq!(appended_offset_packets(&[r#"42/g,["hi","\" ]"]"#]), std::slice::from_ref(&game));
+        let imitates_the_suffix = r#"42/g,["hi","\" ]"]"#;
+        assert_eq!(appended_offset_packets(&[imitates_the_suffix]), std::slice::from_ref(&game));
         assert_eq!(
             appended_offset_packets(&[r#"452-/g,["hi",{},{},"you"]"#, "b1", "b2", "b3"]),
-            [None, None, game, None]
+            [None, None, game, None],
+            "the offset follows the last of the event's two attachments"
         );
     }
 

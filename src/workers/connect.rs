@@ -142,7 +142,8 @@ impl Workers {
         played: Position,
     ) -> Result<(), TransientFailure> {
         let seat = self.router().bind_inherited_socket(id, &connect.transport).ok_or(SEAT_GONE)?;
-        let attached = if seat.wants_offsets() {
+        let has_session = seat.wants_offsets();
+        let attached = if has_session {
             self.keep_session(id, &connect.transport, &seat.holder, played).await?
         } else {
             AttachedSeat::without_replay(seat)
@@ -185,10 +186,9 @@ impl Workers {
     }
 }
 
-/// Gives a refused client the worker's CONNECT_ERROR, whose JSON is `error`.
-fn send_connect_error(connect: &Connect, error: &str) {
+fn send_connect_error(connect: &Connect, error_json: &str) {
     let ns = connect.socket.ns();
-    match connect_reply::whole_connect_error_substitution(ns, REFUSAL_MESSAGE, error) {
+    match connect_reply::whole_connect_error_substitution(ns, REFUSAL_MESSAGE, error_json) {
         Some(substitution) => connect.transport.substitute_outbound_packet(substitution),
         None => tracing::warn!(%ns, "a client was refused without the worker's error, which exceeds 64 KiB"),
     }

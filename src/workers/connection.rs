@@ -73,7 +73,7 @@ impl Workers {
         } else {
             error.to_string()
         };
-        self.finish_input(worker, &signals).await;
+        self.wait_for_last_input(worker, &signals).await;
         let mut router = self.router();
         // If the link was closed meanwhile, the worker may have a newer one, which must stay open.
         if !signals.closed.is_cancelled() {
@@ -93,7 +93,7 @@ impl Workers {
     }
 
     /// Waits for a closed connection's last messages to pass their barrier, since a worker may exit right after them.
-    async fn finish_input(&self, worker: WorkerId, signals: &LinkSignals) {
+    async fn wait_for_last_input(&self, worker: WorkerId, signals: &LinkSignals) {
         {
             let mut router = self.router();
             let has_input = router.tables.links.get(&worker).is_some_and(|link| link.has_input());
@@ -115,13 +115,13 @@ impl Workers {
         let mut budget = BackpressureBudget::new(Instant::now());
         loop {
             let (message, payload) = read_frame(&mut reader).await?;
-            let half_full = {
+            let half_full_seats = {
                 let mut router = self.router();
                 check_open(signals)?;
                 router.receive(worker, message, payload);
                 mem::take(&mut router.half_full)
             };
-            budget.wait_for_seat_capacity(&half_full).await;
+            budget.wait_for_seat_capacity(&half_full_seats).await;
             consume_budget().await;
         }
     }

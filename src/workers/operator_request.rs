@@ -113,7 +113,8 @@ impl<K: Ord + Clone, V> Page<K, V> {
                 }
             }
         }
-        let Self { rows, next, .. } = Self::first_of(merged, limit, |_, _| 0);
+        let ignore_size = |_: &K, _: &V| 0;
+        let Self { rows, next, .. } = Self::first_of(merged, limit, ignore_size);
         Self { rows, next: next.or(known_until), total }
     }
 

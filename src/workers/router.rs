@@ -63,13 +63,12 @@ pub struct Router {
     settings: config::Workers,
     engine_settings: EngineSettings,
     session_ttl: Duration,
-    /// How long the log keeps a broadcast.
-    retention: Duration,
+    broadcast_retention: Duration,
     /// Notified when a client gets a worker, a link is paused or closed, or a stopping worker passes a barrier.
     changed: Arc<Notify>,
     pub tables: Tables,
-    by_transport: HashMap<u64, ClientId>,
-    /// Sockets that have a session, and sockets that are waiting for one.
+    clients_by_transport: HashMap<u64, ClientId>,
+    /// Sockets that are bound to a session, and sockets that await one (see `play`).
     sessions: HashMap<Sid, SocketId>,
     awaited_sessions: HashMap<Sid, SocketId>,
     /// The last played sequence number of each worker that has no link.
@@ -131,10 +130,10 @@ impl Router {
                 ping_timeout_ms: config.ping.timeout.as_millis() as u64,
             },
             session_ttl: config.session.ttl,
-            retention: config.broadcast_retention(),
+            broadcast_retention: config.broadcast_retention(),
             changed,
             tables: Tables { last_ack, ..Tables::default() },
-            by_transport: HashMap::new(),
+            clients_by_transport: HashMap::new(),
             sessions: HashMap::new(),
             awaited_sessions: HashMap::new(),
             unlinked_sequences: HashMap::new(),

@@ -38,6 +38,17 @@ fn text_frame(payload: &str) -> Vec<u8> {
     masked_client_frame(FIN_BIT | TEXT_OPCODE, payload.as_bytes())
 }
 
+fn fragmented_text_frames(payload: &str, fragment_bytes: usize) -> Vec<u8> {
+    let fragments = payload.as_bytes().chunks(fragment_bytes);
+    let last_index = fragments.len() - 1;
+    let frames = fragments.enumerate().flat_map(|(index, fragment)| {
+        let opcode = if index == 0 { TEXT_OPCODE } else { CONTINUATION_OPCODE };
+        let fin_bit = if index == last_index { FIN_BIT } else { 0 };
+        masked_client_frame(fin_bit | opcode, fragment)
+    });
+    frames.collect()
+}
+
 fn feed(filter: &mut InboundFrameFilter, bytes: &[u8]) -> FilteredInboundBytes {
     filter.filter_bytes(bytes, PACKET_BYTES_MAX, |_| false, |_| {})
 }
@@ -117,7 +128,7 @@ fn connect_and_disconnect_are_reported_for_any_fragmentation() {
     ]
     .concat();
     let messages = decode_websocket_messages(&bytes, bytes.len());
-    assert_eq!(messages.len(), 9);
+    assert_eq!(messages.len(), 9, "the ping and the pong do not count");
     for step in [1, 2, 3, 7, 1024, bytes.len()] {
         let (out, reported) = filter_frames_in_chunks(&bytes, step);
         assert_eq!(reported, ["40", &auth, "41/chat,", "41"], "in steps of {step}");
@@ -144,19 +155,7 @@ fn event_names_are_rewritten_for_any_fragmentation() {
     ]
     .map(Message::text);
     let whole: Vec<u8> = sent.iter().flat_map(|packet| text_frame(packet)).collect();
-    // The same packets from a client that puts few bytes into each frame.
-    let fragmented: Vec<u8> = sent
-        .iter()
-        .flat_map(|packet| {
-            let pieces = packet.as_bytes().chunks(11);
-            let last_index = pieces.len() - 1;
-            pieces.enumerate().flat_map(move |(index, piece)| {
-                let opcode = if index == 0 { TEXT_OPCODE } else { CONTINUATION_OPCODE };
-                let fin_bit = if index == last_index { FIN_BIT } else { 0 };
-                masked_client_frame(fin_bit | opcode, piece)
-            })
-        })
-        .collect();
+    let fragmented: Vec<u8> = sent.iter().flat_map(|packet| fragmented_text_frames(packet, 11)).collect();
     for bytes in [whole, fragmented] {
         for step in [1, 5, 1024, bytes.len()] {
             let (forwarded, _) = filter_frames_in_chunks(&bytes, step);

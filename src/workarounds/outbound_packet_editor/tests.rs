@@ -7,6 +7,7 @@ const ORIGINAL_CONNECT_REPLY: &[u8] = br#"40{"sid":"AAAAAAAAAAAAAAHs"}"#;
 const REPLACED_CONNECT_REPLY: &[u8] = br#"40{"sid":"ours","pid":"secret"}"#;
 const ORIGINAL_NS_CONNECT_REPLY: &[u8] = br#"40/g,{"sid":"AAAAAAAAAAAAAAHs"}"#;
 const REPLACED_NS_CONNECT_REPLY: &[u8] = br#"40/g,{"sid":"other","pid":"secret"}"#;
+const PACKET_SEPARATOR: u8 = 0x1e;
 
 fn editor_with_substitutions(list: &[(&[u8], &[u8])]) -> OutboundEditor {
     let editor = OutboundEditor::default();
@@ -31,11 +32,11 @@ fn packets_after_editing(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
 
 #[test]
 fn substitutions_apply_for_any_split_into_bodies() {
-    let inside = [b"42[\"message\",", ORIGINAL_CONNECT_REPLY, b"]"].concat();
+    let reply_inside_event = [b"42[\"message\",", ORIGINAL_CONNECT_REPLY, b"]"].concat();
     let packets: [&[u8]; 7] = [
         b"2",
         ORIGINAL_NS_CONNECT_REPLY,
-        &inside,
+        &reply_inside_event,
         b"bAQIDBA==",
         ORIGINAL_CONNECT_REPLY,
         b"42[1]",
@@ -44,11 +45,11 @@ fn substitutions_apply_for_any_split_into_bodies() {
     let wanted: [&[u8]; 7] = [
         b"2",
         REPLACED_NS_CONNECT_REPLY,
-        &inside,
+        &reply_inside_event,
         b"bAQIDBA==",
         REPLACED_CONNECT_REPLY,
         b"42[1]",
-        ORIGINAL_CONNECT_REPLY,
+        ORIGINAL_CONNECT_REPLY, // A substitution applies only once.
     ];
     // Each bit says whether a body ends after that packet.
     for split in 0..1_u32 << (packets.len() - 1) {
@@ -59,7 +60,7 @@ fn substitutions_apply_for_any_split_into_bodies() {
                 bodies.push(packet.to_vec());
             } else {
                 let body = bodies.last_mut().unwrap();
-                body.push(0x1e);
+                body.push(PACKET_SEPARATOR);
                 body.extend(*packet);
             }
         }
@@ -93,10 +94,10 @@ fn the_offset_follows_an_event_with_its_attachments() {
     editor.offsets.set_initial("/", "m1");
     let edited =
         |body: &str| editor.edit_polling_body(body.as_bytes(), || {}).map(|body| String::from_utf8(body).unwrap());
-    let after = r#"42["moim:offset","m1" ]"#;
-    assert_eq!(edited("42[\"hi\"]\x1e2"), Some(format!("42[\"hi\"]\x1e{after}\x1e2")));
-    assert_eq!(edited("451-[{},\"name\"]"), None);
-    assert_eq!(edited("bAQID\x1e2"), Some(format!("bAQID\x1e{after}\x1e2")), "in the next poll");
+    let offset_packet = r#"42["moim:offset","m1" ]"#;
+    assert_eq!(edited("42[\"hi\"]\x1e2"), Some(format!("42[\"hi\"]\x1e{offset_packet}\x1e2")));
+    assert_eq!(edited("451-[{},\"name\"]"), None, "the event's attachment is still to come");
+    assert_eq!(edited("bAQID\x1e2"), Some(format!("bAQID\x1e{offset_packet}\x1e2")), "in the next poll");
 }
 
 #[test]
@@ -146,16 +147,20 @@ fn frames_are_replaced_wherever_they_are_in_a_write() {
 fn the_offset_follows_the_frames_of_attachments() {
     let editor = OutboundEditor::default();
     editor.offsets.set_initial("/", "m1");
-    let attachment = [0x82, 1, b'x'];
+    let attachment = [0x82, 1, b'x']; // A binary frame of one byte.
     let event = text_frame(br#"451-["file",{},"name"]"#);
-    let after = text_frame(br#"42["moim:offset","m1" ]"#);
+    let offset_frame = text_frame(br#"42["moim:offset","m1" ]"#);
     let written = [&event, &attachment[..], &text_frame(b"2")].concat();
     assert_eq!(
         editor.edit_frames(&written, || {}),
-        Some([&event, &attachment[..], &after, &text_frame(b"2")].concat())
+        Some([&event, &attachment[..], &offset_frame, &text_frame(b"2")].concat())
     );
-    assert_eq!(editor.edit_frames(&event, || {}), None);
-    assert_eq!(editor.edit_frames(&attachment, || {}), Some([&attachment[..], &after].concat()), "in the next write");
+    assert_eq!(editor.edit_frames(&event, || {}), None, "the event's attachment is still to come");
+    assert_eq!(
+        editor.edit_frames(&attachment, || {}),
+        Some([&attachment[..], &offset_frame].concat()),
+        "in the next write"
+    );
 }
 
 #[test]
@@ -173,8 +178,6 @@ fn incomplete_frames_are_left_alone() {
             None
         );
     }
-    assert_eq!(
-        editor_with_substitutions(&[]).edit_frames(&[0x81, 127, 255, 255, 255, 255, 255, 255, 255, 255], || {}),
-        None
-    );
+    let header_with_maximum_length = [0x81, 127, 255, 255, 255, 255, 255, 255, 255, 255];
+    assert_eq!(editor_with_substitutions(&[]).edit_frames(&header_with_maximum_length, || {}), None);
 }

@@ -97,7 +97,7 @@ impl Client {
 
 impl Router {
     pub fn client_of(&self, transport: &Transport) -> Option<ClientId> {
-        self.by_transport.get(&transport.id()).copied()
+        self.clients_by_transport.get(&transport.id()).copied()
     }
 
     pub(super) fn transport_of(&self, client: ClientId) -> Option<&Transport> {
@@ -138,7 +138,7 @@ impl Router {
     pub(super) fn bind_transport(&mut self, id: ClientId, transport: &Transport) {
         let Some(client) = self.tables.clients.get_mut(&id) else { return };
         client.transport = Some(transport.clone());
-        self.by_transport.insert(transport.id(), id);
+        self.clients_by_transport.insert(transport.id(), id);
     }
 
     pub(super) fn assign_waiting_clients(&mut self) {
@@ -170,11 +170,11 @@ impl Router {
         let overlap = matches!(client.assignment, Assignment::Moving { .. });
         let frame = encode_frame(&NodeMessage::Attach { client: id, moved, overlap, rooms }, &state.into());
 
-        // The worker must first learn which of the sessions that the client lost have been resumed since.
-        let resumes: Vec<_> = client.lost_sessions.iter().filter_map(|sid| self.node.last_resume(sid)).collect();
+        let resumed_sessions: Vec<_> =
+            client.lost_sessions.iter().filter_map(|sid| self.node.last_resume(sid)).collect();
         self.with_link(worker, |link| {
             link.clients += 1;
-            for SessionEpoch { sid, generation } in &resumes {
+            for SessionEpoch { sid, generation } in &resumed_sessions {
                 link.send(&NodeMessage::Replaced { sid, generation: *generation });
             }
             link.send_frame(&frame);
@@ -244,9 +244,10 @@ impl Router {
             }
         }
 
+        let has_left = client.sockets.is_empty();
         if !client.inbox.is_empty() {
             tables.backlogged.insert(id);
-        } else if client.sockets.is_empty() {
+        } else if has_left {
             self.remove_client(id);
         } else {
             tables.backlogged.remove(&id);
@@ -262,7 +263,7 @@ impl Router {
         }
         client.drains.clear();
         if let Some(transport) = client.transport.take() {
-            self.by_transport.remove(&transport.id());
+            self.clients_by_transport.remove(&transport.id());
         }
         match client.assignment {
             // No worker has seen this client, so none needs its last messages.

@@ -40,7 +40,7 @@ impl Router {
 
     fn dispatch(&mut self, worker: WorkerId, message: WorkerMessage, payload: Payload) {
         use WorkerMessage::*;
-        let encode =
+        let encode_payload =
             |offset: Option<String>| EncodedEvent::broadcast(&payload.json, &payload.attachments, offset.as_deref());
         match message {
             Heartbeat { checks_handshakes } => self.with_link(worker, |link| {
@@ -76,17 +76,19 @@ impl Router {
             }
             Rooms { socket, rooms, join } => self.tables.sockets.change_rooms(socket, &rooms, join),
             Emit { socket, id, volatile } => {
-                let event = encode(None);
+                let event = encode_payload(None);
                 let ack = id.map(|id| AckRoute { worker, id, is_broadcast: false });
                 self.emit(socket, &event, ack, volatile);
             }
-            Ack { socket, id } => self.write(socket, |seat| seat.write_packet(&encode(None), PacketType::Ack(id))),
+            Ack { socket, id } => {
+                self.write(socket, |seat| seat.write_packet(&encode_payload(None), PacketType::Ack(id)))
+            }
             Disconnect { socket, close } => self.disconnect(socket, close),
             Close { client, unmovable, claims } => self.close_for_worker(worker, client, unmovable, claims),
 
             Broadcast { to, id: ack_id, volatile, offset: wants_offset } => {
                 let sockets = self.select(&to);
-                let event = encode(wants_offset.then(|| self.node.encoder().offset(self.played)));
+                let event = encode_payload(wants_offset.then(|| self.node.encoder().offset(self.played)));
                 if let Some(id) = ack_id {
                     self.with_link(worker, |link| link.respond(id, &sockets.len()));
                 }
@@ -108,13 +110,13 @@ impl Router {
                 let sockets: Vec<_> = sockets.filter(|socket| socket.is_accepted).map(describe).collect();
                 self.with_link(worker, |link| link.respond(id, &sockets));
             }
-            ChangeRooms { id, to, rooms, join, call, epochs } => {
-                let sessions = self.change_selected_rooms(Call { worker, number: call }, &to, &rooms, join);
+            ChangeRooms { id, to, rooms, join, call, epochs: wants_epochs } => {
+                let epochs = self.change_selected_rooms(Call { worker, number: call }, &to, &rooms, join);
                 self.with_link(worker, |link| {
-                    if epochs {
-                        link.respond(id, &sessions);
+                    if wants_epochs {
+                        link.respond(id, &epochs);
                     } else {
-                        link.respond(id, &Vec::from_iter(sessions.iter().map(|epoch| &epoch.sid)));
+                        link.respond(id, &Vec::from_iter(epochs.iter().map(|epoch| &epoch.sid)));
                     }
                 });
             }

@@ -34,8 +34,8 @@ pub enum LinkRefusal {
 }
 
 impl Router {
-    /// Opens a link, or resumes a paused one. `applied` is the worker's sequence number in the state, or 0 if none.
-    pub fn open_link(&mut self, hello: Hello, applied: u64) -> Result<Arc<LinkSignals>, LinkRefusal> {
+    /// Opens a link, or resumes a paused one. `applied_sequence` is 0 if the state has no operation of this worker.
+    pub fn open_link(&mut self, hello: Hello, applied_sequence: u64) -> Result<Arc<LinkSignals>, LinkRefusal> {
         if self.is_pausing {
             tracing::info!(worker = hello.name, "a worker connected during the pause of an upgrade, and has to retry");
             return Err(LinkRefusal::Pausing);
@@ -49,7 +49,7 @@ impl Router {
         }
 
         // Prefer the sequence number that the player has recorded, because the state may be ahead of the player.
-        let fallback = if applied > 0 { applied } else { hello.confirmed };
+        let fallback = if applied_sequence > 0 { applied_sequence } else { hello.confirmed };
         let played = self.unlinked_sequences.remove(&worker).unwrap_or(fallback);
         let link = match self.tables.links.entry(worker) {
             Entry::Vacant(entry) => entry.insert(Link::new(hello)),

@@ -141,7 +141,7 @@ impl Router {
             None if moves_sockets => "the app closed its connection",
             None => "its worker does not use the handover option",
         };
-        self.abort_move(id, worker, AbortCause::ClosedClient, claims);
+        self.notify_other_worker_of_abort(id, worker, AbortCause::ClosedClient, claims);
         if self.moving_from(id).is_some() {
             self.end_move(id, MoveOutcome::Reconnected(why));
         } else if self.is_stopping(worker) {
@@ -162,7 +162,7 @@ impl Router {
         let mut is_in_stop_log = was_stopping;
         for id in clients {
             self.totals.worker_lost += 1;
-            self.abort_move(id, worker, AbortCause::WorkerLost, None);
+            self.notify_other_worker_of_abort(id, worker, AbortCause::WorkerLost, None);
             match self.moving_from(id) {
                 Some(from) if from == worker => self.end_move(id, MoveOutcome::Reconnected(&why)),
                 Some(_) => self.end_move(id, MoveOutcome::Reconnected("the new worker was lost during the move")),
@@ -203,8 +203,14 @@ impl Router {
         true
     }
 
-    /// Tells the other side of a two-phase move that `worker` has ended it.
-    fn abort_move(&mut self, id: ClientId, worker: WorkerId, cause: AbortCause, claims: Option<Vec<SocketId>>) {
+    /// Does nothing unless the client is in a two-phase move.
+    fn notify_other_worker_of_abort(
+        &mut self,
+        id: ClientId,
+        worker: WorkerId,
+        cause: AbortCause,
+        claims: Option<Vec<SocketId>>,
+    ) {
         let Some(client) = self.tables.clients.get(&id) else { return };
         let Assignment::Moving { from, to, .. } = client.assignment else { return };
         let other = if worker == from { to } else { from };

@@ -52,7 +52,7 @@ impl Router {
             let rooms_and_namespace = rooms_of(socket).map(Some).chain([None]);
             rooms_and_namespace.map(|room| ((socket.ns.as_str(), room), 1))
         });
-        let counts = smallest_keys(rows, after, limit, |sum, more| *sum += more);
+        let counts = smallest_keys(rows, after, limit, add_count);
         Page::first_of(counts, limit, |(ns, room), _| ns.len() + room.map_or(0, str::len))
     }
 
@@ -64,7 +64,7 @@ impl Router {
         limit: usize,
     ) -> Page<&'a str, usize> {
         let rows = self.memberships(ns).filter(|(room, _)| room.starts_with(prefix)).map(|(room, _)| (room, 1));
-        let counts = smallest_keys(rows, after, limit, |sum, more| *sum += more);
+        let counts = smallest_keys(rows, after, limit, add_count);
         Page::first_of(counts, limit, |room, _| room.len())
     }
 
@@ -164,6 +164,10 @@ impl Router {
         }
         ids.len()
     }
+}
+
+fn add_count(sum: &mut usize, count: usize) {
+    *sum += count;
 }
 
 fn rooms_of(socket: &Socket) -> impl Iterator<Item = &str> {

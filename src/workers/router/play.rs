@@ -80,8 +80,7 @@ impl Router {
     /// Gives a socket that could not recover a new sid. Release its session first.
     pub fn continue_as_new_socket(&mut self, id: SocketId, sid: Sid) {
         self.await_session(id, sid);
-        let seam = Position(0);
-        self.replace_seat(id, seam, None);
+        self.give_seat_without_session(id);
     }
 
     fn socket_of_session(&self, epoch: &SessionEpoch) -> Option<SocketId> {
@@ -128,8 +127,9 @@ impl Router {
         if !is_attached_here {
             return;
         }
-        let awaiting = self.awaited_sessions.remove(&epoch.sid);
-        let Some((id, socket)) = awaiting.and_then(|id| Some((id, self.tables.sockets.get_mut(id)?))) else {
+        let awaiting_socket = self.awaited_sessions.remove(&epoch.sid);
+        let Some((id, socket)) = awaiting_socket.and_then(|id| Some((id, self.tables.sockets.get_mut(id)?))) else {
+            // The socket ended while the command was pending.
             return self.node.report_loss(epoch.clone());
         };
         socket.generation = Some(epoch.generation);

@@ -60,7 +60,7 @@ impl Router {
                     return Some(WorkerOperation::Noop);
                 };
                 let broadcast = Broadcast { rooms, except, json, attachments };
-                Some(WorkerOperation::Broadcast { ns, broadcast, keep_ms: self.retention.as_millis() as u64 })
+                Some(WorkerOperation::Broadcast { ns, broadcast, keep_ms: self.broadcast_retention.as_millis() as u64 })
             }
         }
     }

@@ -42,7 +42,7 @@ impl Router {
         };
         let id = self.tables.next_id();
         self.tables.sockets.insert(id, Socket::new(client, ns.as_str(), sid));
-        self.replace_seat(id, Position(0), None);
+        self.give_seat_without_session(id);
         self.tables.clients.entry(client).and_modify(|client| client.sockets.push(id));
 
         // A ticket names the worker that has checked the client's handshake, so a waiting client goes to that one.
@@ -54,6 +54,12 @@ impl Router {
         }
         self.assign_waiting_clients();
         id
+    }
+
+    pub(super) fn give_seat_without_session(&mut self, id: SocketId) {
+        let no_seam = Position(0);
+        let gap = None;
+        self.replace_seat(id, no_seam, gap);
     }
 
     pub fn worker_of(&self, id: SocketId) -> Option<&Hello> {
@@ -77,7 +83,8 @@ impl Router {
         let client = socket.client;
         let ns = &socket.ns;
         let sid = &socket.sid;
-        let recovered = socket.generation.map(|_| Recovered { rooms: socket.rooms(), data: &socket.data });
+        let has_session = socket.generation.is_some();
+        let recovered = has_session.then(|| Recovered { rooms: socket.rooms(), data: &socket.data });
         let new_session = WorkerSession {
             sid: sid.clone(),
             ns: Namespace::new(ns)?,

@@ -48,7 +48,7 @@ struct RouterRunner {
     transports: Transports,
     clients: BTreeMap<String, ScriptClient>,
     last_sequences: BTreeMap<WorkerId, u64>,
-    last_session: String,
+    last_offered_session: String,
     output: Vec<String>,
 }
 
@@ -103,7 +103,7 @@ impl RouterRunner {
             transports: Transports::default(),
             clients: BTreeMap::new(),
             last_sequences: BTreeMap::new(),
-            last_session: String::new(),
+            last_offered_session: String::new(),
             output: Vec::new(),
         }
     }
@@ -128,10 +128,11 @@ impl RouterRunner {
                 let sequence = self.last_sequences.entry(worker).or_default();
                 *sequence += 1;
                 let message = json!({ "type": "propose", "sequence": sequence, "confirmed": 0, "operation": fields });
-                let payload = if args == ["open"] { self.last_session.clone().into() } else { payload };
+                let payload = if args == ["open"] { self.last_offered_session.clone().into() } else { payload };
                 self.router.receive(worker, serde_json::from_value(message)?, payload);
             }
-            _ => self.router.receive(worker, serde_json::from_value(fields)?, payload),
+            "worker" => self.router.receive(worker, serde_json::from_value(fields)?, payload),
+            _ => return Err("unknown command".into()),
         }
         Ok(())
     }
@@ -169,8 +170,8 @@ impl RouterRunner {
         socket
     }
 
-    fn resume(&mut self, name: &str, earlier: &str) -> ScriptResult {
-        let session = self.node.state.lock().session(&sid_of(earlier)).ok_or("no such session")?;
+    fn resume(&mut self, name: &str, earlier_client: &str) -> ScriptResult {
+        let session = self.node.state.lock().session(&sid_of(earlier_client)).ok_or("no such session")?;
         let socket = self.connect(name);
         self.router.await_session(socket, session.sid.clone());
         self.node.propose(Command::Resume {
@@ -235,7 +236,7 @@ impl RouterRunner {
             let (mut fields, payload) = read_frame::<Map<_, _>>(&mut frames).now_or_never().ok_or("half a frame")??;
             let Some(Value::String(kind)) = fields.remove("type") else { return Err("no type".into()) };
             if let Some(Value::String(session)) = fields.remove("session") {
-                self.last_session = session;
+                self.last_offered_session = session;
             }
             if kind == "welcome" {
                 fields.retain(|name, _| name == "resumed");
@@ -249,25 +250,25 @@ impl RouterRunner {
 }
 
 impl ScriptClient {
-    fn take_news(&mut self) -> Vec<String> {
-        let mut news = Vec::new();
+    fn take_output_lines(&mut self) -> Vec<String> {
+        let mut lines = Vec::new();
         match take_if_ready(&mut self.decision) {
             Some(Ok(ConnectDecision::Accept(seat))) => {
-                news.push(format!("◀ CONNECT {}", seat.holder.sid));
+                lines.push(format!("◀ CONNECT {}", seat.holder.sid));
                 self.seat = Some(seat);
             }
-            Some(Ok(ConnectDecision::Refuse(error))) => news.push(format!("◀ CONNECT_ERROR {error}")),
-            Some(Ok(ConnectDecision::RefuseTransport) | Err(_)) => news.push("has to retry".to_owned()),
+            Some(Ok(ConnectDecision::Refuse(error))) => lines.push(format!("◀ CONNECT_ERROR {error}")),
+            Some(Ok(ConnectDecision::RefuseTransport) | Err(_)) => lines.push("has to retry".to_owned()),
             None => {}
         }
-        news.extend(self.seat.iter().flat_map(|seat| seat.take_waiting_packets()).map(|packet| format!("◀ {packet}")));
+        lines.extend(self.seat.iter().flat_map(|seat| seat.take_waiting_packets()).map(|packet| format!("◀ {packet}")));
         if take_if_ready(&mut self.drained).is_some() {
-            news.push("is drained".to_owned());
+            lines.push("is drained".to_owned());
         }
         if self.transport.is_closed() {
-            news.push(if self.transport.app_work().is_closing() { "is closed" } else { "is cut" }.to_owned());
+            lines.push(if self.transport.app_work().is_closing() { "is closed" } else { "is cut" }.to_owned());
         }
-        news
+        lines
     }
 }
 
@@ -304,7 +305,7 @@ impl goldenscript::Runner for RouterRunner {
             self.print_frames(worker)?;
         }
         for (name, client) in &mut self.clients {
-            self.output.extend(client.take_news().iter().map(|news| format!("{name} {news}")));
+            self.output.extend(client.take_output_lines().iter().map(|line| format!("{name} {line}")));
         }
         self.clients.retain(|_, client| !client.transport.is_closed());
         Ok(self.output.drain(..).map(|line| format!("{}\n", line.trim_end())).collect())
