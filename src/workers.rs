@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! client ─▶ socketioxide ─▶ socket_handlers ─▶ router ─▶ link ─▶ connection ─▶ worker (`npm/`)
-//! client ◀─ socketioxide ◀─ seat ◀──────────── router ◀─ connection, or with recovery the player ◀─┘
+//! client ◀─ socketioxide ◀─ seat ◀─ router ◀─ (if stored: player ◀─ log ◀─) connection ◀─ worker
 //! ```
 //!
 //! Workers are an owner of the session layer (`src/session/`). Without recovery, their sockets have seats (outbound
@@ -85,7 +85,8 @@ pub(crate) struct Workers {
     router: Mutex<Router>,
     /// Notified by the router, for [`Self::wait_for`].
     changed: Arc<Notify>,
-    /// Sockets that socketioxide has ended. They are queued, because the router may have caused that under its lock.
+    /// Sockets that socketioxide has ended. They are queued, because a call from the router can end a socket, and
+    /// locking the router again would then deadlock.
     ended_sockets: Mutex<Vec<(SocketId, EndReason)>>,
     has_ended_sockets: Notify,
 }
@@ -112,7 +113,6 @@ impl Workers {
         !self.namespaces.entries.is_empty()
     }
 
-    /// Returns `None` if this node has no `workers.namespaces`.
     pub fn status(&self) -> Option<WorkersStatus> {
         self.is_enabled().then(|| self.router().status())
     }

@@ -1,4 +1,4 @@
-//! Tracks the validity period of a port's certificate, and warns before it expires.
+//! Tracks the validity period of a port's certificate, warns before it expires, and refuses an expired replacement.
 
 use std::{
     path::Path,
@@ -37,7 +37,7 @@ impl CertificateExpiry {
         Self { verifiers, current: Arc::default() }
     }
 
-    /// Runs `install` for the port's next certificate, and records its validity. Warnings name the file.
+    /// Runs `install` for the port's next certificate, and records its validity. `file` is only named in messages.
     ///
     /// # Errors
     /// If `install` fails, or the next certificate has expired and the current one has not.

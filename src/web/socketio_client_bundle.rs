@@ -17,7 +17,7 @@ use flate2::read::GzDecoder;
 
 use crate::client::gzip::accepts_gzip;
 
-/// The `ETag`s of a file's plain and compressed forms. Both name the client's version.
+/// The `ETag`s of a file's plain and compressed forms.
 const PLAIN_ETAG: &str = "\"4.8.4\"";
 const GZIP_ETAG: &str = "\"4.8.4-gzip\"";
 
@@ -26,7 +26,7 @@ enum ClientLibraryFile {
     Gzipped(&'static [u8]),
 }
 
-/// These paths lie under the Socket.IO protocol's path, so requests must be routed here first.
+/// Also serves `chat_client_files`. All paths lie under Socket.IO's own path, so requests must be routed here first.
 pub fn client_library_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     super::chat_client_files::routes().route("/socket.io/{file}", get(serve_client_library_file))
 }

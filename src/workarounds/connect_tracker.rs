@@ -7,8 +7,8 @@
 //!
 //! Some clients (rust_socketio, used as in its guide) send an event right after their CONNECT. Because a CONNECT takes
 //! a commit in moim, socketioxide does not know the socket yet and would close the connection. On a WebSocket, such an
-//! event is therefore held until the CONNECT reply. An event in a post is not held, because the reply is only known to
-//! be delivered when the client polls, which may be later.
+//! event is therefore held until the CONNECT reply. An event in a long-polling POST is not held, because the reply is
+//! only known to be delivered when the client polls, which may be later.
 //!
 //! Invariants:
 //! * A CONNECT that equals a pending one may be ignored, because the reply to the first also serves the second.
@@ -27,13 +27,12 @@ pub const CONNECT_PACKET_SCAN_BYTES: usize = 2048;
 const CONNECT_PACKET_PREFIX: &[u8] = b"40";
 const DISCONNECT_PACKET_PREFIX: &[u8] = b"41";
 
-/// The namespaces that a client has sent a CONNECT for.
 #[derive(Default)]
 pub struct ConnectTracker(Mutex<Vec<NamespaceConnectState>>);
 
 struct NamespaceConnectState {
     name: Box<[u8]>,
-    /// The first bytes of the CONNECT, until it is answered.
+    /// The first bytes of the CONNECT. `None` once it has been accepted.
     pending_connect: Option<Box<[u8]>>,
 }
 

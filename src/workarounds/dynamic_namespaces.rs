@@ -56,12 +56,13 @@ impl DynamicNamespaces {
         drop(patterns);
     }
 
-    /// Leases a namespace, creating it if necessary. Returns `None` if it matches no pattern, or is a static one.
+    /// Leases a namespace, creating it if necessary. Returns `None` if it matches no pattern, or is static.
     pub fn lease(&self, ns: &str) -> Option<NamespaceLease> {
         let mut registry = self.0.lock();
         let factory = registry.patterns.at(ns).ok()?.value.clone();
         let ns = Namespace::new(ns)?;
         let was_created = factory.create(ns.as_str());
+        // A static namespace is one that the node serves under its exact name, so it exists without any lease.
         let is_static = !was_created && !registry.leased.contains_key(&ns);
         if is_static {
             return None;

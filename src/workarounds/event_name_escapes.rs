@@ -10,8 +10,8 @@
 //! | `[7,1]` | `["7",1]` | the handler of `7` |
 //! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, which uses [`strip_event_name_mark`] |
 //!
-//! DEL stands for U+007F. A client cannot forge this mark, because a name that begins with it is marked as well.
-//! The same pass applies `acks_as_events`.
+//! DEL (U+007F) is the *mark*: it is inserted as the name, so the client's name becomes the first argument. A client
+//! cannot forge the mark, because a name that begins with DEL is marked too. The same pass applies `acks_as_events`.
 
 use std::borrow::Cow;
 
@@ -25,7 +25,6 @@ use crate::packet::{
 
 /// Stands in for an event name that cannot be written without an escape.
 const ESCAPED_EVENT_NAME_MARK: char = '\u{7f}';
-/// How a marked event begins.
 const MARKED_EVENT_PREFIX: &str = "[\"\u{7f}\"";
 /// How an event that stands for an [ack](super::acks_as_events) begins.
 pub(super) const ACK_EVENT_PREFIX: &str = "[\"\u{7f}ack\"";
@@ -47,7 +46,6 @@ pub enum EventNameRewrite {
     Incomplete,
 }
 
-/// The bytes end before the part that decides the rewrite.
 pub(super) struct NeedsMoreBytes;
 
 /// Decides how an Engine.IO packet is rewritten, from the whole packet or from a prefix of it.
@@ -91,7 +89,6 @@ fn plan_event_rewrite(packet: &[u8], after_namespace: &[u8]) -> Result<EventName
             let replacement = [before_bracket, b"[\"", text.as_bytes(), b"\""].concat();
             Ok(EventNameRewrite::Replace { bytes: name_start + name_len, replacement })
         }
-        // The mark is inserted as the name, and the client's name becomes the first argument.
         ParsedEventName::Incomplete | ParsedEventName::Unreadable => {
             let is_empty_list = from_name[0] == b']';
             let comma: &[u8] = if is_empty_list { b"" } else { b"," };
@@ -125,7 +122,7 @@ pub(super) fn skip_while(rest: &[u8], predicate: impl Fn(&u8) -> bool) -> Result
 
 /// The first argument of an event.
 enum ParsedEventName {
-    /// socketioxide can read it.
+    /// socketioxide can read the name.
     Readable,
     /// The name takes `name_len` bytes and stands for `text`, which needs no escape.
     Rewritable { name_len: usize, text: String },

@@ -6,6 +6,7 @@
 //!   shrinks, so one large message would cost its size in memory for as long as the client is connected.
 //!
 //! The filter also limits the size of packets, counts packets and acks, and notices clients of other protocols.
+//! A Socket.IO *packet* is one text *message*, plus a binary one per attachment. A message has one or more *frames*.
 //!
 //! Invariants:
 //! * A message that needs neither change is not copied.
@@ -40,7 +41,7 @@ const HELD_MESSAGE_HEAD_BYTES_MAX: usize = 4 * NAME_SCAN_BYTES;
 #[derive(Debug, PartialEq, Eq)]
 pub enum FilteredInboundBytes {
     Unchanged,
-    /// These bytes are forwarded instead. They may be empty for now.
+    /// These bytes are forwarded instead. They are empty if everything that was read is being held.
     Replace(Vec<u8>),
     /// Nothing is forwarded, because a packet is too long. The number is its length in bytes, including attachments.
     TooLong(u64),
@@ -72,17 +73,14 @@ pub struct InboundFrameFilter {
     has_foreign_text: bool,
 }
 
-/// Why no more of a client's frames can be read.
 enum ReadStopReason {
-    /// More bytes are needed.
     Incomplete,
-    /// The next packet arrived too early, and has to wait until `is_early` is false for it.
+    /// The next packet has to wait until `is_early` is false for it.
     Early,
     TooLong,
     Malformed,
 }
 
-/// The start of a frame or message, once it has been read.
 struct FrameStart {
     bytes_read: usize,
     /// What is forwarded instead of those bytes, if they change.
@@ -101,8 +99,8 @@ struct MessageHead {
 }
 
 impl InboundFrameFilter {
-    /// Creates the filter for an inherited WebSocket, which the predecessor read up to the end of a packet. `held` is
-    /// what it read beyond that.
+    /// Creates the filter for a WebSocket that is inherited in an upgrade in place. The old process forwarded whole
+    /// packets only, and `held` is what it read beyond them.
     pub fn inherit(held: Vec<u8>) -> Self {
         Self { has_early_packet: !held.is_empty(), held, ..Self::default() }
     }
@@ -168,7 +166,7 @@ impl InboundFrameFilter {
         std::mem::take(&mut self.unreported_packets)
     }
 
-    /// Number of acks that have arrived whole since the last call.
+    /// Number of acks since the last call. In the middle of a packet, they are left for a later call.
     pub fn take_ack_count(&mut self) -> usize {
         if self.is_between_packets() { std::mem::take(&mut self.unreported_acks) } else { 0 }
     }
@@ -190,12 +188,12 @@ impl InboundFrameFilter {
         self.has_foreign_text
     }
 
-    /// The bytes that were read and not forwarded yet.
     pub fn held_bytes(&self) -> &[u8] {
         &self.held
     }
 
-    /// Reads the header of the frame at the start of `bytes`, or the whole head of a message that must be examined.
+    /// Reads the header of the frame at the start of `bytes`. If the frame begins a message that may have to be
+    /// rewritten or reported, this reads that message's whole head instead.
     fn begin_frame(
         &mut self,
         bytes: &[u8],
@@ -325,7 +323,7 @@ fn attachment_count(head: &[u8]) -> usize {
     SocketIoPacketHead::read(head).map_or(0, |head| head.attachments)
 }
 
-/// True if the start of a packet is enough to decide how the packet is forwarded.
+/// True if `head` is enough to decide how its packet is forwarded. A CONNECT or DISCONNECT is read as far as possible.
 fn is_packet_head_sufficient(head: &[u8]) -> bool {
     !is_connect_or_disconnect(head) && event_name_escapes::plan_name_rewrite(head) != EventNameRewrite::Incomplete
 }

@@ -30,8 +30,8 @@ use crate::packet::{
     polling_body::{self, CLOSE_PACKET},
 };
 
-/// The transport is cut at this many pending substitutions. Each CONNECT in progress needs one, and no ordinary client
-/// has that many namespaces.
+/// The transport is cut when this many substitutions are pending. Each CONNECT in progress needs one, and no ordinary
+/// client has that many namespaces.
 pub const PENDING_SUBSTITUTIONS_MAX: usize = 1024;
 
 /// A pending, one-time replacement of an Engine.IO packet.
@@ -66,7 +66,8 @@ pub struct OutboundEditor {
 }
 
 impl OutboundEditor {
-    /// Adds a substitution. Must be called before its packet can be written. Returns false if too many are pending.
+    /// Must be called before the packet can be written. Returns false once the limit is reached, even if this
+    /// substitution still fitted.
     pub fn add_substitution(&self, substitution: PacketSubstitution) -> bool {
         let mut substitutions = self.substitutions.lock();
         if substitutions.len() >= PENDING_SUBSTITUTIONS_MAX {
@@ -168,7 +169,7 @@ pub fn strip_close_packet(body: Bytes) -> Option<Bytes> {
     (!others.is_empty()).then_some(others)
 }
 
-/// Rewrites socketioxide's OPEN packet to carry the id `name(id)` and our `max_payload`, leaving the other fields
+/// Rewrites socketioxide's OPEN packet to carry the id `new_id(id)` and our `max_payload`, leaving the other fields
 /// alone. Returns the original id and the new packet, or `None` if this is not an OPEN packet.
 pub fn rewrite_open_packet(body: &[u8], max_payload: usize, new_id: impl Fn(Sid) -> String) -> Option<(Sid, Vec<u8>)> {
     let mut packet: Value = serde_json::from_slice(body.strip_prefix(b"0")?).ok()?;

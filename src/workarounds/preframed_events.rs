@@ -31,8 +31,8 @@ pub struct FramedEventBurst {
 }
 
 impl FramedEventBurst {
-    /// Frames these events, each `["name",…]`, with the packet prefix `head`. Returns `None` if one is too long, or
-    /// must be followed by the client's own offset (see `recovery_offset`).
+    /// Frames these events, each `["name",…]`, with the packet prefix `head`. Returns `None` if an event is 64 KiB or
+    /// more, or ends in a string and so must be followed by each client's own offset (see `recovery_offset`).
     pub fn new<'a>(head: &str, events: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
         let bytes = events.clone().map(|json| frame::unmasked_frame_bytes(head.len() + json.len())).sum();
         let mut frames = Vec::with_capacity(bytes);
@@ -67,7 +67,6 @@ pub struct BurstCache {
 }
 
 impl BurstCache {
-    /// Returns these events as a burst in this namespace, if they can form one.
     pub(crate) fn get_or_frame<'a>(
         &mut self,
         ns: &str,
@@ -93,7 +92,7 @@ pub struct BurstQueue(Mutex<BurstQueueState>);
 #[derive(Default)]
 struct BurstQueueState {
     last_number: u64,
-    /// Numbered bursts, oldest first.
+    /// Oldest first.
     waiting: VecDeque<(u64, FramedEventBurst)>,
 }
 

@@ -5,7 +5,8 @@
 //!
 //! - [`OffsetTracker`] sees every outbound packet, and follows such an event with a `moim:offset` event that restores
 //!   the offset. The client gets exactly the arguments that the handler passed.
-//! - [`append_null_argument`] adds a final argument. Operators' events promise that, and older nodes need it.
+//! - [`append_null_argument`] adds a final `null`. Operators' events promise that argument, and older nodes need it
+//!   because they have no tracker.
 //!
 //! An event whose last argument really is the offset ends in [`EVENT_OFFSET_SUFFIX`]. No handler can emit such an
 //! event, because socketioxide's serializer writes no spaces.
@@ -25,12 +26,10 @@ pub fn ends_in_string(event: &[u8]) -> bool {
     event.ends_with(b"\"]")
 }
 
-/// True if the last argument of this event is the client's offset.
 pub fn ends_in_offset(event: &[u8]) -> bool {
     event.ends_with(EVENT_OFFSET_SUFFIX.as_bytes())
 }
 
-/// Returns the event with a `null` as its last argument, if it ends in a string.
 pub fn append_null_argument(event: &str) -> Option<String> {
     ends_in_string(event.as_bytes()).then(|| format!("{},null]", &event[..event.len() - 1]))
 }

@@ -94,7 +94,7 @@ impl Workers {
         self.sessions.throttle_connect(sent_pid_hash).await?;
 
         let id = self.add_socket_to_router(connect, &ns);
-        // This waits until the socket has a worker. The result is `None` if that worker does not use recovery.
+        // This waits until the socket has a worker. `recovery_ms` is `None` if that worker does not use recovery.
         let recovery_ms = self.wait_for(|router| router.worker_of(id).map(|worker| worker.recovery_ms)).await;
 
         let mut recovered = None;
@@ -169,7 +169,7 @@ impl Workers {
         refusal
     }
 
-    /// Gives a client a transport error, so that it retries.
+    /// Replaces socketioxide's CONNECT_ERROR with a transport error, so that the client retries.
     fn refuse_transport(&self, connect: &Connect) -> ConnectRefusal {
         let Connect { socket, transport, .. } = connect;
         transport.substitute_outbound_packet(connect_reply::transport_error_substitution(socket.ns(), REFUSAL_MESSAGE));

@@ -25,7 +25,6 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// have been lost with the worker.
 const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_BUFFER_BYTES: usize = 64 << 10;
-/// Maximum length of a worker's name or version.
 const LABEL_CHARS_MAX: usize = 128;
 
 static CORS_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
@@ -50,7 +49,8 @@ impl Workers {
             Err(LinkRefusal::Pausing) => return,
             Err(LinkRefusal::OtherProgram(message)) => {
                 let frame = encode_frame(&NodeMessage::Refused { message: &message }, &Payload::default());
-                // Let the worker close. If we did, unread frames would reset the connection and lose the refusal.
+                // Let the worker close first. If the node closed with frames still unread, the connection would be
+                // reset and the refusal lost.
                 let refuse = async {
                     writer.write_all(&frame).await?;
                     writer.shutdown().await?;
@@ -126,7 +126,8 @@ impl Workers {
         }
     }
 
-    /// Returns only if the link is closed. After a failed write, the reader still handles the worker's last messages.
+    /// Returns only if the link is closed. After a failed write it stays pending, so that `read_frames` can still
+    /// handle the worker's last messages.
     async fn write_frames(
         &self,
         worker: WorkerId,

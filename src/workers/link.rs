@@ -2,7 +2,7 @@
 //!
 //! 1. [`Link::pause`] sends `pause`, and keeps later frames for the next connection.
 //! 2. The worker responds with `paused`, which sets `is_paused`.
-//! 3. The successor inherits the link, and sets `awaited_since` once the worker can reach it.
+//! 3. The new process inherits the link, and sets `awaited_since` once the worker can reach it.
 //! 4. The worker reconnects, and [`Link::begin_connection`] undoes all three steps.
 
 use std::{
@@ -26,7 +26,7 @@ use crate::client::engineio::handshake_check::HandshakeRefusal;
 
 /// How long a worker has to confirm a pause, and later to resume its link. If it misses this, its clients reconnect.
 pub const LINK_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// With this many unsent bytes, clients' events stay in their inboxes (backpressure).
+/// With this many unsent bytes, clients' events stay queued in the router (backpressure).
 const CONGESTED_BYTES: usize = 1 << 20;
 /// The link is closed if more than this is buffered in either direction.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
@@ -63,11 +63,12 @@ pub struct Link {
     pub played: u64,
     /// The last sequence number that this node has confirmed to the worker.
     confirmed: u64,
-    /// `Some` from the moment that `pause` is sent.
+    /// Frames kept for the next connection. `Some` from the moment that `pause` is sent.
     #[serde(rename = "held")]
     next_connection_output: Option<Vec<u8>>,
     /// True only once the worker has confirmed the pause.
     pub is_paused: bool,
+    /// Since when the new process has been waiting for the worker to reconnect.
     #[serde(skip)]
     pub awaited_since: Option<Instant>,
     #[serde(skip, default = "Instant::now")]
@@ -83,7 +84,7 @@ pub struct Link {
     pub handshakes: HashMap<RequestId, PendingHandshake>,
     #[serde(skip)]
     output: Vec<u8>,
-    /// The worker's messages that are waiting at a barrier.
+    /// The worker's messages that wait at a barrier (see [`Self::pop_input`]).
     #[serde(skip)]
     input: VecDeque<(WorkerMessage, Payload)>,
     #[serde(skip)]

@@ -17,10 +17,10 @@ pub type ClientId = u64;
 pub type SocketId = u64;
 /// Chosen by a worker to identify a request, or an event that wants acks.
 pub type RequestId = u64;
-/// Numbers a worker's calls that select other workers' sockets, from 1. It is 0 if the worker does not number them.
+/// A *call* is a worker's `change_rooms` or `disconnect_sockets`. Calls are numbered from 1, and 0 means unnumbered.
 pub type CallNumber = u64;
 
-/// Identifies one such call across the cluster.
+/// Identifies a call across the cluster.
 #[derive(Clone, Copy, Serialize)]
 pub struct Call {
     pub worker: WorkerId,
@@ -44,6 +44,7 @@ pub struct Hello {
     pub handover_version: Option<String>,
     /// How long a client may be away and still recover. `None` without recovery.
     pub recovery_ms: Option<u64>,
+    /// The highest sequence number that any node has confirmed to the worker.
     pub confirmed: u64,
     /// Workers that other nodes have listed.
     pub peers: Vec<WorkerId>,
@@ -91,7 +92,8 @@ pub struct Selection {
     pub ns: String,
     pub rooms: Vec<String>,
     pub except: Vec<String>,
-    /// Sockets that the caller has handled itself. Their sids in `except` exclude them, but not others in those rooms.
+    /// Sockets that the caller has handled itself. Their sids in `except` exclude only these sockets, and not other
+    /// members of the rooms with the same names.
     #[serde(default, skip_serializing)]
     pub own: Vec<OwnSocket>,
 }
@@ -105,7 +107,7 @@ pub fn selects_by_sid(except: &[String]) -> bool {
 #[derive(Deserialize)]
 pub struct OwnSocket {
     pub sid: Sid,
-    /// If set, a newer connection that has replaced this generation is still selected.
+    /// If set, only this generation counts as handled, so a newer connection of the session is still selected.
     pub generation: Option<Generation>,
 }
 
@@ -181,6 +183,7 @@ pub enum WorkerMessage {
         id: Option<RequestId>,
         #[serde(default)]
         volatile: bool,
+        /// True if the node appends the current offset to the event.
         #[serde(default)]
         offset: bool,
     },
@@ -208,8 +211,10 @@ pub enum WorkerMessage {
     ServerEvent {
         ns: String,
         id: Option<RequestId>,
+        /// The number of the sender's latest call.
         #[serde(default)]
         calls: CallNumber,
+        /// Identifies a repeated event, for [`Feature::Deduplicate`].
         serial: Option<u64>,
     },
     ServerAck {

@@ -97,7 +97,7 @@ impl<K: Ord + Clone, V> Page<K, V> {
 
     /// Merges pages that start after the same key. `combine` folds rows with equal keys, in page order.
     ///
-    /// The result stops where the first incomplete page stops, because that node's later rows are not known yet.
+    /// The result ends at the smallest `next` of any page, because that node's later rows are not known yet.
     pub fn merge(pages: Vec<Self>, limit: usize, combine: impl Fn(&mut V, V)) -> Self {
         let known_until = pages.iter().filter_map(|page| page.next.clone()).min();
         let total = pages.iter().map(|page| page.total).sum();
@@ -162,7 +162,7 @@ pub(crate) fn listed_rooms<'a>(stored: &'a BTreeSet<String>, sid: &'a str) -> im
     })
 }
 
-/// The two stored names that a room name from an operator can mean.
+/// The stored names that an operator's room name can mean: a string, or JSON such as a number.
 pub(super) fn stored_names(room: &str) -> [String; 2] {
     [room.to_owned(), format!("{JSON_ROOM_MARK}{room}")]
 }

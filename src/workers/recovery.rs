@@ -82,8 +82,8 @@ impl Workers {
         self.sessions.keep_session(&session, played, recovery).await
     }
 
-    /// Waits for this node's earlier commands, unless the session is already recorded as lost. The client may have just
-    /// closed it with `disconnect()`, and applications rely on Socket.IO's rule that it then does not recover.
+    /// A client that has just called `disconnect()` must not recover, as in Socket.IO. The command that closes its
+    /// session may still be pending, so this waits for the node's earlier commands, unless the session is already lost.
     async fn wait_for_pending_close(&self, pid: &PidHash) -> Result<(), TransientFailure> {
         let store = &self.sessions.store;
         if store.read(|state| state.session_of_pid(pid)).is_some_and(|session| session.lost_at.is_none()) {
@@ -138,7 +138,7 @@ impl Recovery for WorkerRecovery<'_> {
         if matches!(self.origin, SocketOrigin::Reconnected { .. }) {
             self.restore_data(&seat.holder.sid)?;
         }
-        // If the newest broadcast excluded this socket, count it as skipped, so the next leave sends `moim:offset`.
+        // Carry over a skipped broadcast that is newer than the replay, so the next room leave sends `moim:offset`.
         let last_replayed_at = broadcasts.last().map(|(at, _)| *at);
         if last_skipped_at > last_replayed_at {
             seat.add_skipped_broadcasts(1);
@@ -154,8 +154,8 @@ impl WorkerRecovery<'_> {
             state.session(sid).ok_or(ReplayRefusalReason::Trimmed)?;
             Ok(state.socket_data(sid).unwrap_or_else(|| "{}".to_owned()))
         })?;
-        // A worker stores an empty string for data that is too large or circular. Unlike the `Overflow` of Rust
-        // handlers, that is not final, because `socket.data` is an ordinary object whose next version may fit again.
+        // A worker stores an empty string for data that is too large or circular. That refuses only this recovery,
+        // because the next version of `socket.data` may fit again.
         if data.is_empty() {
             return Err(ReplayRefusalReason::TooLong);
         }

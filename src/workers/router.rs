@@ -73,6 +73,7 @@ pub struct Router {
     awaited_sessions: HashMap<Sid, SocketId>,
     /// The last played sequence number of each worker that has no link.
     unlinked_sequences: HashMap<WorkerId, u64>,
+    /// The position of the latest effect that the player has passed to the router.
     played: Position,
     /// Handshakes that are waiting for a worker's CORS decision.
     cors_checks: HashMap<RequestId, oneshot::Sender<Option<CorsDecision>>>,
@@ -80,7 +81,7 @@ pub struct Router {
     is_pausing: bool,
     /// True once the workers have been told that this node is stopping.
     has_announced_stop: bool,
-    /// Seats whose queue has become half full. The writer waits for them.
+    /// Seats whose queue has become half full. The task that wrote to them takes this list, and waits for capacity.
     pub half_full: Vec<Arc<Seat>>,
     totals: WorkerTotals,
 }
@@ -165,7 +166,6 @@ impl Router {
         }
     }
 
-    /// Does nothing if the worker no longer has a link.
     fn with_link(&mut self, worker: WorkerId, action: impl FnOnce(&mut Link)) {
         if let Some(link) = self.tables.links.get_mut(&worker) {
             action(link);

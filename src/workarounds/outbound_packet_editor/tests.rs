@@ -51,7 +51,7 @@ fn substitutions_apply_for_any_split_into_bodies() {
         b"42[1]",
         ORIGINAL_CONNECT_REPLY, // A substitution applies only once.
     ];
-    // Each bit says whether a body ends after that packet.
+    // Bit `n` of `split` says whether a body ends after packet `n`.
     for split in 0..1_u32 << (packets.len() - 1) {
         let mut bodies = vec![packets[0].to_vec()];
         for (n, packet) in packets.iter().enumerate().skip(1) {

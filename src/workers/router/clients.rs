@@ -1,5 +1,5 @@
 //! Assigns each client, with all of its sockets, to one worker, and queues its messages in an *inbox* while that worker
-//! cannot take them.
+//! cannot take them. Also disconnects clients. `moves` explains the steps after `Active`.
 //!
 //! ```text
 //! Waiting ── attach ──▶ Active ── hold ──▶ Held ── release ──▶ Waiting
@@ -31,7 +31,6 @@ use crate::{
     },
 };
 
-/// How long a client may wait for a worker before a warning is logged.
 const WAITING_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 static CLIENT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
@@ -49,7 +48,7 @@ pub struct Client {
     inbox_bytes: usize,
     /// True while the worker believes that the client is polling.
     is_polling: bool,
-    /// Sessions that the client lost during a move. They may be resumed before the next worker gets the inbox.
+    /// Sessions lost during a move. If one is resumed meanwhile, the next worker is told before it gets the inbox.
     #[serde(default)]
     lost_sessions: Vec<Sid>,
     #[serde(skip)]
@@ -108,7 +107,7 @@ impl Router {
         self.tables.clients.get(&client).map(|client| client.sockets.clone()).unwrap_or_default()
     }
 
-    /// A worker's clients, oldest first.
+    /// Oldest first.
     pub(super) fn clients_of(&self, worker: WorkerId) -> Vec<ClientId> {
         let clients = self.tables.clients.iter().filter(|(_, client)| client.has_worker(worker));
         let mut ids: Vec<_> = clients.map(|(id, _)| *id).collect();
@@ -154,7 +153,7 @@ impl Router {
         let before = mem::replace(&mut client.assignment, Assignment::Active(worker));
         let Assignment::Waiting { state, moved, .. } = before else { return };
         self.attach_client(id, worker, state, moved);
-        // Released versions of the worker package do not report that they have restored a client.
+        // A move normally ends with the new worker's `restored`, which a package without this feature never sends.
         if self.tables.links.get(&worker).is_some_and(|link| !link.hello.has(Feature::Commit)) {
             self.end_move(id, MoveOutcome::Moved { gap: true });
         }
@@ -283,14 +282,14 @@ impl Router {
         }
     }
 
-    /// Cuts a transport if it has worker sockets, and ends those immediately.
+    /// Like [`Self::cut_client`], given the client's transport.
     pub fn cut_transport(&mut self, transport: &Transport) {
         if let Some(id) = self.client_of(transport) {
             self.cut_client(id);
         }
     }
 
-    /// Cuts a client's transport. Its worker still gets the queued messages.
+    /// Cuts a client's transport at once, and ends its sockets. Its worker still gets the inbox.
     pub(super) fn cut_client(&mut self, id: ClientId) {
         if let Some(transport) = self.transport_of(id) {
             transport.cut();
@@ -298,13 +297,13 @@ impl Router {
         self.end_sockets_of(id, EndReason::TransportClose);
     }
 
-    /// Closes a client's transport once its packets are written, and drops its inbox.
+    /// Like [`Self::close_transport`], but also drops the inbox.
     pub(super) fn close_client(&mut self, id: ClientId) {
         self.close_transport(id, EndReason::TransportClose);
         self.remove_client(id);
     }
 
-    /// Ends a client's sockets, and closes its transport once its packets are written.
+    /// Ends a client's sockets, and closes its transport once its packets are written. Its worker still gets the inbox.
     pub(super) fn close_transport(&mut self, id: ClientId, reason: EndReason) {
         let Some(transport) = self.transport_of(id) else { return self.end_sockets_of(id, reason) };
         transport.app_work().mark_closing();

@@ -18,8 +18,8 @@ use crate::{
 };
 
 impl Router {
-    /// Handles a message. Proposals bypass any barrier, because it may be waiting for them, and so do messages whose
-    /// order does not matter.
+    /// Handles a message. Proposals bypass any barrier, because the barrier may be waiting for them. Messages whose
+    /// order does not matter bypass it too.
     pub fn receive(&mut self, worker: WorkerId, message: WorkerMessage, payload: Payload) {
         use WorkerMessage::*;
         let bypasses_barrier =
@@ -148,7 +148,7 @@ impl Router {
                 self.with_link(worker, |link| link.is_releasing = false);
                 self.respond_to_syncs();
             }
-            // From now on, the worker gets no `server_event`.
+            // An emit-only worker gets no `server_event`.
             Stopped => self.with_link(worker, |link| link.hello.emit_only = true),
             Drained { client } => {
                 if let Some(client) = self.tables.clients.get_mut(&client) {

@@ -20,14 +20,14 @@ use crate::{
 
 /// A worker that is silent this long counts as dead. This is generous, because a handler can block its event loop.
 const WORKER_SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A worker's *peers* are the workers that other nodes have listed to it. It gets no clients until all of them have a
-/// link here, because those clients would miss their broadcasts. This is the longest that it waits.
+/// A worker's *peers* are the workers that other nodes have listed to it. It gets no clients until all its peers have a
+/// link here, because those clients would miss the peers' broadcasts. The wait ends after this long.
 const MISSING_WORKERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 static REFUSAL_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
 pub enum LinkRefusal {
-    /// An upgrade in place has begun, and would have to wait for this worker too. It dials the successor instead.
+    /// An upgrade in place has begun, and would have to wait for this worker too. The worker dials the new process.
     Pausing,
     /// The worker runs a different application. Holds the message to send to it.
     OtherProgram(String),
@@ -171,7 +171,7 @@ impl Router {
             .map(|link| link.hello.worker)
     }
 
-    /// True if all of a worker's peers have a link here, or the wait for them has timed out.
+    /// Also true once the wait for the worker's peers has timed out.
     pub(super) fn has_linked_peers(&self, link: &Link) -> bool {
         link.opened_at.elapsed() >= MISSING_WORKERS_TIMEOUT
             || link.hello.peers.iter().all(|peer| self.tables.links.contains_key(peer))

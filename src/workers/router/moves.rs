@@ -12,8 +12,8 @@
 //!     │                      ├───── the inbox ────▶ │
 //! ```
 //!
-//! Invariant: each such move ends with `committed` for both workers, or with `aborted` for the worker that did not end
-//! it. A client that is released without a successor has a *gap*: it has no worker until the next one is ready.
+//! Invariant: each two-phase move ends with `committed` for both workers, or with `aborted` for the worker that did not
+//! end it. A client that is released without a successor has a *gap*: it has no worker until the next one is ready.
 
 use std::time::{Duration, Instant};
 
@@ -118,7 +118,8 @@ impl Router {
         self.flush_inbox(id);
     }
 
-    /// Makes a client reconnect at the request of one of its workers.
+    /// Makes a client reconnect at its worker's request. `unmovable` is the reason if the client could not be moved.
+    /// `claims` (see `WorkerMessage::Close`) is only passed on to the move's other worker.
     pub(super) fn close_for_worker(
         &mut self,
         worker: WorkerId,
@@ -167,7 +168,7 @@ impl Router {
                 Some(from) if from == worker => self.end_move(id, MoveOutcome::Reconnected(&why)),
                 Some(_) => self.end_move(id, MoveOutcome::Reconnected("the new worker was lost during the move")),
                 None => {
-                    // A worker that never began to stop enters the stop log with the first client that it has lost.
+                    // A worker that was lost without beginning to stop has no entry in the stop log yet.
                     if !is_in_stop_log {
                         self.tables.stops.begin_stop(&link.hello, self.node.time());
                         is_in_stop_log = true;
@@ -179,7 +180,7 @@ impl Router {
         }
     }
 
-    /// Records the outcome for the worker that released the client. Does nothing if the client is not moving.
+    /// Records a move's outcome in the `stop_log`. Does nothing if the client is not moving.
     pub(super) fn end_move(&mut self, id: ClientId, outcome: MoveOutcome) {
         if let Some(from) = self.tables.clients.get_mut(&id).and_then(|client| client.moves_from.take()) {
             self.tables.stops.end_move(from, outcome);

@@ -130,7 +130,7 @@ impl Router {
         };
         let ids = &selected - &self.select_recipients(ns, except);
         let event = EncodedEvent::broadcast(json, &[], None);
-        // A worker is slowed down by the seats in `half_full`. It did not send this event, so undo any additions.
+        // Seats listed in `half_full` slow a worker down. No worker sent this event, so undo any additions.
         let half_full_before = self.half_full.len();
         for id in &ids {
             self.emit(*id, &event, None, *volatile);
@@ -139,7 +139,7 @@ impl Router {
         ids.len()
     }
 
-    /// Selects nobody if both lists are empty, whereas the table would select the whole namespace.
+    /// Selects nobody if both lists are empty, whereas `in_rooms` would select the whole namespace.
     fn select_recipients(&self, ns: &Namespace, Recipients { rooms, sids }: &Recipients) -> BTreeSet<SocketId> {
         let mut ids = BTreeSet::new();
         if !rooms.is_empty() {

@@ -31,8 +31,8 @@ impl Router {
             }
             Effect::SocketRooms { sid, rooms, joined } if let Some(&id) = self.sessions.get(sid) => {
                 self.tables.sockets.change_rooms(id, rooms, *joined);
-                // Advance the client's offset, because a replay is refused if it would start before a broadcast to a
-                // room that the client has left.
+                // A replay is refused if it would start before a broadcast to a room that the client has left. So
+                // advance the client's offset past any broadcasts that excluded it.
                 if !joined {
                     let encoder = self.node.encoder().clone();
                     self.write(id, |seat| seat.write_offset_if_skipped(&encoder, position));
@@ -66,7 +66,7 @@ impl Router {
 
     /// Gives a socket this sid, and makes it await that session.
     pub fn await_session(&mut self, id: SocketId, sid: Sid) {
-        // In an earlier attempt, the socket may have received the session through another connection's command.
+        // An earlier attempt may have bound the socket to this session, through another connection's `Resume`.
         if self.sessions.get(&sid) == Some(&id) {
             let is_recoverable = true;
             self.release_session(id, is_recoverable);
@@ -112,8 +112,8 @@ impl Router {
         }
     }
 
-    /// Tells the workers that a session has a new connection. Every node does so, because the one with the old
-    /// connection may be hung.
+    /// Tells the workers that a session has a new connection. Every node does so, because the node with the old
+    /// connection may be hung. A session that `is_kept` through an upgrade in place still has the same connection.
     fn announce_resume(&mut self, AttachedSession { holder, is_kept, .. }: &AttachedSession) {
         if holder.generation > FIRST_GENERATION && !is_kept {
             let message = NodeMessage::Replaced { sid: &holder.sid, generation: holder.generation };
@@ -167,7 +167,7 @@ impl Router {
 
     fn advance_sequence(&mut self, worker: WorkerId, sequence: u64) {
         let Some(link) = self.tables.links.get_mut(&worker).filter(|link| !link.is_paused) else {
-            // The worker has no link, or a paused one. `open_link` reads this, and falls back on the state.
+            // The worker has no link, or a paused one. Forgetting entries is safe: `open_link` falls back on the state.
             if self.unlinked_sequences.len() >= UNLINKED_WORKERS_MAX {
                 self.unlinked_sequences.clear();
             }

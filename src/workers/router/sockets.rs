@@ -25,8 +25,8 @@ const OWED_ACKS_MAX: usize = 16_384;
 const VOLATILE_QUEUE_BYTES_MAX: usize = 64 << 10;
 
 impl Router {
-    /// Adds a socket, and also its client if this is the first one. `encode_request` is told whether the client is
-    /// polling, and encodes its first request.
+    /// Adds a socket, and also its client if this is the client's first socket. `encode_request` is told whether the
+    /// client is polling, and encodes its first request.
     pub fn add_socket(
         &mut self,
         ns: &Namespace,
@@ -108,7 +108,7 @@ impl Router {
         let Some(decision) = socket.decision.take() else { return };
         let Some(seat) = &socket.seat else { return };
         let has_session = socket.generation.is_some();
-        // If the log has refused the session, drop `decision` unsent. That makes the client reconnect.
+        // The two differ if the log has refused the session. Dropping `decision` unsent makes the client reconnect.
         if wants_recovery != has_session {
             return;
         }
@@ -144,8 +144,8 @@ impl Router {
         self.release_session(id, reason.is_recoverable());
         let Some(Socket { client, sid, seat, is_accepted, acks, .. }) = self.tables.sockets.remove(id) else { return };
 
-        // Tell workers at once that their acks will not come. `end` says so too, but it may wait in the inbox for the
-        // next worker, while a stopping one is still waiting for them.
+        // Tell workers at once that this socket's acks will not come. `end` implies that too, but during a move it
+        // waits in the inbox for the next worker, while the stopping worker keeps waiting for the acks.
         let owed_workers = BTreeSet::from_iter(acks.values().filter(|ack| !ack.is_broadcast).map(|ack| ack.worker));
         for worker in owed_workers {
             self.with_link(worker, |link| link.send(&NodeMessage::NoAcks { client, socket: id }));
@@ -182,7 +182,8 @@ impl Router {
         self.enforce_backlog_limits(client);
     }
 
-    /// Sends a client's ack to the worker that wants it. It skips the inbox, because a stopping worker waits for it.
+    /// Sends a client's ack to the worker that wants it. The ack bypasses the client's inbox (see `clients`), because
+    /// a stopping worker gets nothing from the inbox but still waits for its acks.
     pub fn receive_ack(&mut self, socket: SocketId, ack_id: i64, payload: &Payload) {
         let Some(Socket { client, acks, .. }) = self.tables.sockets.get_mut(socket) else { return };
         let Some(AckRoute { worker, id, is_broadcast }) = acks.remove(&ack_id) else { return };
